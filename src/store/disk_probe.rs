@@ -21,8 +21,8 @@ use tokio::sync::mpsc;
 
 use super::{StoreLocation, in_place, is_full, open_for_writing};
 
-/// As many bytes as a vote takes.
-const LENGTH: usize = super::slot::SLOT;
+/// As long as the file of the votes. Btrfs keeps a small file among its metadata, and needs free space to write it again.
+const LENGTH: usize = super::slot::FILE;
 
 #[derive(Debug)]
 pub struct DiskProbeResult {

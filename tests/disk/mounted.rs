@@ -131,8 +131,10 @@ fn a_full_btrfs_costs_no_vote_and_a_snapshot_of_it_is_noticed() {
         cluster.start_as(node, command);
     }
     let (leader, term) = cluster.wait_agreed(&ALL);
+    // Block by block: a larger write may be refused whole, and leave room for many votes.
     for _ in 0..3 {
-        mounts.run(&format!("! cat /dev/zero 2>/dev/null >> {data}/filler; sync"));
+        mounts
+            .run(&format!("! dd if=/dev/zero bs=4k 2>/dev/null >> {data}/filler; sync -f {data}"));
     }
     cluster.kill(leader);
     let (next, later) = cluster.wait_agreed(&cluster.running());
