@@ -42,9 +42,7 @@ fn start_all(cluster: &mut Cluster, journal: &Journal) {
 
 #[test]
 fn gain_and_lose_alternate_with_rising_terms_over_kills_and_stops() {
-    // A quarter of the lease is for the lose hook, which has to end also while other tests keep the machine busy.
-    let timing = Timing { lease_ms: 4_000, ..TIMING };
-    let (mut cluster, journal) = with_hooks_at(timing, &[("on_gain", ":"), ("on_lose", ":")], "");
+    let (mut cluster, journal) = with_hooks(&[("on_gain", ":"), ("on_lose", ":")], "");
     let watch = cluster.watch();
     start_all(&mut cluster, &journal);
     for round in 0..6 {
@@ -177,8 +175,7 @@ fn the_work_of_a_lease_that_is_not_renewed_has_ended_before_the_lease_does() {
 #[test]
 fn a_step_down_waits_for_the_lose_hook() {
     let hooks = [("on_gain", ":"), ("on_lose", "sleep 0.2")];
-    let timing = Timing { lease_ms: 6_000, ..TIMING };
-    let (mut cluster, journal) = with_hooks_at(timing, &hooks, "  grace: 4s\n");
+    let (mut cluster, journal) = with_hooks(&hooks, "  grace: 1s\n");
     let watch = cluster.watch();
     start_all(&mut cluster, &journal);
     for done in 1..=3 {

@@ -5,8 +5,8 @@ use serde_json::Value;
 use std::process::Output;
 use std::time::Instant;
 
-use super::{ALL, five};
-use crate::support::cluster::{Cluster, Timing};
+use super::ALL;
+use crate::support::cluster::{Cluster, Timing, on_disk};
 use crate::support::harness::needs;
 use crate::support::watch::{Watch, tenures};
 use crate::support::{NAMES, wait_for};
@@ -14,7 +14,7 @@ use crate::support::{NAMES, wait_for};
 /// A started cluster with more keys under `election`, and its leader.
 fn led(keys: &str) -> (Cluster, Watch, usize, u64) {
     needs(&["curl"]);
-    let mut cluster = five();
+    let mut cluster = on_disk(Timing::SHORT);
     let config = std::fs::read_to_string(&cluster.config).expect("a configuration");
     if !keys.is_empty() {
         let config = config.replace("  preempt_delay: 3600\n", keys);

@@ -13,7 +13,7 @@ mod removed;
 mod tampered;
 mod tracer;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
+use crate::support::cluster::{Cluster, Timing, on_disk};
 use crate::support::{NAMES, wait_for};
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ const STEADY: Timing = Timing { heartbeat_ms: 250, lease_ms: 2_500 };
 
 /// Five voters, none of them started.
 fn five() -> Cluster {
-    on_loopback(STEADY)
+    on_disk(STEADY)
 }
 
 /// What `node` says of its vote store.

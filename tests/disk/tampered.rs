@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::tracer::Tracer;
 use super::{ALL, STEADY, log_of, wait_failed, wait_moved, wait_works};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
+use crate::support::cluster::{Cluster, Timing, on_disk};
 use crate::support::harness::needs;
 use crate::support::wait_for;
 
@@ -18,7 +18,7 @@ fn five() -> Cluster {
 /// The same with other timings.
 fn five_with(timing: Timing) -> Cluster {
     needs(&["strace"]);
-    on_loopback(timing)
+    on_disk(timing)
 }
 
 /// A node whose disk hangs answers, hears and is heard.

@@ -20,7 +20,7 @@ use super::http::{Answer, Client};
 use super::net::Net;
 use super::process::{ALONE, Process, program};
 use super::watch::Watch;
-use super::{NAMES, PATIENCE, wait_for, within};
+use super::{NAMES, PATIENCE, scratch, wait_for, within};
 
 /// The byte that the key of a test consists of.
 pub const KEY: u8 = 0x11;
@@ -94,6 +94,15 @@ pub struct Cluster {
 
 /// Five voters on loopback addresses of one namespace, with the runbook's names in its hosts file.
 pub fn on_loopback(timing: Timing) -> Cluster {
+    Cluster::new(timing, loopback_hosts())
+}
+
+/// The same with their files on a real disk.
+pub fn on_disk(timing: Timing) -> Cluster {
+    Cluster::below(&scratch::on_disk(), timing, loopback_hosts())
+}
+
+fn loopback_hosts() -> Vec<Host> {
     let addresses = NAMES.map(loopback_address);
     let lines: Vec<_> = addresses.iter().map(ToString::to_string).zip(NAMES).collect();
     let net = Arc::new(Net::new(&lines));
@@ -101,7 +110,7 @@ pub fn on_loopback(timing: Timing) -> Cluster {
         let http = SocketAddr::new(IpAddr::V4(address), PORT);
         Host { net: Arc::clone(&net), address, http }
     };
-    Cluster::new(timing, addresses.map(host).to_vec())
+    addresses.map(host).to_vec()
 }
 
 /// The address of a voter in `config/loopback.yaml`.
@@ -114,7 +123,12 @@ fn loopback_address(name: &str) -> Ipv4Addr {
 impl Cluster {
     /// Voters on these hosts, none of them started: the first so many of [`NAMES`].
     pub fn new(timing: Timing, hosts: Vec<Host>) -> Self {
-        let dir = tempfile::Builder::new().prefix("ringrift-").tempdir().expect("a directory");
+        Self::below(&tempfile::env::temp_dir(), timing, hosts)
+    }
+
+    fn below(parent: &Path, timing: Timing, hosts: Vec<Host>) -> Self {
+        let dir =
+            tempfile::Builder::new().prefix("ringrift-").tempdir_in(parent).expect("a directory");
         let directory = dir.path().join("config");
         fs::create_dir(&directory).expect("a directory");
         let config = directory.join("distributed_hosts.yaml");

@@ -11,7 +11,7 @@ use std::panic::resume_unwind;
 use std::process::Command;
 use std::thread;
 
-use super::{PATIENCE, net, within};
+use super::{net, scratch};
 use ringrift_proto::hash::fnv1a;
 
 /// Each program that tests start and a machine may lack, with the package of Debian that has it. `.ci/run` reads it, too.
@@ -142,11 +142,5 @@ pub fn run() -> ! {
     let is_slow = |test: &Test| SLOW.iter().any(|module| test.name.contains(module));
     tests.sort_by_key(|test| fnv1a(test.name.bytes()) >> u32::from(is_slow(test)));
     let trials = tests.into_iter().map(|test| test.trial(asked_for, arguments.exact)).collect();
-    // What tests and the programs that they start leave behind is in here, and goes with it.
-    let files = tempfile::Builder::new().prefix("ringrift-tests-").tempdir().expect("a directory");
-    tempfile::env::override_temp_dir(files.path()).expect("nobody has asked for it before");
-    let conclusion = libtest_mimic::run(&arguments, trials);
-    // A process that was killed a moment ago may still write.
-    let _all_gone = within(PATIENCE, || fs::remove_dir_all(files.path()).ok());
-    conclusion.exit()
+    scratch::around(|| libtest_mimic::run(&arguments, trials)).exit()
 }

@@ -17,6 +17,7 @@ pub mod net;
 pub mod old;
 pub mod process;
 pub mod relay;
+pub mod scratch;
 pub mod watch;
 
 use core::time::Duration;

@@ -160,6 +160,12 @@ fn leave(namespaces: UnshareFlags) -> io::Result<()> {
     Ok(rustix::thread::unshare(namespaces)?)
 }
 
+/// Only the calling thread, and what it starts, sees what it mounts from now on.
+pub fn keep_mounts_private() -> io::Result<()> {
+    leave(UnshareFlags::NEWNS)?;
+    Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
+}
+
 /// What `ip link set lo up` does in the namespace of the calling thread.
 fn raise_loopback() -> io::Result<()> {
     // Fields of `struct nlmsghdr` and `struct ifinfomsg`, in words of 32 bits.
@@ -189,9 +195,7 @@ pub fn become_program() {
     let (namespace, hosts, program) = (next(), next(), next());
     let go = || -> io::Result<Infallible> {
         enter(&File::open(namespace)?)?;
-        leave(UnshareFlags::NEWNS)?;
-        // What is mounted from here on is seen by this program only.
-        mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+        keep_mounts_private()?;
         mount_bind(&hosts, "/etc/hosts")?;
         set_parent_process_death_signal(Some(Signal::KILL))?;
         Err(Command::new(&program).args(words).exec())
