@@ -228,8 +228,20 @@ pub struct Consequences {
     pub is_trouble: bool,
     /// This voter would fail again at once, so others may stand first.
     pub waits: bool,
+    pub targets: Targets,
     /// Why there is need of a leader now.
     pub next: ElectionCause,
+}
+
+/// Which voters a leader asks to take over. If the successor fails while the work ends, any that may lead can replace it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Targets {
+    /// All that may lead.
+    Any,
+    /// Those that may preempt it.
+    Better,
+    /// Those that may lead and are healthy.
+    Healthy,
 }
 
 impl LossCause {
@@ -237,22 +249,23 @@ impl LossCause {
     #[must_use]
     pub const fn consequences(self) -> Consequences {
         use ElectionCause::{HigherTerm, LeaderReleased, LeaseExpired, Triggered};
-        let (is_certain, is_planned, ranks_last, is_trouble, waits, next) = match self {
-            Self::LeaseExpired => (true, false, false, true, false, LeaseExpired),
-            Self::Stopped => (true, false, false, false, false, LeaderReleased),
-            Self::Triggered => (false, true, true, false, false, Triggered),
-            Self::SteppedDown => (false, true, true, false, false, Triggered),
-            Self::Transferred => (false, true, true, false, false, Triggered),
-            Self::Drained => (false, true, false, false, false, Triggered),
-            Self::Preempted => (false, true, false, false, false, LeaderReleased),
-            Self::WorkFailed => (true, false, true, true, true, LeaderReleased),
-            Self::Unhealthy => (false, true, true, true, false, LeaderReleased),
-            Self::LeaseThin => (true, false, true, true, true, LeaderReleased),
+        use Targets::{Any, Better, Healthy};
+        let (is_certain, is_planned, ranks_last, is_trouble, waits, targets, next) = match self {
+            Self::LeaseExpired => (true, false, false, true, false, Any, LeaseExpired),
+            Self::Stopped => (true, false, false, false, false, Any, LeaderReleased),
+            Self::Triggered => (false, true, true, false, false, Any, Triggered),
+            Self::SteppedDown => (false, true, true, false, false, Any, Triggered),
+            Self::Transferred => (false, true, true, false, false, Any, Triggered),
+            Self::Drained => (false, true, false, false, false, Any, Triggered),
+            Self::Preempted => (false, true, false, false, false, Better, LeaderReleased),
+            Self::WorkFailed => (true, false, true, true, true, Any, LeaderReleased),
+            Self::Unhealthy => (false, true, true, true, false, Healthy, LeaderReleased),
+            Self::LeaseThin => (true, false, true, true, true, Any, LeaderReleased),
             // Its promises cannot be written, so there is no lease to renew.
-            Self::StoreFailed => (false, false, true, true, false, LeaderReleased),
-            Self::Superseded => (true, false, true, true, false, HigherTerm),
+            Self::StoreFailed => (false, false, true, true, false, Any, LeaderReleased),
+            Self::Superseded => (true, false, true, true, false, Any, HigherTerm),
         };
-        Consequences { is_certain, is_planned, ranks_last, is_trouble, waits, next }
+        Consequences { is_certain, is_planned, ranks_last, is_trouble, waits, targets, next }
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) mod target;
 use super::context::Context;
 use super::leader_state::LeaderState;
 use super::retry::Backoff;
-use super::{Event, LossCause, Output, PeerHealth, Refused, Reply, TransferOutcome};
+use super::{Event, LossCause, Output, PeerHealth, Refused, Reply, Targets, TransferOutcome};
 use crate::time::Instant;
 
 /// How long one voter is given to get ready.
@@ -204,10 +204,11 @@ impl LeaderState {
 
     /// Asks the next best voter whether it is ready.
     fn request_next(&mut self, now: Instant, cx: &mut Context) -> Step {
-        let targets = match self.transfer.as_ref().map(|it| it.cause) {
-            Some(LossCause::Preempted) => self.preemption_targets(now, cx),
-            Some(LossCause::Unhealthy) => cx.healthy_targets(now),
-            _ => cx.transfer_targets(now),
+        let Some(transfer) = &self.transfer else { return Step::LeadOn };
+        let targets = match transfer.cause.consequences().targets {
+            Targets::Better => self.preemption_targets(now, cx),
+            Targets::Healthy => cx.healthy_targets(now),
+            Targets::Any => cx.transfer_targets(now),
         };
         let Some(transfer) = &mut self.transfer else { return Step::LeadOn };
         let is_open = |id: &NodeId| {
