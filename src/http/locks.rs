@@ -223,7 +223,7 @@ impl Server {
                 moved(lock, to, state)?;
                 HttpResponse::json(StatusCode::OK, &answer)
             }
-            Reply::Lock { term, state } => response(LockResponse { term, ..answer }, state),
+            Reply::Lock { term, state } => response(lock, LockResponse { term, ..answer }, state),
             Reply::Refused(why) => {
                 operator::refused(StatusCode::SERVICE_UNAVAILABLE, why.code(), why.to_string())
             }
@@ -322,23 +322,20 @@ fn is_refused(wish: LockWish, reply: &Reply) -> bool {
 
 /// Whether the holder gives way.
 fn moved(lock: LockName, to: NodeId, state: LockState) -> Result<(), HttpResponse> {
-    let (code, why) = match state {
-        LockState::Held { by, .. } if by != to => {
-            ("NOT_WAITING", format!("{to} does not wait for {lock}, which {by} holds"))
-        }
-        LockState::Free => ("NOT_HELD", format!("no machine holds {lock}")),
+    let why = match state {
+        LockState::Held { by, .. } if by != to => Refused::NotWaiting { lock, by, to },
+        LockState::Free => Refused::NotHeld { lock },
         _ => return Ok(()),
     };
-    Err(operator::refused(StatusCode::CONFLICT, code, why))
+    Err(operator::refused(StatusCode::CONFLICT, why.code(), why.to_string()))
 }
 
 /// The answer of the leader.
-fn response(answer: LockResponse, state: Option<LockState>) -> HttpResponse {
-    let name = &answer.lock;
+fn response(lock: LockName, answer: LockResponse, state: Option<LockState>) -> HttpResponse {
     let from_ms = |ms: u64| Some(seconds(Duration::from_millis(ms)));
     let is = |state: &str| LockResponse { state: state.to_owned(), ..answer.clone() };
-    let refused = |code: &str, error: String, it: LockResponse| {
-        let (error_code, error) = (Some(code.to_owned()), Some(error));
+    let refused = |why: Refused, it: LockResponse| {
+        let (error_code, error) = (Some(why.code().to_owned()), Some(why.to_string()));
         HttpResponse::json(StatusCode::CONFLICT, &LockResponse { error_code, error, ..it })
     };
     let done = match state {
@@ -353,25 +350,16 @@ fn response(answer: LockResponse, state: Option<LockState>) -> HttpResponse {
         Some(LockState::Held { by, token, since_ms }) => {
             let (holder, since_seconds) = (Some(by.to_string()), from_ms(since_ms));
             let it = LockResponse { token: Some(token), holder, since_seconds, ..is("held") };
-            return refused("HELD", format!("{by} holds {name}"), it);
+            return refused(Refused::Held { lock, by }, it);
         }
         Some(LockState::Unsettled { for_ms }) => {
             let seconds_left = from_ms(for_ms.into());
-            let why = format!(
-                "the leader is new, and does not know yet whether {name} is held: it will know in {} s at most",
-                for_ms.div_ceil(1_000)
-            );
-            return refused("UNSETTLED", why, LockResponse { seconds_left, ..is("unsettled") });
+            let why = Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) };
+            return refused(why, LockResponse { seconds_left, ..is("unsettled") });
         }
-        Some(LockState::TooMany) => {
-            let why = "there are too many locks, or too many who wait for one".to_owned();
-            return refused("TOO_MANY", why, is("refused"));
-        }
+        Some(LockState::TooMany) => return refused(Refused::TooManyLocks, is("refused")),
         Some(LockState::OldVoter(voter)) => {
-            let why = format!(
-                "{voter} votes and is of an earlier release, which has no locks: if it led, they would be lost. Upgrade it"
-            );
-            return refused("OLD_VOTER", why, is("refused"));
+            return refused(Refused::OldVoter { voter }, is("refused"));
         }
     };
     HttpResponse::json(StatusCode::OK, &done)
@@ -412,13 +400,14 @@ mod tests {
     #[test]
     fn a_lock_that_somebody_else_holds_is_a_conflict_that_names_it() {
         let asked = LockResponse { lock: "x".to_owned(), ..LockResponse::default() };
-        let by = "b".parse().unwrap();
-        let held = response(asked.clone(), Some(LockState::Held { by, token: 3, since_ms: 1_500 }));
+        let (lock, by) = ("x".parse().unwrap(), "b".parse().unwrap());
+        let held =
+            response(lock, asked.clone(), Some(LockState::Held { by, token: 3, since_ms: 1_500 }));
         assert_eq!(held.status, StatusCode::CONFLICT);
         let said: LockResponse = serde_json::from_str(&held.body).unwrap();
         assert_eq!((said.holder.as_deref(), said.since_seconds), (Some("b"), Some(1.5)));
         assert_eq!(said.error.as_deref(), Some("b holds x"));
-        let yours = response(asked, Some(LockState::Yours { token: 4, for_ms: 3_700 }));
+        let yours = response(lock, asked, Some(LockState::Yours { token: 4, for_ms: 3_700 }));
         assert_eq!(yours.status, StatusCode::OK);
         assert!(yours.body.contains(r#""token":4,"seconds_left":3.7"#), "{}", yours.body);
     }

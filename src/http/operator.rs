@@ -109,12 +109,11 @@ pub(super) fn response(reply: &Reply, context: &RequestContext<'_>) -> HttpRespo
             let body = RefusalResponse { address: Some(address), ..refusal("NOT_FOUNDER", error) };
             HttpResponse::json(StatusCode::CONFLICT, &body)
         }
-        Reply::Refused(why) => refused(StatusCode::CONFLICT, why.code(), why.to_string()),
+        Reply::Refused(why) | Reply::TryLater { why, .. } => {
+            refused(StatusCode::CONFLICT, why.code(), why.to_string())
+        }
         // The node replies so to a trigger, or about a lock.
-        Reply::Lock { .. }
-        | Reply::Started { .. }
-        | Reply::AlreadyInProgress
-        | Reply::TryLater { .. } => {
+        Reply::Lock { .. } | Reply::Started { .. } | Reply::AlreadyInProgress => {
             let why = "an election is under way; ask /election/status";
             refused(StatusCode::CONFLICT, "IN_PROGRESS", why)
         }

@@ -1,9 +1,11 @@
-//! Every reason why a command is not carried out: its code for programs, and its sentence for people.
+//! Why the protocol does not carry out a command: a code for programs, and a sentence for people.
+//!
+//! `src/http/` refuses what never reaches the protocol, and says at which address to ask instead.
 
 use core::fmt;
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_wire::{MAX_VOTERS, NodeId};
+use ringrift_wire::{LockName, MAX_VOTERS, NodeId};
 
 /// A length of time, to a tenth of a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +115,16 @@ refusals! {
     NoLeader = "NO_LEADER", "there is no leader now, who lends the locks";
     OldLeader { leader: NodeId } =
         "OLD_LEADER", "{leader} leads and is of an earlier release, which has no locks: upgrade it";
+    OldVoter { voter: NodeId } =
+        "OLD_VOTER", "{voter} votes and is of an earlier release, which has no locks: if it led, they would be lost. \
+                      Upgrade it";
+    Held { lock: LockName, by: NodeId } = "HELD", "{by} holds {lock}";
+    NotHeld { lock: LockName } = "NOT_HELD", "no machine holds {lock}";
+    NotWaiting { lock: LockName, by: NodeId, to: NodeId } =
+        "NOT_WAITING", "{to} does not wait for {lock}, which {by} holds";
+    Unsettled { lock: LockName, seconds: u32 } =
+        "UNSETTLED", "the leader is new, and does not know yet whether {lock} is held: it will know in {seconds} s at most";
+    TooManyLocks = "TOO_MANY", "there are too many locks, or too many who wait for one";
 
     TooBusy = "TIMEOUT", "too many commands wait for the node";
 }
