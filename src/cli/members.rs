@@ -72,9 +72,9 @@ fn render(
             note(member, ineligible),
         ]
     });
-    table(out, &with_headings(headings, rows), paint, |at, row| match at {
-        2 => paint.state(&row[2]),
-        7 => Some(Hue::Warn),
+    table(out, &with_headings(headings, rows), paint, |at, row| match headings[at] {
+        "STATE" => paint.state(&row[at]),
+        "NOTE" => Some(Hue::Warn),
         _ => None,
     })
 }
