@@ -282,7 +282,13 @@ fn the_list_of_metrics_is_that_of_the_code() {
 #[test]
 fn the_runbook_quotes_what_the_program_says() {
     let sources: Vec<String> = ["src", "proto"].iter().flat_map(|it| files(it, ".rs")).collect();
-    let sources: String = sources.iter().map(|name| text(name)).collect();
+    // Comments and tests may quote what the program no longer says.
+    let code = |name: &String| -> String {
+        let text = text(name);
+        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+        lines.filter(|line| !line.trim_start().starts_with("//")).collect()
+    };
+    let sources: String = sources.iter().filter(|it| !it.contains("/tests")).map(code).collect();
     let page = text("docs/runbook.md");
     let reasons = column(&page, "the reason begins with");
     let codes = column(&page, "`error_code`");
