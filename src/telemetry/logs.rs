@@ -1,8 +1,8 @@
-//! Log lines: where they go, and which line at which level each event of the protocol gives.
+//! Log lines: which are written, in which format, and where they go. `events.rs` has the line of each event.
 //!
 //! A line is a static message and fields. ERROR stops the node, WARN is worth waking an operator, INFO
 //! belongs into the timeline of an incident. The protocol itself logs nothing; its events are
-//! logged here, under the name of the module that they are about, so that
+//! logged under the name of the module that they are about, so that
 //! `RINGRIFT_LOG=ringrift_proto::election=debug` selects all of the election.
 //!
 //! 1. Writing a line never waits: a full queue drops the line and counts it.

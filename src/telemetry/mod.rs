@@ -5,9 +5,9 @@
 //! | file | what it has |
 //! |---|---|
 //! | `view` | [`View`]: what a status means at one moment, such as who leads |
-//! | `why` | why there is no leader, or not another one, in words |
-//! | [`events`] | events as programs read them, for `GET /events` |
-//! | [`logs`] | events as people read them, and the log itself |
+//! | `why` | the answers of `status --why`; the reasons for no leader come from `proto/src/node/no_leader.rs` |
+//! | [`events`] | each event: its log line, its fields in `GET /events`, its sentence |
+//! | [`logs`] | the log: its filter and format |
 //! | [`log_queue`] | the queue before standard error |
 //! | [`metrics`] | every metric, and the text for Prometheus |
 //! | [`work`] | what the work of a leader tells of itself |

@@ -8,6 +8,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
+//! | this one | when work begins and ends; the environment of hooks and the command (`Work::job`) |
 //! | `runner.rs` | the thread: one queue of orders, and the command |
 //! | `hook_runner.rs` | one hook from its start to its end |
 //! | `held_address.rs` | the leader's address |
@@ -425,6 +426,7 @@ impl Work {
         Some(self.job("on_lose", words, term, None, Some(self.me), cause))
     }
 
+    /// `docs/hooks.md` lists these variables, and the help in `src/cli/exec.rs` some of them.
     fn job(
         &self,
         hook: &str,
