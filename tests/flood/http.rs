@@ -116,6 +116,7 @@ fn follow(from: Ipv4Addr, to: SocketAddr) -> (TcpStream, Option<u16>) {
 #[test]
 fn one_host_that_follows_the_events_as_often_as_it_can_leaves_room_for_others_and_for_localhost() {
     let _alone = alone();
+    open_files();
     let own = Ipv4Addr::new(10, 66, 0, 1);
     let net = Arc::new(Net::new(&[]));
     let others: Vec<_> = (2..=40).map(|last| Ipv4Addr::new(10, 66, 0, last)).collect();

@@ -14,8 +14,7 @@ mod http;
 #[path = "../support/mod.rs"]
 mod support;
 
-use std::fs;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::fs::{self, File};
 use support::cluster::{Cluster, KEY, Timing, on_loopback};
 
 /// Every node.
@@ -24,11 +23,11 @@ const ALL: [usize; 5] = [0, 1, 2, 3, 4];
 /// Long enough for a machine that has one core less and runs other tests as well.
 const TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 1_500 };
 
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
-/// Waits for the other tests.
-fn alone() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
+/// Waits for the other tests. Each is a process, and all have the file of this program.
+fn alone() -> File {
+    let program = File::open("/proc/self/exe").expect("it runs");
+    program.lock().expect("a lock");
+    program
 }
 
 /// Five voters that seal their gossip, none of them started.

@@ -5,9 +5,11 @@
 //! `#[macro_use] extern crate ringrift_test;` and `fn main() { support::harness::run(); }`.
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use rustix::process::{Signal, set_parent_process_death_signal};
+use serde::{Deserialize, Serialize};
 use std::env;
 use std::fs;
-use std::panic::resume_unwind;
+use std::panic::{catch_unwind, resume_unwind};
 use std::process::Command;
 use std::thread;
 
@@ -31,8 +33,8 @@ const SLOW: [&str; 7] = [
     "::page::",
 ];
 
-/// The code of these tests ends whatever its process has started, so each has a process of its own.
-const ALONE: &str = "::work::";
+/// The first argument of a process that [`become_test`] turns into one test.
+const ONE_TEST: &str = "--one-test";
 
 /// A function under `#[test]`.
 pub struct Test {
@@ -100,25 +102,58 @@ pub fn complete(name: &str, function: fn()) -> Result<(), String> {
 impl Test {
     /// The same for `libtest_mimic`, which prints a reason only of tests that end with one: so a test that is ignored
     /// until asked for counts as ignored there only once it is asked for.
-    fn trial(&'static self, asked_for: bool, is_alone: bool) -> Trial {
+    fn trial(&'static self, asked_for: bool) -> Trial {
         let name = self.name.split_once("::").map_or(self.name, |(_crate, name)| name);
         let run = move || match self.ignored {
             Some(reason) if !asked_for => Ok(Completion::ignored_with(reason)),
-            None if self.name.contains(ALONE) && !is_alone => run_alone(name),
-            _ => Ok(complete(name, self.function)
-                .map_or_else(Completion::ignored_with, |()| Completion::Completed)),
+            _ => run_alone(self.name),
         };
         Trial::ignorable_test(name, run).with_ignored_flag(asked_for && self.ignored.is_some())
     }
 }
 
-/// Runs a test in a process of its own.
+/// How a test has ended, as its process tells the harness.
+#[derive(Serialize, Deserialize)]
+enum Verdict {
+    Passed,
+    Ignored(String),
+    Failed(String),
+}
+
+/// Runs a test in a process of its own. That is faster than one process with the threads and open files of all, and the
+/// code in `src/work` ends every child of its process.
 fn run_alone(name: &str) -> Result<Completion, Failed> {
-    let output = Command::new(env::current_exe()?).args([name, "--exact"]).output()?;
-    if output.status.success() {
-        return Ok(Completion::Completed);
+    let report = tempfile::NamedTempFile::new()?;
+    // This very file, also when cargo has built another in its place.
+    let mut command = Command::new("/proc/self/exe");
+    let status = command.args([ONE_TEST, name]).arg(report.path()).status()?;
+    match serde_json::from_reader(report.as_file()) {
+        Ok(Verdict::Passed) => Ok(Completion::Completed),
+        Ok(Verdict::Ignored(why)) => Ok(Completion::ignored_with(why)),
+        Ok(Verdict::Failed(why)) => Err(why.into()),
+        Err(_) => Err(format!("its process ended too early, with {status}").into()),
     }
-    Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
+}
+
+/// Runs the test and exits, if [`run_alone`] has started this process.
+fn become_test() {
+    let words: Vec<_> = env::args_os().collect();
+    let [_, first, name, report] = words.as_slice() else { return };
+    if first != ONE_TEST {
+        return;
+    }
+    set_parent_process_death_signal(Some(Signal::KILL)).expect("any process may ask for it");
+    let test = inventory::iter::<Test>().find(|test| name == test.name).expect("a test");
+    let verdict = match scratch::around(|| catch_unwind(|| complete(test.name, test.function))) {
+        Ok(Ok(())) => Verdict::Passed,
+        Ok(Err(lack)) => Verdict::Ignored(lack),
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            Verdict::Failed(text.or(panic.downcast_ref().copied()).unwrap_or("a panic").to_owned())
+        }
+    };
+    fs::write(report, serde_json::to_vec(&verdict).expect("plain data")).expect("a file");
+    std::process::exit(0);
 }
 
 /// With Rust's own harness this is the only test that runs.
@@ -130,6 +165,7 @@ fn the_crate_has_this_harness() {
 /// Runs the tests of the crate that the command line asks for.
 pub fn run() -> ! {
     net::become_program();
+    become_test();
     net::become_root();
     let mut arguments = Arguments::from_args();
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -141,6 +177,6 @@ pub fn run() -> ! {
     // nothing should be left that all others have to wait for.
     let is_slow = |test: &Test| SLOW.iter().any(|module| test.name.contains(module));
     tests.sort_by_key(|test| fnv1a(test.name.bytes()) >> u32::from(is_slow(test)));
-    let trials = tests.into_iter().map(|test| test.trial(asked_for, arguments.exact)).collect();
-    scratch::around(|| libtest_mimic::run(&arguments, trials)).exit()
+    let trials = tests.into_iter().map(|test| test.trial(asked_for)).collect();
+    libtest_mimic::run(&arguments, trials).exit()
 }

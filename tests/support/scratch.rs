@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 
 use super::{PATIENCE, net, within};
 
-/// Runs `tests` with a temporary directory of their own, and removes all that they leave in it. Threads that exist already
+/// Runs `test` with a temporary directory of its own, and removes all that it leaves there. Threads that exist already
 /// do not see its files.
-pub fn around<T>(tests: impl FnOnce() -> T) -> T {
+pub fn around<T>(test: impl FnOnce() -> T) -> T {
     let disk = tempfile::Builder::new().prefix("ringrift-tests-").tempdir().expect("a directory");
     let memory = disk.path().join("ram");
     fs::create_dir(&memory).expect("a directory");
     // A user who may not mount has no hosts either, so the tests with leases are ignored.
     let is_mounted = mount_memory(&memory).is_ok();
     tempfile::env::override_temp_dir(&memory).expect("no test has asked for it before");
-    let result = tests();
+    let result = test();
     if is_mounted {
         unmount(&memory, UnmountFlags::DETACH).expect("this process has mounted it");
     }
