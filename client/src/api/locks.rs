@@ -118,3 +118,68 @@ pub struct LockInfo {
     /// The nodes that wait for it, the first in turn first.
     pub waiting: Vec<String>,
 }
+
+/// The body of `POST /locks/NAME`: a [`LockRequest`] with the fields added after 0.2.0, which a 0.2.0 node ignores.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExtendedLockRequest {
+    /// The fields that every release understands.
+    #[serde(flatten)]
+    pub base: LockRequest,
+    /// How long the lock outlives its last renewal, from 2 to 3600. By default the leader chooses 13 s plus the grace
+    /// period, or more if its lease is so long that a failover would take longer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_seconds: Option<f64>,
+    /// How long the holder needs to stop its work; 2 by default. It must be shorter than `ttl_seconds`, and without
+    /// `ttl_seconds` it extends the default TTL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grace_seconds: Option<f64>,
+    /// How long the node keeps trying to reach a leader, in addition to `wait_seconds`; at most 60.
+    ///
+    /// Setting it also raises the limit of `wait_seconds` from 10 to 60, and makes the node withdraw a waiting request
+    /// when the connection closes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<f64>,
+    /// With `once_within_seconds`: when the job was invoked, by the caller's wall clock, in seconds since the Unix
+    /// epoch. Defaults to the current time less `waited_seconds`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub due_unix: Option<f64>,
+    /// With `once_within_seconds`: run the job even if it has already run in this window.
+    #[serde(skip_serializing_if = "is_false")]
+    pub force: bool,
+    /// With `once_within_seconds`: do not repeat a run that was interrupted, lost or could not start.
+    #[serde(skip_serializing_if = "is_false")]
+    pub no_retry: bool,
+    /// With `token` or `ended`: how this attempt's job ended, one of `finished`, `interrupted` and `not_started`.
+    /// Reporting an outcome never acquires a lock. `done` alone means `finished`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<String>,
+    /// With `outcome`: the command's exit status.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exit_status: Option<u8>,
+}
+
+/// The response to `POST /locks/NAME`: a [`LockResponse`] with the fields added after 0.2.0.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExtendedLockResponse {
+    /// The fields that every release sends.
+    #[serde(flatten)]
+    pub base: LockResponse,
+    /// With `yours`: the TTL in effect. `seconds_left` differs from it, because it includes the time that the request
+    /// waited and excludes an allowance for clock drift. Absent if the node runs 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_seconds: Option<f64>,
+    /// With `yours`: a voter that runs 0.2.0, which limits the TTL to the leader's lease plus 3 s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limited_by: Option<String>,
+    /// With `done`: the run that makes this one unnecessary. Its outcome is `finished` unless `no_retry` applies. Absent
+    /// if the node or the leader runs 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run: Option<super::JobRun>,
+    /// With `done`: this node has already asked for the same run, which suggests that the window is too wide.
+    #[serde(skip_serializing_if = "is_false")]
+    pub repeated: bool,
+}

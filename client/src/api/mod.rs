@@ -25,6 +25,7 @@
 //! - A field that is added later gets `#[serde(default)]`, so that a new client can read the answer of an old node.
 
 mod election;
+mod jobs;
 mod locks;
 mod members;
 mod old;
@@ -39,7 +40,10 @@ pub use election::{
     ElectionEnd, ElectionRecord, ElectionStatusResponse, LeaseInfo, PreemptionInfo, PromiseInfo,
     RankedVoter, Reasons, VoterWord,
 };
-pub use locks::{LockInfo, LockRequest, LockResponse, LocksResponse};
+pub use jobs::{JobInfo, JobRun, JobsResponse};
+pub use locks::{
+    ExtendedLockRequest, ExtendedLockResponse, LockInfo, LockRequest, LockResponse, LocksResponse,
+};
 pub use members::{
     Accusation, LinkInfo, MemberInfo, MembersResponse, ProbeCounts, RefutationInfo, SuspicionInfo,
     VoterReachability,

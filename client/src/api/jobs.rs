@@ -1,0 +1,54 @@
+//! `GET /jobs`: the recorded runs of `once` jobs.
+
+use serde::{Deserialize, Serialize};
+
+/// The response to `GET /jobs` and `GET /jobs/NAME`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobsResponse {
+    /// The leader that answered.
+    pub leader_id: String,
+    /// The leader's term.
+    pub term: u64,
+    /// The jobs, sorted by name and then by user.
+    pub jobs: Vec<JobInfo>,
+}
+
+/// The history of one job. Each user has a separate history for a name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobInfo {
+    /// The name of the job, which is also the name of its lock.
+    pub job: String,
+    /// The user who ran it. Callers that the node cannot identify count as `root`.
+    pub user: String,
+    /// When the latest run that exited with status 0 ended, in seconds since the Unix epoch.
+    pub last_success_unix: Option<f64>,
+    /// Up to ten runs, newest first.
+    pub runs: Vec<JobRun>,
+}
+
+/// One run of a job. Times are by the wall clock of the machine that ran it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobRun {
+    /// The node that ran it.
+    pub node: String,
+    /// The user who ran it.
+    pub user: String,
+    /// The fencing token of its lock.
+    pub token: u64,
+    /// When `once` was invoked, in seconds since the Unix epoch.
+    pub due_unix: f64,
+    /// When the lock was granted, in seconds since the Unix epoch.
+    pub started_unix: f64,
+    /// How long it ran, or has been running. Unknown for a run that was lost.
+    pub duration_seconds: Option<f64>,
+    /// `running`, `finished`, `interrupted`, `not_started`, or `lost` if its lock expired without a report.
+    pub outcome: String,
+    /// The command's exit status, or 128 plus the signal that killed it. Clients of 0.2.0 report none.
+    pub exit_status: Option<u8>,
+}
