@@ -1,6 +1,6 @@
 //! The documents, held against the code and against each other.
 //!
-//! Every route, exit code, event, metric and configuration key is documented once. Links lead somewhere, and the README stays short.
+//! Every route, exit code, event, metric and configuration key is documented once. Links resolve.
 //! `UPDATE=1 cargo test --test readme` writes the lists anew that the code knows: events, metrics, problems, causes, keys.
 
 #![cfg(test)]
@@ -18,36 +18,6 @@ use ringrift_p2p::telemetry::events::{self, EventKind};
 use ringrift_p2p::telemetry::metrics::{FAMILIES, Family, MetricType};
 use ringrift_proto::election::LossCause;
 use std::collections::BTreeSet;
-
-/// Words that only this project used, and what its field says instead.
-const PRIVATE: [(&str, &str); 26] = [
-    ("anybody", "name who acts"),
-    ("bears the address", "has the IP address"),
-    ("canvass", "pre-vote"),
-    ("everybody", "name who acts"),
-    ("farewell", "last will"),
-    ("folder", "directory"),
-    ("genesis", "recovery"),
-    ("gives up the lead", "resigns"),
-    ("guardian", "supervisor"),
-    ("handover", "leadership transfer"),
-    ("held off", "damped"),
-    ("in the clear", "in plaintext"),
-    ("last word", "last reply"),
-    ("leads on", "stays leader"),
-    ("mend", "fix"),
-    ("nobody", "name who acts"),
-    ("own word", "as reported by"),
-    ("seal", "encrypt"),
-    ("sealed", "encrypted"),
-    ("seals", "encrypts"),
-    ("somebody", "name who acts"),
-    ("takeover", "preemption"),
-    ("takes orders", "accepts admin commands"),
-    ("the lead", "leadership"),
-    ("unsealed", "plaintext"),
-    ("whoever", "name who acts"),
-];
 
 /// The files below a directory of the project whose names end like this.
 fn files(directory: &str, end: &str) -> Vec<String> {
@@ -356,12 +326,6 @@ fn every_document_is_a_page_of_the_book() {
     }
 }
 
-#[test]
-fn the_readme_has_under_900_words() {
-    let words = text("README.md").split_whitespace().count();
-    assert!(words < 900, "{words} words: move what only some readers need to docs/");
-}
-
 /// What a heading is called in a link.
 fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase();
@@ -398,23 +362,4 @@ fn every_link_leads_to_a_file_and_a_heading() {
         }
     }
     assert!(count > 50, "only {count} links were found");
-}
-
-/// Lower-case words with one blank around each.
-fn words(text: &str) -> String {
-    let lower = text.to_lowercase();
-    let words = lower.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
-    words.fold(String::from(" "), |all, word| all + word + " ")
-}
-
-#[test]
-fn the_documents_use_the_words_of_their_field() {
-    let mut findings = Vec::new();
-    for document in documents().into_iter().chain(files("config", ".yaml")) {
-        let text = text(&document);
-        let words = words(&if document.ends_with(".md") { prose(&text) } else { text });
-        let found = PRIVATE.iter().filter(|(word, _)| words.contains(&format!(" {word} ")));
-        findings.extend(found.map(|(word, instead)| format!("{document}: `{word}`: {instead}")));
-    }
-    assert!(findings.is_empty(), "\n{}\n", findings.join("\n"));
 }

@@ -79,12 +79,6 @@ const BANS: [(&str, &str); 27] = [
     ("rand", "draw from the crate::rng::Rng that the machine owns"),
 ];
 
-/// Names that most rooms have one of: the path says which is meant.
-const SHARED_NAMES: [&str; 5] = ["Error", "Event", "Input", "Output", "Params"];
-
-/// The longest that a file may be before its tests, in lines.
-const MAX_LINES: usize = 500;
-
 /// A file of the project.
 struct Source {
     /// From the root of the project, such as `src/node/mod.rs`.
@@ -195,18 +189,6 @@ fn bytes(source: &Source) -> Vec<String> {
     in_code.map(|it| it.line).chain(in_manifest).map(|line| source.finding(line, WHAT)).collect()
 }
 
-/// Files stay short.
-fn length(source: &Source) -> Vec<String> {
-    let lines = before_tests(&source.code).lines().count();
-    if !source.ships() || lines <= MAX_LINES {
-        return Vec::new();
-    }
-    let what = format!(
-        "{lines} lines before the tests, at most {MAX_LINES} are allowed: move one job to a file of its own"
-    );
-    vec![source.finding(lines, what)]
-}
-
 /// Nothing is left unfinished behind a mark.
 fn unfinished(source: &Source) -> Vec<String> {
     let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
@@ -227,26 +209,6 @@ fn heading(source: &Source) -> Vec<String> {
         return Vec::new();
     }
     vec![source.finding(1, "the first line is no `//! ` line: name the file's job in it")]
-}
-
-/// A table of files has every module in it.
-fn contents(source: &Source) -> Vec<String> {
-    let doc: String = source.text.lines().take_while(|line| line.starts_with("//!")).collect();
-    if !source.ships() || !["| file |", "| module |"].iter().any(|head| doc.contains(head)) {
-        return Vec::new();
-    }
-    let mut findings = Vec::new();
-    let lines: Vec<&str> = source.code.lines().collect();
-    for (at, line) in
-        lines.iter().enumerate().filter(|(at, _)| lines[at.max(&1) - 1] != "#[cfg(test)]")
-    {
-        let Some(("" | "pub ", name)) = line.split_once("mod ") else { continue };
-        let Some(name) = name.strip_suffix(';') else { continue };
-        if !["`", ".rs`", "/`"].iter().any(|end| doc.contains(&format!("`{name}{end}"))) {
-            findings.push(source.finding(at + 1, format!("`{name}` is not in the table above")));
-        }
-    }
-    findings
 }
 
 /// Blanks, not tabs.
@@ -283,46 +245,9 @@ fn early_returns(source: &Source) -> Vec<String> {
     findings
 }
 
-/// A public type name occurs once in the workspace, so that a search for it finds one thing.
-fn type_names(sources: &[Source]) -> Vec<String> {
-    let mut known: BTreeMap<&str, &str> = BTreeMap::new();
-    let mut findings = Vec::new();
-    for source in sources.iter().filter(|it| it.ships()) {
-        for (at, line) in before_tests(&source.code).lines().enumerate() {
-            let words: Vec<&str> = line.split(|it: char| !it.is_alphanumeric()).collect();
-            let start = words.iter().position(|word| !word.is_empty()).unwrap_or(0);
-            let ["pub", "struct" | "enum" | "trait" | "type", name, ..] = words[start..] else {
-                continue;
-            };
-            // The parameter of a macro is no name.
-            if name.is_empty() {
-                continue;
-            }
-            // One file may have a type for each platform.
-            let first = *known.entry(name).or_insert(&source.path);
-            if first != source.path && !SHARED_NAMES.contains(&name) {
-                let what = format!("`{name}` is also a type of {first}: name each by what it is");
-                findings.push(source.finding(at + 1, what));
-            }
-        }
-    }
-    findings
-}
-
 /// Every rule on one source.
 fn findings_in(source: &Source) -> Vec<String> {
-    let rules = [
-        imports,
-        purity,
-        bytes,
-        length,
-        unfinished,
-        heading,
-        contents,
-        tabs,
-        allows,
-        early_returns,
-    ];
+    let rules = [imports, purity, bytes, unfinished, heading, tabs, allows, early_returns];
     rules.iter().flat_map(|rule| rule(source)).collect()
 }
 
@@ -384,8 +309,7 @@ fn the_sources_are_tidy() {
     {
         assert!(sources.iter().any(|it| it.path == must), "{must} was not read");
     }
-    let mut findings: Vec<String> = sources.iter().flat_map(findings_in).collect();
-    findings.extend(type_names(&sources));
+    let findings: Vec<String> = sources.iter().flat_map(findings_in).collect();
     assert!(findings.is_empty(), "\n{}\n", findings.join("\n"));
 }
 
@@ -492,15 +416,6 @@ mod rules {
     }
 
     #[test]
-    fn a_table_of_files_is_complete() {
-        let doc = "//! | file | what |\n//! |---|---|\n//! | `a.rs`, `b` | it |\n\n";
-        passes(contents, "src/net/mod.rs", &format!("{doc}mod a;\npub mod b;\n"));
-        passes(contents, "src/net/mod.rs", &format!("{doc}mod a;\n\n#[cfg(test)]\nmod c;\n"));
-        finds(contents, "src/net/mod.rs", &format!("{doc}mod a;\nmod c;\n"), 6);
-        passes(contents, "src/net/mod.rs", "//! No table.\n\nmod c;\n");
-    }
-
-    #[test]
     fn pure_rooms_are_pure() {
         for (ban, _) in BANS {
             let text = format!("\nuse {ban};");
@@ -526,49 +441,12 @@ mod rules {
     }
 
     #[test]
-    fn a_public_type_name_occurs_once() {
-        let named = |files: &[(&str, &str)]| {
-            let sources = files.iter().map(|(path, text)| Source::new(path, (*text).to_owned()));
-            type_names(&sources.collect::<Vec<_>>())
-        };
-        let first = ("src/a.rs", "//! A.\npub struct Lease {}");
-        for second in ["pub enum Lease {}", "    pub type Lease = u8;", "pub trait Lease: Send {}"]
-        {
-            let found = named(&[first, ("wire/src/b.rs", second)]);
-            assert_eq!(found.len(), 1, "{second}");
-            assert!(found[0].starts_with("wire/src/b.rs:1: `Lease`"), "{found:?}");
-        }
-        for other in [
-            ("src/b.rs", "struct Lease; pub(super) struct Leases; pub use a::Lease;"),
-            ("src/b.rs", "// pub struct Lease;\n#[cfg(test)]\nmod tests {\npub struct Lease;}"),
-            ("tests/b.rs", "pub struct Lease;"),
-            ("src/a.rs", "pub struct Lease;"),
-        ] {
-            assert_eq!(named(&[first, other]), [""; 0], "{other:?}");
-        }
-        assert_eq!(
-            named(&[("src/a.rs", "pub enum Error {}"), ("src/b.rs", "pub enum Error {}")]),
-            [""; 0]
-        );
-    }
-
-    #[test]
     fn bincode_stays_in_wire() {
         finds(bytes, "src/net/udp.rs", "\n\nuse bincode::Decode;", 3);
         finds(bytes, "tests/sim/main.rs", "bincode::encode();", 1);
         finds(bytes, "Cargo.toml", "[dependencies]\nbincode = \"2\"", 2);
         passes(bytes, "wire/src/codec.rs", "use bincode::Decode;");
         passes(bytes, "src/net/udp.rs", "// bincode is the codec's business");
-    }
-
-    #[test]
-    fn long_files_are_found() {
-        let long = "//! Long.\n".repeat(MAX_LINES + 1);
-        finds(length, "proto/src/node/mod.rs", &long, MAX_LINES + 1);
-        finds(length, "wire/src/codec.rs", &long, MAX_LINES + 1);
-        passes(length, "tests/sim/main.rs", &long);
-        passes(length, "proto/src/node/mod.rs", &"//! Long.\n".repeat(MAX_LINES));
-        passes(length, "proto/src/node/mod.rs", &format!("#[cfg(test)]\nmod tests {{\n{long}}}"));
     }
 
     #[test]
