@@ -19,6 +19,8 @@
 #![warn(missing_docs)]
 
 pub mod api;
+#[doc(hidden)]
+pub mod attempt;
 mod connection;
 mod events;
 mod leader;
