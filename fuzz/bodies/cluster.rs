@@ -318,7 +318,9 @@ impl Cluster {
             match output {
                 Output::Persist { number, write } => {
                     match write {
-                        Write::Record(record) => state.record = Some(record),
+                        Write::Record { record, store } => {
+                            (state.record, state.store) = (Some(record), store)
+                        }
                         Write::Promise(promise) => state.promise = promise,
                     }
                     let process = state.boot.nonce;

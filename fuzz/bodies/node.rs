@@ -530,7 +530,7 @@ impl Account {
 
     fn persisted(&mut self, done: bool) {
         let Some((number, write)) = self.pending.pop_front() else { return };
-        if let (true, Write::Record(record)) = (done, write) {
+        if let (true, Write::Record { record, .. }) = (done, write) {
             self.durable = Some(record);
         }
         self.feed(Input::Persisted(Persisted { number, done }));
@@ -599,7 +599,7 @@ impl Account {
     }
 
     fn on_persist(&mut self, number: u64, write: Write) {
-        if let Write::Record(record) = &write {
+        if let Write::Record { record, .. } = &write {
             self.check_voters(record);
             let old = &self.written;
             assert!(record.term >= old.term, "the term falls from {} to {}", old.term, record.term);

@@ -50,9 +50,7 @@ use std::path::{Path, PathBuf};
 pub use error::StoreError;
 use error::io_error;
 use promise::{PromiseFile, Proof};
-use ringrift_proto::election::record::{
-    Promise, Restored, RestoredPromise, VoteRecord, renewed_store,
-};
+use ringrift_proto::election::record::{Promise, Restored, RestoredPromise, VoteRecord};
 use ringrift_proto::hash::fnv1a;
 use ringrift_proto::time::Instant;
 use slot::{Medium, Slot, Slots};
@@ -122,23 +120,18 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Puts the record on stable storage, in the newest form that belongs to this version of the
+    /// Puts the record and the store number on stable storage, in the newest form that belongs to this version of the
     /// formats or an older one. So while a voter is left that cannot read a later version, this node can
     /// go back to it, too.
     ///
     /// # Errors
     /// It is not known to be there, or not known to be what the next start will find; the record
     /// before it still is.
-    pub fn write_record(&mut self, record: VoteRecord, version: u8) -> io::Result<()> {
+    pub fn write_record(&mut self, record: VoteRecord, store: u64, version: u8) -> io::Result<()> {
         self.location.verify()?;
         self.slots.write(|next| {
             next.raise_version(version);
-            let votes = |record: &VoteRecord| {
-                record.voters.voters().iter().any(|voter| voter.store == next.store)
-            };
-            if next.record.as_ref().is_some_and(votes) && !votes(&record) {
-                next.store = renewed_store(next.store, next.boot.nonce);
-            }
+            next.store = store;
             next.record = Some(record);
         })?;
         if let Some(file) = &mut self.promise {

@@ -20,7 +20,7 @@
 //! | 203..1013 | room for nine voters: name, number of the vote store, IPv6 address and port |
 //! | 1013..1077 | Unix time of the last eight starts after a crash, newest first, 0 for none |
 //! | 1077..1085 | FNV-1a hash of the name of the node that owns the store |
-//! | 1085..1093 | the number of the store: random, and never changed |
+//! | 1085..1093 | the number of the store: random; redrawn when the node joins or leaves the voters |
 //! | 1093..1101 | the cluster of the voter set |
 //! | 1532..1536 | CRC32 of all before it |
 //!

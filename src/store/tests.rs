@@ -62,7 +62,7 @@ impl Bench {
     fn used(record: VoteRecord, promised: Option<Promise>) -> Self {
         let mut bench = Self::new();
         let mut opened = bench.open().unwrap();
-        opened.store.write_record(record, 1).unwrap();
+        opened.store.write_record(record, STORE, 1).unwrap();
         if let Some(promise) = promised {
             opened.store.write_promise(Some(promise)).unwrap();
         }
@@ -124,12 +124,14 @@ fn a_restart_finds_record_and_exact_promise_and_may_release() {
 fn a_restart_finds_what_the_thread_has_written() {
     let mut bench = Bench::new();
     let mut store = bench.open().unwrap().store;
-    for write in [Write::Record(record(7)), Write::Promise(Some(promise(7)))] {
+    for write in
+        [Write::Record { record: record(7), store: STORE + 1 }, Write::Promise(Some(promise(7)))]
+    {
         worker::Disk::write(&mut store, write, 1).unwrap();
     }
     drop(store);
-    let Restored { record: found, promise: promised, .. } = bench.open().unwrap().restored;
-    assert_eq!(found, Some(record(7)));
+    let Restored { record: found, promise: promised, store, .. } = bench.open().unwrap().restored;
+    assert_eq!((found, store), (Some(record(7)), STORE + 1));
     assert_eq!(promised, RestoredPromise::Exact(Some(promise(7))));
 }
 
@@ -226,7 +228,7 @@ fn an_older_store_in_the_place_of_a_newer_one_is_refused_and_left_as_it_is() {
     let mut bench = Bench::used(record(7), None);
     let backup = fs::read(bench.votes()).unwrap();
     let mut opened = bench.open().unwrap();
-    opened.store.write_record(record(8), 1).unwrap();
+    opened.store.write_record(record(8), STORE, 1).unwrap();
     drop(opened);
     fs::write(bench.votes(), &backup).unwrap();
     let error = bench.open().unwrap_err();
@@ -278,7 +280,7 @@ fn a_torn_slot_is_ignored_unless_it_was_durable() {
         {
             // The start put record 7 into slot 0, and record 8 goes into slot 1.
             let mut opened = bench.open().unwrap();
-            opened.store.write_record(record(8), 1).unwrap();
+            opened.store.write_record(record(8), STORE, 1).unwrap();
         }
         let mut content = fs::read(bench.votes()).unwrap();
         content[damaged * STRIDE + 100] ^= 1;
@@ -371,15 +373,15 @@ fn a_record_is_not_written_to_a_file_that_the_next_start_would_not_find() {
     let mut store = bench.open().unwrap().store;
     let aside = bench.dir.path().join("aside");
     fs::rename(bench.data_dir(), &aside).unwrap();
-    let error = store.write_record(record(8), 1).unwrap_err();
+    let error = store.write_record(record(8), STORE, 1).unwrap_err();
     assert!(error.to_string().contains("was removed"), "{error}");
     fs::create_dir(bench.data_dir()).unwrap();
     fs::copy(aside.join("votes"), bench.votes()).unwrap();
-    let error = store.write_record(record(8), 1).unwrap_err();
+    let error = store.write_record(record(8), STORE, 1).unwrap_err();
     assert!(error.to_string().contains("was replaced"), "{error}");
     fs::remove_dir_all(bench.data_dir()).unwrap();
     fs::rename(&aside, bench.data_dir()).unwrap();
-    store.write_record(record(8), 1).unwrap();
+    store.write_record(record(8), STORE, 1).unwrap();
     drop(store);
     assert_eq!(bench.open().unwrap().restored.record, Some(record(8)));
 }

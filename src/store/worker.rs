@@ -50,7 +50,7 @@ pub trait Disk: Send + 'static {
 impl Disk for Store {
     fn write(&mut self, write: Write, version: u8) -> io::Result<()> {
         match write {
-            Write::Record(record) => self.write_record(record, version),
+            Write::Record { record, store } => self.write_record(record, store, version),
             Write::Promise(promise) => self.write_promise(promise),
         }
     }
@@ -85,7 +85,7 @@ fn run(disk: &mut impl Disk, queue: &Receiver<WriteRequest>, answers: &mpsc::Sen
 /// Writes the newest request of each kind, which makes the earlier ones obsolete, and answers them
 /// all.
 fn write_batch(disk: &mut impl Disk, batch: &[WriteRequest]) -> Vec<WriteResult> {
-    let is_record = |request: &WriteRequest| matches!(request.write, Write::Record(_));
+    let is_record = |request: &WriteRequest| matches!(request.write, Write::Record { .. });
     let mut answers = Vec::with_capacity(batch.len());
     let mut kinds: Vec<bool> = batch.iter().map(is_record).collect();
     kinds.dedup();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     fn record(term: u64) -> Write {
-        Write::Record(VoteRecord { term, ..VoteRecord::new(Duration::ZERO) })
+        Write::Record { record: VoteRecord { term, ..VoteRecord::new(Duration::ZERO) }, store: 1 }
     }
 
     fn promise(term: u64) -> Write {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::fs::Permissions;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 use tempfile::TempDir;
@@ -468,4 +468,56 @@ fn a_cluster_that_has_lost_its_majority_goes_on_after_a_word_of_the_operator() {
         site.start(node);
     }
     site.wait_voters(&["a", "b", "c"]);
+}
+
+/// `d` is imaged as a standby, becomes a voter, is cut off and is removed. A machine that starts from the image is
+/// added under the same name. The original then returns on the minority side of a partition.
+#[test]
+fn image_of_a_standby_does_not_share_its_vote() {
+    let (mut site, _) = Site::running(2, 4, "");
+    let (original, image) = (3, site.dir.path().join("image"));
+    let restore = |from: &Path, to: &Path| {
+        std::fs::create_dir_all(to).expect("a directory");
+        std::fs::copy(from.join("votes"), to.join("votes")).expect("a copy");
+    };
+    let role = |site: &Site, expected: &str| {
+        wait_for(expected, || {
+            let status = site.get(original, "/status")?.1;
+            (status["role"] == expected && status["leader_id"].is_string()).then_some(())
+        });
+    };
+    role(&site, "observer");
+    site.kill(original);
+    restore(&site.data(original), &image);
+    site.start(original);
+    site.done(0, &["add", "d"]);
+    role(&site, "follower");
+
+    // The original keeps its disk while it is away. The image runs at the same address.
+    site.kill(original);
+    site.done(0, &["remove", "d", "--yes"]);
+    let disk = site.dir.path().join("original");
+    std::fs::rename(site.data(original), &disk).expect("its directory");
+    restore(&image, &site.data(original));
+    site.start(original);
+    role(&site, "observer");
+    site.done(0, &["add", "d"]);
+    role(&site, "follower");
+    let version = wait_for("a version", || site.version());
+    wait_for("b to store the voter set", || {
+        site.get(1, "/voters").filter(|(_, voters)| voters["version"] == version)
+    });
+
+    // `a` and the image are a majority on the far side, so `b` and the original must not be one.
+    site.kill(0);
+    site.kill(original);
+    std::fs::remove_dir_all(site.data(original)).expect("its directory");
+    std::fs::rename(&disk, site.data(original)).expect("the original disk");
+    wait_for("the lease to end", || site.leader().is_none().then_some(()));
+    site.start(original);
+    wait_for("b to reject the original's store", || {
+        assert_eq!(site.leader(), None, "the original votes in place of the image");
+        let status = site.get(1, "/status")?.1;
+        status["no_leader_reason"].as_str()?.contains("without their vote store: d").then_some(())
+    });
 }

@@ -18,6 +18,12 @@ use crate::setup::{ADDRESS, NOW, id};
 
 /// A lease in ticks.
 const LEASE: u8 = 2;
+const MAX_PROCESSES: usize = 5;
+/// The store numbers at the start and after a wipe. Drawn numbers stay between the two.
+const FIRST_STORE: u16 = 1;
+const WIPED_STORE: u16 = 10_000;
+/// The nonce of a process that runs on a copied disk: it draws other numbers than the original.
+const COPY_NONCE: u8 = 101;
 
 /// A rule of the voter set that is taken away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +38,8 @@ enum Broken {
     PromiseForgotten,
     /// A voter is a name, whatever has become of its disk.
     NameAlone,
+    /// An invited node keeps the store number that is on its disk.
+    InvitedKeepsNumber,
     /// A restarted voter finds the set before its last one.
     SetForgotten,
     /// A leader trusts its lease for as long as it asked for.
@@ -72,17 +80,17 @@ enum Step {
     Act(Action),
     /// All that is on its way from one to the other arrives.
     Hand(u8, u8),
+    /// Every packet on its way to this process is lost.
+    Lose(u8),
 }
 
-/// A voter set in four bytes.
+/// A compact voter set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Voters {
     term: u8,
     version: u8,
-    /// One bit for each voter.
-    members: u8,
-    /// Those with their second vote store.
-    renewed: u8,
+    /// The store number of each voter; 0 for a non-voter.
+    stores: [u16; MAX_PROCESSES],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,7 +98,7 @@ struct Sent {
     from: u8,
     to: u8,
     nonce: u8,
-    store: u8,
+    store: u16,
     set: Voters,
     body: Body,
 }
@@ -123,7 +131,7 @@ enum Action {
 struct Process {
     core: Core,
     nonce: u8,
-    store: u8,
+    store: u16,
     disk: VoteRecord,
     file: Option<Promise>,
     /// The set before the last one; kept only where it is forgotten.
@@ -143,32 +151,24 @@ fn small(number: u64) -> u8 {
     u8::try_from(number).expect("the model's numbers are small")
 }
 
-fn bits(members: &[u8]) -> u8 {
-    members.iter().fold(0, |bits, member| bits | 1 << member)
+fn store_number(number: u64) -> u16 {
+    u16::try_from(number).expect("the model's store numbers are small")
 }
 
 impl Voters {
     fn of(set: &VoterSet) -> Self {
-        let of = |store: u64| {
-            let with = |process: &u8| set.has(id(*process), store);
-            bits(&(0..8).filter(with).collect::<Vec<_>>())
-        };
-        let VoterSetId { term, version } = set.id;
-        let (first, renewed) = (of(1), of(2));
-        Self {
-            term: small(term),
-            version: small(version.into()),
-            members: first | renewed,
-            renewed,
-        }
+        let store = |process: usize| set.get(id(small(process as u64))).map(|voter| voter.store);
+        let stores = core::array::from_fn(|process| store(process).map_or(0, store_number));
+        Self { term: small(set.id.term), version: small(set.id.version.into()), stores }
     }
 
     fn set(self) -> VoterSet {
-        let voter = |process: u8| {
-            let store = if self.renewed & 1 << process == 0 { 1 } else { 2 };
-            Voter { id: id(process), store, address: ADDRESS }
+        let members = (0..).zip(self.stores).filter(|&(_, store)| store != 0);
+        let voter = |(process, store): (u8, u16)| Voter {
+            id: id(process),
+            store: store.into(),
+            address: ADDRESS,
         };
-        let members = (0..8).filter(|process| self.members & 1 << process != 0);
         VoterSet::new(self.id(), members.map(voter))
     }
 
@@ -260,7 +260,7 @@ impl Change {
         &self,
         me: u8,
         nonce: u8,
-        store: u8,
+        store: u16,
         disk: Option<VoteRecord>,
         promise: RestoredPromise,
     ) -> Process {
@@ -279,10 +279,12 @@ impl Change {
     fn first(&self) -> State {
         let process = |(me, (members, version)): (u8, &(Vec<u8>, u32))| {
             let version = small((*version).into());
-            let voters = Voters { term: 0, version, members: bits(members), renewed: 0 };
+            let mut voters = Voters { term: 0, version, stores: [0; MAX_PROCESSES] };
+            members.iter().for_each(|&member| voters.stores[usize::from(member)] = FIRST_STORE);
             let record = VoteRecord::new(length(LEASE));
             let record = VoteRecord { voters: Arc::new(voters.set()), ..record };
-            self.process(me, 1, 1, Some(record), RestoredPromise::Exact(None))
+            let nonce = if self.name(me) == id(me) { 1 } else { COPY_NONCE };
+            self.process(me, nonce, FIRST_STORE, Some(record), RestoredPromise::Exact(None))
         };
         let terms = usize::try_from(self.terms).expect("few terms");
         State {
@@ -298,6 +300,7 @@ impl Change {
         let mut process = state.processes[usize::from(me)].clone();
         process.core.expire(NOW);
         let known = Arc::clone(process.core.voters());
+        let was_voter = process.core.is_voter();
         act(&mut process);
         if process.core.voters().id != known.id {
             if self.is(Broken::SetForgotten) {
@@ -307,9 +310,15 @@ impl Change {
                 forget_promise(&mut process, me);
             }
         }
+        let keeps_number = self.is(Broken::InvitedKeepsNumber) && !was_voter;
+        if !keeps_number {
+            process.store = store_number(process.core.store());
+        }
         self.carry_out(state, me, &mut process);
-        // Who was taken out of the voters has another vote store.
-        process.store = small(process.core.store());
+        if process.core.store() != u64::from(process.store) {
+            let Process { nonce, store, disk, file, .. } = process;
+            process = self.process(me, nonce, store, Some(disk), RestoredPromise::Exact(file));
+        }
         Self::normalise(state, me, &mut process, 0);
         state.processes[usize::from(me)] = process;
     }
@@ -319,7 +328,7 @@ impl Change {
             match output {
                 Output::Persist { number, write } => {
                     match write {
-                        Write::Record(record) => process.disk = record,
+                        Write::Record { record, .. } => process.disk = record,
                         Write::Promise(promise) => process.file = promise,
                     }
                     process.core.persisted(number, true);
@@ -337,7 +346,6 @@ impl Change {
                         _ => nothing,
                     };
                     let (nonce, store) = (process.nonce, process.store);
-                    let store = if self.is(Broken::NameAlone) { 1 } else { store };
                     let set = Voters::of(&set);
                     let hearers = (0..self.count()).filter(|&other| self.name(other) == to);
                     let sent = |to| Sent { from: me, to, nonce, store, set, body };
@@ -370,8 +378,11 @@ impl Change {
             Body::Ack { .. } if self.is(Broken::UnstoredCounts) => set = set.max(own),
             _ => {}
         }
-        let voters = (sent.set.members != 0).then(|| Arc::new(sent.set.set()));
-        let message = sent.body.message(set, sent.store.into(), voters);
+        let voters = Some(sent.set.set()).filter(|voters| !voters.is_empty()).map(Arc::new);
+        let listed = state.processes[usize::from(sent.to)].core.voters().get(from);
+        let listed = listed.filter(|_| self.is(Broken::NameAlone));
+        let store = listed.map_or(sent.store.into(), |voter| voter.store);
+        let message = sent.body.message(set, store, voters);
         self.step(state, sent.to, |process| {
             let core = &mut process.core;
             match &message {
@@ -392,7 +403,7 @@ impl Change {
         &self,
         state: &mut State,
         me: u8,
-        store: u8,
+        store: u16,
         disk: Option<VoteRecord>,
         promise: RestoredPromise,
     ) {
@@ -505,7 +516,9 @@ impl Change {
                     process.core.learn(&voters);
                 });
             }
-            Action::Wipe(me) => self.start(state, me, 2, None, RestoredPromise::Exact(None)),
+            Action::Wipe(me) => {
+                self.start(state, me, WIPED_STORE, None, RestoredPromise::Exact(None))
+            }
             Action::Reboot(me) => {
                 let Process { disk, store, .. } = state.processes[usize::from(me)].clone();
                 let promise = match self.broken {
@@ -564,6 +577,7 @@ impl Model for Change {
                     let done = self.act(&mut state, action.clone());
                     done.unwrap_or_else(|| panic!("{action:?} could not happen"));
                 }
+                Step::Lose(to) => state.packets.retain(|sent| sent.to != *to),
                 Step::Hand(from, to) => {
                     let on_the_way = |sent: &&Sent| (sent.from, sent.to) == (*from, *to);
                     let sent: Vec<Sent> =
@@ -608,7 +622,7 @@ impl Model for Change {
                     actions.push(Action::Learn(me, other));
                 }
             }
-            if self.wipe.contains(&me) && process.store == 1 {
+            if self.wipe.contains(&me) && process.store < WIPED_STORE {
                 actions.push(Action::Wipe(me));
             }
             if self.restart.contains(&me) && process.nonce == 1 {
@@ -856,6 +870,27 @@ fn mutation_a_copy_of_a_disk_counts_for_the_voter_that_was_taken_in_again() {
     };
     explore("a copied disk", change(None), 6);
     counterexample("a copy that counts", change(Some(Broken::NameAlone)), 8);
+}
+
+/// `d` is an image of `c` from when that was a standby. `c` joins, is cut off and is removed. The image joins
+/// under its name, and then `c` comes back on `b`'s side of a partition.
+#[test]
+fn mutation_an_invited_node_keeps_its_store_number() {
+    let joins = |change: Change, process| {
+        let change = change.after([Action::Invite(0, 2)]);
+        let change = Change { before: [change.before, hand(0, process)].concat(), ..change };
+        change.after([Action::Publish(0, 2)]).beating(0, &[1, process])
+    };
+    let change = |broken| {
+        let change = joins(Change { broken, copied: Some(2), ..led(4, AB) }, 2);
+        let change = change.after([Action::Publish(0, 2)]).beating(0, &[1]);
+        // The image starts only now, so it has missed the heartbeats that list `c` as a voter.
+        let change = Change { before: [change.before, vec![Step::Lose(3)]].concat(), ..change };
+        let change = joins(change, 3).after([Action::Tick]).beating(0, &[3]);
+        change.after([Action::Tick]).beating(0, &[3]).standing(&[1]).changing(&[])
+    };
+    explore("an image of a standby", change(None), 6);
+    counterexample("an image that keeps its number", change(Some(Broken::InvitedKeepsNumber)), 6);
 }
 
 /// The leader has added a voter, whose clock is fast, and so has its first one.

@@ -109,7 +109,7 @@ impl Voter {
     pub fn crash(&mut self, torn: Torn) {
         for (_, write) in std::mem::take(&mut self.pending) {
             let reaches = match write {
-                Write::Record(_) => torn == Torn::Promise,
+                Write::Record { .. } => torn == Torn::Promise,
                 Write::Promise(_) => torn == Torn::Record,
             };
             if reaches {
@@ -189,7 +189,8 @@ impl Voter {
                 writes.push((number, write));
             }
         }
-        let records = writes.iter().filter(|(_, write)| matches!(write, Write::Record(_))).count();
+        let records =
+            writes.iter().filter(|(_, write)| matches!(write, Write::Record { .. })).count();
         if records == 0 || records == writes.len() {
             return None;
         }
@@ -267,7 +268,7 @@ impl Voter {
                 self.file = RestoredPromise::Exact(promise);
                 None
             }
-            Write::Record(record) => {
+            Write::Record { record, .. } => {
                 let old = core::mem::replace(&mut self.disk, record);
                 let vote = |record: &VoteRecord| (record.voted_for, record.nonce);
                 let is_other = old.voted_for.is_some() && vote(&old) != vote(&self.disk);
@@ -301,7 +302,7 @@ impl Voter {
                 Output::Persist { number, write } => {
                     let hasty = match write {
                         Write::Promise(_) => setup.is(Mutation::AnswerBeforePromiseFile),
-                        Write::Record(_) => setup.is(Mutation::VoteBeforeRecord),
+                        Write::Record { .. } => setup.is(Mutation::VoteBeforeRecord),
                     };
                     if hasty {
                         // The core believes it at once; no number of its own is waited for.
@@ -364,7 +365,7 @@ impl Voter {
         };
         for (_, write) in &mut self.pending {
             match write {
-                Write::Record(record) => *record = by.record(record),
+                Write::Record { record, .. } => *record = by.record(record),
                 Write::Promise(promise) => {
                     *promise = promise.map(|promise| {
                         let until = by.instant(promise.until).max(NOW);

@@ -175,8 +175,8 @@ impl Net {
         while let Some(output) = self.processes[number].node.poll_output() {
             match output {
                 Output::Persist { number: request, write } => {
-                    if let Write::Record(record) = write {
-                        self.processes[number].disk.1 = Some(record);
+                    if let Write::Record { record, store } = write {
+                        self.processes[number].disk = (store, Some(record));
                     }
                     let done = Persisted { number: request, done: true };
                     let now = self.now;

@@ -158,7 +158,7 @@ impl Liar {
 
     /// Whether a write is acknowledged and dropped.
     pub(crate) fn drops(&mut self, write: &Write) -> bool {
-        if self.lie != Lie::DropsWrites || !matches!(write, Write::Record(_)) {
+        if self.lie != Lie::DropsWrites || !matches!(write, Write::Record { .. }) {
             return false;
         }
         self.written += 1;

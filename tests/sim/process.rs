@@ -116,7 +116,7 @@ impl World {
         for output in process.outputs.iter().skip(first) {
             match output {
                 Output::Notify(event) => told.push(*event),
-                Output::Persist { write: Write::Record(record), .. } => {
+                Output::Persist { write: Write::Record { record, .. }, .. } => {
                     records.push(record.clone());
                 }
                 Output::Send { message: Message::Release(_), .. } => changes = true,

@@ -29,7 +29,7 @@ pub struct VoterSetId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Voter {
     pub id: NodeId,
-    /// The random number that its vote store got when it was created.
+    /// The random number that its vote store had when it joined.
     pub store: u64,
     /// Where it takes datagrams, as far as the leader knew when it was added.
     pub address: SocketAddr,
@@ -108,6 +108,13 @@ impl VoterSet {
     pub fn set_address(&mut self, id: NodeId, address: SocketAddr) {
         for voter in self.voters.iter_mut().filter(|voter| voter.id == id) {
             voter.address = address;
+        }
+    }
+
+    /// Replaces the store number of a voter.
+    pub fn set_store(&mut self, id: NodeId, store: u64) {
+        for voter in self.voters.iter_mut().filter(|voter| voter.id == id) {
+            voter.store = store;
         }
     }
 

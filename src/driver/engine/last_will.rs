@@ -21,7 +21,7 @@ use ringrift_proto::node::{Event, LastWill, Output, Write};
 pub(super) const fn may_change_last_will(output: &Output) -> bool {
     matches!(
         output,
-        Output::Persist { write: Write::Record(_), .. } | Output::Notify(Event::Member(_))
+        Output::Persist { write: Write::Record { .. }, .. } | Output::Notify(Event::Member(_))
     )
 }
 

@@ -12,6 +12,7 @@
 //! - I5: a process that released a term counts no late answer for it.
 //! - All of them while voters are added and removed: see [`voters`].
 
+mod identity;
 mod lead;
 mod normal;
 mod vote;
@@ -31,6 +32,7 @@ use super::lease::{self, InFlight, LeaseGrant};
 use super::record::{Promise, Restored, RestoredPromise, VoteRecord, Write};
 use super::tally::Tally;
 use crate::time::Instant;
+use identity::Identity;
 use voters::Confirmation;
 
 /// The most answers that wait for the disk; the oldest is dropped first.
@@ -115,8 +117,7 @@ pub struct Core {
     rules: Rules,
     /// Where it is, if it has another address than the others may know.
     address: Option<SocketAddr>,
-    /// The number of its vote store.
-    store: u64,
+    identity: Identity,
     record: VoteRecord,
     promise: Option<Promise>,
     /// The last moment at which a forgotten promise can have been given; `None` once it is known to whom it was.
@@ -161,7 +162,7 @@ impl Core {
         let may_release = restored.may_release && record.voted_for == Some(rules.me);
         let mut core = Self {
             address: None,
-            store: restored.store,
+            identity: Identity::new(restored.store, rules.nonce),
             record: VoteRecord {
                 longest_lease: record.longest_lease.max(rules.max_lease),
                 ..record
@@ -230,13 +231,13 @@ impl Core {
     /// The number of its vote store.
     #[must_use]
     pub const fn store(&self) -> u64 {
-        self.store
+        self.identity.number()
     }
 
     /// Whether this node is a voter, with this vote store.
     #[must_use]
     pub fn is_voter(&self) -> bool {
-        self.record.voters.has(self.rules.me, self.store)
+        self.record.voters.has(self.rules.me, self.store())
     }
 
     /// Whether the last write reached the disk.
@@ -338,7 +339,8 @@ impl Core {
     }
 
     fn write_record(&mut self) {
-        self.record_write = Some(self.write(Write::Record(self.record.clone())));
+        let write = Write::Record { record: self.record.clone(), store: self.store() };
+        self.record_write = Some(self.write(write));
         self.is_writing = true;
     }
 

@@ -61,7 +61,7 @@ impl Core {
             set: self.record.voters.id,
             term: asked.term,
             number: asked.number,
-            store: self.store,
+            store: self.store(),
             verdict: Verdict::Granted,
         };
         self.hold(from, Message::VoteReply(answer), promise_write);
@@ -93,12 +93,20 @@ impl Core {
         // A leader has confirmed its set in its own term (rule 3 of the voter set).
         let is_own = |voters: &&Arc<VoterSet>| voters.id == beat.set && beat.set.term == beat.term;
         let voters = beat.voters.as_ref().filter(is_own);
+        let is_promised = self.promise(now).is_some();
         let promise_write = self.take_term(now, asking, voters);
+        // The leader admits the number in any acknowledgement that names its current set, including
+        // one for a heartbeat from before this node was removed. `hold` waits for the write.
+        let own = &self.record.voters;
+        let is_invited = own.id >= beat.set && !own.contains(self.rules.me);
+        if is_invited && self.identity.accept_invitation(own.id, is_promised) {
+            self.write_record();
+        }
         let answer = HeartbeatReply {
             set: self.record.voters.id,
             term: beat.term,
             number: beat.number,
-            store: self.store,
+            store: self.store(),
             priority,
             verdict: Verdict::Granted,
         };
