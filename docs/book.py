@@ -1,6 +1,9 @@
 #!/usr/bin/env python3
 """Lets the links of the documents lead somewhere in the book too: mdbook calls this, as book.toml says."""
-import json, re, sys
+
+import json
+import re
+import sys
 
 REPOSITORY = "https://github.com/ringrift/ringrift-p2p/blob/main/"
 

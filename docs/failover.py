@@ -5,7 +5,20 @@
 
 Everything in it is what the program has printed in a terminal of 80 columns. Only the pauses are chosen here.
 """
-import fcntl, html, os, pathlib, pty, re, select, signal, struct, sys, tempfile, termios, time
+
+import fcntl
+import html
+import os
+import pathlib
+import pty
+import re
+import select
+import signal
+import struct
+import sys
+import tempfile
+import termios
+import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 PROGRAM = sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/debug/ringrift-p2p"
@@ -30,7 +43,9 @@ class Terminal:
 
     def text(self):
         lines = range(max((row for row, _ in self.cells), default=0) + 1)
-        return "\n".join("".join(self.cells.get((row, column), " ")[0] for column in range(COLUMNS)).rstrip() for row in lines)
+        return "\n".join(
+            "".join(self.cells.get((row, column), " ")[0] for column in range(COLUMNS)).rstrip() for row in lines
+        )
 
     def wait_for(self, pattern):
         """Reads until the screen shows this, and nothing more comes."""
@@ -75,8 +90,11 @@ def runs(cells, row):
         else:
             pieces.append([column, colour, character])
     # Renderers make one space of several, so what they separate is placed alone.
-    return [(column + part.start(), colour, part[0]) for column, colour, text in pieces
-            for part in re.finditer(r"\S+(?: \S+)*", text)]
+    return [
+        (column + part.start(), colour, part[0])
+        for column, colour, text in pieces
+        for part in re.finditer(r"\S+(?: \S+)*", text)
+    ]
 
 
 def draw(frames):
@@ -87,8 +105,10 @@ def draw(frames):
         first, last = 100 * at / whole, 100 * (at + seconds) / whole
         at += seconds
         hidden = "" if number == 0 else "0%{visibility:hidden}"
-        style.append(f"@keyframes f{number}{{{hidden}{first:.2f}%{{visibility:visible}}{last:.2f}%,100%{{visibility:hidden}}}}"
-                     f"#f{number}{{visibility:hidden;animation:f{number} {whole}s step-end infinite}}")
+        style.append(
+            f"@keyframes f{number}{{{hidden}{first:.2f}%{{visibility:visible}}{last:.2f}%,100%{{visibility:hidden}}}}"
+            f"#f{number}{{visibility:hidden;animation:f{number} {whole}s step-end infinite}}"
+        )
         lines = []
         for row in range(ROWS):
             for column, colour, text in runs(cells, row):
@@ -97,9 +117,13 @@ def draw(frames):
                 lines.append(f'<text x="{x:.1f}" y="{y}" textLength="{length:.1f}"{fill}>{html.escape(text)}</text>')
         groups.append(f'<g id="f{number}">' + "\n".join(lines) + "</g>")
     width, height = 32 + COLUMNS * WIDTH, 24 + ROWS * HEIGHT
-    return (f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width:.0f} {height}" font-size="14" fill="#e6edf3" '
-            'font-family="ui-monospace,SFMono-Regular,Menlo,Consolas,monospace">\n'
-            f'<style>{"".join(style)}</style>\n<rect width="100%" height="100%" rx="8" fill="#0d1117"/>\n' + "\n".join(groups) + "\n</svg>\n")
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width:.0f} {height}" font-size="14" fill="#e6edf3" '
+        'font-family="ui-monospace,SFMono-Regular,Menlo,Consolas,monospace">\n'
+        f'<style>{"".join(style)}</style>\n<rect width="100%" height="100%" rx="8" fill="#0d1117"/>\n'
+        + "\n".join(groups)
+        + "\n</svg>\n"
+    )
 
 
 def main():

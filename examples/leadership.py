@@ -1,179 +1,505 @@
-"""Whether this machine leads, and named locks, for programs in Python. Copy this file: it needs the standard library only.
+"""Leader election and distributed locks for Python programs, through the local ringrift-p2p node.
 
-    from leadership import Leadership
+This module needs only the standard library. Install it with pip, which names it `ringrift_client`, or copy
+examples/leadership.py next to your program and import `leadership` instead.
+
+    from ringrift_client import Leadership, Lock
 
     leadership = Leadership()
     while True:
-        token = leadership.wait()       # returns when this machine leads
+        token = leadership.wait()       # returns when this machine is the leader
         while leadership.token() == token:
-            one_piece_of_work(token)    # let your storage refuse tokens below the highest it has seen
+            do_some_work(token)         # have your storage reject tokens below the highest it has seen
 
-    with Lock("backup") as lock:        # one process in the whole cluster at a time
-        while lock.token() is not None:
-            one_piece_of_work(lock.token())
+    with Lock("backup") as lock:        # one holder in the whole cluster
+        while (token := lock.token()) is not None:
+            do_some_work(token)
 
-Do you only want to run a program in one place? `ringrift-p2p exec -- python3 worker.py` (on the leader) and
-`ringrift-p2p lock backup -- python3 backup.py` need no line of this.
+To run a whole program in one place, `ringrift-p2p exec -- python3 worker.py` (on the leader) and
+`ringrift-p2p lock backup -- python3 backup.py` need no client library.
 """
 
+from __future__ import annotations
+
+import contextlib
 import http.client
+import ipaddress
 import json
-import random
+import logging
+import math
+import os
+import pwd
+import re
+import secrets
 import socket
+import struct
 import sys
 import threading
 import time
+from typing import Any
+
+__all__ = ["Leadership", "Lock", "LockError"]
+
+_log = logging.getLogger(__name__)
+
+_TOKEN_VARIABLE = "RINGRIFT_CLUSTER_AUTH_TOKEN"
+_TOKEN_FILE_VARIABLE = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"
+_SERVICE_ENVIRONMENT = "/etc/default/ringrift-p2p"
+_SERVICE_USER = "ringrift-p2p"
+
+# Durations are in seconds.
+_MIN_TTL = 2.0
+_MAX_TTL = 3600.0
+_DEFAULT_GRACE = 2.0
+_DEFAULT_TTL_BEFORE_GRACE = 13.0
+_LONG_POLL = 60.0
+_LEADER_TIMEOUT = 5.0  # how long the node keeps trying to reach a leader for one request
+_NODE_TIMEOUT = 2.0  # how much longer we wait for the node itself
+_RETRY_DELAY = 0.1
 
 
-def _now():
-    # This clock goes on while the machine sleeps, as the lease does.
+class LockError(RuntimeError):
+    """A lock request was refused, and repeating it would not help.
+
+    `code` is the node's error code, such as `TOO_MANY`, or None if the error was detected locally.
+    """
+
+    def __init__(self, message: str, code: str | None = None) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+def _now() -> float:
+    # Leases keep running while this machine is suspended, so the clock must too.
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
-class Leadership:
-    """Follows the node on this machine in a thread. Asking it costs nothing."""
+def _find_admin_token() -> str | None:
+    """Looks up the admin token in the same places and order as the command line."""
+    token = _token_from_variables(dict(os.environ))
+    home = os.environ.get("HOME", "")
+    if token is None and os.path.isabs(home):
+        token = _read_token(os.path.join(home, ".ringrift/cluster_auth_token"), optional=True)
+    return token or _token_from_variables(_service_environment())
 
-    def __init__(self, host="localhost", port=8770):
-        self._node = (host, port)
-        self._lease = (None, 0.0)  # the token, and when it ends
+
+def _token_from_variables(variables: dict[str, str]) -> str | None:
+    token, path = (variables.get(name, "").strip() for name in (_TOKEN_VARIABLE, _TOKEN_FILE_VARIABLE))
+    if token:
+        return _parse_token(token, _TOKEN_VARIABLE)
+    return _read_token(path.strip("\"'")) if path else None
+
+
+def _service_environment() -> dict[str, str]:
+    """Returns the variables of the node's systemd unit, or none if this user cannot read them."""
+    try:
+        with open(_SERVICE_ENVIRONMENT, encoding="utf-8-sig", errors="replace") as file:
+            assignments = [line.partition("=") for line in file]
+    except OSError:
+        return {}
+    return {name.strip(): _unquote(value.strip()) for name, _, value in assignments}
+
+
+def _unquote(value: str) -> str:
+    """Removes quotes and backslash escapes as systemd does for an EnvironmentFile."""
+    if len(value) >= 2 and value[0] == value[-1] == "'":
+        return value[1:-1]
+    if len(value) >= 2 and value[0] == value[-1] == '"':
+        return re.sub(r'\\(["\\`$])', r"\1", value[1:-1])
+    return re.sub(r"\\(.)", r"\1", value)
+
+
+def _read_token(path: str, optional: bool = False) -> str | None:
+    try:
+        with open(path, "rb") as file:
+            data = file.read(4096)
+    except OSError as error:
+        if optional and isinstance(error, FileNotFoundError):
+            return None
+        raise LockError(f"cannot read the admin token in {path}: {error.strerror}") from error
+    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
+    return _parse_token(data.decode(encoding, errors="replace"), path)
+
+
+def _parse_token(text: str, source: str) -> str:
+    lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
+    token = lines[0] if len(lines) == 1 else text.strip()
+    if not re.fullmatch(r"[!-~]{1,512}", token):
+        raise LockError(f"invalid admin token in {source}: expected one word of 1 to 512 visible ASCII characters")
+    return token
+
+
+def _socket_name(host: str, port: int) -> str | None:
+    """Returns the name of the abstract Unix socket of a node on a loopback address."""
+    try:
+        address = ipaddress.ip_address("127.0.0.1" if host == "localhost" else host)
+    except ValueError:
+        return None
+    if not address.is_loopback:
+        return None
+    if str(address) in ("127.0.0.1", "::1"):
+        return f"\0ringrift-p2p/{port}"
+    return f"\0ringrift-p2p/{address}:{port}"
+
+
+def _is_trusted(peer: socket.socket) -> bool:
+    """Checks who is listening: any user can bind an abstract name, and would then receive the admin token."""
+    layout = struct.Struct("iII")
+    uid: int = layout.unpack(peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, layout.size))[1]
+    if uid in (0, os.geteuid()):
+        return True
+    try:
+        return uid == pwd.getpwnam(_SERVICE_USER).pw_uid
+    except KeyError:
+        return False
+
+
+class _Connection(http.client.HTTPConnection):
+    """A persistent connection to a node, over its Unix socket if possible. It reconnects after an error."""
+
+    def connect(self) -> None:
+        name = _socket_name(self.host, int(self.port))
+        if name is not None and sys.platform == "linux":
+            unix = socket.socket(socket.AF_UNIX)
+            with contextlib.suppress(OSError):
+                unix.settimeout(self.timeout)
+                unix.connect(name)
+                if _is_trusted(unix):
+                    self.sock = unix
+                    return
+            unix.close()
+        super().connect()
+
+    def call(
+        self, path: str, timeout: float, body: dict[str, Any] | None = None, admin_token: str | None = None
+    ) -> tuple[http.client.HTTPResponse, dict[str, Any]]:
+        """Sends a GET, or a POST if there is a body. Returns the response and its JSON, or raises OSError."""
+        self.timeout = timeout
+        headers = {"Authorization": f"Bearer {admin_token}"} if admin_token else {}
+        try:
+            if self.sock is not None:
+                self.sock.settimeout(timeout)
+            if body is None:
+                self.request("GET", path, headers=headers)
+            else:
+                self.request("POST", path, json.dumps(body), headers)
+            response = self.getresponse()
+            content = json.loads(response.read())
+            if not isinstance(content, dict):
+                raise ValueError("expected a JSON object")
+        except BaseException as error:
+            # A late response must not be mistaken for the response to the next request.
+            self.close()
+            if isinstance(error, (http.client.HTTPException, ValueError)):
+                raise OSError(f"invalid response from {self.host}:{self.port}: {error}") from error
+            raise
+        return response, content
+
+    def interrupt(self) -> None:
+        """Makes a call that is blocked in another thread fail."""
+        sock = self.sock
+        if sock is not None:
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+
+
+class Leadership:
+    """Tracks in a background thread whether the node on this machine is the leader."""
+
+    def __init__(self, host: str = "localhost", port: int = 8770) -> None:
+        self._connection = _Connection(host, port)
+        self._lease: tuple[int | None, float] = (None, 0.0)  # the token and its deadline
         self._changed = threading.Condition()
         threading.Thread(target=self._follow, name="leadership", daemon=True).start()
 
-    def token(self):
-        """The fencing token while this machine leads, else None. Every later leader has a higher one."""
-        token, ends_at = self._lease
-        return token if _now() < ends_at else None
+    def token(self) -> int | None:
+        """Returns the fencing token while this machine is the leader, otherwise None. Never blocks.
 
-    def wait(self, leads=True, timeout=None):
-        """Waits until this machine leads, or with leads=False until it does not. Returns the token, or None."""
+        Every later leader has a higher token.
+        """
+        token, deadline = self._lease
+        return token if _now() < deadline else None
+
+    def wait(self, leads: bool = True, timeout: float | None = None) -> int | None:
+        """Waits until this machine is the leader, or with `leads=False` until it is not. Returns `token()`."""
         end = None if timeout is None else _now() + timeout
         with self._changed:
             while True:
                 token = self.token()
-                left = 1.0 if end is None else end - _now()
-                if (token is not None) == leads or left <= 0:
+                remaining = 1.0 if end is None else end - _now()
+                if (token is not None) == leads or remaining <= 0:
                     return token
-                # A lease can end without any news.
-                self._changed.wait(left if leads else min(left, 0.05))
+                # A lease can expire without a notification.
+                self._changed.wait(remaining if leads else min(remaining, 0.05))
 
-    def _set(self, token, ends_at):
+    def _set(self, token: int | None, deadline: float) -> None:
         with self._changed:
-            self._lease = (token, ends_at)
+            self._lease = (token, deadline)
             self._changed.notify_all()
 
-    def _follow(self):
-        connection = None
+    def _follow(self) -> None:
         while True:
             try:
-                if connection is None:
-                    connection = http.client.HTTPConnection(*self._node, timeout=2)
-                # The lease counts from the sending: a slow answer makes it shorter, never longer.
+                # The lease counts from the request, so a slow response can only shorten it.
                 sent = _now()
-                term, token, left = self._ask(connection, "/leader", 0)
-                self._set(token, sent + left)
-                # Returns early when the leader changes.
-                wait = left / 3 if token is not None else 10
-                self._ask(connection, f"/leader?wait={wait:.3f}&after={term}", wait)
-            except (TimeoutError, socket.timeout):  # one and the same since Python 3.10
-                # The node hangs. Nobody else leads before the lease has ended.
-                connection = None
-            except (OSError, http.client.HTTPException, ValueError, KeyError):
-                # The node is gone, and its next process may give up the lease.
+                term, token, remaining = self._get("/leader", 0)
+                self._set(token, sent + remaining)
+                # This long poll returns early when the leader changes.
+                wait = remaining / 3 if token is not None else 10
+                self._get(f"/leader?wait={wait:.3f}&after={term}", wait)
+            except (TimeoutError, socket.timeout):  # distinct before Python 3.10
+                # The node hangs, but no other node can become leader before its lease expires.
+                pass
+            except (OSError, ValueError, KeyError, TypeError):
+                # The node is gone, and its next process may give up the lease early.
                 self._set(None, 0.0)
-                connection = None
-                time.sleep(0.1)
+                time.sleep(_RETRY_DELAY)
 
-    @staticmethod
-    def _ask(connection, path, wait):
-        """The leader's term, and if this machine leads its token and the seconds left."""
-        connection.timeout = wait + 2
-        if connection.sock is not None:
-            connection.sock.settimeout(wait + 2)
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        leader = json.loads(answer.read())
+    def _get(self, path: str, wait: float) -> tuple[int, int | None, float]:
+        """Returns the leader's term and, on the leader, the token and the rest of the lease."""
+        response, leader = self._connection.call(path, wait + _NODE_TIMEOUT)
         term = leader["term"] if leader["leader_id"] is not None else 0
-        if answer.status != 200:
+        if response.status != 200:
             return term, None, 0.0
-        return term, int(answer.headers["X-Leader-Term"]), int(answer.headers["X-Lease-Remaining-Ms"]) / 1000
+        return term, int(response.headers["X-Leader-Term"]), int(response.headers["X-Lease-Remaining-Ms"]) / 1000
 
 
 class Lock:
-    """A named lock. The program has it from `with` to the end of the block, unless it cannot be renewed.
+    """A distributed lock, held for the duration of a `with` block and renewed in a background thread.
 
-    When `token()` is None, end the block: the lock was lost, or an operator lets another machine have it.
+    Call `token()` before each piece of work, and leave the block when it returns None.
+
+    Args:
+        name: 1 to 63 letters, digits, `.`, `_` and `-`, starting with a letter or digit.
+        host: The address of the node on this machine.
+        port: Its HTTP port.
+        ttl: Seconds for which the lock outlives its last renewal, from 2 to 3600. By default the leader
+            chooses, normally 13 plus `grace`.
+        grace: Seconds that the program needs to stop: `token()` returns None this long before the lock
+            expires. Must be less than `ttl`. Defaults to 2, or to a quarter of `ttl` if that is less.
+        wait: Seconds to wait for the lock. 0 fails if the lock is held; None waits indefinitely.
+
+    Raises:
+        ValueError: An argument is invalid.
+        TimeoutError: On entering, if the lock was not acquired within `wait`.
+        LockError: On entering, if the node refuses the request or the admin token is unusable.
+        OSError: On entering, if the node does not answer the first request. Later failures are retried.
     """
 
-    def __init__(self, name, host="localhost", port=8770):
-        self._node, self._path = (host, port), f"/locks/{name}"
-        self._ended, self._yields = threading.Event(), False
+    def __init__(
+        self,
+        name: str,
+        host: str = "localhost",
+        port: int = 8770,
+        *,
+        ttl: float | None = None,
+        grace: float | None = None,
+        wait: float | None = None,
+    ) -> None:
+        if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", str(name)):
+            raise ValueError(
+                f"invalid lock name {name!r}: expected 1 to 63 letters, digits, '.', '_' and '-', "
+                "starting with a letter or digit"
+            )
+        if ttl is not None and not _MIN_TTL <= ttl <= _MAX_TTL:
+            raise ValueError(f"ttl must be between {_MIN_TTL:g} and {_MAX_TTL:g} seconds, got {ttl}")
+        if grace is not None and not 0 <= grace < (ttl or _MAX_TTL):
+            raise ValueError(f"grace must be at least 0 and less than the TTL, got {grace}")
+        if wait is not None and not wait >= 0:
+            raise ValueError(f"wait must be at least 0 seconds, got {wait}")
+        self._name, self._host, self._port = name, host, port
+        self._ttl, self._grace, self._wait = ttl, grace, wait
+        self._attempt: _Attempt | None = None
 
-    def token(self):
-        """The fencing token while this program holds the lock and may go on, else None. Later holders have higher ones."""
-        return None if self._yields else self._held()
+    def token(self) -> int | None:
+        """Returns the fencing token, or None if the program must stop its work. Never blocks.
 
-    def _held(self):
-        token, ends_at = self._loan
-        return token if _now() < ends_at else None
+        None means that the lock is about to expire, was lost, or is being moved to another machine. Once it
+        has returned None, it does so for the rest of the block. Every later holder has a higher token.
+        """
+        attempt = self._attempt
+        return None if attempt is None else attempt.token()
 
-    def __enter__(self):
-        self._attempt, self._term, self._loan = random.getrandbits(52), 0, (None, 0.0)
-        self._ended.clear()
-        began = _now()
-        self._ask(wait_seconds=0)
-        while self._held() is None:
-            asked = _now()
-            try:
-                # A loan of a few seconds counts from the question, and has to last until it is renewed.
-                self._ask(wait_seconds=1, waited_seconds=asked - began)
-            except OSError:
-                pass
-            if self._held() is None and _now() - asked < 0.1:
-                time.sleep(0.1)
-        self._renewing = threading.Thread(target=self._renew, name="lock", daemon=True)
-        self._renewing.start()
+    def __enter__(self) -> Lock:
+        attempt = _Attempt(self._name, self._host, self._port, self._ttl, self._grace)
+        attempt.acquire(self._wait)
+        self._attempt = attempt
         return self
 
-    def __exit__(self, *_):
-        self._ended.set()
-        self._renewing.join()
-        self._loan = (None, 0.0)
-        try:
-            self._ask(ended=True)
-        except OSError:
-            pass  # it is free a few seconds later
+    def __exit__(self, *_: object) -> None:
+        attempt, self._attempt = self._attempt, None
+        if attempt is not None:
+            attempt.release()
 
-    def _renew(self):
-        while self._held() is not None and not self._ended.wait(0.5):
+
+class _Attempt:
+    """One acquisition of a lock, from its first request to its release."""
+
+    def __init__(self, name: str, host: str, port: int, ttl: float | None, grace: float | None) -> None:
+        self._name = name
+        self._connection = _Connection(host, port)
+        self._admin_token = _find_admin_token()
+        # Not from `random`: programs that seed it identically would share one attempt, and so the lock.
+        self._id = secrets.randbits(53)
+        self._pid = os.getpid()
+        options = {"ttl_seconds": ttl, "grace_seconds": grace}
+        self._options = {key: value for key, value in options.items() if value is not None}
+        self._wanted_grace = grace if grace is not None else min(_DEFAULT_GRACE, (ttl or math.inf) / 4)
+        self._wanted_ttl = ttl or _DEFAULT_TTL_BEFORE_GRACE + self._wanted_grace
+        self._warnings: set[str] = set()
+
+        self._term = 0
+        self._token: int | None = None
+        self._deadline = 0.0  # when another holder may start
+        self._stop_at = 0.0  # the deadline less the grace period
+        self._renew_at = 0.0
+        self._stopping = False
+        self._released = threading.Event()
+
+    def token(self) -> int | None:
+        if _now() >= self._stop_at:
+            self._stopping = True
+        return None if self._stopping else self._token
+
+    def acquire(self, wait: float | None) -> None:
+        try:
+            self._wait_for_grant(wait)
+            threading.Thread(target=self._keep_renewing, name=f"lock {self._name}", daemon=True).start()
+        except BaseException:
+            # A grant may be on its way, for example when Ctrl-C interrupts the wait.
+            self._connection.close()
+            self._send_release(timeout=0)
+            raise
+
+    def release(self) -> None:
+        self._stopping = True
+        # A forked child that leaves the block must not release its parent's lock.
+        if os.getpid() == self._pid:
+            self._released.set()
+            self._connection.interrupt()
+            self._send_release(_LEADER_TIMEOUT)
+
+    def _wait_for_grant(self, wait: float | None) -> None:
+        started = _now()
+        give_up_at = started + (math.inf if wait is None else wait)
+        poll, is_first = 0.0, True
+        while True:
+            sent = _now()
+            timeout = min(max(give_up_at - sent - poll, 1.0), _LEADER_TIMEOUT) if wait else _LEADER_TIMEOUT
             try:
-                self._ask(token=self._loan[0], term=self._term)
-            except OSError:
-                pass
+                reply = self._post(self._connection, timeout, wait_seconds=poll, waited_seconds=sent - started)
+            except OSError as error:
+                if is_first:
+                    raise
+                reply = {"error": f"the node does not answer: {error}"}
+            state, code = reply.get("state"), reply.get("error_code", "")
+            reason = reply.get("error", "the grant expired before it arrived")
 
-    def _ask(self, **wish):
-        # The loan counts from the sending, and what has ended stays ended.
-        sent, held = _now(), self._held()
-        connection = http.client.HTTPConnection(*self._node, timeout=wish.get("wait_seconds", 0) + 1)
+            if state == "yours":
+                if poll > 0 and _is_limited(reply):
+                    # 0.2.0 counts a grant from the request, however long that waited. Asking again refreshes it.
+                    poll = 0.0
+                    continue
+                self._accept(sent, reply)
+                if _now() < self._stop_at:
+                    return
+                self._stopping = False
+            elif code in ("OLD_VOTER", "OLD_LEADER", "QUARANTINED"):
+                self._warn_once(code, reason)
+            elif state == "refused":
+                raise LockError(f"cannot acquire lock {self._name}: {reason}", code)
+
+            remaining = give_up_at - _now()
+            if wait == 0 and state == "unsettled" and code != "QUARANTINED":
+                # The lock may well be free; the leader will know within seconds.
+                remaining = 1.0
+            if remaining <= 0:
+                raise TimeoutError(f"lock {self._name} was not acquired within {wait:g} s: {reason}")
+            if not is_first:
+                time.sleep(max(0.0, sent + _RETRY_DELAY - _now()))
+            poll, is_first = (0.0 if state == "yours" else min(remaining, _LONG_POLL)), False
+
+    def _keep_renewing(self) -> None:
+        started = _now()
+        with contextlib.closing(self._connection):
+            while not self._released.wait(max(0.0, self._renew_at - _now())) and _now() < self._deadline:
+                self._renew(started)
+
+    def _renew(self, started: float) -> None:
+        sent, term = _now(), self._term
+        self._renew_at = sent + _RETRY_DELAY
         try:
-            connection.request("POST", self._path, json.dumps({"attempt": self._attempt, **wish}))
-            answer = connection.getresponse()
-            said = json.loads(answer.read())
-        except (http.client.HTTPException, ValueError) as error:
-            raise OSError(f"no answer of a node: {error}") from error
-        finally:
-            connection.close()
-        if answer.status not in (200, 409, 503):
-            raise RuntimeError(said.get("error", answer.status))
-        self._term = max(self._term, said.get("term", 0))
-        if said.get("state") == "yours" and held == self._held():
-            # Another machine that is to have the lock gets it at the end of the block.
-            self._yields = said.get("yields", False)
-            self._loan = (said["token"], sent + said["seconds_left"])
+            reply = self._post(
+                self._connection, _LEADER_TIMEOUT, token=self._token, term=term, worked_seconds=sent - started
+            )
+        except LockError as error:
+            self._warn_once("refused", str(error))
+            return
+        except OSError:
+            return
+        state = reply.get("state")
+        # A lock that has expired stays expired, whatever a late reply says.
+        if state == "yours" and _now() < self._deadline:
+            self._accept(sent, reply)
+        elif state == "new_leader" and reply["term"] != term:
+            self._term, self._renew_at = reply["term"], sent
+        elif state in ("free", "held"):
+            self._deadline = self._stop_at = 0.0
+
+    def _accept(self, sent: float, grant: dict[str, Any]) -> None:
+        ttl = grant.get("ttl_seconds", grant["seconds_left"])
+        grace = self._wanted_grace
+        if _is_limited(grant) and ttl < self._wanted_ttl:
+            grace = min(grace, ttl / 4)
+            if self._options:
+                node = grant.get("limited_by", "the local node")
+                self._warn_once("limited", f"the TTL is limited to a few seconds because {node} runs 0.2.0")
+        if grant["token"] != self._token:
+            self._deadline = 0.0
+        self._term, self._token = grant["term"], grant["token"]
+        # Counted from the request, so a slow response can only shorten it.
+        self._deadline = max(self._deadline, sent + grant["seconds_left"])
+        self._stop_at = self._deadline - grace
+        self._renew_at = sent + min(max(ttl / 20, 0.1), 1.0)
+        if grant.get("yields"):
+            self._stopping = True
+
+    def _send_release(self, timeout: float) -> None:
+        # The renewal thread may still be using the other connection. If this fails, the lock expires.
+        connection = _Connection(self._connection.host, self._connection.port)
+        with contextlib.closing(connection), contextlib.suppress(OSError, LockError):
+            self._post(connection, timeout, ended=True)
+
+    def _post(self, connection: _Connection, timeout: float, **fields: Any) -> dict[str, Any]:
+        body = {"attempt": self._id, "timeout_seconds": timeout, **self._options, **fields}
+        limit = fields.get("wait_seconds", 0) + timeout + _NODE_TIMEOUT
+        response, reply = connection.call(f"/locks/{self._name}", limit, body, self._admin_token)
+        if response.status in (200, 409, 503):
+            return reply
+        reason = reply.get("error", f"HTTP status {response.status}")
+        if response.status == 401:
+            problem = "the node rejected the admin token" if self._admin_token else "no admin token was found"
+            reason = f"{reason} ({problem}; set {_TOKEN_VARIABLE} or {_TOKEN_FILE_VARIABLE})"
+        raise LockError(f"the node refused the request for lock {self._name}: {reason}", reply.get("error_code"))
+
+    def _warn_once(self, kind: str, message: str) -> None:
+        if kind not in self._warnings:
+            self._warnings.add(kind)
+            _log.warning("lock %s: %s", self._name, message)
 
 
-if __name__ == "__main__":
-    leadership = Leadership(*sys.argv[1:])
+def _is_limited(grant: dict[str, Any]) -> bool:
+    """Returns whether a grant follows the rules of 0.2.0, because the node or a voter runs that release."""
+    return "limited_by" in grant or "ttl_seconds" not in grant
+
+
+def _main(host: str = "localhost", port: str = "8770") -> None:
+    leadership = Leadership(host, int(port))
     while True:
         print("this machine leads, with the token", leadership.wait(), flush=True)
         leadership.wait(leads=False)
         print("this machine does not lead", flush=True)
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])

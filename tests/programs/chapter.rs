@@ -14,7 +14,8 @@ use crate::support::{NAMES, wait_for};
 type Trial = fn(&Cluster, &str);
 
 /// What each command is tried by.
-const TRIED: [(&str, Trial); 8] = [
+const TRIED: [(&str, Trial); 9] = [
+    ("pip install git+https://github.com/ringrift/ringrift-p2p", names_this_repository),
     ("sudo systemctl enable --now ringrift-address@10.0.0.100", names_a_unit),
     ("curl -fsS http://localhost:8770/leader", asks_for_the_leader),
     ("curl -sI http://localhost:8770/leader | grep -i '^x-'", asks_for_headers),
@@ -68,6 +69,11 @@ fn names_a_unit(_: &Cluster, command: &str) {
     let unit = command.rsplit(' ').next().and_then(|unit| unit.split_once('@')).expect("a unit").0;
     let file = format!("{}/config/systemd/{unit}@.service", env!("CARGO_MANIFEST_DIR"));
     assert!(Path::new(&file).exists(), "{file}");
+}
+
+/// `python_lock` installs the package from the checkout.
+fn names_this_repository(_: &Cluster, command: &str) {
+    assert!(command.ends_with(concat!("git+", env!("CARGO_PKG_REPOSITORY"))), "{command}");
 }
 
 fn asks_for_the_leader(cluster: &Cluster, command: &str) {

@@ -8,6 +8,7 @@ mod follow;
 mod leadership;
 mod locks;
 mod python;
+mod python_lock;
 
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 

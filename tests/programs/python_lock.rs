@@ -1,0 +1,235 @@
+//! The Python client's `Lock`, and the package that pip installs.
+
+use core::time::Duration;
+use std::fs;
+use std::process::Command;
+use std::time::Instant;
+
+use crate::netns::network::Network;
+use crate::support::cluster::{Cluster, Timing, on_loopback};
+use crate::support::documents::{file, text};
+use crate::support::harness::{needs, needs_root};
+use crate::support::net::Net;
+use crate::support::process::Process;
+use crate::support::{NAMES, wait_for, within};
+
+/// Holds the lock `x` with the keyword arguments in `argv[1]` until it has to stop, and then idles inside the block.
+const HOLDER: &str = r#"
+import random, sys, time
+from leadership import Lock
+random.seed(42)
+with Lock("x", **eval(f"dict({sys.argv[1]})")) as lock:
+    print("acquired", lock.token(), flush=True)
+    while lock.token() is not None:
+        time.sleep(0.01)
+    print("stopped", flush=True)
+    time.sleep(600)
+"#;
+
+const ACQUIRE: &str = "
+from leadership import Lock
+with Lock('x', wait=30) as lock:
+    assert lock.token()
+";
+
+fn python(net: &Net) -> Command {
+    needs(&["python3"]);
+    let mut command = net.command("python3");
+    command.arg("-B").env("PYTHONPATH", file("examples"));
+    command
+}
+
+fn holder(cluster: &Cluster, node: usize, name: &str, arguments: &str) -> Process {
+    let mut command = python(cluster.net(node));
+    command.args(["-c", HOLDER, &format!("host='{}', {arguments}", cluster.http(node).ip())]);
+    Process::start(command, cluster.dir.path(), name)
+}
+
+#[track_caller]
+fn wait_acquired(holder: &Process) -> u64 {
+    wait_for("the lock", || {
+        assert!(!holder.log().contains("Traceback"), "{}", holder.log());
+        holder.out().strip_prefix("acquired ")?.split_once('\n')?.0.parse().ok()
+    })
+}
+
+#[track_caller]
+fn succeeds(command: &mut Command) {
+    let output = command.output().expect("it starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[track_caller]
+fn fails_with(command: &mut Command, message: &str) {
+    let output = command.output().expect("it starts");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains(message), "{stderr}");
+}
+
+fn five_voters() -> Cluster {
+    let mut cluster = on_loopback(Timing::STEADY);
+    cluster.start_all();
+    cluster.wait_agreed(&super::ALL);
+    cluster
+}
+
+#[test]
+fn seeded_programs_exclude_each_other() {
+    let cluster = five_voters();
+    let first = holder(&cluster, 0, "first", "");
+    wait_acquired(&first);
+    // On the same node, only the attempt tells two programs apart.
+    for node in [0, 1] {
+        let mut second = holder(&cluster, node, &format!("second-{node}"), "wait=0.3");
+        wait_for("a refusal", || {
+            assert_eq!(second.out(), "", "two holders");
+            second.ends_within(Duration::ZERO)
+        });
+        let log = second.log();
+        assert!(log.contains("TimeoutError") && log.contains(NAMES[0]), "{log}");
+    }
+    assert!(!first.out().contains("stopped"), "giving up released the holder's lock");
+}
+
+#[test]
+fn holder_survives_outage_and_stops_before_takeover() {
+    const GRACE: Duration = Duration::from_secs(2);
+    let mut cluster = five_voters();
+    cluster.make_lead(0);
+    let first = holder(&cluster, 1, "first", "ttl=9, grace=2");
+    let token = wait_acquired(&first);
+    let second = holder(&cluster, 2, "second", "");
+
+    // Longer than any grant of 0.2.0 with this lease, less the grace period.
+    cluster.kill(1);
+    let stopped = || first.out().contains("stopped").then_some(());
+    assert!(within(Duration::from_secs(4), stopped).is_none());
+    cluster.start(1);
+    assert!(within(Duration::from_secs(4), stopped).is_none());
+
+    cluster.kill(1);
+    let mut working_at = Instant::now();
+    wait_for("the holder to stop", || {
+        let now = Instant::now();
+        assert_eq!(second.out(), "", "two holders");
+        stopped().or_else(|| {
+            working_at = now;
+            None
+        })
+    });
+    assert!(wait_acquired(&second) > token);
+    assert!(working_at.elapsed() > GRACE * 3 / 4, "no grace period: {:?}", working_at.elapsed());
+}
+
+#[test]
+fn renews_at_a_round_trip_of_one_second() {
+    let one_way = |ms| Duration::from_millis(ms)..Duration::from_millis(ms + 1);
+    let network = Network::slow(3, one_way(1));
+    let mut cluster = network.cluster(Timing { heartbeat_ms: 500, lease_ms: 6_000 });
+    cluster.start_all();
+    let (leader, _) = cluster.wait_agreed(&[0, 1, 2]);
+    network.set_delay(one_way(500));
+    let holder = holder(&cluster, (leader + 1) % 3, "holder", "ttl=5");
+    wait_acquired(&holder);
+    let stopped = || holder.out().contains("stopped").then_some(());
+    assert!(within(Duration::from_secs(7), stopped).is_none());
+}
+
+#[test]
+fn finds_the_admin_token_like_the_cli() {
+    const TOKEN: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN";
+    const TOKEN_FILE: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE";
+    let network = Network::new(1);
+    let mut cluster = network.cluster(Timing::STEADY);
+    let mut node = cluster.command(0);
+    node.env(TOKEN, "secret");
+    cluster.start_as(0, node);
+    cluster.wait_agreed(&[0]);
+
+    let dir = cluster.dir.path();
+    let write = |name: &str, text: &str| {
+        fs::create_dir_all(dir.join(name).parent().expect("a parent")).expect("a directory");
+        fs::write(dir.join(name), text).expect("a file");
+    };
+    let client = || {
+        let mut command = cluster.net(0).command("sh");
+        command.args(["-c", "mount --bind default /etc/default && exec python3 -B -c \"$0\""]);
+        command.arg(ACQUIRE).current_dir(dir).env("HOME", dir).env("PYTHONPATH", file("examples"));
+        command
+    };
+    needs(&["python3"]);
+    write("right", "# the admin token\nsecret\n");
+    write("wrong", "other\n");
+    write("default/ringrift-p2p", &text("config/debian/default"));
+    fails_with(&mut client(), "no admin token was found");
+
+    // Each source overrides a wrong token in the ones after it.
+    write("default/ringrift-p2p", &format!("{TOKEN_FILE}={}\n", dir.join("right").display()));
+    succeeds(&mut client());
+    write("default/ringrift-p2p", &format!("{TOKEN}=\"secret\"\n#{TOKEN}=other\n"));
+    succeeds(&mut client());
+    write(".ringrift/cluster_auth_token", "other\n");
+    fails_with(&mut client(), "rejected the admin token");
+    succeeds(client().env(TOKEN_FILE, "right").env(TOKEN, ""));
+    succeeds(client().env(TOKEN_FILE, "wrong").env(TOKEN, "secret"));
+
+    fails_with(client().env(TOKEN_FILE, "missing"), "cannot read the admin token in missing");
+    fails_with(client().env(TOKEN, "two words"), "invalid admin token");
+}
+
+#[test]
+fn prefers_the_unix_socket() {
+    const SCRIPT: &str = r#"
+import sys
+from leadership import Lock
+addresses = set()
+sys.addaudithook(lambda event, arguments: event == "socket.connect" and addresses.add(arguments[1]))
+with Lock("x", sys.argv[1]):
+    pass
+assert addresses == {"\0" + sys.argv[2]}, addresses
+"#;
+    let cluster = five_voters();
+    let (host, name) =
+        (cluster.address(1).to_string(), format!("ringrift-p2p/{}", cluster.http(1)));
+    succeeds(python(cluster.net(0)).args(["-c", SCRIPT, "localhost", "ringrift-p2p/8770"]));
+    succeeds(python(cluster.net(1)).args(["-c", SCRIPT, &host, &name]));
+}
+
+#[test]
+fn distrusts_the_socket_of_another_user() {
+    needs_root();
+    let script = file("tests/programs/python_protocol.py");
+    succeeds(python(&Net::new(&[])).arg(script).arg("ForeignSocket"));
+}
+
+#[test]
+fn follows_the_protocol() {
+    let script = file("tests/programs/python_protocol.py");
+    succeeds(python(&Net::new(&[])).arg(script).arg("Protocol"));
+}
+
+#[test]
+fn pip_installs_a_typed_package_that_runs_the_documented_example() {
+    needs(&["hatchling", "pip", "python3"]);
+    let network = Network::new(1);
+    let mut cluster = network.cluster(Timing::STEADY);
+    cluster.start_all();
+    let site = cluster.dir.path().join("site");
+    // There is no package index here, so pip uses the build backend that is installed.
+    let mut pip = cluster.net(0).command("pip");
+    pip.args(["install", "--no-index", "--no-build-isolation", "--no-cache-dir", "--target"]);
+    succeeds(pip.arg(&site).arg(file("")).env("PYTHONPATH", "/usr/lib/python3/dist-packages"));
+    let entries = fs::read_dir(&site).expect("a directory").flatten();
+    let mut installed: Vec<_> = entries.map(|entry| entry.file_name()).collect();
+    installed.sort();
+    let metadata = concat!("ringrift_client-", env!("CARGO_PKG_VERSION"), ".dist-info");
+    assert_eq!(installed, ["ringrift_client", metadata]);
+    assert!(site.join("ringrift_client/py.typed").exists());
+
+    let page = text("docs/programs.md");
+    let mut blocks = page.split("```python\n").filter_map(|rest| rest.split_once("```"));
+    let (example, _) = blocks.find(|(code, _)| code.contains("with Lock(")).expect("an example");
+    let script = format!("def do_some_work(token): raise SystemExit(token is None)\n{example}");
+    cluster.wait_agreed(&[0]);
+    succeeds(python(cluster.net(0)).env("PYTHONPATH", &site).args(["-c", &script]));
+}
