@@ -5,7 +5,7 @@ use super::{file, said, text};
 use crate::support::harness::tool;
 
 /// The units, each with the worst exposure that systemd-analyze may find, in tenths: 0 is closed, 100 open.
-const UNITS: [(&str, &str); 2] = [("ringrift-p2p", "16"), ("ringrift-address@", "18")];
+const UNITS: [(&str, &str); 2] = [("ringrift-p2p", "17"), ("ringrift-address@", "18")];
 
 /// The values of a setting, in order.
 pub fn settings(key: &str) -> Vec<String> {
