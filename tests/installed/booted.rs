@@ -212,6 +212,13 @@ impl System {
     /// Boots one in the network namespace of `network`, such as `nsenter --net=FILE`, or of its own
     /// where that is empty.
     pub fn boot(network: &[&str], script: &str) -> Self {
+        let built = file("target/dist");
+        assert!(built.exists(), "{} does not exist: run dist/build", built.display());
+        Self::boot_with(&built, network, script)
+    }
+
+    /// Boots one with the files of `built` in `/tmp/dist`, instead of those of `dist/build`.
+    pub fn boot_with(built: &Path, network: &[&str], script: &str) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let file_of_script = directory.path().join("script");
         std::fs::write(&file_of_script, format!("{INSTALL}{script}")).expect("a file");
@@ -224,8 +231,6 @@ impl System {
         if network.is_empty() {
             command.arg("-n");
         }
-        let built = file("target/dist");
-        assert!(built.exists(), "{} does not exist: run dist/build", built.display());
         command.arg(file("tests/installed/booted.sh")).arg(built);
         command.arg(file_of_script).arg(directory.path());
         let log = std::fs::File::create(directory.path().join("log")).expect("a file");

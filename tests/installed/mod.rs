@@ -1,9 +1,9 @@
 //! What an operator installs beside the program, held against the programs that read it: the service unit, the manual
 //! pages and completions, the package, the alert rules and the dashboard.
 
-mod booted;
+pub mod booted;
 mod container;
-mod hosts;
+pub mod hosts;
 mod installer;
 mod migration;
 mod notify;

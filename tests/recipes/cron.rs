@@ -10,6 +10,8 @@ use crate::support::{NAMES, wait_for};
 
 const RECIPE: &str = include_str!("../../examples/nightly.cron");
 
+const TOKEN_VARIABLE: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN";
+
 const ALL: [usize; 3] = [0, 1, 2];
 
 const TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 2_500 };
@@ -19,11 +21,12 @@ const TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 2_500 };
 /// with the same number is there.
 const START: &str = r#"
 mount --bind "$0/cron.d" /etc/cron.d && mount --bind "$0/bin" /usr/local/bin
+mount --bind "$0/default" /etc/default
 mount -t tmpfs none /run && mount -t tmpfs none /var/spool/cron && mount -t tmpfs none /dev/shm
 exec faketime '2030-01-07 02:59:50' cron -f
 "#;
 
-/// A machine with the crontab and the job. A second line there tells when the first has been started.
+/// Starts a machine with the crontab, the job and the admin token. The output and exit status of `once` are recorded.
 fn start(cluster: &Cluster, node: usize) -> (Process, PathBuf) {
     let dir = cluster.dir.path().join("cron").join(NAMES[node]);
     let write = |name: &str, text: &str, mode: u32| {
@@ -34,8 +37,9 @@ fn start(cluster: &Cluster, node: usize) -> (Process, PathBuf) {
         std::fs::set_permissions(path, mode).expect("a file of ours");
     };
     let shown = dir.display();
-    write("cron.d/nightly", RECIPE, 0o644);
-    write("cron.d/told", &format!("0 3 * * * root touch {shown}/told\n"), 0o644);
+    let recorded = format!("{} >{shown}/output 2>&1; echo $? >{shown}/status\n", RECIPE.trim_end());
+    write("cron.d/nightly", &recorded, 0o644);
+    write("default/ringrift-p2p", &format!("{TOKEN_VARIABLE}=secret\n"), 0o600);
     write("bin/nightly", &format!("#!/bin/sh\ntouch {shown}/ran\n"), 0o755);
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_ringrift-p2p"), dir.join("bin/ringrift-p2p"))
         .expect("a link");
@@ -52,23 +56,18 @@ fn a_job_in_the_crontab_of_every_machine_runs_once() {
     assert!(RECIPE.lines().last().is_some_and(|line| page.contains(line)), "the page has another");
     let network = Network::new(ALL.len());
     let mut cluster = network.cluster(TIMING);
-    cluster.start_all();
+    for node in ALL {
+        let mut command = cluster.command(node);
+        command.env(TOKEN_VARIABLE, "secret");
+        cluster.start_as(node, command);
+    }
     cluster.wait_agreed(&ALL);
     let (_crons, dirs): (Vec<_>, Vec<_>) = ALL.iter().map(|&node| start(&cluster, node)).unzip();
-    let ran = || dirs.iter().filter(|dir| dir.join("ran").exists()).count();
-    wait_for("the job", || (ran() > 0).then_some(()));
-    // Where it has not run, `once` ends when it has.
-    let asks = |node: usize| {
-        let line = |pid| std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        cluster
-            .net(node)
-            .pids()
-            .into_iter()
-            .any(|pid| line(pid).windows(5).any(|it| it == b"once\0"))
-    };
-    let is_told = |node: usize| dirs[node].join("told").exists();
-    wait_for("three o'clock everywhere", || ALL.into_iter().all(is_told).then_some(()));
-    let is_over = |node: usize| dirs[node].join("ran").exists() || !asks(node);
-    wait_for("the end of the night", || ALL.into_iter().all(is_over).then_some(()));
-    assert_eq!(ran(), 1);
+    for dir in &dirs {
+        let read = |name| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+        let status =
+            wait_for("`once` to exit", || Some(read("status")).filter(|text| !text.is_empty()));
+        assert_eq!((status.as_str(), read("output").as_str()), ("0\n", ""), "cron would send mail");
+    }
+    assert_eq!(dirs.iter().filter(|dir| dir.join("ran").exists()).count(), 1);
 }

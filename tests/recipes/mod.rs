@@ -1,6 +1,9 @@
-//! `docs/recipes.md`: its files from `examples/`, unchanged, with the real programs on three machines.
+//! `docs/recipes.md`: its commands and its files from `examples/`, with the real programs on several machines.
 
+mod booted_jobs;
+mod booted_services;
 mod celery;
 mod cron;
+mod machine;
 mod ray;
 mod redis;

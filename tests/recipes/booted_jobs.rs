@@ -1,0 +1,146 @@
+//! The recipes for scheduled jobs, as typed, under systemd and with an admin token.
+
+use core::time::Duration;
+use std::thread;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::machine::{Machine, Pair, recipe};
+use crate::support::documents::text;
+use crate::support::harness::needs;
+use crate::support::wait_for;
+
+/// Installs a job that counts its runs.
+fn install_job(machine: &Machine, job: &str) {
+    machine.install(job, &format!("echo >>/tmp/{job}.runs"));
+}
+
+fn runs(machine: &Machine, job: &str) -> usize {
+    let count = machine.run(&format!("cat /tmp/{job}.runs 2>/dev/null | wc -l"));
+    count.parse().expect("a number")
+}
+
+/// Returns the user, node and outcome of each recorded run, newest first for each user.
+fn history(machine: &Machine, job: &str) -> String {
+    let filter = r#"[.jobs[].runs[] | "\(.user) \(.node) \(.outcome)"] | join(", ")"#;
+    machine.run(&format!("curl -s localhost:8770/jobs/{job} | jq -r '{filter}'"))
+}
+
+/// Returns an `OnCalendar=` time a few seconds from now.
+fn soon() -> String {
+    format!("@{}", SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_secs() + 5)
+}
+
+#[track_caller]
+fn wait_succeeded(machine: &Machine, job: &str) {
+    let property = |name| format!("$(systemctl show -P {name} {job}.service)");
+    machine.wait_until(&format!("[ {} != 0 ]", property("ExecMainExitTimestampMonotonic")));
+    machine.run(&format!("[ {} = success ]", property("Result")));
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+fn timer_job_moves_when_its_machine_shuts_down() {
+    // Like a job that writes a checkpoint, it exits with status 0 when it is interrupted.
+    const JOB: &str = "trap 'exit 0' TERM
+echo >>/tmp/nightly.runs
+until [ -e /tmp/finish ]; do sleep 0.1; done";
+    let pair = Pair::boot();
+    let [a, b] = &pair.machines;
+    let recipe = recipe("systemd timer", "sh").replace("03:00", &soon());
+    for machine in [a, b] {
+        machine.install("nightly", JOB);
+        machine.run(&recipe);
+    }
+    for machine in [a, b] {
+        machine.wait_until("[ $(systemctl show -P ActiveState nightly.service) = activating ]");
+    }
+    let (first, second) = wait_for("the job to start", || {
+        [(a, b), (b, a)].into_iter().find(|(machine, _)| runs(machine, "nightly") > 0)
+    });
+    assert_eq!(runs(second, "nightly"), 0);
+
+    // systemd orders the two stops as it does at shutdown. The node returns because it may be the only voter.
+    first.run("systemctl stop nightly.service ringrift-p2p.service; systemctl start ringrift-p2p");
+    second.run("touch /tmp/finish");
+    wait_succeeded(second, "nightly");
+    let expected = format!("root {} finished, root {} interrupted", second.name, first.name);
+    assert_eq!(history(second, "nightly"), expected);
+    assert_eq!([a, b].map(|machine| runs(machine, "nightly")), [1, 1]);
+}
+
+/// `b` invokes every job more than the default window after `a`, as after a random delay or a late boot.
+#[test]
+#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+fn late_machine_skips_jobs_with_the_documented_windows() {
+    const TIMERS: [(&str, &str, &str); 3] = [
+        ("randomized", "once --within 15m", "RandomizedDelaySec=2s"),
+        ("persistent", "once --within 20h", "Persistent=true"),
+        ("control", "once", ""),
+    ];
+    needs(&["anacron", "run-parts"]);
+    let pair = Pair::boot();
+    let [a, b] = &pair.machines;
+    let script = recipe("Anacron and run-parts", "sh");
+    let invoke_all = |machine: &Machine| {
+        machine.run("rm -f /etc/cron.daily/* /etc/cron.hourly/* /var/spool/anacron/*");
+        install_job(machine, "nightly");
+        machine.run(&script);
+        machine.run("env -i /usr/sbin/anacron -d -n cron.daily");
+
+        for job in ["first", "second"] {
+            install_job(machine, job);
+            machine.run(
+                &script.replace("daily", "hourly").replace("20h", "30m").replace("nightly", job),
+            );
+        }
+        let hourly = "env -i PATH=/usr/bin:/bin run-parts --report /etc/cron.hourly";
+        assert_eq!(machine.run(hourly), "", "cron would send mail");
+
+        for (job, once, setting) in TIMERS {
+            assert!(text("docs/recipes.md").contains(once));
+            install_job(machine, job);
+            let mut timer = recipe("systemd timer", "sh")
+                .replace(" once ", &format!(" {once} "))
+                .replace("[Timer]", &format!("[Timer]\n{setting}"))
+                .replace("nightly", job);
+            if job == "persistent" {
+                // The machine was off at 03:00.
+                let stamp = "/var/lib/systemd/timers/stamp-persistent.timer";
+                machine
+                    .run(&format!("install -D /dev/null {stamp}; touch -d '2 days ago' {stamp}"));
+            } else {
+                timer = timer.replace("03:00", &soon());
+            }
+            machine.run(&timer);
+        }
+        TIMERS.iter().for_each(|(job, ..)| wait_succeeded(machine, job));
+    };
+    invoke_all(a);
+    thread::sleep(Duration::from_secs(31));
+    invoke_all(b);
+    for job in ["nightly", "first", "second", "randomized", "persistent"] {
+        assert_eq!([runs(a, job), runs(b, job)], [1, 0], "{job}");
+    }
+    assert_eq!([runs(a, "control"), runs(b, "control")], [1, 1], "`b` was not late enough");
+    b.run("grep -q . /var/spool/anacron/cron.daily");
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+fn unprivileged_run_does_not_count_for_root() {
+    const COPY_TOKEN: &str = "install -d -o myapp /home/myapp/.ringrift
+cut -d= -f2 /etc/default/ringrift-p2p >/home/myapp/.ringrift/cluster_auth_token";
+    const AS_USER: &str = "setpriv --reuid myapp --regid myapp --clear-groups --reset-env";
+    let pair = Pair::boot();
+    let [a, b] = &pair.machines;
+    let once = "ringrift-p2p once --within 1h nightly -- echo ran";
+    assert!(!a.try_run(&format!("{AS_USER} {once}")).0, "only root can read the admin token");
+    for machine in [a, b] {
+        machine.run(COPY_TOKEN);
+    }
+    assert_eq!(a.run(&format!("{AS_USER} {once}")), "ran");
+    assert_eq!(b.run(&format!("{AS_USER} {once}")), "");
+    assert_eq!(history(a, "nightly"), "myapp a finished");
+    assert_eq!(b.run(once), "ran");
+    assert_eq!(history(a, "nightly"), "myapp a finished, root b finished");
+}

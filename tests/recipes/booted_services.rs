@@ -1,0 +1,177 @@
+//! The recipes for services and containers, as typed, under systemd and with an admin token.
+
+use super::machine::{Machine, Pair, recipe};
+use crate::support::harness::needs;
+
+/// Logs when it starts and when it has shut down, which takes a moment.
+const MYAPP: &str = r#"
+log() { echo "$1 $(date +%s%N)"; }
+trap 'sleep 0.3; log stopped; trap - TERM; kill $$; exit 143' TERM
+trap 'log reloaded' HUP
+log started
+while :; do sleep 0.1 & wait; done
+"#;
+
+/// Matches the program, but not the command line of `lock`.
+const PROCESS: &str = "pgrep -of '^/bin/sh /usr/local/bin/myapp'";
+
+/// Builds the image `localhost/web` from the machine's own files. Sandboxes cannot raise limits, so they are low.
+const IMAGE: &str = r#"
+mount -t tmpfs tmpfs /var/lib/containers
+cat >/etc/containers/containers.conf <<END
+[containers]
+default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+[engine]
+runtime = "runc"
+cgroup_manager = "cgroupfs"
+END
+programs="/bin/sh /bin/sleep /bin/date"
+libraries=$(ldd $programs /usr/local/bin/ringrift-p2p | grep -o '/[^ ]*\.so[^ ]*' | sort -u)
+tar -ch $programs $libraries /usr/local/bin/myapp | podman import -q -c 'CMD ["/usr/local/bin/myapp"]' - localhost/web
+"#;
+
+fn boot() -> Pair {
+    let pair = Pair::boot();
+    pair.machines.iter().for_each(|machine| machine.install("myapp", MYAPP));
+    pair
+}
+
+/// Returns when the program last logged `event`.
+#[track_caller]
+fn logged_at(machine: &Machine, event: &str) -> u128 {
+    let script = format!("journalctl -o cat | grep -E '^{event} [0-9]+$'");
+    machine.wait_until(&script);
+    let lines = machine.run(&script);
+    lines.rsplit(' ').next().and_then(|time| time.parse().ok()).expect("a time")
+}
+
+fn wait_queued(machine: &Machine, lock: &str) {
+    let name = machine.name;
+    let filter = format!(r#".locks[] | select(.lock == "{lock}") | .waiting == ["{name}"]"#);
+    machine.wait_until(&format!("curl -s localhost:8770/locks | jq -e '{filter}'"));
+    assert!(!machine.try_run(PROCESS).0, "{name} runs the program while it waits");
+}
+
+#[track_caller]
+fn assert_handed_over(from: &Machine, to: &Machine) {
+    to.wait_until(PROCESS);
+    assert!(!from.try_run(PROCESS).0, "the program runs on both machines");
+    assert!(logged_at(from, "stopped") < logged_at(to, "started"));
+}
+
+/// Applies a recipe on both machines, moves the lock from `a` to `b`, and gets it back by stopping `b`.
+fn moves_and_stops([a, b]: &[Machine; 2], recipe: &str, lock: &str, stop: &str) {
+    a.run(recipe);
+    logged_at(a, "started");
+    b.run(recipe);
+    wait_queued(b, lock);
+    a.run(&format!("ringrift-p2p locks move {lock} b"));
+    assert_handed_over(a, b);
+    wait_queued(a, lock);
+    b.run(stop);
+    assert_handed_over(b, a);
+}
+
+fn stop_cleanly(unit: &str) -> String {
+    format!("systemctl stop {unit}; [ $(systemctl show -P ActiveState {unit}) = inactive ]")
+}
+
+/// Freezes the watchdog and kills `lock`, which leaves systemd to stop the program.
+fn dies_with_its_unit(machine: &Machine, unit: &str) {
+    let pid = machine.run(PROCESS);
+    machine.run(&format!(
+        "main=$(systemctl show -P MainPID {unit}); kill -STOP $(pgrep -P $main); kill -KILL $main"
+    ));
+    machine.wait_until(&format!("! kill -0 {pid}"));
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+fn lock_unit_runs_a_program_with_its_user_and_priorities() {
+    const UNIT: &str = "ringrift-lock@myapp";
+    let pair = boot();
+    let [a, b] = &pair.machines;
+    let drop_in = |machine: &Machine, name: &str, settings: &str| {
+        let directory = format!("/etc/systemd/system/{UNIT}.service.d");
+        machine.run(&format!(
+            "mkdir -p {directory}\ncat >{directory}/{name}.conf <<'EOF'\n{settings}EOF\nsystemctl daemon-reload"
+        ));
+    };
+    pair.machines.iter().for_each(|machine| drop_in(machine, "user", &recipe("Service", "ini")));
+    moves_and_stops(&pair.machines, &recipe("Service", "sh"), "myapp", &stop_cleanly(UNIT));
+
+    let pid = a.run(PROCESS);
+    assert_eq!(a.run(&format!("echo $(ps -o user=,ni= -p {pid})")), "myapp -5");
+    // A sandbox may deny systemd a lower score, so compare with what `lock` itself was given.
+    let score = |pid: &str| a.run(&format!("cat /proc/{pid}/oom_score_adj"));
+    assert_eq!(score(&pid), score(&format!("$(systemctl show -P MainPID {UNIT})")));
+    let environment = a.run(&format!("tr '\\0' '\\n' </proc/{pid}/environ"));
+    assert!(environment.contains("RINGRIFT_TOKEN=") && !environment.contains("AUTH_TOKEN"));
+    a.run("curl -s localhost:8770/locks | jq -e '.locks[0].seconds_left > 100'");
+
+    // A waiting unit stops cleanly too.
+    b.run(&format!("systemctl start {UNIT}"));
+    wait_queued(b, "myapp");
+    b.run(&stop_cleanly(UNIT));
+    a.run(&stop_cleanly(UNIT));
+
+    a.install("myapp", "echo finished 0");
+    a.run(&format!("systemctl start {UNIT}"));
+    a.wait_until("[ $(journalctl -o cat | grep -c '^finished') -ge 2 ]");
+    drop_in(a, "restart", "[Service]\nRestart=on-failure\n");
+    a.wait_until(&format!("[ $(systemctl show -P ActiveState {UNIT}) = inactive ]"));
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+fn existing_unit_runs_on_one_machine() {
+    const UNIT: &str = "cat >/etc/systemd/system/myapp.service <<'EOF'
+[Service]
+Type=notify
+WatchdogSec=1
+User=myapp
+ProtectSystem=strict
+ExecStart=/usr/local/bin/myapp
+ExecReload=kill -HUP $MAINPID
+EOF
+";
+    let pair = boot();
+    let recipe = UNIT.to_owned() + &recipe("Existing systemd unit", "sh");
+    moves_and_stops(&pair.machines, &recipe, "myapp", &stop_cleanly("myapp"));
+    let [a, b] = &pair.machines;
+    let pid = a.run(PROCESS);
+    a.run("systemctl reload myapp");
+    logged_at(a, "reloaded");
+
+    b.run("systemctl start myapp");
+    wait_queued(b, "myapp");
+    b.run("systemctl reload myapp");
+    b.wait_until("[ $(systemctl show -P NRestarts myapp) = 1 ]");
+    wait_queued(b, "myapp");
+    assert_eq!(a.run(PROCESS), pid, "the reload restarted the program");
+    dies_with_its_unit(a, "myapp");
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+fn podman_container_runs_on_one_machine() {
+    const UNIT: &str = "ringrift-lock@web";
+    needs(&["podman", "runc"]);
+    let pair = boot();
+    let recipe = IMAGE.to_owned() + &recipe("Podman", "sh");
+    moves_and_stops(&pair.machines, &recipe, "web", &stop_cleanly(UNIT));
+    let [a, _] = &pair.machines;
+    dies_with_its_unit(a, UNIT);
+    // What is left of the killed container does not block the next one.
+    a.wait_until(PROCESS);
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+fn lock_inside_a_container_runs_on_one_machine() {
+    needs(&["podman", "runc"]);
+    let pair = boot();
+    let docker = "docker() { podman \"$1\" --log-driver journald \"${@:2}\"; }\n";
+    let recipe = format!("{IMAGE}{docker}{}", recipe("Docker", "sh"));
+    moves_and_stops(&pair.machines, &recipe, "web", "podman stop web");
+}

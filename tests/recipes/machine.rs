@@ -1,0 +1,138 @@
+//! Machines that run systemd, are installed with `setup` and require an admin token.
+
+use std::cell::Cell;
+use std::fs;
+use tempfile::TempDir;
+
+use crate::installed::booted::{PATIENCE, System};
+use crate::installed::hosts::connected;
+use crate::support::documents::text;
+use crate::support::harness::{needs, needs_root};
+use crate::support::net::Net;
+use crate::support::{PATIENCE as TIMEOUT, within};
+
+/// Runs the scripts that the test sends, in order. The tests are root already, so `sudo` only runs its arguments.
+const SHELL: &str = r#"
+sudo() { "$@"; }
+export -f sudo
+export HOME=/root
+cd /mnt/told
+for ((n = 1; ; n++)); do
+    until [ -e $n.ready ]; do sleep 0.02; done
+    status=0
+    bash -e $n.sh >$n.out 2>&1 || status=$?
+    echo $status >$n.status
+done
+"#;
+
+const ADMIN_TOKEN: &str = "
+useradd myapp
+(umask 077; echo RINGRIFT_CLUSTER_AUTH_TOKEN=3f9c1b7e5a2d48c6b0e7f1a9 >/etc/default/ringrift-p2p)
+systemctl restart ringrift-p2p
+";
+
+/// One booted machine, with an unprivileged user `myapp`.
+pub struct Machine {
+    pub name: &'static str,
+    system: System,
+    scripts: Cell<u32>,
+}
+
+/// A cluster of the voter `a` and the standby `b`.
+pub struct Pair {
+    pub machines: [Machine; 2],
+    _network: (Net, Vec<Net>),
+    _binary: TempDir,
+}
+
+impl Pair {
+    pub fn boot() -> Self {
+        needs_root();
+        needs(&["curl", "jq", "nsenter", "pkill", "setpriv", "systemd-analyze", "unshare"]);
+        let binary = tempfile::tempdir().expect("a directory");
+        fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), binary.path().join("ringrift-p2p"))
+            .expect("a copy");
+        let network = connected(2);
+        let machines = [("a", &network.1[0]), ("b", &network.1[1])].map(|(name, net)| {
+            let enter = ["nsenter", &format!("--net={}", net.path())];
+            let system = System::boot_with(binary.path(), &enter, SHELL);
+            Machine { name, system, scripts: Cell::new(0) }
+        });
+        let [a, b] = &machines;
+        let invitation = a.run("hostname a; /tmp/dist/ringrift-p2p setup");
+        let join = invitation.lines().find_map(|line| line.split_once("setup --join"));
+        b.run(&format!(
+            "hostname b; /tmp/dist/ringrift-p2p setup --join{}",
+            join.expect("a token").1
+        ));
+        for machine in &machines {
+            machine.run(ADMIN_TOKEN);
+        }
+        for machine in &machines {
+            machine.wait_until("ringrift-p2p lock -n ready -- true");
+            let anonymous = "curl -s -o /dev/null -w %{http_code} -X POST localhost:8770/locks/x";
+            assert_eq!(machine.run(anonymous), "401");
+        }
+        Self { machines, _network: network, _binary: binary }
+    }
+}
+
+impl Machine {
+    /// Runs a script as root, and returns whether it succeeded and its output.
+    pub fn try_run(&self, script: &str) -> (bool, String) {
+        let number = self.scripts.get() + 1;
+        self.scripts.set(number);
+        self.system.tell(&format!("{number}.sh"), script);
+        self.system.tell(&format!("{number}.ready"), "");
+        let status = || Some(self.read(&format!("{number}.status"))).filter(|it| !it.is_empty());
+        let status = within(PATIENCE, status);
+        let output = self.read(&format!("{number}.out"));
+        assert!(
+            status.is_some(),
+            "{}: timed out: {script}\n{output}{}",
+            self.name,
+            self.read("log")
+        );
+        (status.as_deref() == Some("0\n"), output)
+    }
+
+    /// Runs a script that must succeed, and returns its output.
+    #[track_caller]
+    pub fn run(&self, script: &str) -> String {
+        let (succeeded, output) = self.try_run(script);
+        assert!(succeeded, "{}: {script}\n{output}\n{}", self.name, self.journal());
+        output.trim_end().to_owned()
+    }
+
+    /// Repeats a script until it succeeds.
+    #[track_caller]
+    pub fn wait_until(&self, script: &str) {
+        if within(TIMEOUT, || self.try_run(script).0.then_some(())).is_none() {
+            self.run(script);
+        }
+    }
+
+    /// Installs a shell script as `/usr/local/bin/NAME`.
+    pub fn install(&self, name: &str, script: &str) {
+        self.system.tell(name, &format!("#!/bin/sh\n{script}"));
+        self.run(&format!("install -m 755 {name} /usr/local/bin"));
+    }
+
+    fn read(&self, name: &str) -> String {
+        self.system.told(name)
+    }
+
+    fn journal(&self) -> String {
+        self.try_run("journalctl --no-pager -n 60").1
+    }
+}
+
+/// Returns the first code block in `language` below a heading of `docs/recipes.md`.
+#[track_caller]
+pub fn recipe(heading: &str, language: &str) -> String {
+    let page = text("docs/recipes.md");
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
+    let section = rest.split("\n## ").next().unwrap_or_default();
+    let (_, block) = section.split_once(&format!("```{language}\n")).expect(language);
+    block.split("```").next().unwrap_or_default().to_owned()
+}
