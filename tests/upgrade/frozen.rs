@@ -61,6 +61,18 @@ fn every_datagram_of_8902267_says_what_it_said() {
 }
 
 #[test]
+fn datagrams_of_0_2_0_round_trip() {
+    let frozen = datagrams_in(&super::fixture("0.2.0", "datagrams.txt"));
+    assert_eq!(frozen.len(), 27);
+    for (name, bytes) in &frozen {
+        let envelope = decode(bytes, CLUSTER).expect(name);
+        let mut buffer = [0; MAX_DATAGRAM];
+        let length = encode(&envelope, CLUSTER, &mut buffer).expect(name);
+        assert_eq!(buffer[..length], bytes[..], "{name}");
+    }
+}
+
+#[test]
 fn every_sealed_datagram_of_8902267_opens_with_its_key_ring_and_says_what_it_said() {
     let dir = tempfile::tempdir().expect("a directory");
     let ring = ring(dir.path());

@@ -2,6 +2,8 @@
 //!
 //! All the time clients ask every node who leads, and a judge condemns two leaders.
 
+mod locks;
+
 use core::time::Duration;
 use rustix::process::Signal;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -111,8 +113,8 @@ fn print_gaps(what: &str, tenures: &[Tenure]) {
     println!("{what}: without a leader for {:?}", gaps.collect::<Vec<_>>());
 }
 
-fn from_8902267_and_back(encrypted: bool) {
-    let old = earlier("8902267");
+fn upgrade_and_roll_back(release: &str, encrypted: bool) {
+    let old = earlier(release);
     let mut cluster = on_loopback(STEADY);
     if encrypted {
         cluster.encrypt();
@@ -129,17 +131,22 @@ fn from_8902267_and_back(encrypted: bool) {
     let mut tenures = watch.judge(false);
     tenures.retain(|tenure| tenure.term >= term);
     assert_eq!(tenures.len(), 3, "one planned change each way: {tenures:?}");
-    print_gaps("from 8902267 and back", &tenures);
+    print_gaps(&format!("from {release} and back"), &tenures);
 }
 
 #[test]
 fn five_voters_go_from_8902267_to_this_release_and_back_with_one_change_of_leader_each_way() {
-    from_8902267_and_back(false);
+    upgrade_and_roll_back("8902267", false);
 }
 
 #[test]
 fn five_voters_that_encrypt_go_from_8902267_to_this_release_and_back() {
-    from_8902267_and_back(true);
+    upgrade_and_roll_back("8902267", true);
+}
+
+#[test]
+fn encrypted_cluster_upgrades_from_0_2_0_and_rolls_back() {
+    upgrade_and_roll_back("2d0261b", true);
 }
 
 /// The written way: the new program is installed on one machine after the other, without waiting.
