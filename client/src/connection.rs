@@ -7,7 +7,11 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use std::io;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, ToSocketAddrs};
+
+use super::token::Token;
+use super::unix_socket;
 
 /// The largest answer to a POST, in bytes.
 const MAX_ANSWER: usize = 64 * 1024;
@@ -50,6 +54,21 @@ impl Connection {
         let stream = TcpStream::connect(node).await.map_err(Error::Connect)?;
         // Without it a request is only a little slower.
         let _ = stream.set_nodelay(true);
+        Self::handshake(stream).await
+    }
+
+    /// Connects to `host:port`, through the node's Unix socket if it is local and has one, so that it can identify the
+    /// caller.
+    pub(crate) async fn open_identified(authority: &str) -> Result<Self, Error> {
+        match unix_socket::connect(authority).await {
+            Some(stream) => Self::handshake(stream).await,
+            None => Self::open(authority).await,
+        }
+    }
+
+    async fn handshake(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> Result<Self, Error> {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // Drives the connection until either side closes it; the next request then fails.
         tokio::spawn(connection);
@@ -78,11 +97,16 @@ impl Connection {
         &mut self,
         host: &str,
         path: &str,
+        token: Option<&Token>,
         body: String,
     ) -> Result<(u16, Bytes), Error> {
         self.0.ready().await?;
-        let request = Request::post(path).header("host", host).body(Full::from(body));
-        let request = request.map_err(|error| Error::Http(error.to_string()))?;
+        let mut request = Request::post(path).header("host", host);
+        if let Some(token) = token {
+            request = request.header("authorization", token.to_header());
+        }
+        let request =
+            request.body(Full::from(body)).map_err(|error| Error::Http(error.to_string()))?;
         let (head, body) = self.0.send_request(request).await?.into_parts();
         let body = Limited::new(body, MAX_ANSWER).collect().await;
         let body = body.map_err(|error| Error::Http(error.to_string()))?;

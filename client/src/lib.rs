@@ -4,15 +4,7 @@
 //! and a look at the clock. A program that wants to see what happens reads an [`EventStream`]. Everything else that a
 //! node knows is JSON over HTTP, whose types are in [`api`]: the node writes them, and its own command line reads them.
 //!
-//! | file | what it has |
-//! |---|---|
-//! | `leadership` | [`Leadership`]: whether the node on this machine leads |
-//! | `lock` | [`Lock`]: a named lock, held while this process works |
-//! | `events` | [`EventStream`]: `GET /events` |
-//! | [`sse`] | the text format of server-sent events |
-//! | [`api`] | the JSON of every route |
-//! | `leader` | what `GET /leader` says, asked over a kept connection |
-//! | `connection` | one HTTP connection to a node |
+//! A program that needs mutual exclusion by name acquires a [`Lock`].
 //!
 //! Nothing here knows the protocol: it reads what the node serves over HTTP.
 
@@ -26,7 +18,14 @@ mod events;
 mod leader;
 mod leadership;
 mod lock;
+#[doc(hidden)]
+pub mod session;
 pub mod sse;
+#[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
+pub mod token;
+mod unix_socket;
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -34,7 +33,7 @@ pub use connection::Error;
 pub use events::EventStream;
 pub use leader::Leader;
 pub use leadership::{Leadership, Snapshot};
-pub use lock::Lock;
+pub use lock::{Lock, LockOptions};
 
 /// The port of a node, for gossip (UDP) and HTTP (TCP), unless it is configured otherwise.
 pub const DEFAULT_PORT: u16 = 8770;

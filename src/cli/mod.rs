@@ -144,14 +144,14 @@ pub enum CliCommand {
     Resume(operator::NodeArgs),
     /// Force a new election: another voter leads if one is ready
     Trigger(operator::TriggerArgs),
-    /// Run a command while this machine holds a lock: on one machine at a time
+    /// Run a command while holding a cluster-wide lock
     ///
-    /// Another machine that waits for the lock runs its command when this one has ended, or is lost. The lock has any
-    /// name, nothing has to be configured, and any node can hold it.
+    /// The command runs on one machine at a time. When it exits or its machine is lost, the next waiter acquires the lock.
+    /// Locks need no configuration, and any node can hold one.
     Lock(lock::LockArgs),
-    /// Run a job once, although every machine starts it: for cron
+    /// Run a job on one of the machines that invoke it, as from cron
     ///
-    /// One machine runs the job. The others wait until it has ended. If that machine is lost meanwhile, one of them runs it.
+    /// One machine runs the job. The others wait until it has finished, and one of them takes over if it is interrupted.
     Once(lock::OnceArgs),
     /// Show who holds which lock
     Locks(locks::LocksArgs),
@@ -176,6 +176,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     if arguments.peek().is_some_and(|called| called == REAPER) {
         // It runs for as long as a command does: not even the command line is worth its memory.
         let failed = |error| Failure::unavailable(format!("nothing can be run: {error}"));
+        #[cfg(target_os = "linux")]
+        if arguments.nth(1).is_some_and(|argument| argument == crate::work::watchdog::ARGUMENT) {
+            return done(crate::work::watchdog::run().map_err(failed));
+        }
         return ended(reaper::run().map(|()| Exit::Success).map_err(failed));
     }
     let arguments: Vec<OsString> = arguments.collect();

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use super::exit::{Exit, Failure};
 use super::get::{GetError, NodeUrl, as_it_came, failure, parse, request};
 use super::target::{NamedArgs, TargetArgs, local};
-use crate::config::{Env, token};
+use crate::config::token;
 
 /// The arguments of most of these commands.
 #[derive(Debug, Args)]
@@ -140,7 +140,7 @@ pub(super) fn post<T: DeserializeOwned>(
     in_words: impl FnOnce(T) -> String,
 ) -> Result<String, Failure> {
     let body = serde_json::to_string(body).ok().filter(|body| body != "null").unwrap_or_default();
-    let token = token::find(&Env::of_process())?;
+    let token = token::find_for_client()?;
     let send = |node: &NodeUrl, path: &str| {
         request(node, &Method::POST, path, body.clone(), token.as_ref())
     };

@@ -21,7 +21,7 @@ use super::target::local;
 use super::terminal::{Colour, Hue, Paint, table, with_headings};
 use super::text::{seconds, wrapped};
 use crate::config::yaml::in_line;
-use crate::config::{Address, DEFAULT_PORT, Env, token};
+use crate::config::{Address, DEFAULT_PORT, token};
 
 /// How long a change waits for a leader, and for the change before it.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -167,7 +167,7 @@ fn with_port(address: &str) -> String {
 /// Sends the change to the node, and on to the one that can make it. Where there is no leader at this
 /// moment, or another change is under way, it waits.
 fn post(node: &NodeUrl, asked: &VoterChangeRequest) -> Result<(String, OperatorResponse), Failure> {
-    let token = token::find(&Env::of_process())?;
+    let token = token::find_for_client()?;
     let body = serde_json::to_string(asked).unwrap_or_default();
     let end = Instant::now() + PATIENCE;
     let mut at = node.clone();

@@ -12,7 +12,7 @@
 //! | `address.rs`, `bind.rs`, `forward.rs`, `leader_address.rs` | single values |
 //! | `cross_checks.rs` | rules between hosts |
 //! | `keys.rs` | every key by its group, and what is meant by one that stands elsewhere |
-//! | `text.rs`, `typed.rs` | the text of whatever people have saved; what they mean by one value |
+//! | `typed.rs` | lenient parsing of single values |
 //! | `raw.rs`, `section.rs` | the YAML tree, and how keys are taken from it |
 //! | `error.rs`, `diagnostics.rs` | errors with their place in the file, and warnings; how they are collected |
 //! | `file.rs`, `watch.rs` | where the file is, and a node's directories; whether the file has changed |
@@ -58,7 +58,6 @@ pub mod programs;
 mod raw;
 mod scheduling;
 mod section;
-pub mod text;
 pub mod token;
 mod trust;
 pub mod typed;
@@ -88,6 +87,7 @@ pub use loopback::{Layout, loopback, on_loopback};
 pub use membership::MembershipConfig;
 pub use params::{Derived, derived, node_params, static_ranks};
 pub use ringrift_client::DEFAULT_PORT;
+pub use ringrift_client::text;
 pub use scheduling::Scheduling;
 pub use trust::{SERVICE_USER, may_run_hooks, numbers_of};
 pub use watch::{FileState, FileWatch};

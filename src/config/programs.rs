@@ -1,24 +1,36 @@
 //! Whether a program can be run, as far as that is known before it is.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{Config, Probe};
 
+/// Where the C library searches if PATH is unset.
+const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
+
 /// Why the program of a command cannot be run; `None` if nothing speaks against it.
 #[must_use]
 pub fn cannot_run(program: &str) -> Option<String> {
-    if program.contains('/') {
-        return problem(Path::new(program));
+    locate(program.as_ref()).err()
+}
+
+/// Finds the file that executing `program` would run.
+///
+/// # Errors
+/// Describes why there is none.
+pub fn locate(program: &OsStr) -> Result<PathBuf, String> {
+    if program.as_encoded_bytes().contains(&b'/') {
+        return problem(Path::new(program)).map_or_else(|| Ok(program.into()), Err);
     }
-    let path = std::env::var_os("PATH")?;
+    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     let found: Vec<PathBuf> = std::env::split_paths(&path).map(|dir| dir.join(program)).collect();
-    if found.iter().any(|file| problem(file).is_none()) {
-        return None;
+    if let Some(file) = found.iter().find(|file| problem(file).is_none()) {
+        return Ok(file.clone());
     }
     let there = found.iter().find(|file| file.exists()).and_then(|file| problem(file));
-    there.or_else(|| Some(format!("there is no program `{program}` in PATH")))
+    Err(there.unwrap_or_else(|| format!("there is no program `{}` in PATH", program.display())))
 }
 
 fn problem(file: &Path) -> Option<String> {

@@ -1,102 +1,70 @@
-//! The admin token, which a program must show to change something over HTTP.
+//! The admin token, which a request must carry to change something over HTTP.
 //!
-//! It comes from `RINGRIFT_CLUSTER_AUTH_TOKEN`, else from the file that
-//! `RINGRIFT_CLUSTER_AUTH_TOKEN_FILE` names, else from `~/.ringrift/cluster_auth_token` if that
-//! exists. It is never an argument, since every user can see those.
+//! [`ringrift_client::token`] looks it up. This module adds the node's side:
 //!
-//! 1. A token that is configured and cannot be used is an error; it never counts as no token.
-//! 2. It is never shown, and compared in constant time.
-//! 3. Quotes around it, and the name of the variable before it, count with it and without: some programs that read the
-//!    same file take them off.
+//! 1. It is never logged, and it is compared in constant time.
+//! 2. It matches with or without surrounding quotes and a leading `VARIABLE=`, because some programs that read the same
+//!    file strip those.
 
 use core::fmt;
-use std::io::ErrorKind;
+use ringrift_client::token::{self, Sources};
+pub use ringrift_client::token::{TokenError, VARIABLE};
 use std::path::Path;
 use subtle::{Choice, ConstantTimeEq as _};
 
 use super::Env;
-use super::text::{self, only_line};
-use super::typed::{bare, trimmed};
-
-/// The environment variable that may hold the token.
-pub const VARIABLE: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN";
-
-/// The file in the user's home.
-const IN_HOME: &str = ".ringrift/cluster_auth_token";
-
-/// The longest token, in bytes.
-const LONGEST: usize = 512;
-
-/// The longest file, in bytes.
-const LONGEST_FILE: u64 = 4_096;
+use super::typed::bare;
 
 /// The admin token, a secret.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token(String);
+pub struct Token(token::Token);
 
 impl Token {
-    /// Reads a token, without comment lines and the white space at its ends. `None` if it is empty, longer than 512
-    /// bytes, or has other characters than visible ASCII: it could not be sent in a header.
+    /// Parses a token; see [`token::Token::new`].
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
-        let text = trimmed(only_line(text));
-        let good = !text.is_empty()
-            && text.len() <= LONGEST
-            && text.bytes().all(|byte| byte.is_ascii_graphic());
-        good.then(|| Self(text.to_owned()))
+        token::Token::new(text).map(Self)
     }
 
     /// Whether this is the token, in constant time.
     #[must_use]
     pub fn is(&self, shown: &[u8]) -> bool {
-        let value = self.0.strip_prefix(VARIABLE).and_then(|rest| rest.strip_prefix('='));
-        let inner = bare(value.unwrap_or(&self.0));
+        let text = self.0.as_str();
+        let value = text.strip_prefix(VARIABLE).and_then(|rest| rest.strip_prefix('='));
+        let inner = bare(value.unwrap_or(text));
         let is_inner = inner.as_bytes().ct_eq(shown) & Choice::from(u8::from(!inner.is_empty()));
-        (self.0.as_bytes().ct_eq(shown) | is_inner).into()
+        (text.as_bytes().ct_eq(shown) | is_inner).into()
     }
 
     /// The value of an `Authorization` header.
     #[must_use]
     pub fn to_header(&self) -> String {
-        format!("Bearer {}", self.0)
+        self.0.to_header()
     }
 }
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token(..)")
+        self.0.fmt(f)
     }
 }
 
-/// Why a configured token cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TokenError {
-    place: String,
-    why: String,
-}
-
-impl fmt::Display for TokenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the token of {} cannot be used: {}", self.place, self.why)
-    }
-}
-
-impl core::error::Error for TokenError {}
-
-/// Finds the token, if one is configured.
+/// Finds the token that a node requires, if one is configured.
 ///
 /// # Errors
-/// It cannot be read, or is not valid.
+/// The token is unreadable or invalid.
 pub fn find(env: &Env) -> Result<Option<Token>, TokenError> {
-    if let Some(token) = &env.token {
-        return usable(VARIABLE.to_owned(), token).map(Some);
-    }
-    let at_home = || env.home.as_ref().map(|home| home.join(IN_HOME));
-    match (&env.token_file, at_home()) {
-        (Some(path), _) => read(path, false),
-        (None, Some(path)) => read(&path, true),
-        (None, None) => Ok(None),
-    }
+    let sources =
+        Sources { value: env.token.clone(), file: env.token_file.clone(), home: env.home.clone() };
+    Ok(sources.find()?.map(Token))
+}
+
+/// Finds the token that a command sends to a node.
+///
+/// # Errors
+/// The token is unreadable or invalid.
+pub fn find_for_client() -> Result<Option<Token>, TokenError> {
+    Ok(token::find()?.map(Token))
 }
 
 /// What is doubtful about the token, if anything: it may be the path of the file that has it.
@@ -111,27 +79,10 @@ pub fn doubt(env: &Env) -> Option<String> {
     })
 }
 
-fn read(path: &Path, may_be_missing: bool) -> Result<Option<Token>, TokenError> {
-    let place = path.display().to_string();
-    match text::read(path, LONGEST_FILE) {
-        Ok(text) => usable(place, &text).map(Some),
-        Err(error) if may_be_missing && error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(TokenError { place, why: error.to_string() }),
-    }
-}
-
-fn usable(place: String, text: &str) -> Result<Token, TokenError> {
-    Token::new(text).ok_or_else(|| TokenError {
-        place,
-        why: format!(
-            "a token is one word of 1 to {LONGEST} visible ASCII characters, alone on its line"
-        ),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::typed::trimmed;
     use std::fs;
 
     fn env(token: Option<&str>, file: Option<&Path>, home: Option<&Path>) -> Env {
@@ -149,7 +100,7 @@ mod tests {
         assert_eq!(find(&env(None, None, None)), Ok(None));
         assert_eq!(find(&env(None, None, Some(home.path()))), Ok(None));
         fs::create_dir(home.path().join(".ringrift")).unwrap();
-        fs::write(home.path().join(IN_HOME), "of-home\n").unwrap();
+        fs::write(home.path().join(".ringrift/cluster_auth_token"), "of-home\n").unwrap();
         let file = home.path().join("token");
         fs::write(&file, " of-file \n").unwrap();
         let home = Some(home.path());

@@ -5,28 +5,10 @@
 
 use core::time::Duration;
 use hyper::Uri;
+use ringrift_client::text::UNSEEN;
+pub use ringrift_client::text::{bare, trimmed};
 
 use super::DEFAULT_PORT;
-
-/// Characters that look like a space or like nothing, and come with text from web pages and word processors.
-const UNSEEN: [(char, &str); 13] = [
-    ('\u{a0}', "no-break space"),
-    ('\u{ad}', "soft hyphen"),
-    ('\u{2003}', "em space"),
-    ('\u{2007}', "figure space"),
-    ('\u{2009}', "thin space"),
-    ('\u{200b}', "zero-width space"),
-    ('\u{200c}', "zero-width non-joiner"),
-    ('\u{200d}', "zero-width joiner"),
-    ('\u{200e}', "left-to-right mark"),
-    ('\u{202f}', "narrow no-break space"),
-    ('\u{2060}', "word joiner"),
-    ('\u{3000}', "ideographic space"),
-    ('\u{feff}', "byte order mark"),
-];
-
-/// Quotes that belong together, those of word processors included.
-const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('“', '”'), ('„', '“'), ('‘', '’')];
 
 /// The first character of a text that nobody sees: its place, and its name with its code.
 #[must_use]
@@ -50,24 +32,6 @@ pub fn shown(text: &str) -> String {
         shown.push_str("...");
     }
     shown
-}
-
-/// A text without what nobody sees at its ends.
-#[must_use]
-pub fn trimmed(text: &str) -> &str {
-    text.trim_matches(|it: char| {
-        it.is_whitespace() || UNSEEN.iter().any(|(unseen, _)| *unseen == it)
-    })
-}
-
-/// A word without the white space and the quotes around it: files for variables and copied text have both.
-#[must_use]
-pub fn bare(text: &str) -> &str {
-    let text = trimmed(text);
-    let inner = QUOTES.iter().find_map(|(open, close)| {
-        text.strip_prefix(*open)?.strip_suffix(*close).filter(|inner| !inner.contains(*close))
-    });
-    inner.map_or(text, trimmed)
 }
 
 /// Reads a choice between yes and no, in any of the spellings that YAML and people have for them.

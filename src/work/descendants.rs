@@ -62,7 +62,12 @@ pub fn exit_code(own: Option<i32>, signal: Option<i32>) -> u8 {
 }
 
 pub fn children() -> Vec<Pid> {
-    let Ok(threads) = fs::read_dir("/proc/self/task") else { return Vec::new() };
+    children_of("self")
+}
+
+/// Returns the children of the process with this name under `/proc`.
+pub fn children_of(process: &str) -> Vec<Pid> {
+    let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else { return Vec::new() };
     let lists =
         threads.flatten().filter_map(|it| fs::read_to_string(it.path().join("children")).ok());
     let text: String = lists.collect::<Vec<_>>().join(" ");

@@ -136,7 +136,7 @@ struct CommandCheck {
 impl CommandCheck {
     fn new(me: NodeId, command: &[String], longest: Duration) -> Self {
         let environment = vec![("RINGRIFT_NODE_ID".to_owned(), me.to_string())];
-        let job = Job { command: command.to_vec(), environment, store: None, last_words: None };
+        let job = Job { command: command.to_vec(), environment, store: None };
         Self { job, longest, stuck: Cell::default() }
     }
 

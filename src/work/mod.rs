@@ -36,6 +36,8 @@ pub mod reaper;
 pub mod runner;
 pub mod running;
 pub mod supervisor;
+#[cfg(target_os = "linux")]
+pub mod watchdog;
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -446,7 +448,7 @@ impl Work {
             ("RINGRIFT_CAUSE", cause.to_owned()),
         ];
         let environment = environment.map(|(key, value)| (key.to_owned(), value)).to_vec();
-        Job { command, environment, store: Some(self.store.clone()), last_words: None }
+        Job { command, environment, store: Some(self.store.clone()) }
     }
 
     fn order(&self, order: RunnerCommand) {

@@ -10,8 +10,7 @@
 //! 2. It ends only when none is left. Until then it holds the lock of [`descendants::lock_store`].
 //! 3. What it starts is an ordinary program to the kernel, whatever the node has of it: priority, and protection from
 //!    being killed for lack of memory.
-//! 4. The work of a lock reads what its `lock` would read. If that one is killed, the reaper says that the work has ended.
-//! 5. `pkill` with a name of the node does not find it: neither its name nor its arguments contain
+//! 4. `pkill` with a name of the node does not find it: neither its name nor its arguments contain
 //!    one, and the command comes over the socket. It ignores signals that are sent to a whole unit
 //!    or terminal.
 
@@ -19,16 +18,14 @@ use core::time::Duration;
 use rustix::process::{Pid, Signal, getpgid, getpriority_process, setpriority_process};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt as _, parent_id};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::descendants::{self, REAPER, exit_code};
@@ -38,9 +35,6 @@ use ringrift_proto::time::Instant;
 
 /// The time between two looks at killed children. Mostly a signal announces their end before.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-
-/// How long the last words may take.
-const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// How willingly the kernel kills this process for lack of memory.
 const OOM_SCORE: &str = "/proc/self/oom_score_adj";
@@ -54,18 +48,6 @@ pub struct Job {
     /// The directory of the node's vote store, where this is work of a leader: the next process of the node waits for its
     /// end.
     pub store: Option<PathBuf>,
-    /// Where this is the work of a lock: it reads what its parent's parent would read.
-    #[serde(default)]
-    pub last_words: Option<LastWords>,
-}
-
-/// What is said when nothing of a program is left, and the process that has started it is dead.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastWords {
-    /// `host:port`.
-    pub to: String,
-    /// A request of HTTP.
-    pub text: String,
 }
 
 impl Job {
@@ -129,7 +111,6 @@ pub fn run() -> io::Result<()> {
         // Without this file it could not find its children.
         fs::read("/proc/thread-self/children")?;
     }
-    let parent = parent_id();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let ended = signal(SignalKind::child())?;
@@ -151,21 +132,8 @@ pub fn run() -> io::Result<()> {
         let _lock = job.store.as_deref().map(descendants::lock_store).transpose()?;
         reaper.start_program(&job);
         reaper.watch(ended, &timer).await;
-        // While its parent lives, that one says so itself.
-        if let Some(words) = job.last_words.filter(|_| parent_id() != parent) {
-            // Without an answer the lock ends a few seconds later.
-            let _ = tokio::time::timeout(LAST_WORDS, say(&words)).await;
-        }
         Ok(())
     })
-}
-
-/// Sends a request, and reads its answer.
-async fn say(words: &LastWords) -> io::Result<()> {
-    let mut stream = TcpStream::connect(&words.to).await?;
-    stream.write_all(words.text.as_bytes()).await?;
-    stream.read_to_end(&mut Vec::new()).await?;
-    Ok(())
 }
 
 struct Reaper {
@@ -221,8 +189,7 @@ impl Reaper {
         }
         let mut command = Command::new(program);
         command.args(arguments).envs(job.environment.iter().map(|(key, value)| (key, value)));
-        let input = if job.last_words.is_some() { input_of_parent() } else { Stdio::null() };
-        match spawn_as_usual(command.stdin(input).process_group(0)) {
+        match spawn_as_usual(command.stdin(Stdio::null()).process_group(0)) {
             Ok(child) => self.program = Some(Pid::from_child(&child)),
             Err(error) => {
                 // The exit codes that shells use.
@@ -292,12 +259,6 @@ impl Reaper {
         // The node may have died.
         let _ = self.stream.try_write(bytes);
     }
-}
-
-/// What the parent of this process reads; the own input is the socket to it.
-fn input_of_parent() -> Stdio {
-    let parent = parent_id();
-    File::open(format!("/proc/{parent}/fd/0")).map_or_else(|_| Stdio::null(), Stdio::from)
 }
 
 /// Starts a program that has nothing of what keeps the node alive. If it eats all memory, the kernel has to find it and no

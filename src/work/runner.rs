@@ -372,7 +372,6 @@ mod tests {
             command: vec![number.to_string()],
             environment: Vec::new(),
             store: None,
-            last_words: None,
         };
         let change = |number| RunnerCommand::Change {
             leads: false,

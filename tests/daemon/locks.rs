@@ -319,7 +319,7 @@ fn a_lock_moves_if_an_operator_wants_it_or_drains_its_machine() {
     assert!(moves(NAMES[4]).contains("does not wait for x"));
     assert_eq!(moves(NAMES[2]), format!("{} holds x\n", NAMES[2]));
     let (code, said) = end(first);
-    assert!(code == Some(75) && said.contains("another machine is to hold the lock x"), "{said}");
+    assert!(code == Some(75) && said.contains("the lock x is moving"), "{said}");
     let holds = |node| shop.cluster.ask(node, "GET", "/locks/x/leader").expect("an answer");
     assert_eq!((holds(2).status, holds(1).status), (200, 503));
     assert_eq!(holds(1).header("x-leader-id"), Some(NAMES[2]));

@@ -38,12 +38,7 @@ impl Lab {
         let text = format!("exec >> {}\n{text}", self.journal().display());
         let words = ["/bin/sh", "-c", &text].map(str::to_owned).to_vec();
         let environment = vec![(String::from("RINGRIFT_HOOK"), name.to_owned())];
-        Job {
-            command: words,
-            environment,
-            store: Some(self.dir.path().to_owned()),
-            last_words: None,
-        }
+        Job { command: words, environment, store: Some(self.dir.path().to_owned()) }
     }
 
     fn order(&self, order: RunnerCommand) {

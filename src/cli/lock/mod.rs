@@ -1,146 +1,196 @@
 //! `lock` and `once`: run a command while this machine holds a named lock.
 //!
-//! This process asks its node for the lock, and again every half second while the command runs. The node passes that on to
-//! the leader and keeps nothing, so it can be restarted meanwhile. The command runs under a [reaper](crate::work::reaper),
-//! which kills it in time if this process is killed or frozen, and then says that it has ended.
+//! This process acquires the lock and hands it to a [watchdog](crate::work::watchdog), which runs the command. It then
+//! stays in the terminal's job only to relay signals and the exit status.
 
-mod claimant;
+#[cfg(target_os = "linux")]
+mod relay;
+#[cfg(target_os = "linux")]
+mod run;
 
 use clap::Args;
 use core::time::Duration;
+use ringrift_client::session::{Config, Job};
 use ringrift_wire::LockName;
+use std::ffi::OsString;
 
-use self::claimant::Claimant;
-use super::exit::{Exit, Failure, Signals};
+use super::exit::{Exit, Failure};
 use super::target::TargetArgs;
-use crate::config::programs::cannot_run;
-use crate::config::{Env, token, typed};
+use crate::config::programs::locate;
+use crate::config::typed;
 use crate::system::clock::{Clock as _, SystemClock};
-use crate::system::entropy;
-use crate::work::descendants;
-use ringrift_proto::locks::{Attempt, MAX_ATTEMPT};
 
-const LOCK_EXAMPLES: &str = "\
+/// The part of the help that both commands share.
+macro_rules! command_help {
+    () => {
+        "\
+The command runs as it would under flock(1), with the same standard input, terminal, job control, environment and \
+priority. The differences:
+  - SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM and SIGWINCH are passed on, unless they were ignored at the \
+start, as under nohup.
+  - Processes that the command leaves behind get the grace period to finish, then SIGTERM, and SIGKILL after another.
+  - RINGRIFT_CLUSTER_AUTH_TOKEN is withheld. RINGRIFT_CLUSTER_AUTH_TOKEN_FILE is not.
+  - A command that stays suspended (Ctrl-Z) until its TTL runs out is killed.
+  - If a process cannot be killed, as after sudo, it is named on standard error and the lock is kept while it runs."
+    };
+}
+
+const LOCK_HELP: &str = concat!(
+    "\
 Examples:
-  ringrift-p2p lock train -- ./train.py        one machine at a time; if it is lost, another one
-  ringrift-p2p lock -n backup -- ./backup.sh   not at all if it runs elsewhere
+  ringrift-p2p lock train -- ./train.py
+  ringrift-p2p lock --ttl 5m --grace 1m train -- ./train.py
+  ringrift-p2p lock -n backup -- ./backup.sh
   ringrift-p2p lock -w 10m deploy -- make deploy
 
-Exit codes: that of the command, or 128 plus the signal that ended it. 75 if the lock was not free in time, or was lost \
-while the command ran. 69 if no node answers.";
+",
+    command_help!(),
+    "
 
-const ONCE_EXAMPLES: &str = "\
+Exit status: that of the command, or 128 plus the signal that killed it. Otherwise:
+   64  invalid arguments, or the command does not exist
+   69  the node did not respond within a minute (less with -n or --wait)
+   75  the lock was not acquired, was lost, or moved to another machine
+  126, 127  the command could not be executed"
+);
+
+const ONCE_HELP: &str = concat!(
+    "\
 Example, in /etc/cron.d/nightly on every machine:
   PATH=/usr/local/bin:/usr/bin:/bin
   0 3 * * *  root  ringrift-p2p once nightly -- /usr/local/bin/nightly
 
-Exit codes: on the machine that runs it that of the command, elsewhere 0 once it has run. 75 if the lock was lost while \
-the command ran: another machine runs it then. 69 if no node answers.";
+A run is finished when the command exits by itself, with any status. A run that is interrupted (by a signal to `once`, a \
+shutdown, or the loss of the lock) or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
+recorded runs.
+
+",
+    command_help!(),
+    "
+
+Exit status: that of the command on the machine that runs it, and 0 on the others once the run has finished. Otherwise:
+   64  invalid arguments, or the command does not exist
+   69  the node did not respond within a minute (less with --wait)
+   75  the lock was lost, --wait ran out, or the job was skipped although no finished run is known
+  126, 127  the command could not be executed"
+);
 
 /// The arguments of `lock`.
 #[derive(Debug, Args)]
-#[command(after_long_help = LOCK_EXAMPLES)]
+#[command(after_long_help = LOCK_HELP)]
 pub struct LockArgs {
-    /// Do not wait: end with 75 if the lock is not free
+    /// Exit with status 75 instead of waiting if the lock is held
     #[arg(long, short, visible_alias = "nonblock", conflicts_with = "wait")]
     pub no_wait: bool,
-    /// Wait for so long at most, such as 10s or 5m
-    #[arg(long, short, visible_alias = "timeout", value_name = "TIME", value_parser = length)]
+    /// Exit with status 75 if the lock is not acquired within this time, such as 10s or 5m
+    #[arg(long, short, visible_alias = "timeout", value_name = "TIME", value_parser = duration)]
     pub wait: Option<Duration>,
-    /// Of the machines that wait, the one with the lowest rank is next; 0 to 254
+    /// Position among the waiters, from 0 to 254; the lowest rank acquires the lock next
     #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=254))]
     pub rank: u8,
-    /// What both have in common.
+    /// The arguments shared with `once`.
     #[command(flatten)]
     pub job: JobArgs,
 }
 
 /// The arguments of `once`.
 #[derive(Debug, Args)]
-#[command(after_long_help = ONCE_EXAMPLES)]
+#[command(after_long_help = ONCE_HELP)]
 pub struct OnceArgs {
-    /// Who asks up to so long after the start means the same occasion
+    /// Invocations within this window count as the same run
     ///
-    /// So the clocks of the machines may differ by that. A shorter job keeps its name for that long.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = length)]
+    /// It must be longer than the spread between the machines' start times, including any random delay that anacron or a
+    /// systemd timer adds, and shorter than the time between two runs.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub within: Duration,
-    /// What both have in common.
+    /// Exit with status 75 if the job has neither started here nor finished elsewhere within this time
+    #[arg(long, short, visible_alias = "timeout", value_name = "TIME", value_parser = duration)]
+    pub wait: Option<Duration>,
+    /// Do not repeat a run that was interrupted or could not start
+    ///
+    /// For jobs that must never run twice. Use it on every machine.
+    #[arg(long)]
+    pub no_retry: bool,
+    /// Run the job even if it has already run in this window
+    ///
+    /// It still waits for a run that is in progress.
+    #[arg(long)]
+    pub force: bool,
+    /// The arguments shared with `lock`.
     #[command(flatten)]
     pub job: JobArgs,
 }
 
-/// A command, and the lock for it.
+/// A command and its lock.
 #[derive(Debug, Args)]
 pub struct JobArgs {
-    /// The name of the lock: letters, digits, `.`, `_` and `-`
+    /// Name of the lock: up to 63 letters, digits, `.`, `_` and `-`
     #[arg(value_name = "NAME")]
     pub name: LockName,
+    /// How long the lock outlives its last renewal, from 2s to 1h [default: 15s]
+    ///
+    /// The command survives an outage of its node, its link or the quorum that is shorter than the TTL less the grace
+    /// period and about a second. If this machine is lost, another takes over after the TTL. The default is 13s plus the
+    /// grace period, or more in a cluster with a long lease. While any voter runs 0.2.0, the TTL is about 4s.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub ttl: Option<Duration>,
+    /// Time between SIGTERM and SIGKILL when the command must stop [default: 2s]
+    ///
+    /// It must be shorter than --ttl. The default is at most a quarter of the TTL, and 15s when `locks move` or `drain`
+    /// moves the lock.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub grace: Option<Duration>,
     /// The node.
     #[command(flatten)]
     pub target: TargetArgs,
     /// The command and its arguments, after `--`
     ///
-    /// It has RINGRIFT_LOCK and RINGRIFT_TOKEN in its environment. The token rises with each holder: storage that keeps the
-    /// highest one can refuse a machine that was frozen and wakes up. The command and all processes that it has started
-    /// have ended before another machine holds the lock.
+    /// Its environment has the lock's name in RINGRIFT_LOCK and a fencing token in RINGRIFT_TOKEN. The token increases with
+    /// each holder, so storage that remembers the highest one can reject a machine that was frozen and wakes up.
     #[arg(last = true, required = true, value_name = "COMMAND")]
-    pub command: Vec<String>,
+    pub command: Vec<OsString>,
 }
 
-fn length(text: &str) -> Result<Duration, String> {
-    typed::length(text).map_err(|_| "a time is 10s, 5m or 2h".to_owned())
+fn duration(text: &str) -> Result<Duration, String> {
+    typed::length(text).map_err(|_| "expected a duration such as 10s, 5m or 2h".to_owned())
 }
 
-/// `lock`: runs the command once the lock is free.
+/// `lock`: runs the command once the lock is acquired.
 ///
 /// # Errors
-/// 64: the command cannot be run. 69: no node answers. 75: the lock was not free in time, or was lost.
+/// See the exit statuses in the help.
 pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
-    let patience = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
-    run(args.job, patience, None, args.rank)
+    let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
+    start(args.job, wait, args.rank, None)
 }
 
-/// `once`: runs the command on one of the machines that ask for it.
+/// `once`: runs the command on one of the machines that invoke it.
 ///
 /// # Errors
-/// As of [`lock`].
+/// See the exit statuses in the help.
 pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
-    run(args.job, None, Some(args.within), 0)
+    let OnceArgs { within, wait, no_retry, force, job } = args;
+    start(job, wait, 0, Some(Job { within, due: SystemClock.unix(), force, no_retry }))
 }
 
-fn run(
+fn start(
     args: JobArgs,
-    patience: Option<Duration>,
-    once: Option<Duration>,
+    wait: Option<Duration>,
     rank: u8,
+    job: Option<Job>,
 ) -> Result<Exit, Failure> {
-    if let Some(problem) = args.command.first().and_then(|program| cannot_run(program)) {
+    let JobArgs { name, ttl, grace, target, command } = args;
+    if let Some(Err(problem)) = command.first().map(|program| locate(program)) {
         return Err(Failure::usage(format!("the command cannot be run: {problem}")));
     }
-    let token = token::find(&Env::of_process())?;
-    let node = args.target.find()?;
-    // What a reaper that was killed has left is ended here.
-    descendants::become_subreaper()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let signals = Signals::listen()?;
-        let now = SystemClock.now();
-        let claimant = Claimant {
-            node,
-            token,
-            lock: args.name,
-            attempt: Attempt::new(entropy::random_u64()? % MAX_ATTEMPT),
-            once,
-            since: now,
-            term: 0,
-            rank,
-            lent: 0,
-            is_done: false,
-            yields: false,
-            problem: None,
-        };
-        claimant.run(args.command, patience, signals).await
-    })
+    let admin_token = ringrift_client::token::find()?;
+    let node = target.find()?.authority();
+    let config = Config { node, admin_token, name: name.to_string(), ttl, grace, rank, job };
+    config.validate().map_err(Failure::usage)?;
+    #[cfg(target_os = "linux")]
+    return run::run(config, wait, command);
+    #[cfg(not(target_os = "linux"))]
+    Err(Failure::unavailable("`lock` and `once` require Linux"))
 }
 
 #[cfg(test)]
@@ -148,10 +198,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_may_have_a_unit() {
-        assert_eq!(length("10"), Ok(Duration::from_secs(10)));
-        assert_eq!(length("1.5"), Ok(Duration::from_millis(1_500)));
-        assert_eq!(length("5m"), Ok(Duration::from_secs(300)));
-        assert!(length("soon").is_err() && length("-1").is_err());
+    fn durations_take_an_optional_unit() {
+        assert_eq!(duration("10"), Ok(Duration::from_secs(10)));
+        assert_eq!(duration("1.5"), Ok(Duration::from_millis(1_500)));
+        assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
+        assert!(duration("soon").is_err() && duration("-1").is_err());
     }
 }

@@ -80,7 +80,6 @@ mod tests {
             command: vec!["/bin/true".into()],
             environment: Vec::new(),
             store: Some("/store".into()),
-            last_words: None,
         };
         let mut state = ReportedState::default();
         let at = Instant::from_nanos;

@@ -14,6 +14,26 @@ use std::path::Path;
 /// Stands for a character that could not be read.
 pub const DAMAGED: char = char::REPLACEMENT_CHARACTER;
 
+/// Characters that look like a space or like nothing, and come with text from web pages and word processors.
+pub const UNSEEN: [(char, &str); 13] = [
+    ('\u{a0}', "no-break space"),
+    ('\u{ad}', "soft hyphen"),
+    ('\u{2003}', "em space"),
+    ('\u{2007}', "figure space"),
+    ('\u{2009}', "thin space"),
+    ('\u{200b}', "zero-width space"),
+    ('\u{200c}', "zero-width non-joiner"),
+    ('\u{200d}', "zero-width joiner"),
+    ('\u{200e}', "left-to-right mark"),
+    ('\u{202f}', "narrow no-break space"),
+    ('\u{2060}', "word joiner"),
+    ('\u{3000}', "ideographic space"),
+    ('\u{feff}', "byte order mark"),
+];
+
+/// Quotes that belong together, those of word processors included.
+const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('“', '”'), ('„', '“'), ('‘', '’')];
+
 /// Turns bytes into text, without a byte order mark.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
@@ -95,6 +115,24 @@ pub fn only_line(text: &str) -> &str {
         (Some((_, line)), None) => line,
         _ => text.trim(),
     }
+}
+
+/// Strips whitespace and invisible characters from both ends.
+#[must_use]
+pub fn trimmed(text: &str) -> &str {
+    text.trim_matches(|it: char| {
+        it.is_whitespace() || UNSEEN.iter().any(|(unseen, _)| *unseen == it)
+    })
+}
+
+/// Strips surrounding whitespace and quotes, which environment files and pasted text often have.
+#[must_use]
+pub fn bare(text: &str) -> &str {
+    let text = trimmed(text);
+    let inner = QUOTES.iter().find_map(|(open, close)| {
+        text.strip_prefix(*open)?.strip_suffix(*close).filter(|inner| !inner.contains(*close))
+    });
+    inner.map_or(text, trimmed)
 }
 
 #[cfg(test)]

@@ -1,0 +1,174 @@
+//! Acquires a lock: one immediate request, to learn who holds it, and then long polls.
+
+use core::time::Duration;
+
+use super::{
+    Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session, duration, elapsed, pace,
+};
+use crate::api::{ExtendedLockRequest, ExtendedLockResponse};
+use crate::leadership::boot_clock;
+
+const LONG_POLL: Duration = Duration::from_secs(60);
+
+/// The time that even a non-blocking acquire allows for reaching the leader and committing a grant.
+const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a non-blocking acquire waits for a new leader to learn whether the lock is free, which takes up to 13 s.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Bounds on an acquisition.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// How long to wait for the lock. `None` waits indefinitely.
+    pub wait: Option<Duration>,
+    /// How long to wait for the node's first reply. After that, an outage of the node only counts against `wait`.
+    pub connect: Duration,
+}
+
+/// How an acquisition succeeded.
+#[derive(Debug)]
+pub enum Acquired {
+    /// The lock is held.
+    Held(Grant),
+    /// The job must not run. The response has the reason.
+    Skipped(Box<ExtendedLockResponse>),
+}
+
+/// Why an acquisition failed.
+#[derive(Debug)]
+pub enum AcquireError {
+    /// The node never replied, or it rejected the request.
+    Request(RequestError),
+    /// The cluster has too many locks or waiters.
+    Limit(String),
+    /// The lock was not available in time, for this reason.
+    Timeout(String),
+}
+
+/// Why the lock has not been acquired yet.
+#[derive(Clone, Debug, Default)]
+pub struct Waiting {
+    /// The reason, for people.
+    pub reason: String,
+    /// The node's error code, if it replied with one.
+    pub code: Option<String>,
+    /// How long the current holder has had the lock, if there is one.
+    pub held_for: Option<Duration>,
+    /// The time since the acquisition began.
+    pub waited: Duration,
+}
+
+impl Session {
+    /// Acquires the lock, calling `on_wait` after each request that does not.
+    ///
+    /// A caller that cancels this, or gets [`AcquireError::Timeout`], should call [`Session::cancel`].
+    ///
+    /// # Errors
+    /// See [`AcquireError`].
+    pub async fn acquire(
+        &mut self,
+        limits: Limits,
+        mut on_wait: impl FnMut(&Waiting),
+    ) -> Result<Acquired, AcquireError> {
+        let started = boot_clock();
+        let mut has_replied = false;
+        let mut long_poll = false;
+        loop {
+            let sent_at = boot_clock();
+            let request = self.acquire_request(elapsed(started), limits.wait, long_poll);
+            let mut waiting = Waiting::default();
+            // Whether the reply leaves open if the lock is free.
+            let mut is_undecided = false;
+            let mut delay = RETRY_INTERVAL;
+            match self.send(&request).await {
+                Ok(response) => {
+                    has_replied = true;
+                    if let Some(offer) = self.offer(sent_at, &response) {
+                        if is_usable(&offer, long_poll) && self.accept(sent_at, offer.clone()) {
+                            self.acquired_at = boot_clock();
+                            return Ok(Acquired::Held(offer));
+                        }
+                        if core::mem::take(&mut long_poll) {
+                            continue;
+                        }
+                        "the lock was granted, but the round trip is too slow for its TTL"
+                            .clone_into(&mut waiting.reason);
+                    } else if response.base.state == "done" {
+                        return Ok(Acquired::Skipped(Box::new(response)));
+                    } else {
+                        let base = response.base;
+                        waiting.reason =
+                            base.error.unwrap_or_else(|| "the leader has changed".to_owned());
+                        let code = base.error_code.as_deref();
+                        if code == Some("TOO_MANY") {
+                            return Err(AcquireError::Limit(waiting.reason));
+                        }
+                        is_undecided = matches!(base.state.as_str(), "new_leader" | "free")
+                            || code == Some("UNSETTLED");
+                        waiting.held_for = duration(base.since_seconds);
+                        waiting.code = base.error_code;
+                        if !core::mem::replace(&mut long_poll, true) {
+                            delay = Duration::ZERO;
+                        }
+                    }
+                }
+                Err(error) => {
+                    let is_overdue = !has_replied && elapsed(started) >= limits.connect;
+                    if is_overdue || is_permanent(&error, has_replied) {
+                        return Err(AcquireError::Request(error));
+                    }
+                    waiting.reason = error.to_string();
+                }
+            }
+            waiting.waited = elapsed(started);
+            let limit = match limits.wait {
+                Some(Duration::ZERO) if is_undecided => Some(SETTLE_TIMEOUT),
+                limit => limit,
+            };
+            if has_replied && limit.is_some_and(|limit| waiting.waited >= limit) {
+                return Err(AcquireError::Timeout(waiting.reason));
+            }
+            on_wait(&waiting);
+            pace(sent_at, delay).await;
+        }
+    }
+
+    fn acquire_request(
+        &self,
+        waited: Duration,
+        limit: Option<Duration>,
+        long_poll: bool,
+    ) -> ExtendedLockRequest {
+        let remaining = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(waited));
+        let wait = if long_poll { remaining.min(LONG_POLL) } else { Duration::ZERO };
+        let mut request =
+            self.request((remaining - wait).clamp(MIN_LEADER_TIMEOUT, LEADER_TIMEOUT));
+        request.base.wait_seconds = Some(wait.as_secs_f64());
+        request.base.waited_seconds = Some(waited.as_secs_f64());
+        request.base.rank = self.config.rank;
+        if let Some(job) = self.config.job {
+            request.base.once_within_seconds = Some(job.within.as_secs_f64());
+            request.due_unix = Some(job.due.as_secs_f64());
+            request.force = job.force;
+            request.no_retry = job.no_retry;
+        }
+        request
+    }
+}
+
+/// Returns whether enough of a grant is left to start work.
+///
+/// A 0.2.0 node or leader does not credit the time that a long poll waited. An immediate request then refreshes the grant.
+fn is_usable(offer: &Grant, long_poll: bool) -> bool {
+    let now = boot_clock();
+    now < offer.stop_at()
+        && (!long_poll || offer.deadline.saturating_sub(now) >= offer.ttl / 10 * 9)
+}
+
+fn is_permanent(error: &RequestError, has_replied: bool) -> bool {
+    match error {
+        RequestError::Connection(_) | RequestError::Timeout(_) => false,
+        RequestError::Rejected(status, _) => !matches!(status, 408 | 429 | 500..),
+        RequestError::Malformed(_) => !has_replied,
+    }
+}

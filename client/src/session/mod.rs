@@ -1,0 +1,337 @@
+//! The client side of the lock protocol, shared by [`Lock`](crate::Lock) and the `lock` and `once` commands.
+//!
+//! A [`Session`] is one attempt: it acquires a lock, keeps it alive and releases it. This module is not a stable API.
+
+mod acquire;
+mod release;
+mod renew;
+
+use core::fmt;
+use core::time::Duration;
+use serde::{Deserialize, Serialize};
+use std::io;
+use tokio::time::{sleep, timeout};
+
+use crate::api::{ExtendedLockRequest, ExtendedLockResponse, RefusalResponse};
+use crate::attempt::Attempt;
+use crate::connection::{Connection, Error};
+use crate::leadership::boot_clock;
+use crate::token::Token;
+pub use acquire::{AcquireError, Acquired, Limits, Waiting};
+pub use release::{Outcome, RELEASE_TIMEOUT, Report};
+pub use renew::Status;
+
+const MIN_TTL: Duration = Duration::from_secs(2);
+const MAX_TTL: Duration = Duration::from_secs(3_600);
+const DEFAULT_GRACE: Duration = Duration::from_secs(2);
+
+/// The grace period of 0.2.0, which fits its short grants.
+const LEGACY_GRACE: Duration = Duration::from_secs(1);
+
+/// Work is killed this long before its deadline, so that it is gone in time even on a busy machine.
+pub const KILL_MARGIN: Duration = Duration::from_millis(100);
+
+/// How long the node keeps trying to reach a leader for one request.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How much longer than it was asked to wait a node may take to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The minimum time between a failed request and its retry.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Which lock to acquire, where, and on what terms.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Config {
+    /// The node, as `host:port`.
+    pub node: String,
+    /// The admin token to send.
+    pub admin_token: Option<Token>,
+    /// The name of the lock.
+    pub name: String,
+    /// `None` lets the leader choose.
+    pub ttl: Option<Duration>,
+    /// `None` means 2 s, or a quarter of the TTL if that is less.
+    pub grace: Option<Duration>,
+    /// The waiter with the lowest rank is next.
+    pub rank: u8,
+    /// Set if the lock guards a run of a job.
+    pub job: Option<Job>,
+}
+
+/// An invocation of a job that should run once across the cluster.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Job {
+    /// Invocations within this window count as the same run.
+    pub within: Duration,
+    /// When it was invoked, since the Unix epoch.
+    pub due: Duration,
+    /// Run it even if it has already run.
+    pub force: bool,
+    /// Do not repeat a run that did not finish.
+    pub no_retry: bool,
+}
+
+impl Config {
+    /// Checks the name, the TTL and the grace period.
+    ///
+    /// # Errors
+    /// Describes the first one that is invalid.
+    pub fn validate(&self) -> Result<(), String> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+        let name = &self.name;
+        if name.len() > 63
+            || !name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            || !name.chars().all(is_allowed)
+        {
+            return Err(format!(
+                "invalid lock name {name:?}: expected 1 to 63 letters, digits, '.', '_' or '-', starting with a \
+                 letter or digit"
+            ));
+        }
+        let ttl = self.ttl.unwrap_or(MAX_TTL);
+        if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
+            return Err(format!("the TTL must be between 2s and 1h, got {ttl:?}"));
+        }
+        match self.grace {
+            Some(grace) if grace >= ttl => {
+                let limit = if self.ttl.is_some() { "TTL" } else { "maximum TTL" };
+                Err(format!(
+                    "the grace period ({grace:?}) must be shorter than the {limit} ({ttl:?})"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn grace_for(&self, ttl: Duration) -> Duration {
+        self.grace.unwrap_or(DEFAULT_GRACE.min(ttl / 4))
+    }
+}
+
+/// The terms on which a lock is held, as of the latest renewal. Instants are readings of `CLOCK_BOOTTIME`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The fencing token.
+    pub token: u64,
+    /// When the lock lapses unless it is renewed.
+    pub deadline: Duration,
+    /// The TTL in effect.
+    pub ttl: Duration,
+    /// The grace period in effect, which is shortened if it would leave no time for renewals.
+    pub grace: Duration,
+    /// The holder should stop its work and release the lock.
+    pub yields: bool,
+    /// A node running 0.2.0 that limits the TTL.
+    pub limited_by: Option<String>,
+    term: u64,
+}
+
+impl Grant {
+    /// Returns when the work must be killed.
+    #[must_use]
+    pub fn kill_at(&self) -> Duration {
+        self.deadline.saturating_sub(KILL_MARGIN)
+    }
+
+    /// Returns when the work must begin to stop.
+    #[must_use]
+    pub fn stop_at(&self) -> Duration {
+        self.kill_at().saturating_sub(self.grace)
+    }
+}
+
+/// Why a request got no lock response.
+#[derive(Debug)]
+pub enum RequestError {
+    /// The connection could not be opened, or it broke.
+    Connection(Error),
+    /// No reply arrived in this time.
+    Timeout(Duration),
+    /// The node rejected the request with this HTTP status.
+    Rejected(u16, Box<RefusalResponse>),
+    /// The reply is not from a ringrift-p2p node.
+    Malformed(String),
+}
+
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Connection(Error::Connect(error)) => {
+                write!(f, "cannot connect to the node: {error}")
+            }
+            Self::Connection(error) => write!(f, "the request to the node failed: {error}"),
+            Self::Timeout(limit) => write!(f, "the node did not reply within {limit:.0?}"),
+            Self::Rejected(status, refusal) => {
+                write!(f, "the node rejected the request with status {status}: {}", refusal.error)
+            }
+            Self::Malformed(error) => write!(f, "invalid reply from the node: {error}"),
+        }
+    }
+}
+
+impl core::error::Error for RequestError {}
+
+/// The state of a session, from which another process on the same machine can resume it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Handover {
+    config: Config,
+    attempt: u64,
+    grant: Option<Grant>,
+    acquired_at: Duration,
+}
+
+/// One attempt to hold a lock.
+#[derive(Debug)]
+pub struct Session {
+    config: Config,
+    attempt: Attempt,
+    /// The latest grant, kept after it has lapsed. Only `attempt` says whether the lock is held.
+    grant: Option<Grant>,
+    acquired_at: Duration,
+    connection: Option<Connection>,
+}
+
+impl Session {
+    /// Creates a session with a random attempt ID.
+    ///
+    /// # Errors
+    /// `config` is invalid, or the operating system provides no randomness.
+    pub fn new(config: Config) -> io::Result<Self> {
+        config.validate().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        // JSON numbers are exact below 2^53.
+        let attempt = Attempt::new(getrandom::u64()? >> 11);
+        Ok(Self { config, attempt, grant: None, acquired_at: Duration::ZERO, connection: None })
+    }
+
+    /// Returns the state for [`Session::resume`] and closes the connection. The caller must stop renewing.
+    pub fn hand_over(&mut self) -> Handover {
+        self.connection = None;
+        Handover {
+            config: self.config.clone(),
+            attempt: self.attempt.id(),
+            grant: self.held().cloned(),
+            acquired_at: self.acquired_at,
+        }
+    }
+
+    /// Resumes a session. If the lock has lapsed in the meantime, it can only be released.
+    #[must_use]
+    pub fn resume(Handover { config, attempt, grant, acquired_at }: Handover) -> Self {
+        let mut attempt = Attempt::new(attempt);
+        let is_held = grant.as_ref().is_some_and(|grant| {
+            attempt.grant(boot_clock(), grant.deadline, grant.token, Duration::ZERO)
+        });
+        if !is_held {
+            attempt.end();
+        }
+        Self { config, attempt, grant, acquired_at, connection: None }
+    }
+
+    /// Returns the configuration.
+    #[must_use]
+    pub const fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Returns the grant if the lock is held now.
+    pub fn held(&mut self) -> Option<&Grant> {
+        self.attempt.held(boot_clock()).and(self.grant.as_ref())
+    }
+
+    /// Builds a request with the fields that every operation shares.
+    fn request(&self, leader_timeout: Duration) -> ExtendedLockRequest {
+        let Config { ttl, grace, .. } = self.config;
+        let grace = ttl.map(|ttl| self.config.grace_for(ttl)).or(grace);
+        let mut request = ExtendedLockRequest {
+            ttl_seconds: ttl.map(|ttl| ttl.as_secs_f64()),
+            grace_seconds: grace.map(|grace| grace.as_secs_f64()),
+            timeout_seconds: Some(leader_timeout.as_secs_f64()),
+            ..ExtendedLockRequest::default()
+        };
+        request.base.attempt = Some(self.attempt.id());
+        request
+    }
+
+    /// Interprets a `yours` response to a request sent at `sent_at`, without accepting it.
+    fn offer(&self, sent_at: Duration, response: &ExtendedLockResponse) -> Option<Grant> {
+        let base = &response.base;
+        let length = duration(base.seconds_left).filter(|_| base.state == "yours")?;
+        let reported_ttl = duration(response.ttl_seconds);
+        let ttl = reported_ttl.unwrap_or(length);
+        let limited_by = match reported_ttl {
+            Some(_) => response.limited_by.clone(),
+            None => Some(self.config.node.clone()),
+        };
+        let mut grace = self.config.grace_for(ttl);
+        if limited_by.is_some() {
+            grace = grace.min(LEGACY_GRACE.max(ttl / 4));
+        }
+        // Otherwise a healthy holder would be told to stop between two renewals.
+        let reserve = KILL_MARGIN + 2 * renew::interval(ttl);
+        Some(Grant {
+            token: base.token?,
+            deadline: sent_at.saturating_add(length),
+            ttl,
+            grace: grace.min(length.min(ttl).saturating_sub(reserve)),
+            yields: base.yields,
+            limited_by,
+            term: base.term,
+        })
+    }
+
+    /// Applies an offer to the attempt. Returns whether the lock is held.
+    fn accept(&mut self, sent_at: Duration, offer: Grant) -> bool {
+        let now = boot_clock();
+        self.attempt.grant(now, sent_at, offer.token, offer.deadline.saturating_sub(sent_at));
+        let Some((token, deadline)) = self.attempt.held(now) else { return false };
+        self.grant = Some(Grant { token, deadline, ..offer });
+        true
+    }
+
+    /// Sends one request. Cancelling it closes the connection, which withdraws a waiting acquire.
+    async fn send(
+        &mut self,
+        request: &ExtendedLockRequest,
+    ) -> Result<ExtendedLockResponse, RequestError> {
+        let malformed = |error: serde_json::Error| RequestError::Malformed(error.to_string());
+        let body = serde_json::to_string(request).map_err(malformed)?;
+        let waits = [request.base.wait_seconds, request.timeout_seconds];
+        let limit = REPLY_TIMEOUT + waits.into_iter().filter_map(duration).sum();
+        let Config { node, name, admin_token, .. } = &self.config;
+        let idle = self.connection.take();
+        let exchange = async {
+            let mut connection = match idle {
+                Some(connection) => connection,
+                None => Connection::open_identified(node).await?,
+            };
+            let path = format!("/locks/{name}");
+            let reply = connection.post(node, &path, admin_token.as_ref(), body).await?;
+            Ok((connection, reply))
+        };
+        let (connection, (status, body)) = timeout(limit, exchange)
+            .await
+            .map_err(|_| RequestError::Timeout(limit))?
+            .map_err(RequestError::Connection)?;
+        if !matches!(status, 200 | 409 | 503) {
+            let refusal = serde_json::from_slice(&body).unwrap_or_default();
+            return Err(RequestError::Rejected(status, refusal));
+        }
+        let response = serde_json::from_slice(&body).map_err(malformed)?;
+        self.connection = Some(connection);
+        Ok(response)
+    }
+}
+
+fn duration(seconds: Option<f64>) -> Option<Duration> {
+    Duration::try_from_secs_f64(seconds?).ok()
+}
+
+fn elapsed(since: Duration) -> Duration {
+    boot_clock().saturating_sub(since)
+}
+
+/// Sleeps until `delay` after `since`.
+async fn pace(since: Duration, delay: Duration) {
+    sleep(delay.saturating_sub(elapsed(since))).await;
+}

@@ -1,0 +1,104 @@
+//! Releases a lock, and reports how its job ended.
+
+use core::time::Duration;
+use tokio::time::timeout;
+
+use super::{LEADER_TIMEOUT, RETRY_INTERVAL, Session, Status, elapsed, pace};
+use crate::api::ExtendedLockRequest;
+use crate::leadership::boot_clock;
+
+/// How long a release is worth retrying. The node keeps retransmitting it, and at worst the lock expires.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How a run of a job ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The command exited by itself, with any status, while the lock was held.
+    Finished,
+    /// A shutdown or the loss of the lock stopped it.
+    Interrupted,
+    /// It was never executed.
+    NotStarted,
+}
+
+/// What a release records about a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// How the run ended.
+    pub outcome: Outcome,
+    /// The command's exit status, or 128 plus the signal that killed it.
+    pub exit_status: Option<u8>,
+}
+
+impl Report {
+    fn add_to(self, request: &mut ExtendedLockRequest) {
+        let outcome = match self.outcome {
+            Outcome::Finished => "finished",
+            Outcome::Interrupted => "interrupted",
+            Outcome::NotStarted => "not_started",
+        };
+        request.outcome = Some(outcome.to_owned());
+        request.exit_status = self.exit_status;
+    }
+}
+
+impl Session {
+    /// Releases the lock, retrying until the leader confirms. The caller bounds this with a timeout.
+    ///
+    /// `report` is ignored unless the lock guards a job. Returns `false` if the job finished but a 0.2.0 node could not be
+    /// told in time.
+    pub async fn release(&mut self, report: Option<Report>) -> bool {
+        let report = report.filter(|_| self.config.job.is_some());
+        let mut request = self.request(LEADER_TIMEOUT);
+        request.base.ended = true;
+        if self.grant.is_some() {
+            request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
+        }
+        let mut is_recorded = true;
+        if let Some(report) = report {
+            report.add_to(&mut request);
+            let is_legacy = self.grant.as_ref().is_some_and(|grant| grant.limited_by.is_some());
+            if is_legacy && report.outcome == Outcome::Finished {
+                is_recorded = self.report_in_renewal(report).await;
+            }
+        }
+        self.attempt.end();
+        loop {
+            let sent_at = boot_clock();
+            if self.send(&request).await.is_ok_and(|response| response.base.state == "free") {
+                return is_recorded;
+            }
+            pace(sent_at, RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Withdraws from a lock under which no work has started, in case a grant has crossed the cancellation.
+    pub async fn cancel(&mut self) {
+        let mut request = self.request(RELEASE_TIMEOUT);
+        request.base.ended = true;
+        if self.config.job.is_some() {
+            Report { outcome: Outcome::NotStarted, exit_status: None }.add_to(&mut request);
+        }
+        self.attempt.end();
+        // Not retried: the caller is giving up, often because the node or the leader is unreachable.
+        let _ = timeout(RELEASE_TIMEOUT, self.send(&request)).await;
+    }
+
+    /// Reports a finished job the way 0.2.0 expects. Returns whether the leader received it.
+    ///
+    /// A 0.2.0 leader may mistake such a renewal for a live holder, so it is never sent after the lock has lapsed.
+    async fn report_in_renewal(&mut self, report: Report) -> bool {
+        loop {
+            let sent_at = boot_clock();
+            let mark_done = |request: &mut ExtendedLockRequest| {
+                request.base.done = true;
+                report.add_to(request);
+            };
+            match self.renew(mark_done).await {
+                Some(Status::Renewed(_)) => return true,
+                Some(Status::Failed(_)) => pace(sent_at, RETRY_INTERVAL).await,
+                Some(Status::Revoked(_)) | None => return false,
+            }
+        }
+    }
+}

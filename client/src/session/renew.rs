@@ -1,0 +1,79 @@
+//! Renews a lock, one request at a time, until it is lost.
+
+use core::time::Duration;
+
+use super::{Grant, LEADER_TIMEOUT, RETRY_INTERVAL, Session, elapsed, pace};
+use crate::api::ExtendedLockRequest;
+use crate::leadership::boot_clock;
+
+/// The result of a renewal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// The lock is held on these terms.
+    Renewed(Grant),
+    /// The renewal failed for this reason. The previous grant stands.
+    Failed(String),
+    /// The leader no longer regards this attempt as the holder. The work must stop immediately.
+    Revoked(String),
+}
+
+pub(super) fn interval(ttl: Duration) -> Duration {
+    (ttl / 20).clamp(Duration::from_millis(100), Duration::from_secs(1))
+}
+
+impl Session {
+    /// Renews the lock and passes each result to `publish`. Returns once the lock has been revoked or has lapsed.
+    ///
+    /// It may notice a lapse late, so the caller must watch the deadline itself.
+    pub async fn keep_alive(&mut self, mut publish: impl FnMut(Status)) {
+        let Some(grant) = self.held() else { return };
+        let mut delay = interval(grant.ttl);
+        let mut sent_at = self.acquired_at;
+        loop {
+            pace(sent_at, delay).await;
+            sent_at = boot_clock();
+            let Some(status) = self.renew(|_| {}).await else { return };
+            delay = match &status {
+                Status::Renewed(grant) => interval(grant.ttl),
+                Status::Failed(_) => RETRY_INTERVAL,
+                Status::Revoked(_) => return publish(status),
+            };
+            publish(status);
+        }
+    }
+
+    /// Renews the lock once, following a change of leader. Returns `None`, and sends nothing, if it has lapsed.
+    pub(super) async fn renew(
+        &mut self,
+        amend: impl Fn(&mut ExtendedLockRequest),
+    ) -> Option<Status> {
+        loop {
+            let sent_at = boot_clock();
+            let &Grant { token, term, .. } = self.held()?;
+            let mut request = self.request(LEADER_TIMEOUT);
+            request.base.token = Some(token);
+            request.base.term = Some(term);
+            request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
+            amend(&mut request);
+            let response = match self.send(&request).await {
+                Ok(response) => response,
+                Err(error) => return Some(Status::Failed(error.to_string())),
+            };
+            if let Some(offer) = self.offer(sent_at, &response).filter(|offer| offer.token == token)
+            {
+                self.accept(sent_at, offer);
+                return self.held().cloned().map(Status::Renewed);
+            }
+            let base = response.base;
+            let reason = |default: &str| base.error.clone().unwrap_or_else(|| default.to_owned());
+            match base.state.as_str() {
+                "new_leader" if base.term != term => self.grant.as_mut()?.term = base.term,
+                "free" | "held" | "yours" => {
+                    self.attempt.end();
+                    return Some(Status::Revoked(reason("the leader no longer has this grant")));
+                }
+                _ => return Some(Status::Failed(reason("the leader did not renew it"))),
+            }
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Runs a command under a [watchdog](crate::work::watchdog), and relays signals to it.
+
+use core::time::Duration;
+use nix::sys::signal::{SigSet, Signal};
+use ringrift_client::session::{Outcome, RELEASE_TIMEOUT, Report, Session};
+use rustix::process::{Pid, WaitOptions, waitpid};
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::super::exit::{Exit, Failure};
+use crate::config::token;
+use crate::system::json_lines::{LineReader, to_line};
+use crate::work::THIS_PROGRAM;
+use crate::work::descendants::{self, REAPER, exit_code};
+use crate::work::watchdog::signals::{Received, SignalQueue, status_set};
+use crate::work::watchdog::{self, Assignment, Ending, FromWatchdog, ToWatchdog, tree};
+
+/// The signals that are passed on. Those of job control act on `lock` itself, as they do on `flock`.
+pub(super) const RELAYED: [Signal; 8] = [
+    Signal::SIGHUP,
+    Signal::SIGINT,
+    Signal::SIGQUIT,
+    Signal::SIGTERM,
+    Signal::SIGUSR1,
+    Signal::SIGUSR2,
+    Signal::SIGALRM,
+    Signal::SIGWINCH,
+];
+
+/// How long a signal that systemd sends to each process of a unit may take to reach the [`Witness`].
+const BROADCAST_SKEW: Duration = Duration::from_millis(10);
+
+/// How long the processes of a dead watchdog may take to die.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs the command until it has ended and the lock has been released. Also returns whether SIGINT was received.
+pub(super) async fn run(
+    mut session: Session,
+    command: Vec<OsString>,
+    signals: &SignalQueue,
+) -> Result<(Ending, bool), Failure> {
+    // A shell that replaced itself with `lock` may have left it children.
+    let strangers = descendants::children();
+    let mut relay = match Relay::start(&mut session, command, signals) {
+        Ok(relay) => relay,
+        Err(error) => {
+            session.cancel().await;
+            return Err(Failure::unavailable(format!("cannot start the command: {error}")));
+        }
+    };
+    let ending = relay.serve(signals).await;
+    let Relay { mut watchdog, witness, was_interrupted, .. } = relay;
+    drop(witness);
+    let status = watchdog.wait()?;
+    if let (true, Some(ending)) = (status.success(), &ending) {
+        return Ok((ending.clone(), was_interrupted));
+    }
+
+    let code = exit_code(status.code(), std::os::unix::process::ExitStatusExt::signal(&status));
+    let survivors = kill_orphans(&strangers).await;
+    if !survivors.is_empty() {
+        return Err(Failure::refused(format!(
+            "the watchdog died ({status}); cannot kill {}, which still runs while the lock expires",
+            tree::describe(&survivors)
+        )));
+    }
+    let interrupted = Report { outcome: Outcome::Interrupted, exit_status: Some(code) };
+    let report = ending.as_ref().map_or(interrupted, Ending::report);
+    let _ = timeout(RELEASE_TIMEOUT, session.release(Some(report))).await;
+    let message = format!("the watchdog died ({status}), so the command was killed");
+    let ending = ending.ok_or_else(|| Failure::new(Exit::PassedOn(code), message))?;
+    Ok((ending, was_interrupted))
+}
+
+/// Kills the processes that a dead watchdog has left to this one. Returns those that survive.
+async fn kill_orphans(strangers: &[Pid]) -> Vec<Pid> {
+    let give_up = Instant::now() + KILL_TIMEOUT;
+    loop {
+        let mut orphans = descendants::children();
+        orphans.retain(|pid| !strangers.contains(pid));
+        let all = tree::with_descendants(orphans.clone());
+        if all.is_empty() || Instant::now() >= give_up {
+            return all;
+        }
+        tree::signal(&all, rustix::process::Signal::KILL);
+        sleep(descendants::LOOK_EVERY).await;
+        for orphan in orphans {
+            let _ = waitpid(Some(orphan), WaitOptions::NOHANG);
+        }
+    }
+}
+
+struct Relay {
+    watchdog: Child,
+    stream: UnixStream,
+    witness: Witness,
+    /// Signals that wait for [`BROADCAST_SKEW`] to pass, and when it has.
+    pending: Vec<Received>,
+    relay_at: Instant,
+    was_interrupted: bool,
+}
+
+impl Relay {
+    fn start(
+        session: &mut Session,
+        command: Vec<OsString>,
+        signals: &SignalQueue,
+    ) -> io::Result<Self> {
+        descendants::become_subreaper()?;
+        let (mut ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        // Unlike `try_clone`, this leaves close-on-exec off.
+        let stdin = rustix::io::dup(io::stdin())?;
+        let watchdog = Command::new(THIS_PROGRAM)
+            .arg0(REAPER)
+            .arg(watchdog::ARGUMENT)
+            .env_remove(token::VARIABLE)
+            .stdin(OwnedFd::from(theirs))
+            .spawn()?;
+        let assignment = Assignment {
+            session: session.hand_over(),
+            command,
+            stdin: stdin.as_raw_fd(),
+            blocked: signals.blocked().to_vec(),
+            parent: std::process::id(),
+        };
+        drop(stdin);
+        let witness = Witness::spawn();
+        // Everything that can fail comes before the assignment, which starts the command.
+        let stream = UnixStream::from_std({
+            ours.set_nonblocking(true)?;
+            ours.try_clone()?
+        })?;
+        ours.set_nonblocking(false)?;
+        ours.write_all(&to_line(&ToWatchdog::Start(Box::new(assignment))))?;
+        let _ = ours.set_nonblocking(true);
+        let (pending, relay_at) = (Vec::new(), Instant::now());
+        Ok(Self { watchdog, stream, witness, pending, relay_at, was_interrupted: false })
+    }
+
+    /// Relays signals until the watchdog exits. Returns what it reported.
+    async fn serve(&mut self, signals: &SignalQueue) -> Option<Ending> {
+        let mut lines = LineReader::default();
+        let mut ending = None;
+        loop {
+            tokio::select! {
+                () = signals.wait() => {}
+                _ = self.stream.readable() => {}
+                () = sleep_until(self.relay_at), if !self.pending.is_empty() => self.relay(signals),
+            }
+            let (messages, is_open) = lines.receive(&self.stream);
+            self.collect(signals);
+            for message in messages {
+                match message {
+                    FromWatchdog::Flush => self.send(&ToWatchdog::Flushed),
+                    FromWatchdog::Ended(reported) => ending = Some(reported),
+                }
+            }
+            if !is_open {
+                return ending;
+            }
+        }
+    }
+
+    fn collect(&mut self, signals: &SignalQueue) {
+        for received in signals.drain() {
+            if received.signal == Signal::SIGCHLD {
+                // A stopped watchdog would enforce no deadline.
+                tree::signal(&[Pid::from_child(&self.watchdog)], rustix::process::Signal::CONT);
+                continue;
+            }
+            if received.is_termination() {
+                self.send(&ToWatchdog::Terminating);
+            }
+            self.was_interrupted |= received.signal == Signal::SIGINT;
+            if self.pending.is_empty() {
+                self.relay_at = Instant::now() + BROADCAST_SKEW;
+            }
+            self.pending.push(received);
+        }
+    }
+
+    fn relay(&mut self, signals: &SignalQueue) {
+        let witnessed = self.witness.take();
+        self.collect(signals);
+        for Received { signal, from_kernel } in core::mem::take(&mut self.pending) {
+            // The terminal signals the whole foreground group, but a hangup only the session leader.
+            let from_terminal = from_kernel
+                && matches!(signal, Signal::SIGINT | Signal::SIGQUIT | Signal::SIGWINCH);
+            let broadcast = from_terminal || witnessed.contains(signal);
+            self.send(&ToWatchdog::Signal { number: signal as i32, broadcast });
+        }
+    }
+
+    fn send(&self, message: &ToWatchdog) {
+        // If the watchdog has exited, `serve` finds the socket closed.
+        let _ = rustix::io::write(&self.stream, &to_line(message));
+    }
+}
+
+/// An idle process beside `lock` that tells a signal to the whole job from a signal to `lock` alone.
+///
+/// The kernel does not say which it was. But `kill %1` and `systemctl stop` also reach the command, which must not get the
+/// signal twice. The witness inherits the mask of `lock`, so such a signal stays pending in it. It is `cat` rather than this
+/// program so that `kill $(pidof ringrift-p2p)` misses it. Where there is no `cat`, such signals do arrive twice.
+struct Witness(Option<Child>);
+
+impl Witness {
+    fn spawn() -> Self {
+        let mut cat = Command::new("/bin/cat");
+        cat.env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        Self(cat.spawn().ok())
+    }
+
+    /// Returns the signals witnessed so far, and starts afresh.
+    fn take(&mut self) -> SigSet {
+        let old = core::mem::replace(self, Self::spawn());
+        old.0.as_ref().map_or_else(SigSet::empty, |cat| status_set(&cat.id().to_string(), "ShdPnd"))
+    }
+}
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        if let Some(cat) = &mut self.0 {
+            let _ = cat.kill().and_then(|()| cat.wait());
+        }
+    }
+}

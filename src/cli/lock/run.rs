@@ -1,0 +1,285 @@
+//! Acquires the lock, runs the command, and turns what happened into messages and an exit status.
+
+use core::time::Duration;
+use hyper::StatusCode;
+use nix::sys::signal::{SigSet, Signal, raise};
+use ringrift_client::api::{ExtendedLockResponse, JobRun};
+use ringrift_client::session::{
+    AcquireError, Acquired, Config, Limits, RequestError, Session, Waiting,
+};
+use std::ffi::OsString;
+use std::io::{self, IsTerminal as _};
+use std::time::UNIX_EPOCH;
+
+use super::super::exit::{Exit, Failure};
+use super::super::get::{GetError, failure, wait_for};
+use super::super::operator::refused;
+use super::super::terminal::Progress;
+use super::super::text::clean;
+use super::relay::{self, RELAYED};
+use crate::config::token;
+use crate::telemetry::log_queue::write_last;
+use crate::work::descendants::exit_code;
+use crate::work::watchdog::Ending;
+use crate::work::watchdog::signals::SignalQueue;
+use ringrift_proto::time::in_words;
+
+/// How long to wait for a node that may be starting.
+const NODE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long `once` waits in silence for anything other than the current run.
+const LONG_WAIT: Duration = Duration::from_secs(60);
+
+pub(super) fn run(
+    config: Config,
+    wait: Option<Duration>,
+    command: Vec<OsString>,
+) -> Result<Exit, Failure> {
+    wait_for(async {
+        let signals = SignalQueue::new(&RELAYED)?;
+        let mut session = Session::new(config.clone())?;
+        let limits =
+            Limits { wait, connect: wait.map_or(NODE_TIMEOUT, |wait| wait.min(NODE_TIMEOUT)) };
+        let mut display = WaitDisplay::new(&config);
+        let acquired = tokio::select! {
+            biased;
+            signal = termination(&signals) => Err(signal),
+            acquired = session.acquire(limits, |waiting| display.update(waiting)) => Ok(acquired),
+        };
+        drop(display);
+        match acquired {
+            Ok(Ok(Acquired::Held(_))) => {
+                let (ending, was_interrupted) = relay::run(session, command, &signals).await?;
+                conclude(&config, ending, was_interrupted)
+            }
+            Ok(Ok(Acquired::Skipped(response))) => skipped(&config, &response),
+            Ok(Err(AcquireError::Request(error))) => Err(request_failure(&config, error)),
+            Ok(Err(AcquireError::Limit(reason))) => Err(not_run(&config, &reason)),
+            Ok(Err(AcquireError::Timeout(reason))) => {
+                session.cancel().await;
+                Err(not_run(&config, &reason))
+            }
+            Err(signal) => {
+                session.cancel().await;
+                Ok(pass_on(exit_code(None, Some(signal as i32)), signal == Signal::SIGINT))
+            }
+        }
+    })?
+}
+
+/// Waits for a termination signal. Others are dropped, because there is no command to pass them to yet.
+async fn termination(signals: &SignalQueue) -> Signal {
+    loop {
+        if let Some(received) = signals.drain().iter().find(|received| received.is_termination()) {
+            return received.signal;
+        }
+        signals.wait().await;
+    }
+}
+
+/// Exits with the command's status.
+///
+/// After Ctrl-C, a shell abandons its script or loop only if the foreground process died of SIGINT, so this does.
+fn pass_on(status: u8, was_interrupted: bool) -> Exit {
+    if was_interrupted && status == exit_code(None, Some(Signal::SIGINT as i32)) {
+        let _ = SigSet::from(Signal::SIGINT).thread_unblock().and_then(|()| raise(Signal::SIGINT));
+    }
+    Exit::PassedOn(status)
+}
+
+fn conclude(config: &Config, ending: Ending, was_interrupted: bool) -> Result<Exit, Failure> {
+    let name = &config.name;
+    match ending {
+        Ending::Signalled(status) if config.job.is_some() => {
+            note(&format!(
+                "warning: job {name} was interrupted by a signal and does not count as finished"
+            ));
+            Ok(pass_on(status, was_interrupted))
+        }
+        Ending::Exited(status) | Ending::Signalled(status) => Ok(pass_on(status, was_interrupted)),
+        Ending::Moved(_) => Err(Failure::refused(format!(
+            "the lock {name} is moving to another machine, so the command was stopped"
+        ))),
+        Ending::Lost { reason, .. } => {
+            Err(Failure::refused(format!("the lock {name} was lost: {}", clean(&reason))))
+        }
+        Ending::NotStarted { status, reason } => Err(Failure::new(Exit::PassedOn(status), reason)),
+    }
+}
+
+fn not_run(config: &Config, reason: &str) -> Failure {
+    Failure::refused(format!(
+        "cannot acquire {}: {}; the command was not run",
+        config.name,
+        clean(reason)
+    ))
+}
+
+fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Failure> {
+    let name = &config.name;
+    if response.base.error_code.as_deref() == Some("TOO_OLD") {
+        return Err(Failure::refused(format!(
+            "skipped job {name}: this invocation is older than its recorded history, so it may or may not have run; \
+             check this machine's clock, or use --force to run it now"
+        )));
+    }
+    let run = response.run.as_ref();
+    if let Some(run) = run.filter(|run| run.outcome != "finished") {
+        return Err(Failure::refused(format!(
+            "skipped job {name}: its run {} did not finish ({}), and --no-retry forbids another; use --force to run it",
+            place_and_time(run),
+            clean(&run.outcome).replace('_', " "),
+        )));
+    }
+    let mut message = format!("skipped job {name}: it has already run");
+    if let Some(run) = run {
+        let status = run.exit_status.map(|status| format!(" (exit status {status})"));
+        message = format!("{message} {}{}", place_and_time(run), status.unwrap_or_default());
+    }
+    if response.repeated {
+        let within = in_words(config.job.map_or(Duration::ZERO, |job| job.within));
+        note(&format!(
+            "warning: {message}. This machine asked twice for the same run: if the job is due more often than every \
+             {within}, lower --within; to run it again now, use --force"
+        ));
+    } else if io::stderr().is_terminal() {
+        note(&format!("{message}; use --force to run it again"));
+    }
+    Ok(Exit::Success)
+}
+
+fn place_and_time(run: &JobRun) -> String {
+    // RFC 3339 ends with the year 9999.
+    let started = Duration::try_from_secs_f64(run.started_unix.min(2.5e11)).unwrap_or_default();
+    format!(
+        "on {} at {}",
+        clean(&run.node),
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + started)
+    )
+}
+
+fn request_failure(config: &Config, error: RequestError) -> Failure {
+    let node = &config.node;
+    let has_token = config.admin_token.is_some();
+    match error {
+        RequestError::Connection(error) => failure(node, &error.into()),
+        RequestError::Timeout(limit) => failure(node, &GetError::Timeout(limit)),
+        RequestError::Malformed(error) => failure(node, &GetError::NoNode(error)),
+        RequestError::Rejected(404, _) => Failure::unavailable(format!(
+            "{node} runs an earlier release, which has no locks: upgrade it"
+        )),
+        RequestError::Rejected(401, _) if !has_token => {
+            let variable = token::VARIABLE;
+            Failure::refused(if std::env::var_os("RINGRIFT_LOCK").is_some() {
+                format!(
+                    "{node} requires the admin token, and the enclosing `lock` or `once` withholds {variable} from its \
+                     command: put the token in a file and set {variable}_FILE instead"
+                )
+            } else {
+                format!(
+                    "{node} requires the admin token: set {variable} or {variable}_FILE, or run this as a user who can \
+                     read /etc/default/ringrift-p2p. A node without a token accepts only its own machine"
+                )
+            })
+        }
+        RequestError::Rejected(status, refusal) => {
+            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+            let failure = refused(node, status, &refusal, has_token);
+            Failure { message: clean(&failure.message), ..failure }
+        }
+    }
+}
+
+fn note(text: &str) {
+    write_last(&format!("{text}\n"));
+}
+
+/// Tells the user why the lock has not been acquired yet: always on a terminal, elsewhere only if something is wrong.
+struct WaitDisplay {
+    name: String,
+    /// The window of a job.
+    within: Option<Duration>,
+    progress: Option<(String, Progress)>,
+    /// When the lock was last seen held by the run that this invocation belongs to.
+    normal_until: Duration,
+    has_warned: bool,
+}
+
+impl WaitDisplay {
+    fn new(config: &Config) -> Self {
+        Self {
+            name: config.name.clone(),
+            within: config.job.map(|job| job.within),
+            progress: None,
+            normal_until: Duration::ZERO,
+            has_warned: false,
+        }
+    }
+
+    fn update(&mut self, waiting: &Waiting) {
+        let text = format!("waiting for {}: {}", self.name, clean(&waiting.reason));
+        if let Some(detail) = self.warning(waiting).filter(|_| !self.has_warned) {
+            self.has_warned = true;
+            self.progress = None;
+            note(&format!("{text}{detail}"));
+        }
+        if self.progress.as_ref().is_none_or(|(shown, _)| *shown != text) {
+            // Erases the old line before the new one can appear.
+            self.progress = None;
+            self.progress = Some((text.clone(), Progress::of(text)));
+        }
+    }
+
+    /// Returns what to add to the reason, if the wait is worth a mail from cron.
+    fn warning(&mut self, waiting: &Waiting) -> Option<String> {
+        // These last until an operator acts.
+        if waiting
+            .code
+            .as_deref()
+            .is_some_and(|code| code.starts_with("OLD_") || code == "QUARANTINED")
+        {
+            return Some(String::new());
+        }
+        // Waiting for the current run is normal however long it takes. One that began before the window is an earlier run.
+        let window = waiting.waited.saturating_add(self.within?);
+        if waiting.held_for.is_some_and(|held_for| held_for <= window) {
+            self.normal_until = waiting.waited;
+        }
+        (waiting.waited >= self.normal_until + LONG_WAIT).then(|| {
+            let held =
+                waiting.held_for.map(|held_for| format!(" and has for {}", in_words(held_for)));
+            let waited = in_words(waiting.waited);
+            format!("{} (waited {waited} so far; --wait sets a limit)", held.unwrap_or_default())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn warns(within: Option<u64>, replies: &[(u64, Option<u64>)]) -> bool {
+        let mut display = WaitDisplay {
+            name: "nightly".to_owned(),
+            within: within.map(Duration::from_secs),
+            progress: None,
+            normal_until: Duration::ZERO,
+            has_warned: false,
+        };
+        replies.iter().any(|&(waited, held_for)| {
+            let (waited, held_for) =
+                (Duration::from_secs(waited), held_for.map(Duration::from_secs));
+            display.warning(&Waiting { waited, held_for, ..Waiting::default() }).is_some()
+        })
+    }
+
+    #[test]
+    fn only_an_unusual_wait_is_reported() {
+        let current_run = [(0, Some(2)), (60, Some(62)), (7_200, Some(7_202)), (7_210, None)];
+        assert!(!warns(Some(30), &current_run));
+        assert!(!warns(Some(30), &[(0, Some(86_400)), (59, Some(86_459))]));
+        assert!(warns(Some(30), &[(0, Some(86_400)), (60, Some(86_460))]), "yesterday's run hangs");
+        assert!(warns(Some(30), &[(0, Some(2)), (60, Some(62)), (125, None)]), "no leader");
+        assert!(!warns(None, &[(0, Some(86_400)), (600, None)]), "a standby waits indefinitely");
+    }
+}

@@ -1,0 +1,78 @@
+//! Starts a command with the standard input, signal mask and environment that `lock` was given.
+
+use nix::errno::Errno;
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
+use nix::sys::signal::{SigSet, Signal};
+use rustix::process::Pid;
+use std::ffi::{CString, OsString};
+use std::io;
+use std::os::unix::ffi::OsStringExt as _;
+
+use super::{Assignment, Ending};
+use crate::config::programs::locate;
+
+/// Starts the command in this process's group.
+pub(super) fn spawn(
+    assignment: &Assignment,
+    inherited_mask: SigSet,
+    lock: &str,
+    token: u64,
+) -> Result<Pid, Ending> {
+    let added = [("RINGRIFT_LOCK", lock.to_owned()), ("RINGRIFT_TOKEN", token.to_string())];
+    let environment: Vec<OsString> = std::env::vars_os()
+        .filter(|(name, _)| added.iter().all(|(added, _)| name != added))
+        .chain(added.iter().map(|(name, value)| (name.into(), value.into())))
+        .map(|(name, value)| OsString::from_iter([name, "=".into(), value]))
+        .collect();
+    let mut mask = inherited_mask;
+    for signal in assignment.blocked.iter().filter_map(|&number| Signal::try_from(number).ok()) {
+        mask.remove(signal);
+    }
+
+    let start = |words: &[OsString]| {
+        let mut actions = PosixSpawnFileActions::init()?;
+        actions.add_dup2(assignment.stdin, 0)?;
+        actions.add_close(assignment.stdin)?;
+        let mut attributes = PosixSpawnAttr::init()?;
+        attributes.set_sigmask(&mask)?;
+        // The Rust runtime ignores SIGPIPE before `main`, so the original disposition is unknown.
+        attributes.set_sigdefault(&Signal::SIGPIPE.into())?;
+        attributes.set_flags(
+            PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
+        )?;
+        let (words, environment) = (c_strings(words)?, c_strings(&environment)?);
+        let program = words.first().ok_or(Errno::ENOENT)?;
+        let pid = posix_spawnp(program, &actions, &attributes, &words, &environment)?;
+        Pid::from_raw(pid.as_raw()).ok_or(Errno::ESRCH)
+    };
+    let program = assignment.command.first().cloned().unwrap_or_default();
+    let mut result = start(&assignment.command);
+    // Like execvp(3), run a script that has no `#!` line with the shell.
+    if result == Err(Errno::ENOEXEC)
+        && let Ok(script) = locate(&program)
+    {
+        let arguments = assignment.command.iter().skip(1).cloned();
+        let words: Vec<_> =
+            ["/bin/sh".into(), script.into()].into_iter().chain(arguments).collect();
+        result = start(&words);
+    }
+    result.map_err(|errno| {
+        let is_missing = errno == Errno::ENOENT;
+        let hint = if is_missing && locate(&program).is_ok() {
+            "; the file exists, so its interpreter is missing"
+        } else {
+            ""
+        };
+        Ending::NotStarted {
+            // The statuses that shells use.
+            status: if is_missing { 127 } else { 126 },
+            reason: format!("cannot run {}: {}{hint}", program.display(), io::Error::from(errno)),
+        }
+    })
+}
+
+fn c_strings(words: &[OsString]) -> Result<Vec<CString>, Errno> {
+    let convert =
+        |word: &OsString| CString::new(word.clone().into_vec()).map_err(|_| Errno::EINVAL);
+    words.iter().map(convert).collect()
+}

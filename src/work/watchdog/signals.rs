@@ -1,0 +1,94 @@
+//! Receives signals without installing handlers, so that a command inherits the dispositions that `lock` was given.
+
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use std::{fs, io};
+use tokio::io::unix::AsyncFd;
+use tokio::signal::unix::SignalKind;
+
+/// The signals that ask a process to terminate.
+pub const TERMINATION: [Signal; 4] =
+    [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM];
+
+/// A signal that has arrived.
+#[derive(Clone, Copy, Debug)]
+pub struct Received {
+    /// Which one.
+    pub signal: Signal,
+    /// The kernel sent it, as it does for Ctrl-C.
+    pub from_kernel: bool,
+}
+
+impl Received {
+    /// Returns whether it asks the process to terminate.
+    #[must_use]
+    pub fn is_termination(&self) -> bool {
+        TERMINATION.contains(&self.signal)
+    }
+}
+
+/// A queue of blocked signals, which always includes SIGCHLD.
+#[derive(Debug)]
+pub struct SignalQueue {
+    queue: AsyncFd<SignalFd>,
+    blocked: Vec<i32>,
+}
+
+impl SignalQueue {
+    /// Blocks and queues those of `signals` that are not ignored. Call this before starting any thread.
+    ///
+    /// # Errors
+    /// The kernel has no file descriptor left.
+    pub fn new(signals: &[Signal]) -> io::Result<Self> {
+        // If SIGCHLD is inherited as ignored, the kernel discards exit statuses. Like flock(1), undo that.
+        drop(tokio::signal::unix::signal(SignalKind::child())?);
+        let ignored = status_set("self", "SigIgn");
+        let mut set: SigSet =
+            signals.iter().copied().filter(|&signal| !ignored.contains(signal)).collect();
+        set.add(Signal::SIGCHLD);
+        let before = set.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        let added = set.iter().filter(|&signal| !before.contains(signal));
+        let queue = SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+        #[expect(
+            deprecated,
+            reason = "the replacement is unsafe, and SignalFd owns its descriptor"
+        )]
+        let queue = AsyncFd::new(queue)?;
+        Ok(Self { queue, blocked: added.map(|signal| signal as i32).collect() })
+    }
+
+    /// Returns the signals that [`SignalQueue::new`] added to the mask.
+    #[must_use]
+    pub fn blocked(&self) -> &[i32] {
+        &self.blocked
+    }
+
+    /// Waits until a signal may have arrived. The caller must then [`drain`](Self::drain) the queue.
+    pub async fn wait(&self) {
+        if let Ok(mut ready) = self.queue.readable().await {
+            ready.clear_ready();
+        }
+    }
+
+    /// Takes all pending signals.
+    #[must_use]
+    pub fn drain(&self) -> Vec<Received> {
+        let infos = core::iter::from_fn(|| self.queue.get_ref().read_signal().ok().flatten());
+        infos
+            .filter_map(|info| {
+                let signal = Signal::try_from(info.ssi_signo.cast_signed()).ok()?;
+                Some(Received { signal, from_kernel: info.ssi_code == nix::libc::SI_KERNEL })
+            })
+            .collect()
+    }
+}
+
+/// Reads a signal set such as `SigIgn` from `/proc/PROCESS/status`. It is empty if the process is gone.
+#[must_use]
+pub fn status_set(process: &str, field: &str) -> SigSet {
+    let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let hex = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    let bits = hex.and_then(|hex| u128::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0);
+    Signal::iterator().filter(|&signal| (bits >> (signal as i32 - 1)) & 1 == 1).collect()
+}

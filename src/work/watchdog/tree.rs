@@ -1,0 +1,61 @@
+//! Finds and signals the processes of a command one by one.
+//!
+//! The command shares its process group with `lock` and the rest of the pipeline, so that group must not be signalled.
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use std::fs;
+
+/// Returns `roots` and all their descendants, parents first.
+#[must_use]
+pub fn with_descendants(roots: Vec<Pid>) -> Vec<Pid> {
+    let mut all = roots;
+    let mut next = 0;
+    while let Some(&parent) = all.get(next) {
+        all.extend(crate::work::descendants::children_of(&parent.to_string()));
+        next += 1;
+    }
+    all
+}
+
+/// Sends a signal to each process that still exists and may be signalled.
+pub fn signal(processes: &[Pid], signal: Signal) {
+    for &pid in processes {
+        let _ = kill_process(pid, signal);
+    }
+}
+
+/// Returns whether a process belongs to a user whom this one may not signal, as after `sudo`.
+#[must_use]
+pub fn is_protected(pid: Pid) -> bool {
+    test_kill_process(pid) == Err(Errno::PERM)
+}
+
+/// Returns whether a process is stopped by job control or SIGSTOP.
+#[must_use]
+pub fn is_stopped(pid: u32) -> bool {
+    name_and_state(&pid.to_string()).is_some_and(|(_, state)| state == 'T')
+}
+
+/// Lists processes for a message, such as `pid 4711 (rsync), pid 4712 (ssh)`.
+#[must_use]
+pub fn describe(processes: &[Pid]) -> String {
+    const MAX_LISTED: usize = 5;
+    let describe = |pid: &Pid| match name_and_state(&pid.to_string()) {
+        Some((name, _)) => format!("pid {pid} ({name})"),
+        None => format!("pid {pid}"),
+    };
+    let mut listed: Vec<_> = processes.iter().take(MAX_LISTED).map(describe).collect();
+    if processes.len() > MAX_LISTED {
+        listed.push(format!("and {} more", processes.len() - MAX_LISTED));
+    }
+    listed.join(", ")
+}
+
+fn name_and_state(pid: &str) -> Option<(String, char)> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    // The name may itself contain parentheses.
+    let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+    Some((name.to_owned(), rest.chars().next()?))
+}
