@@ -15,12 +15,15 @@ while :; do sleep 0.1 & wait; done
 /// Matches the program, but not the command line of `lock`.
 const PROCESS: &str = "pgrep -of '^/bin/sh /usr/local/bin/myapp'";
 
-/// Builds the image `localhost/web` from the machine's own files. Sandboxes cannot raise limits, so they are low.
+/// Builds the image `localhost/web` from the machine's own files. A sandbox may lack the `pids` controller and
+/// the right to raise limits.
 const IMAGE: &str = r#"
+mkdir -p /var/lib/containers
 mount -t tmpfs tmpfs /var/lib/containers
 cat >/etc/containers/containers.conf <<END
 [containers]
 default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+pids_limit = 0
 [engine]
 runtime = "runc"
 cgroup_manager = "cgroupfs"

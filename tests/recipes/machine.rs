@@ -25,10 +25,9 @@ for ((n = 1; ; n++)); do
 done
 "#;
 
-const ADMIN_TOKEN: &str = "
+const PREPARE: &str = "
 useradd myapp
 (umask 077; echo RINGRIFT_CLUSTER_AUTH_TOKEN=3f9c1b7e5a2d48c6b0e7f1a9 >/etc/default/ringrift-p2p)
-systemctl restart ringrift-p2p
 ";
 
 /// One booted machine, with an unprivileged user `myapp`.
@@ -58,6 +57,9 @@ impl Pair {
             let system = System::boot_with(binary.path(), &enter, SHELL);
             Machine { name, system, scripts: Cell::new(0) }
         });
+        for machine in &machines {
+            machine.run(PREPARE);
+        }
         let [a, b] = &machines;
         let invitation = a.run("hostname a; /tmp/dist/ringrift-p2p setup");
         let join = invitation.lines().find_map(|line| line.split_once("setup --join"));
@@ -65,9 +67,6 @@ impl Pair {
             "hostname b; /tmp/dist/ringrift-p2p setup --join{}",
             join.expect("a token").1
         ));
-        for machine in &machines {
-            machine.run(ADMIN_TOKEN);
-        }
         for machine in &machines {
             machine.wait_until("ringrift-p2p lock -n ready -- true");
             let anonymous = "curl -s -o /dev/null -w %{http_code} -X POST localhost:8770/locks/x";
@@ -123,7 +122,7 @@ impl Machine {
     }
 
     fn journal(&self) -> String {
-        self.try_run("journalctl --no-pager -n 60").1
+        self.try_run("journalctl --no-pager -n 25 -o cat").1
     }
 }
 
