@@ -393,11 +393,12 @@ class _Attempt:
                     raise
                 reply = {"error": f"the node does not answer: {error}"}
             state, code = reply.get("state"), reply.get("error_code", "")
-            reason = reply.get("error", "the grant expired before it arrived")
+            reason = reply.get("error", "no grant arrived in time")
 
             if state == "yours":
-                if poll > 0 and _is_limited(reply):
-                    # 0.2.0 counts a grant from the request, however long that waited. Asking again refreshes it.
+                valid_for = sent + reply["seconds_left"] - _now()
+                if poll > 0 and (_is_limited(reply) or valid_for < 0.9 * reply["ttl_seconds"]):
+                    # The wait has used up part of the grant, or under 0.2.0 all of it. Asking again refreshes it.
                     poll = 0.0
                     continue
                 self._accept(sent, reply)
@@ -410,8 +411,8 @@ class _Attempt:
                 raise LockError(f"cannot acquire lock {self._name}: {reason}", code)
 
             remaining = give_up_at - _now()
-            if wait == 0 and state == "unsettled" and code != "QUARANTINED":
-                # The lock may well be free; the leader will know within seconds.
+            if wait == 0 and state in ("free", "unsettled") and code != "QUARANTINED":
+                # Nobody is known to hold the lock, and the leader will decide within seconds.
                 remaining = 1.0
             if remaining <= 0:
                 raise TimeoutError(f"lock {self._name} was not acquired within {wait:g} s: {reason}")

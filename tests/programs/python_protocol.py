@@ -105,6 +105,13 @@ class Protocol(unittest.TestCase):
         self.assertEqual([request.get("wait_seconds") for request in requests[:4]], [0, 60, 0, None])
         self.assertEqual(len(logs.output), 1)
 
+    def test_grant_shortened_by_the_wait_is_refreshed(self):
+        replies = [HELD, grant(2, seconds_left=0.7)]
+        with node(lambda _, number: replies[number] if number < 2 else grant(2)) as (port, requests):
+            with Lock("x", port=port, ttl=2):
+                pass
+        self.assertEqual([request.get("wait_seconds") for request in requests[:3]], [0, 60, 0])
+
     def test_new_leader_gets_its_term(self):
         def script(request, number):
             if request.get("term") == 1:
