@@ -77,9 +77,10 @@ def _now() -> float:
 def _find_admin_token() -> str | None:
     """Looks up the admin token in the same places and order as the command line."""
     token = _token_from_variables(dict(os.environ))
-    home = os.environ.get("HOME", "")
-    if token is None and os.path.isabs(home):
-        token = _read_token(os.path.join(home, ".ringrift/cluster_auth_token"), optional=True)
+    in_home = os.path.join(os.environ.get("HOME", ""), ".ringrift/cluster_auth_token")
+    # A home directory that this user cannot enter, as under ProtectHome=, counts as having no token.
+    if token is None and os.path.isabs(in_home) and os.path.exists(in_home):
+        token = _read_token(in_home)
     return token or _token_from_variables(_service_environment())
 
 
@@ -109,13 +110,11 @@ def _unquote(value: str) -> str:
     return re.sub(r"\\(.)", r"\1", value)
 
 
-def _read_token(path: str, optional: bool = False) -> str | None:
+def _read_token(path: str) -> str:
     try:
         with open(path, "rb") as file:
             data = file.read(4096)
     except OSError as error:
-        if optional and isinstance(error, FileNotFoundError):
-            return None
         raise LockError(f"cannot read the admin token in {path}: {error.strerror}") from error
     encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
     return _parse_token(data.decode(encoding, errors="replace"), path)

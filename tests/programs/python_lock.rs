@@ -168,6 +168,7 @@ fn finds_the_admin_token_like_the_cli() {
     succeeds(&mut client());
     write("default/ringrift-p2p", &format!("{TOKEN}=\"secret\"\n#{TOKEN}=other\n"));
     succeeds(&mut client());
+    succeeds(client().env("HOME", dir.join("right/not-a-directory")));
     write(".ringrift/cluster_auth_token", "other\n");
     fails_with(&mut client(), "rejected the admin token");
     succeeds(client().env(TOKEN_FILE, "right").env(TOKEN, ""));

@@ -148,7 +148,7 @@ EOF
 
     b.run("systemctl start myapp");
     wait_queued(b, "myapp");
-    b.run("systemctl reload myapp");
+    b.try_run("systemctl reload myapp");
     b.wait_until("[ $(systemctl show -P NRestarts myapp) = 1 ]");
     wait_queued(b, "myapp");
     assert_eq!(a.run(PROCESS), pid, "the reload restarted the program");
