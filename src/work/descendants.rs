@@ -20,6 +20,8 @@ use rustix::process::{
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::process::{Child, Command};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 /// The process name of every reaper. It has no part of the node's names, so that `pkill` does not
@@ -31,6 +33,10 @@ pub const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// How long the work of a dead process may take to end.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reapers that may not have set their name yet. Locked while one is spawned, because it is a child before its ID is
+/// known.
+static STARTING: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
 /// Makes this process a subreaper, which gets the orphans among its descendants as children.
 ///
@@ -83,14 +89,36 @@ pub fn signal(child: Pid, signal: Signal) {
     };
 }
 
-/// Kills and collects the children that are no reapers. Returns whether there were any. Reapers end
-/// by themselves.
+/// Spawns a reaper in such a way that [`kill_orphans`] recognizes it before it has set its name.
+///
+/// # Errors
+/// The process cannot be started.
+pub fn spawn_reaper(command: &mut Command) -> io::Result<Child> {
+    let mut starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+    starting.retain(|&pid| is_starting(pid));
+    let child = command.spawn()?;
+    starting.push(Pid::from_child(&child));
+    Ok(child)
+}
+
+fn has_reaper_name(pid: Pid) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim_end() == REAPER)
+}
+
+/// Returns whether a process from [`STARTING`] is still a reaper without a name. Its ID may have been reused since.
+fn is_starting(pid: Pid) -> bool {
+    // The arguments are empty for a moment while the kernel loads the program.
+    let is_reaper = |line: Vec<u8>| line.is_empty() || line.starts_with(REAPER.as_bytes());
+    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(is_reaper) && !has_reaper_name(pid)
+}
+
+/// Kills and collects the children that are not reapers, which exit by themselves. Returns whether there were any.
 pub fn kill_orphans() -> bool {
-    let is_reaper = |pid: &Pid| {
-        let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()));
-        name.is_ok_and(|name| name.trim_end() == REAPER)
-    };
+    let mut starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+    starting.retain(|&pid| is_starting(pid));
+    let is_reaper = |pid: &Pid| starting.contains(pid) || has_reaper_name(*pid);
     let (reapers, orphans): (Vec<_>, Vec<_>) = children().into_iter().partition(is_reaper);
+    drop(starting);
     for reaper in reapers {
         // One that was stopped (SIGSTOP) would never end.
         let _ = kill_process(reaper, Signal::CONT);
@@ -144,7 +172,6 @@ pub fn still_run(store: &Path) -> bool {
 mod tests {
     use super::*;
     use std::os::unix::process::CommandExt as _;
-    use std::process::{Child, Command};
 
     fn runs(pid: Pid) -> bool {
         let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));

@@ -91,7 +91,7 @@ pub fn start_as(
     let (mut ours, theirs) = UnixStream::pair()?;
     command.arg0(REAPER).stdin(OwnedFd::from(theirs));
     crate::system::remove_private_variables(&mut command);
-    let child = command.spawn()?;
+    let child = descendants::spawn_reaper(&mut command)?;
     ours.write_all(&to_line(&ReaperCommand::Start(job.clone(), kill_at)))?;
     Ok((child, ours))
 }

@@ -3,8 +3,11 @@
 use core::time::Duration;
 use ringrift_p2p::system::clock::{Clock as _, SystemClock};
 use ringrift_p2p::work::{
-    Gain, Job, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, descendants, runner,
+    Gain, Job, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, descendants, reaper,
+    runner,
 };
+use ringrift_proto::time::Instant;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 use tokio::sync::mpsc;
@@ -91,6 +94,28 @@ fn runs(pid_file: &Path) -> bool {
     // A zombie does not run any more.
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
     stat.is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+/// When one reaper dies, the node kills every child that is not a reaper, while other threads may be starting new ones.
+#[test]
+fn killing_orphans_spares_a_starting_reaper() {
+    let program = Path::new(env!("CARGO_BIN_EXE_ringrift-p2p"));
+    let job = Job { command: vec!["true".to_owned()], environment: Vec::new(), store: None };
+    let starter = thread::spawn(move || {
+        for _ in 0..20 {
+            let (mut reaper, mut stream) =
+                reaper::start(program, &job, Instant::NEVER).expect("it starts");
+            let mut answer = Vec::new();
+            stream.read_to_end(&mut answer).expect("the reaper survives");
+            assert_eq!(answer, [0]);
+            // `kill_orphans` may have collected it.
+            let _ = reaper.wait();
+        }
+    });
+    while !starter.is_finished() {
+        descendants::kill_orphans();
+    }
+    starter.join().expect("every job succeeds");
 }
 
 /// Invariant 1.
