@@ -60,6 +60,8 @@ pub(super) struct Supervision {
     exit: Option<Exit>,
     /// The processes that have been sent SIGTERM. Many programs abort at the second one.
     terminated: HashSet<Pid>,
+    /// When the watchdog asked the command to stop.
+    warned_at: Option<Duration>,
     has_forwarded_termination: bool,
     /// When the processes that the command left behind get SIGTERM.
     terminate_at: Option<Duration>,
@@ -94,6 +96,7 @@ impl Supervision {
             cause: None,
             exit: None,
             terminated: HashSet::new(),
+            warned_at: None,
             has_forwarded_termination: false,
             terminate_at: None,
             kill_at: None,
@@ -190,7 +193,9 @@ impl Supervision {
         let is_stopping = cause.is_some() || self.has_forwarded_termination;
         // Processes that it leaves behind, such as a log compressor, get the grace period to finish by themselves.
         self.terminate_at = Some(if is_stopping { now() } else { now() + self.grant.grace });
-        self.exit = Some(Exit { status, cause, was_signalled: inbox.is_terminating });
+        // SIGKILL to the process group kills the command and `lock` together.
+        let was_signalled = inbox.is_terminating || !inbox.is_open;
+        self.exit = Some(Exit { status, cause, was_signalled });
     }
 
     /// Passes on a signal that `lock` has received, unless the command has received it too.
@@ -223,6 +228,11 @@ impl Supervision {
     fn enforce(&mut self, is_parent_alive: bool) {
         let now = now();
         let grace = self.grant.grace;
+        // A command that has outlived a false alarm gets a new warning before it is killed.
+        let is_safe = now < self.grant.stop_at() && self.kill_at.is_none();
+        if self.warned_at.take_if(|at| is_safe && now >= *at + grace).is_some() {
+            self.terminated.clear();
+        }
         if self.is_revoked {
             self.stop(Cause::Lost(self.failure()), now);
         }
@@ -240,9 +250,10 @@ impl Supervision {
         if self.grant.yields && self.config.job.is_none() {
             self.stop(Cause::Moved, now + self.config.grace.unwrap_or(MOVE_GRACE));
         }
-        if now >= self.grant.stop_at() && self.cause.is_none() {
-            self.cause = Some(Cause::Expiring(self.failure()));
-            self.terminate();
+        if now >= self.grant.stop_at() {
+            let expiring = Cause::Expiring(self.failure());
+            self.cause.get_or_insert(expiring);
+            self.warn();
         }
         if self.terminate_at.take_if(|at| now >= *at).is_some() {
             self.terminate();
@@ -254,14 +265,19 @@ impl Supervision {
     /// Sends SIGTERM now and schedules SIGKILL.
     fn stop(&mut self, cause: Cause, kill_at: Duration) {
         self.kill_at = Some(self.kill_at.map_or(kill_at, |earlier| earlier.min(kill_at)));
-        if self.cause.is_none() {
-            self.terminate();
-        }
+        self.warn();
         if matches!(
             (&self.cause, &cause),
             (None | Some(Cause::Expiring(_)), _) | (Some(Cause::Moved), Cause::Lost(_))
         ) {
             self.cause = Some(cause);
+        }
+    }
+
+    fn warn(&mut self) {
+        if self.warned_at.is_none() {
+            self.warned_at = Some(now());
+            self.terminate();
         }
     }
 
