@@ -5,6 +5,8 @@
 mod acquire;
 mod release;
 mod renew;
+#[cfg(test)]
+mod tests;
 
 use core::fmt;
 use core::time::Duration;

@@ -1,0 +1,217 @@
+//! The session against a scripted node, for replies that a real one gives only under faults or as an older release.
+
+use serde_json::{Value, json};
+use std::io::{BufRead as _, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use super::*;
+
+const WAIT: Limits = Limits { wait: None, connect: Duration::ZERO };
+const NO_WAIT: Limits = Limits { wait: Some(Duration::ZERO), ..WAIT };
+const FINISHED: Report = Report { outcome: Outcome::Finished, exit_status: Some(3) };
+
+/// Replies with the next entry of a script, after that entry's `delay` in seconds, and records the requests.
+#[derive(Clone)]
+struct Node {
+    script: Arc<Mutex<std::vec::IntoIter<Value>>>,
+    requests: Arc<Mutex<Vec<Value>>>,
+    address: String,
+}
+
+impl Node {
+    fn start(script: impl Into<Vec<Value>>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = Self {
+            script: Arc::new(Mutex::new(script.into().into_iter())),
+            requests: Arc::default(),
+            address: listener.local_addr().unwrap().to_string(),
+        };
+        let server = node.clone();
+        thread::spawn(move || {
+            listener.incoming().for_each(|stream| _ = server.serve(stream.unwrap()))
+        });
+        node
+    }
+
+    fn serve(&self, stream: impl Read + Write) -> Option<()> {
+        let mut stream = BufReader::new(stream);
+        loop {
+            let lines = (&mut stream).lines().map_while(Result::ok);
+            let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            let header = |name| head.iter().find_map(|line| line.strip_prefix(name));
+            let mut body = vec![0; header("content-length: ")?.parse().ok()?];
+            stream.read_exact(&mut body).ok()?;
+            let mut request: Value = serde_json::from_slice(&body).ok()?;
+            request["authorization"] = header("authorization: ").into();
+            self.requests.lock().unwrap().push(request);
+            let reply = self.script.lock().unwrap().next()?;
+            thread::sleep(duration(reply["delay"].as_f64()).unwrap_or_default());
+            let body = reply.to_string();
+            let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
+            stream.get_mut().write_all((head + &body).as_bytes()).ok()?;
+        }
+    }
+
+    fn config(&self) -> Config {
+        Config { node: self.address.clone(), ..config("x") }
+    }
+
+    fn session(&self) -> Session {
+        Session::new(self.config()).unwrap()
+    }
+
+    fn job(&self) -> Session {
+        let within = Duration::from_secs(30);
+        let job = Job { within, due: Duration::ZERO, force: false, no_retry: false };
+        Session::new(Config { job: Some(job), ..self.config() }).unwrap()
+    }
+
+    /// Returns one field of each request so far.
+    fn sent(&self, field: &str) -> Value {
+        self.requests.lock().unwrap().iter().map(|request| request[field].clone()).collect()
+    }
+}
+
+fn config(name: &str) -> Config {
+    let (node, name) = (String::new(), name.to_owned());
+    Config { node, admin_token: None, name, ttl: None, grace: None, rank: 0, job: None }
+}
+
+fn yours(ttl: f64, delay: f64) -> Value {
+    json!({"state": "yours", "token": 7, "term": 1, "seconds_left": ttl, "ttl_seconds": ttl, "delay": delay})
+}
+
+/// A grant from a 0.2.0 node.
+fn legacy(length: f64, delay: f64) -> Value {
+    json!({"state": "yours", "token": 7, "term": 1, "seconds_left": length, "delay": delay})
+}
+
+fn state(state: &str) -> Value {
+    json!({"state": state, "term": 2})
+}
+
+async fn hold(session: &mut Session) -> Grant {
+    match session.acquire(WAIT, |_| {}).await {
+        Ok(Acquired::Held(grant)) => grant,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn statuses(session: &mut Session) -> Vec<Status> {
+    let mut all = Vec::new();
+    session.keep_alive(|status| all.push(status)).await;
+    all
+}
+
+#[test]
+fn rejects_invalid_settings() {
+    for name in ["", "a?x", "a#1", "a/b", "..", "-n", "é", &"a".repeat(64)] {
+        assert!(config(name).validate().is_err(), "{name}");
+    }
+    let check = |ttl: Option<u64>, grace: Option<u64>| {
+        let (ttl, grace) = (ttl.map(Duration::from_secs), grace.map(Duration::from_secs));
+        Config { ttl, grace, ..config("A.b_c-1") }.validate().is_ok()
+    };
+    assert!(check(Some(2), None) && check(Some(3_600), Some(3_599)) && check(None, Some(60)));
+    assert!(!check(Some(1), None) && !check(Some(3_601), None) && !check(Some(5), Some(5)));
+}
+
+#[tokio::test]
+async fn refreshes_a_grant_that_aged_in_a_long_poll() {
+    let node = Node::start([state("held"), legacy(3.7, 0.5), legacy(3.7, 0.0)]);
+    let config = Config { grace: Some(Duration::from_secs(30)), ..node.config() };
+    let grant = hold(&mut Session::new(config).unwrap()).await;
+    assert_eq!(node.sent("wait_seconds"), json!([0.0, 60.0, 0.0]));
+    assert_eq!(node.sent("attempt")[0], node.sent("attempt")[2]);
+    assert_eq!((grant.grace, grant.limited_by), (LEGACY_GRACE, Some(node.address)));
+}
+
+#[tokio::test]
+async fn no_wait_outlasts_settling_but_not_quarantine() {
+    let unsettled = |code| json!({"state": "unsettled", "error_code": code, "error": "why"});
+    let node = Node::start([unsettled("UNSETTLED"), state("new_leader"), yours(15.0, 0.0)]);
+    assert!(matches!(node.session().acquire(NO_WAIT, |_| {}).await, Ok(Acquired::Held(_))));
+    let node = Node::start([unsettled("QUARANTINED"), yours(15.0, 0.0)]);
+    assert!(matches!(node.session().acquire(NO_WAIT, |_| {}).await, Err(AcquireError::Timeout(_))));
+}
+
+#[tokio::test]
+async fn limit_fails_immediately() {
+    let refusal = json!({"state": "refused", "error_code": "TOO_MANY", "error": "too many"});
+    let result = Node::start([refusal, yours(15.0, 0.0)]).session().acquire(WAIT, |_| {}).await;
+    assert!(matches!(result, Err(AcquireError::Limit(reason)) if reason == "too many"));
+}
+
+#[tokio::test]
+async fn renews_over_a_slow_link_and_a_change_of_leader() {
+    let node =
+        Node::start([yours(10.0, 0.0), state("new_leader"), yours(10.0, 1.2), state("free")]);
+    let mut session = node.session();
+    hold(&mut session).await;
+    let statuses = statuses(&mut session).await;
+    let [Status::Renewed(grant), Status::Revoked(_)] = statuses.as_slice() else {
+        panic!("{statuses:?}")
+    };
+    assert!(grant.deadline < boot_clock() + Duration::from_secs(9), "it counts from the send");
+    assert_eq!(node.sent("term"), json!([null, 1, 2, 1]));
+    assert!(session.held().is_none());
+}
+
+#[tokio::test]
+async fn late_reply_does_not_revive_a_lapsed_lock() {
+    let node = Node::start([yours(1.0, 0.0), yours(10.0, 1.0), yours(10.0, 0.0)]);
+    let mut session = node.session();
+    hold(&mut session).await;
+    let handover = session.hand_over();
+    assert_eq!(statuses(&mut session).await, []);
+    assert_eq!(statuses(&mut Session::resume(handover)).await, []);
+    assert_eq!(node.sent("token"), json!([null, 7]));
+}
+
+#[tokio::test]
+async fn release_carries_the_report_until_confirmed() {
+    let node = Node::start([yours(15.0, 0.0), json!({"error_code": "NO_LEADER"}), state("free")]);
+    let mut session = node.job();
+    hold(&mut session).await;
+    assert!(session.release(Some(FINISHED)).await);
+    assert_eq!(node.sent("outcome"), json!([null, "finished", "finished"]));
+    assert_eq!(node.sent("exit_status"), json!([null, 3, 3]));
+    assert_eq!(node.sent("done"), json!([null, null, null]));
+}
+
+#[tokio::test]
+async fn legacy_report_is_sent_only_while_the_lock_is_held() {
+    let node = Node::start([legacy(3.7, 0.0), legacy(3.7, 0.0), state("free")]);
+    let mut session = node.job();
+    hold(&mut session).await;
+    assert!(session.release(Some(FINISHED)).await);
+    assert_eq!(node.sent("done"), json!([null, true, null]));
+
+    let node = Node::start([legacy(1.0, 0.0), state("free")]);
+    let mut session = node.job();
+    let grant = hold(&mut session).await;
+    pace(grant.deadline - grant.ttl, grant.ttl + KILL_MARGIN).await;
+    assert!(!session.release(Some(FINISHED)).await);
+    assert_eq!((node.sent("done"), node.sent("ended")), (json!([null, null]), json!([null, true])));
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn prefers_the_unix_socket() {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net::{SocketAddr, UnixListener};
+
+    let (tcp, unix) = (Node::start([yours(15.0, 0.0)]), Node::start([yours(15.0, 0.0)]));
+    let name = tcp.address.replace("127.0.0.1:", "ringrift-p2p/");
+    let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap();
+    let server = unix.clone();
+    thread::spawn(move || server.serve(listener.accept().unwrap().0));
+    let config = Config { admin_token: Token::new("secret"), ..tcp.config() };
+    hold(&mut Session::new(config).unwrap()).await;
+    assert_eq!(
+        (tcp.sent("attempt"), unix.sent("authorization")),
+        (json!([]), json!(["Bearer secret"]))
+    );
+}
