@@ -144,7 +144,7 @@ fn a_lock_has_one_holder_whoever_is_killed_or_frozen() {
     assert!(table.contains(NAMES[0]) && table.starts_with("LOCK"), "{table}");
 
     // `lock` is killed: so is its job, and the next one begins at once.
-    let second = shop.start(1, &["lock", "x"], "sleep 600");
+    let second = shop.start(1, &["lock", "--ttl", "3", "x"], "sleep 600");
     signal(&first, Signal::KILL);
     shop.wait_ran(2);
     // `lock` is frozen: its job ends with the loan.
@@ -194,7 +194,7 @@ fn a_job_that_every_machine_starts_runs_once() {
     // What a job leaves behind ends with it, and is no reason to run it again.
     let jobs = [("plain", ""), ("child", "sleep 600 &"), ("daemon", "setsid sleep 600 &")];
     let start = |name, job, node| {
-        let mut command = shop.command(node, &["once", "--within", "5", name], job);
+        let mut command = shop.command(node, &["once", "--grace", "200ms", name], job);
         command.current_dir(shop.dir.join(name)).stderr(Stdio::piped()).spawn().expect("it starts")
     };
     jobs.iter().for_each(|(name, _)| drop(shop.room(name)));
@@ -263,18 +263,9 @@ fn fifty_jobs_that_every_machine_starts_run_once_each() {
         let late = (occasion + 4) % 5;
         all.push((name, late, start(name, late)));
     }
-    // The machine that has run a job goes on to tell late ones.
-    let (tell, others): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|(name, node, _)| ran(name)[0] == NAMES[*node]);
-    for (name, node, child) in others {
+    for (name, node, child) in all {
         assert_eq!(end(child), (Some(0), String::new()), "{name} on {}", NAMES[node]);
-    }
-    for (name, node, mut child) in tell {
-        if child.try_wait().expect("a child").is_none() {
-            signal(&child, Signal::TERM);
-        }
-        assert_eq!(end(child), (Some(0), String::new()), "{name} on {}", NAMES[node]);
-        assert_eq!(ran(name), [NAMES[node]], "{name}");
+        assert_eq!(ran(name).len(), 1, "{name}");
     }
 }
 
@@ -284,7 +275,7 @@ fn a_job_whose_machine_is_lost_runs_once_more() {
     let job = "[ $(wc -l <ran) = 2 ] || sleep 600";
     let mut all: Vec<(usize, Child)> = ALL
         .iter()
-        .map(|&node| (node, shop.start(node, &["once", "--within", "1", "nightly"], job)))
+        .map(|&node| (node, shop.start(node, &["once", "--ttl", "4", "nightly"], job)))
         .collect();
     shop.wait_ran(1);
     let runs = NAMES.iter().position(|name| *name == shop.ran()[0]).expect("a node");
@@ -402,7 +393,7 @@ fn a_port_leads_to_the_holder_of_a_lock_wherever_that_is() {
     }
     shop.cluster.start(4);
     // The holder ends.
-    let second = shop.start(1, &["lock", "db"], "sleep 600");
+    let second = shop.start(1, &["lock", "--ttl", "4", "db"], "sleep 600");
     signal(&first, Signal::TERM);
     clients.into_iter().for_each(sees_the_end);
     let others = [0, 1, 2, 3, 4].map(|node| reach(&shop.cluster, node, 1));
@@ -527,7 +518,7 @@ fn three_locks_have_one_holder_each_whatever_fails() {
         for node in ALL {
             // As a service manager starts it again.
             let mut command = shop.cluster.net(node).command("sh");
-            let again = "while :; do \"$0\" lock $LOCK --url $AT -- sh -c \"$JOB\" 2>/dev/null; sleep 0.1; done";
+            let again = "while :; do \"$0\" lock --ttl 3 $LOCK --url $AT -- sh -c \"$JOB\" 2>/dev/null; sleep 0.1; done";
             command.args(["-c", again, env!("CARGO_BIN_EXE_ringrift-p2p")]).current_dir(&dir);
             command.env("LOCK", lock).env("AT", shop.cluster.http(node).to_string());
             command.env("JOB", format!("{JOB}{WRITES}")).env("NAME", NAMES[node]);

@@ -1,6 +1,8 @@
 //! Named locks in the clients: `Lock` of the crate, and that of `examples/leadership.py`.
 
+use core::time::Duration;
 use ringrift_client::Lock;
+use std::io::ErrorKind;
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -120,7 +122,11 @@ fn programs_in_rust_and_python_hold_one_lock_in_turn() {
         assert!(output.status.success() && tokens.len() == 5 && tokens.is_sorted(), "{output:?}");
     }
     // It cannot be renewed.
-    let lock = cluster.net(0).within(|| Lock::take(cluster.http(0), "x")).expect("a lock");
+    let short = Lock::options().ttl(Duration::from_secs(3));
+    let lock = cluster.net(0).within(|| short.acquire(cluster.http(0), "x")).expect("a lock");
+    let no_wait = Lock::options().wait(Duration::ZERO);
+    let busy = cluster.net(1).within(|| no_wait.acquire(cluster.http(1), "x"));
+    assert_eq!(busy.expect_err("it is held").kind(), ErrorKind::TimedOut);
     ALL.into_iter().for_each(|node| cluster.kill(node));
     wait_for("the end of a lock that is not renewed", || lock.token().is_none().then_some(()));
     let gone = cluster.net(0).within(|| Lock::take(cluster.http(0), "x"));

@@ -1,0 +1,178 @@
+//! Differential tests: a command must not be able to tell `lock` from `flock(1)`.
+
+use rustix::process::{Signal, kill_process_group};
+use std::fs::File;
+use std::io::Write as _;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Stdio};
+
+use super::{IDLE, Machine, is_running, is_stopped, kill};
+use crate::support::harness::{needs, needs_root};
+use crate::support::wait_for;
+
+const TOOLS: [&str; 2] =
+    ["flock lockfile", concat!(env!("CARGO_BIN_EXE_ringrift-p2p"), " lock x --")];
+
+/// Runs a script with each tool in place of `TOOL`. Returns the standard output on which they agree.
+#[track_caller]
+fn same(machine: &Machine, script: &str) -> String {
+    let [flock, lock] = TOOLS.map(|tool| machine.run(&script.replace("TOOL", tool)));
+    assert_eq!(lock, flock, "{script}");
+    lock.1
+}
+
+#[test]
+fn standard_input_is_inherited() {
+    let machine = Machine::new();
+    machine.write("input", "one\ntwo\nthree\n");
+    assert_eq!(same(&machine, "echo piped | TOOL cat"), "piped\n");
+    let shared_offset = "{ read -r _; TOOL sh -c 'read -r line; echo got $line'; cat; } <input";
+    assert_eq!(same(&machine, shared_offset), "got two\nthree\n");
+    let closed_fifo = "rm -f fifo; mkfifo fifo; echo queued >fifo & { wait; TOOL cat; } <fifo";
+    assert_eq!(same(&machine, closed_fifo), "queued\n");
+    for tool in TOOLS {
+        let (mut ours, theirs) = UnixStream::pair().expect("sockets");
+        ours.write_all(b"socket").and_then(|()| ours.shutdown(Shutdown::Write)).expect("room");
+        let output = machine.script(&format!("{tool} cat")).stdin(OwnedFd::from(theirs)).output();
+        assert_eq!(output.expect("it runs").stdout, b"socket", "{tool}");
+    }
+}
+
+#[test]
+fn process_attributes_are_inherited() {
+    let machine = Machine::new();
+    let environment = "NOTIFY_SOCKET=/none BYTES=$'\\xff' EMPTY= TOOL env | grep -av '^_=\\|^RINGRIFT_\\(LOCK\\|TOKEN\\)=' \
+                       | sort | od -c";
+    assert!(same(&machine, environment).contains("377"));
+    assert_eq!(same(&machine, "TOOL printf %s $'\\xff\\xfe' '' | od -An -tx1"), " ff fe\n");
+    // flock leaves the descriptor of its lock open unless it is given -o.
+    let descriptors = "exec 7</dev/null; tool='TOOL'; ${tool/#flock/flock -o} ls /proc/self/fd";
+    assert!(same(&machine, descriptors).lines().any(|descriptor| descriptor == "7"));
+    let limits = "umask 027; ulimit -n 200; nice -n 7 TOOL sh -c 'umask; ulimit -n; nice; pwd'";
+    assert!(same(&machine, limits).starts_with("0027\n200\n"));
+    let job = "ids() { cut -d' ' -f5,6; }; [ \"$(ids </proc/$$/stat)\" = \"$(TOOL cat /proc/self/stat | ids)\" ] && echo same";
+    assert_eq!(same(&machine, job), "same\n", "process group and session");
+}
+
+#[test]
+fn raised_priority_is_inherited() {
+    needs_root();
+    let script = "echo -100 2>/dev/null >/proc/self/oom_score_adj; nice -n -5 TOOL sh -c 'nice; cat /proc/self/oom_score_adj'";
+    same(&Machine::new(), script);
+}
+
+#[test]
+fn signal_mask_and_dispositions_are_inherited() {
+    let machine = Machine::new();
+    // The C library reserves the signals from 32 on, so only the low 31 bits are compared.
+    let show = "TOOL grep -E '^Sig(Blk|Ign)' /proc/self/status | while read -r name bits; do echo $((0x$bits & 0x7fffffff)); done";
+    assert_eq!(same(&machine, &format!("env --default-signal {show}")), "0\n0\n");
+    let changed = "env --default-signal --ignore-signal=HUP,INT,USR2,CHLD --block-signal=USR1,TERM";
+    assert_eq!(same(&machine, &format!("{changed} {show}")), "16896\n2051\n");
+}
+
+#[test]
+fn exit_status_is_passed_on() {
+    let machine = Machine::new();
+    assert_eq!(same(&machine, "TOOL sh -c 'exit 7'; echo $?"), "7\n");
+    assert_eq!(same(&machine, "TOOL sh -c 'kill -USR1 $$'; echo $?"), "138\n");
+    let no_shebang = "echo 'echo ran with $1' >plain; chmod +x plain; PATH=.:$PATH TOOL plain one";
+    assert_eq!(same(&machine, no_shebang), "ran with one\n");
+}
+
+#[test]
+fn nohup_survives_a_hangup() {
+    let machine = Machine::new();
+    for tool in TOOLS {
+        machine.remove(&["up", "go"]);
+        let job = "touch up; until [ -e go ]; do sleep 0.05; done";
+        let mut process = machine.start(&format!("exec nohup {tool} sh -c '{job}'"));
+        machine.wait_for_file("up");
+        kill_process_group(process.pid(), Signal::HUP).expect("it runs");
+        machine.write("go", "");
+        assert!(process.ended().success(), "{tool}");
+    }
+}
+
+/// An interactive shell on a pseudo-terminal.
+struct Terminal(Child);
+
+impl Terminal {
+    fn open(machine: &Machine) -> Self {
+        needs(&["script"]);
+        let mut command =
+            machine.script("exec env --default-signal script -qec 'bash --norc -i' /dev/null");
+        let screen = File::create(machine.dir.join("screen")).expect("a file");
+        command.env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(screen);
+        Self(command.spawn().expect("it starts"))
+    }
+
+    fn send(&mut self, keys: &str) {
+        self.0.stdin.as_mut().expect("piped").write_all(keys.as_bytes()).expect("it reads");
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn terminal_and_job_control_work() {
+    let machine = Machine::new();
+    let has =
+        |file: &str, text: &str| wait_for(text, || (machine.read(file) == text).then_some(()));
+    machine.write(
+        "counter",
+        &format!("trap 'echo INT >>got' INT; trap 'echo TERM >>got; exit' TERM; {IDLE}"),
+    );
+    for tool in TOOLS {
+        machine.remove(&["up", "got", "answer", "shell", "next"]);
+        let mut terminal = Terminal::open(&machine);
+
+        // A password prompt.
+        terminal.send(&format!("{tool} sh -c 'touch up; head -n1 </dev/tty >answer' </dev/null\n"));
+        machine.wait_for_file("up");
+        terminal.send("secret\n");
+        has("answer", "secret\n");
+
+        // A background job that reads the terminal stops, and continues in the foreground.
+        machine.remove(&["up"]);
+        terminal
+            .send(&format!("{tool} sh -c 'echo $$ >pid; mv pid up; exec head -n1 >answer' &\n"));
+        let reader = machine.command_pid();
+        wait_for("SIGTTIN", || is_stopped(reader).then_some(()));
+        terminal.send("until jobs | grep -q Stopped; do sleep 0.05; done; fg\n");
+        wait_for("fg", || (!is_stopped(reader)).then_some(()));
+        terminal.send("typed\n");
+        has("answer", "typed\n");
+
+        // Ctrl-Z suspends the job. After `fg`, Ctrl-C ends it and the loop around it.
+        machine.remove(&["up"]);
+        let sleeper = "sh -c \"echo \\$\\$ >pid; mv pid up; exec sleep 600\"";
+        terminal.send(&format!("bash -c 'for _ in 1 2; do {tool} {sleeper}; touch next; done'\n"));
+        let sleeper = machine.command_pid();
+        terminal.send("\x1a");
+        wait_for("SIGTSTP", || is_stopped(sleeper).then_some(()));
+        terminal.send("fg; echo $? >shell\n");
+        wait_for("fg", || (!is_stopped(sleeper)).then_some(()));
+        terminal.send("\x03");
+        wait_for("SIGINT", || (!is_running(sleeper)).then_some(()));
+        terminal.send("echo prompt >shell\n");
+        has("shell", "prompt\n");
+        assert!(!machine.dir.join("next").exists(), "{tool}: the loop went on");
+
+        // Ctrl-C arrives once. A second SIGINT would be handled before a later signal that `lock` relays.
+        machine.remove(&["up"]);
+        terminal.send(&format!("{tool} sh counter\n"));
+        let counter = machine.command_pid();
+        terminal.send("\x03");
+        has("got", "INT\n");
+        let is_lock = tool != TOOLS[0];
+        kill(if is_lock { super::parent(super::parent(counter)) } else { counter }, Signal::TERM);
+        has("got", "INT\nTERM\n");
+    }
+}

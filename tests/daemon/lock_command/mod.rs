@@ -1,0 +1,139 @@
+//! How `lock` and `once` treat their command, against a cluster of one node.
+
+mod flock;
+mod once;
+mod stopping;
+
+use rustix::process::{Pid, Signal, kill_process};
+use std::cell::Cell;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+
+use crate::support::cluster::{Cluster, Host, PORT, Timing};
+use crate::support::harness::needs;
+use crate::support::net::Net;
+use crate::support::process::Process;
+use crate::support::wait_for;
+
+/// A shell fragment that reports its process ID in the file `up` and then idles, running traps promptly.
+const IDLE: &str = "echo $$ >pid; mv pid up; while :; do sleep 0.05 & wait; done";
+
+/// A node on localhost, and a working directory for shell scripts.
+struct Machine {
+    cluster: Cluster,
+    dir: PathBuf,
+    started: Cell<usize>,
+}
+
+impl Machine {
+    fn new() -> Self {
+        let mut machine = Self::without_node();
+        machine.cluster.start(0);
+        machine.cluster.wait_agreed(&[0]);
+        machine
+    }
+
+    fn without_node() -> Self {
+        needs(&["bash", "flock"]);
+        let address = Ipv4Addr::LOCALHOST;
+        let host =
+            Host { net: Arc::new(Net::new(&[])), address, http: SocketAddr::from((address, PORT)) };
+        let cluster = Cluster::new(Timing::STEADY, vec![host]);
+        let dir = cluster.dir.path().join("work");
+        fs::create_dir(&dir).expect("a directory");
+        Self { cluster, dir, started: Cell::new(0) }
+    }
+
+    /// A bash script in its own process group. `$P` is the program.
+    fn script(&self, script: &str) -> Command {
+        let mut command = self.cluster.net(0).command("bash");
+        command.args(["-c", script]).current_dir(&self.dir).process_group(0);
+        command.env("P", env!("CARGO_BIN_EXE_ringrift-p2p")).env("HOME", &self.dir);
+        command.env("RINGRIFT_CONFIG", &self.cluster.config);
+        command
+    }
+
+    fn start(&self, script: &str) -> Process {
+        let name = format!("script-{}", self.started.replace(self.started.get() + 1));
+        Process::start(self.script(script), self.cluster.dir.path(), &name)
+    }
+
+    /// Starts `ringrift-p2p ARGUMENTS -- sh -c JOB`, and waits until the job has created the file `up`.
+    fn hold(&self, arguments: &str, job: &str) -> Process {
+        let process = self.start(&format!("exec $P {arguments} -- sh -c '{job}'"));
+        self.wait_for_file("up");
+        process
+    }
+
+    /// Runs a script. Returns its exit status, standard output and standard error.
+    #[track_caller]
+    fn run(&self, script: &str) -> (i32, String, String) {
+        finish(self.start(script))
+    }
+
+    fn read(&self, file: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.dir.join(file)).unwrap_or_default()).into_owned()
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.dir.join(file), text).expect("a file");
+    }
+
+    fn remove(&self, files: &[&str]) {
+        files.iter().for_each(|file| _ = fs::remove_file(self.dir.join(file)));
+    }
+
+    #[track_caller]
+    fn wait_for_file(&self, file: &str) -> String {
+        wait_for(file, || self.dir.join(file).exists().then(|| self.read(file)))
+    }
+
+    /// The process that ran [`IDLE`].
+    fn command_pid(&self) -> Pid {
+        pid(&self.wait_for_file("up"))
+    }
+
+    /// Waits until a process is queued for a lock.
+    fn wait_for_waiter(&self) {
+        wait_for("a waiter", || {
+            let body = self.cluster.ask(0, "GET", "/locks")?.body;
+            let table: serde_json::Value = serde_json::from_str(&body).ok()?;
+            table["locks"][0]["waiting"][0].as_str().map(drop)
+        });
+    }
+}
+
+#[track_caller]
+fn finish(mut process: Process) -> (i32, String, String) {
+    (process.ended().code().unwrap_or(-1), process.out(), process.log())
+}
+
+fn pid(text: &str) -> Pid {
+    text.trim().parse().ok().and_then(Pid::from_raw).expect("a process ID")
+}
+
+/// Returns a field of `/proc/PID/stat`, counted from the state, unless the process is gone.
+fn stat(pid: Pid, field: usize) -> Option<String> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.split(' ').nth(field).map(str::to_owned)
+}
+
+fn parent(child: Pid) -> Pid {
+    pid(&stat(child, 1).expect("it runs"))
+}
+
+fn is_running(pid: Pid) -> bool {
+    stat(pid, 0).is_some_and(|state| state != "Z")
+}
+
+fn is_stopped(pid: Pid) -> bool {
+    stat(pid, 0).is_some_and(|state| state == "T")
+}
+
+fn kill(pid: Pid, signal: Signal) {
+    kill_process(pid, signal).expect("it runs");
+}

@@ -1,0 +1,145 @@
+//! Which runs of `once` count as finished, and what it says when it does not run a job.
+
+use rustix::process::{Signal, kill_process_group};
+
+use super::{IDLE, Machine, finish, kill, parent};
+use crate::support::process::Process;
+use crate::support::wait_for;
+
+impl Machine {
+    /// Returns the outcome and exit status of a job's latest run, once it has ended.
+    fn outcome(&self, job: &str) -> (String, Option<u64>) {
+        wait_for("the end of a run", || {
+            let body = self.cluster.ask(0, "GET", &format!("/jobs/{job}"))?.body;
+            let jobs: serde_json::Value = serde_json::from_str(&body).ok()?;
+            let run = &jobs["jobs"][0]["runs"][0];
+            let outcome = run["outcome"].as_str().filter(|outcome| *outcome != "running")?;
+            Some((outcome.to_owned(), run["exit_status"].as_u64()))
+        })
+    }
+}
+
+#[test]
+fn finished_job_is_skipped_unless_forced() {
+    let machine = Machine::new();
+    // With this window, the test would time out if `once` lingered.
+    let once = "$P once --within 1h nightly";
+    assert_eq!(
+        machine.run(&format!("{once} -- sh -c 'exit 3'")),
+        (3, String::new(), String::new())
+    );
+    assert_eq!(machine.outcome("nightly"), ("finished".to_owned(), Some(3)));
+
+    let (status, out, log) = machine.run(&format!("{once} -- echo ran"));
+    assert_eq!((status, out.as_str()), (0, ""));
+    assert!(log.contains("exit status 3") && log.contains("--within"), "{log}");
+    assert_eq!(
+        machine.run(&format!("{once} --force -- echo ran")),
+        (0, "ran\n".to_owned(), String::new())
+    );
+}
+
+#[test]
+fn interrupted_job_goes_to_a_waiter_whatever_its_status() {
+    let machine = Machine::new();
+    let shutdown_in_reverse = |once: &Process| {
+        let command = machine.command_pid();
+        let watchdog = parent(command);
+        // The later ones may have exited by now.
+        [command, watchdog, once.pid()].map(|pid| rustix::process::kill_process(pid, Signal::TERM))
+            [0]
+        .expect("it runs");
+    };
+    let faults: [(&str, &dyn Fn(&Process)); 5] = [
+        ("term", &|once| once.signal(Signal::TERM)),
+        ("group-term", &|once| kill_process_group(once.pid(), Signal::TERM).expect("it runs")),
+        ("shutdown", &shutdown_in_reverse),
+        ("group-kill", &|once| kill_process_group(once.pid(), Signal::KILL).expect("it runs")),
+        ("watchdog-kill", &|_| kill(parent(machine.command_pid()), Signal::KILL)),
+    ];
+    for (name, fault) in faults {
+        machine.remove(&["up"]);
+        let once = machine
+            .hold(&format!("once --ttl 1h {name}"), &format!("trap \"exit 0\" TERM; {IDLE}"));
+        let waiter = machine.start(&format!("$P once {name} -- echo took over"));
+        machine.wait_for_waiter();
+        fault(&once);
+        assert_eq!(finish(waiter).1, "took over\n", "{name}");
+        finish(once);
+    }
+}
+
+#[test]
+fn no_retry_leaves_an_interrupted_job_alone() {
+    let machine = Machine::new();
+    let once = machine.hold("once --no-retry --within 1h payout", IDLE);
+    assert_eq!(machine.run("$P once --no-retry --wait 200ms payout -- true").0, 75);
+    once.signal(Signal::TERM);
+    assert_eq!(finish(once).0, 143);
+    assert_eq!(machine.outcome("payout"), ("interrupted".to_owned(), Some(143)));
+    let (status, out, log) = machine.run("$P once --no-retry --within 1h payout -- echo ran");
+    assert!(status == 75 && out.is_empty() && log.contains("interrupted"), "{status} {log}");
+}
+
+#[test]
+fn job_that_cannot_start_is_left_to_another_machine() {
+    let machine = Machine::new();
+    let (status, _, log) = machine.run("$P once nightly -- ./missing");
+    assert!(status == 64 && log.contains("./missing"), "{status} {log}");
+    machine.write("broken", "#!/no/such/interpreter\n");
+    let (status, _, log) = machine.run("chmod +x broken; $P once nightly -- ./broken");
+    assert!(status == 127 && log.contains("interpreter is missing"), "{status} {log}");
+    assert_eq!(machine.outcome("nightly"), ("not_started".to_owned(), Some(127)));
+    assert_eq!(machine.run("$P once nightly -- echo ran").1, "ran\n");
+}
+
+#[test]
+fn success_after_a_warning_counts_only_if_the_lock_is_renewed() {
+    let mut machine = Machine::new();
+    let job = format!("trap \"touch warned; exit 0\" TERM; {IDLE}");
+    let once = machine.hold("once --ttl 30 --grace 26 saved", &job);
+    machine.cluster.signal(0, Signal::STOP);
+    machine.wait_for_file("warned");
+    machine.cluster.signal(0, Signal::CONT);
+    assert_eq!(finish(once), (0, String::new(), String::new()));
+    assert_eq!(machine.outcome("saved"), ("finished".to_owned(), Some(0)));
+
+    machine.remove(&["up"]);
+    let once = machine.hold("once --ttl 2 lapsed", &job);
+    machine.cluster.signal(0, Signal::STOP);
+    assert_eq!(finish(once).0, 75);
+    machine.cluster.signal(0, Signal::CONT);
+    assert_ne!(machine.outcome("lapsed").0, "finished");
+}
+
+/// As when the machine is suspended: the job exits before the watchdog can react.
+#[test]
+fn success_after_a_freeze_is_not_finished() {
+    let machine = Machine::new();
+    let once = machine.hold("once --ttl 2 frozen", &format!("trap \"exit 0\" USR1; {IDLE}"));
+    let (command, watchdog) = (machine.command_pid(), parent(machine.command_pid()));
+    once.signal(Signal::STOP);
+    wait_for("`once` to stop", || super::is_stopped(once.pid()).then_some(()));
+    kill(watchdog, Signal::STOP);
+    assert_eq!(machine.outcome("frozen").0, "lost");
+    kill(command, Signal::USR1);
+    wait_for("the job to exit", || (!super::is_running(command)).then_some(()));
+    once.signal(Signal::CONT);
+    assert_eq!(finish(once).0, 75);
+    assert_ne!(machine.outcome("frozen").0, "finished");
+}
+
+#[test]
+fn report_outlasts_a_restart_of_the_node() {
+    let mut machine = Machine::new();
+    let mut once = machine.hold("once --ttl 1m nightly", &format!("trap \"exit 0\" USR1; {IDLE}"));
+    machine.cluster.kill(0);
+    kill(machine.command_pid(), Signal::USR1);
+    assert!(
+        once.ends_within(core::time::Duration::from_secs(3)).is_none(),
+        "it gave up like a plain release"
+    );
+    machine.cluster.start(0);
+    assert_eq!(finish(once), (0, String::new(), String::new()));
+    assert_eq!(machine.outcome("nightly"), ("finished".to_owned(), Some(0)));
+}

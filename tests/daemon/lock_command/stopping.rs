@@ -1,0 +1,208 @@
+//! Where `lock` deliberately differs from `flock(1)`: signals, leftovers, deadlines, the token, and `sudo`.
+
+use core::time::Duration;
+use rustix::process::{Signal, kill_process_group};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Instant;
+
+use super::{IDLE, Machine, finish, is_running, kill, parent};
+use crate::support::harness::{needs, needs_root};
+use crate::support::wait_for;
+
+#[test]
+fn each_signal_arrives_once_and_unchanged() {
+    let machine = Machine::new();
+    let traps = "for s in HUP INT QUIT TERM USR1 USR2; do trap \"echo $s >>got\" $s; done";
+    let job = format!("{traps}; trap \"exit 9\" ALRM; {IDLE}");
+    let lock = machine.start(&format!("exec env --default-signal $P lock x -- sh -c '{job}'"));
+    machine.wait_for_file("up");
+    let mut expected = String::new();
+    let mut expect = |name: &str| {
+        expected += &format!("{name}\n");
+        wait_for(name, || (machine.read("got").len() >= expected.len()).then_some(()));
+        assert_eq!(machine.read("got"), expected);
+    };
+    for (signal, name) in [
+        (Signal::HUP, "HUP"),
+        (Signal::INT, "INT"),
+        (Signal::QUIT, "QUIT"),
+        (Signal::TERM, "TERM"),
+        (Signal::USR1, "USR1"),
+    ] {
+        lock.signal(signal);
+        expect(name);
+        // As `kill %1` does. The command is in that group, so `lock` must not repeat the signal.
+        kill_process_group(lock.pid(), signal).expect("it runs");
+        expect(name);
+        lock.signal(Signal::USR2);
+        expect("USR2");
+    }
+    lock.signal(Signal::ALARM);
+    assert_eq!(finish(lock).0, 9);
+    assert_eq!(machine.read("got"), expected);
+}
+
+#[test]
+fn group_signal_reaches_a_command_that_left_the_group() {
+    let machine = Machine::new();
+    let lock = machine.start(&format!("exec $P lock x -- timeout 600 sh -c '{IDLE}'"));
+    machine.wait_for_file("up");
+    kill_process_group(lock.pid(), Signal::TERM).expect("it runs");
+    assert_eq!(finish(lock).0, 143);
+}
+
+#[test]
+fn leftovers_get_the_grace_period() {
+    let machine = Machine::new();
+    let quick = "$P lock --grace 30 x -- sh -c '(sleep 0.3; echo mailed) &'";
+    assert_eq!(machine.run(quick), (0, "mailed\n".to_owned(), String::new()));
+
+    machine.write("daemon", &format!("trap 'echo TERM >>got' TERM; {IDLE}"));
+    let job = "setsid sh daemon & until [ -e up ]; do sleep 0.05; done; exit 3";
+    assert_eq!(machine.run(&format!("$P lock --grace 500ms x -- sh -c '{job}'")).0, 3);
+    assert_eq!(machine.read("got"), "TERM\n");
+    assert!(!is_running(machine.command_pid()));
+}
+
+#[test]
+fn lost_lock_gives_the_grace_period_then_kills() {
+    let mut machine = Machine::new();
+    let lock =
+        machine.hold("lock --ttl 5 --grace 3 x", &format!("trap \"touch warned\" TERM; {IDLE}"));
+    machine.cluster.kill(0);
+    let outage = Instant::now();
+    machine.wait_for_file("warned");
+    let warned = outage.elapsed();
+    wait_for("SIGKILL", || (!is_running(machine.command_pid())).then_some(()));
+    let killed = outage.elapsed();
+    assert!(killed - warned > Duration::from_secs(2), "{warned:?} {killed:?}");
+    assert!(killed < Duration::from_secs(6), "{killed:?}");
+    let (status, _, log) = finish(lock);
+    assert!(status == 75 && log.contains("the lock x was lost"), "{status} {log}");
+}
+
+#[test]
+fn suspended_job_is_stopped_before_the_next_holder() {
+    let machine = Machine::new();
+    let lock = machine.hold("lock --ttl 3 x", &format!("trap \"touch warned\" TERM; {IDLE}"));
+    kill_process_group(lock.pid(), Signal::STOP).expect("it runs");
+    let next = machine.run("$P lock x -- sh -c '! kill -0 $(cat up) 2>/dev/null && ls warned'");
+    assert_eq!(next, (0, "warned\n".to_owned(), String::new()));
+    kill_process_group(lock.pid(), Signal::CONT).expect("it runs");
+    let (status, _, log) = finish(lock);
+    assert!(status == 75 && log.contains("suspended"), "{status} {log}");
+}
+
+#[test]
+fn killing_lock_or_its_watchdog_frees_the_lock_promptly() {
+    let machine = Machine::new();
+    for kill_watchdog in [false, true] {
+        machine.remove(&["up"]);
+        // Neither the TTL nor the grace period may be waited for.
+        let lock = machine.hold("lock --ttl 1h --grace 30m x", &format!("trap \"\" TERM; {IDLE}"));
+        let victim = if kill_watchdog { parent(machine.command_pid()) } else { lock.pid() };
+        kill(victim, Signal::KILL);
+        assert_eq!(machine.run("$P lock x -- sh -c '! kill -0 $(cat up)'").0, 0);
+        assert_eq!(finish(lock).0, if kill_watchdog { 137 } else { -1 });
+    }
+}
+
+#[test]
+fn stopped_watchdog_is_resumed() {
+    let machine = Machine::new();
+    let lock = machine.hold("lock x", IDLE);
+    let watchdog = parent(machine.command_pid());
+    kill(watchdog, Signal::STOP);
+    kill(machine.command_pid(), Signal::TERM);
+    assert_eq!(finish(lock).0, 143);
+}
+
+#[test]
+fn waits_for_a_starting_node() {
+    let mut machine = Machine::without_node();
+    let waiting =
+        ["lock", "once"].map(|verb| machine.start(&format!("$P {verb} {verb} -- echo ran")));
+    for impatient in ["lock -n", "lock -w 300ms", "once --wait 300ms"] {
+        let (status, _, log) = machine.run(&format!("$P {impatient} x -- true"));
+        assert!(status == 69 && log.contains("no node listens"), "{impatient}: {status} {log}");
+    }
+    machine.cluster.start(0);
+    for process in waiting {
+        assert_eq!(finish(process), (0, "ran\n".to_owned(), String::new()));
+    }
+}
+
+#[test]
+fn invalid_timing_is_a_usage_error() {
+    let machine = Machine::without_node();
+    for options in ["--ttl 1", "--ttl 2h", "--ttl soon", "--ttl 10 --grace 10", "--grace 1h"] {
+        assert_eq!(machine.run(&format!("$P lock {options} x -- true")).0, 64, "{options}");
+    }
+}
+
+#[test]
+fn admin_token_is_found_but_withheld() {
+    let mut machine = Machine::without_node();
+    let mut node = machine.cluster.command(0);
+    node.env("RINGRIFT_CLUSTER_AUTH_TOKEN", "secret");
+    machine.cluster.start_as(0, node);
+    let with_token = "RINGRIFT_CLUSTER_AUTH_TOKEN=secret $P lock one --";
+    let (status, environment, _) = machine.run(&format!("{with_token} env"));
+    assert!(status == 0 && !environment.contains("=secret"), "{status} {environment}");
+
+    let (status, _, log) = machine.run(&format!("{with_token} $P lock two -- true"));
+    assert!(status == 75 && log.contains("withholds"), "{status} {log}");
+    machine.write("token", "secret\n");
+    let nested = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=token $P lock one -- $P lock two -- echo ran";
+    assert_eq!(machine.run(nested).1, "ran\n");
+}
+
+/// Makes `$P` and the working directory usable by `nobody`, lets that user run sudo, and becomes that user.
+const AS_NOBODY: &str = "mount -t tmpfs none /run && touch /run/p && mount --bind $P /run/p && \
+    mount --bind sudoers /etc/sudoers && echo \"127.0.0.1 $HOSTNAME\" >>/etc/hosts && unset RINGRIFT_CONFIG && \
+    exec setpriv --reuid 65534 --regid 65534 --clear-groups /run/p";
+
+fn machine_with_sudo() -> Machine {
+    needs_root();
+    needs(&["setpriv", "sudo"]);
+    let machine = Machine::new();
+    let defaults = "Defaults !fqdn, !syslog, !pam_session, !pam_acct_mgmt";
+    machine.write("sudoers", &format!("{defaults}\nnobody ALL=(root) NOPASSWD: ALL\n"));
+    fs::set_permissions(machine.dir.join("sudoers"), Permissions::from_mode(0o440)).expect("ours");
+    machine
+}
+
+#[test]
+fn another_users_input_is_inherited() {
+    let machine = machine_with_sudo();
+    let (_, out, log) =
+        machine.run(&format!("echo dump | ({AS_NOBODY} lock x -- sudo -n sh -c 'cat; id -u')"));
+    assert_eq!(out, "dump\n0\n", "{log}");
+}
+
+#[test]
+fn lock_is_kept_while_a_sudo_process_cannot_be_killed() {
+    let machine = machine_with_sudo();
+    let lock = machine
+        .start(&format!("{AS_NOBODY} lock --ttl 3 x -- sudo -n sh -c 'trap \"\" TERM; {IDLE}'"));
+    let survivor = machine.command_pid();
+    lock.signal(Signal::KILL);
+    let named = format!("cannot kill pid {survivor} (sh)");
+    wait_for("the warning", || lock.log().contains(&named).then_some(()));
+    assert_eq!(machine.run("$P lock -w 4 x -- true").0, 75, "it is renewed beyond its TTL");
+    kill(survivor, Signal::KILL);
+    assert_eq!(machine.run("$P lock x -- true").0, 0);
+}
+
+#[test]
+fn sudo_process_that_outlives_the_lock_is_named() {
+    let mut machine = machine_with_sudo();
+    let lock = machine
+        .start(&format!("{AS_NOBODY} lock --ttl 2 x -- sudo -n sh -c 'trap \"\" TERM; {IDLE}'"));
+    let survivor = machine.command_pid();
+    machine.cluster.kill(0);
+    let (status, _, log) = finish(lock);
+    assert!(status == 75 && log.contains(&format!("pid {survivor} (sh)")), "{status} {log}");
+    assert!(log.contains("still runs"), "{log}");
+}
