@@ -211,6 +211,9 @@ fn launch(
         let status = descendants::exit_code(None, Some(signal.signal as i32));
         return Err(not_started(status, &format!("received {}", signal.signal)));
     }
+    if !inbox.is_open {
+        return Err(not_started(75, "`lock` was killed"));
+    }
     let group = nix::unistd::getpgrp();
     let command = launch::spawn(assignment, inherited_mask, &config.name, grant.token)?;
     // A new session, not just a new group: a parent in the same session would keep the job's process group from ever being
