@@ -9,7 +9,7 @@
 //!    lengths, and the encoder writes the shortest.
 //! 2. What was encoded decodes to the same envelope under the same cluster tag.
 //! 3. A message that does not fit a datagram is an error, never a shorter message.
-//! 4. Decoding allocates memory for at most [`MAX_UPDATES`] updates, and only after the checksum
+//! 4. Decoding allocates memory for at most [`MAX_UPDATES`] updates or one batch of table changes, and only after the checksum
 //!    was verified.
 
 use bincode::config::{Configuration, LittleEndian, Varint};
@@ -38,7 +38,7 @@ use crate::{
 /// datagram reaches this.
 const LIMIT: usize = 8 * MAX_DATAGRAM;
 
-const CONFIG: Configuration<LittleEndian, Varint, config::Limit<LIMIT>> =
+pub(crate) const CONFIG: Configuration<LittleEndian, Varint, config::Limit<LIMIT>> =
     config::standard().with_limit::<LIMIT>();
 
 /// What a datagram of version 2 has behind its message, until there is something to say there.
@@ -155,7 +155,10 @@ impl Message {
             | Self::Conflict(_)
             | Self::Reachability(_)
             | Self::LockClaim(_)
-            | Self::LockReply(_) => &[],
+            | Self::LockReply(_)
+            | Self::LockRequest(_)
+            | Self::LockResponse(_)
+            | Self::TableSync(_) => &[],
         }
     }
 }

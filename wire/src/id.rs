@@ -55,6 +55,13 @@ impl fmt::Display for NodeIdError {
 impl core::error::Error for NodeIdError {}
 
 impl NodeId {
+    /// Creates a name in a constant, from a literal that is known to be valid.
+    pub(crate) const fn from_literal(name: &str) -> Self {
+        let mut bytes = [0; MAX_ID];
+        bytes.split_at_mut(name.len()).0.copy_from_slice(name.as_bytes());
+        Self { bytes, len: name.len() as u8 }
+    }
+
     /// Checks the bytes of a name.
     ///
     /// # Errors

@@ -39,6 +39,12 @@ macro_rules! kinds {
                 match self { $(Self::$kind => matches!(About::$about, About::Members),)+ }
             }
 
+            /// Whether it belongs to the lock service.
+            #[must_use]
+            pub const fn is_lock(self) -> bool {
+                match self { $(Self::$kind => matches!(About::$about, About::Locks),)+ }
+            }
+
             /// Whether whoever is there answers it at once.
             #[must_use]
             pub const fn is_question(self) -> bool {
@@ -87,10 +93,11 @@ macro_rules! kinds {
     };
 }
 
-/// What a message is about: who is alive, or who leads and what the leader lends.
+/// What a message is about: who is alive, who leads, or who holds a lock.
 enum About {
     Members,
     Leader,
+    Locks,
 }
 
 /// What part it plays.
@@ -125,8 +132,11 @@ kinds! {
     20 TransferRequest "transfer_request"  Leader  Question
     21 TransferReply   "transfer_reply"    Leader  Answer
     22 TimeoutNow      "timeout_now"       Leader  Word
-    23 LockClaim       "lock_claim"        Leader  Word
-    24 LockReply       "lock_reply"        Leader  Word
+    23 LockClaim       "lock_claim"        Locks   Word
+    24 LockReply       "lock_reply"        Locks   Word
+    25 LockRequest     "lock_request"      Locks   Word
+    26 LockResponse    "lock_response"     Locks   Word
+    27 TableSync       "table_sync"        Locks   Word
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! | file | what it contains |
 //! |---|---|
 //! | `message`, `update`, `voter_set`, `priority` | the messages, and what some of them carry |
-//! | `lock` | the messages of named locks |
+//! | `lock`, `lock_table`, `legacy_lock` | lock requests, replication of the lock table, and the lock messages of 0.2.0 |
 //! | `kind` | the number of each kind of message |
 //! | `id` | names of nodes, and their processes |
 //! | `envelope` | a message with its sender, and the header |
@@ -104,7 +104,9 @@ mod envelope;
 mod error;
 mod id;
 mod kind;
+mod legacy_lock;
 mod lock;
+mod lock_table;
 mod message;
 mod piggyback;
 mod priority;
@@ -117,7 +119,15 @@ pub use envelope::{Envelope, OLDEST_VERSION, UPGRADE_NOTICE, VERSION, cluster_ta
 pub use error::{DecodeError, EncodeError};
 pub use id::{Boot, NodeId, NodeIdError};
 pub use kind::Kind;
-pub use lock::{BadLockName, LAST, LockClaim, LockName, LockReply, LockState, LockWish};
+pub use legacy_lock::{LockClaim, LockReply, LockState, LockWish};
+pub use lock::{
+    BadLockName, Invocation, LAST, Limit, LockName, LockOp, LockRequest, LockResponse, LockResult,
+    Outcome, Report, Run, Ttl, UserName,
+};
+pub use lock_table::{
+    Batch, Change, Entry, Grant, JobKey, Payload, Position, ReplicaHealth, ReplicaStatus,
+    TableFlags, TableSync, TableVersion, Transfer,
+};
 pub use message::{
     Ack, Beacon, Conflict, Gossip, Heartbeat, HeartbeatReply, MAX_ROW, Message, Nack, Ping,
     PingReq, PreVote, PreVoteReply, PreVoteResult, Pull, Reachability, Refusal, RelayedAck,

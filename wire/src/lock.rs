@@ -1,28 +1,27 @@
-//! Named locks: what their holders and those who wait ask of the leader, and what it answers.
+//! Lock requests, which a client's node sends to the leader, and their responses.
 //!
 //! ```text
-//! node of a holder                     leader
-//!     LockClaim { Keep }      ->
-//!                             <-       LockReply { Yours }
-//! node of one who waits
-//!     LockClaim { Take }      ->       (until the lock is free, or the wait is over)
-//!                             <-       LockReply { Yours or Held }
-//! new leader                           voter
-//!     LockClaim { Settle }    ->
-//!                             <-       LockReply { Unsettled }
+//! node                                  leader
+//!     LockRequest { Acquire }    ->
+//!                                <-     LockResponse { Queued }      the lock is held
+//!                                <-     LockResponse { Granted }     pushed once it is free
+//!     LockRequest { Renew }      ->
+//!                                <-     LockResponse { Granted }
+//!     LockRequest { Release }    ->
+//!                                <-     LockResponse { Free }
 //! ```
 
 use bincode::{Decode, Encode};
 use core::fmt;
 use core::str::FromStr;
 
-use crate::NodeId;
+use crate::{NodeId, NodeIdError};
 
 /// The name of a lock, such as `nightly`: the characters and the length of a [`NodeId`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct LockName(NodeId);
 
-/// A text is no name of a lock.
+/// A string is not a valid lock name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadLockName;
 
@@ -37,7 +36,9 @@ impl fmt::Display for BadLockName {
 impl core::error::Error for BadLockName {}
 
 impl LockName {
-    /// The name as text.
+    /// The name in requests that concern no particular lock.
+    pub const ANY: Self = Self(NodeId::from_literal("any"));
+
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str()
@@ -48,7 +49,7 @@ impl FromStr for LockName {
     type Err = BadLockName;
     fn from_str(text: &str) -> Result<Self, BadLockName> {
         let name = text.parse().map_err(|_| BadLockName)?;
-        // So it is neither an option of a command nor a way out of a directory.
+        // This keeps a name from being read as a command-line option or a relative path.
         let is_plain = text.starts_with(|first: char| first.is_ascii_alphanumeric());
         if is_plain { Ok(Self(name)) } else { Err(BadLockName) }
     }
@@ -66,103 +67,231 @@ impl fmt::Debug for LockName {
     }
 }
 
-/// The rank of nodes that are to be left alone.
+/// The name of the local user who runs a job. It has the characters and the length of a [`NodeId`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct UserName(NodeId);
+
+impl UserName {
+    /// The superuser, who also stands for callers that cannot be identified.
+    pub const ROOT: Self = Self(NodeId::from_literal("root"));
+
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        self.0.as_str()
+    }
+}
+
+impl FromStr for UserName {
+    type Err = NodeIdError;
+    fn from_str(text: &str) -> Result<Self, NodeIdError> {
+        text.parse().map(Self)
+    }
+}
+
+impl fmt::Display for UserName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+/// The rank of waiters on drained nodes.
 pub const LAST: u8 = u8::MAX;
 
-/// What a process wants of a lock.
+/// How long a lock outlives its last renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum LockWish {
-    /// To hold it.
-    Take {
-        /// For how long it has wanted that already, in milliseconds.
-        waited_ms: u64,
-        /// Only if no job of this name has begun since then, or less than so many milliseconds before, and ended.
-        /// `None`: in any case.
-        once_within_ms: Option<u32>,
-        /// How long the answer may wait for the lock, in milliseconds.
-        patience_ms: u32,
-        /// Of those who wait, the lowest is next. [`LAST`] is for nodes that are to be left alone.
-        rank: u8,
+pub enum Ttl {
+    /// Chosen by the leader, so that the holder survives a failover and still has its grace period to stop.
+    Auto {
+        grace_ms: u32,
     },
-    /// To hold it on.
-    Keep {
-        /// The token that it was given.
-        token: u64,
-        /// How long its work has taken, in milliseconds.
-        worked_ms: u64,
-        /// The work has ended. It keeps the lock for a while, so that others learn of that.
-        is_done: bool,
-        /// A process that waits is to have the lock: this node is drained.
-        yields: bool,
+    Fixed {
+        ms: u32,
     },
-    /// Nothing of its work is left.
-    End,
-    /// An operator wants a node that waits to hold it.
-    Move { to: NodeId },
-    /// A new leader asks the other voters: for how long may earlier leaders have lent anything?
-    Settle,
 }
 
-/// Asks the leader for a lock.
+/// Describes one invocation of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct LockClaim {
-    /// The term of the leader that it is for.
-    pub term: u64,
-    /// Repeated in the reply.
-    pub number: u64,
-    /// Which lock.
-    pub lock: LockName,
-    /// A random number: one try of one process to hold the lock, from its first question to its end.
+pub struct Invocation {
+    pub user: UserName,
+    /// When it was invoked, in Unix milliseconds by the caller's clock.
+    pub due_ms: u64,
+    /// Invocations within this window count as the same run.
+    pub within_ms: u32,
+    /// Run even if the job has already run in this window.
+    pub force: bool,
+    /// Whether a run that did not finish may be repeated.
+    pub retry: bool,
+}
+
+/// The state of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum Outcome {
+    Running,
+    /// The command exited by itself while the lock was valid, with any status.
+    Finished,
+    /// The command was stopped by a shutdown or by the loss of its lock.
+    Interrupted,
+    /// The command could not be executed.
+    NotStarted,
+    /// The lock expired without a report.
+    Lost,
+}
+
+impl Outcome {
+    /// The name in the HTTP API, events and metrics.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Finished => "finished",
+            Self::Interrupted => "interrupted",
+            Self::NotStarted => "not_started",
+            Self::Lost => "lost",
+        }
+    }
+}
+
+/// A client's report of how its job ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Report {
+    pub outcome: Outcome,
+    pub exit_status: Option<u8>,
+    pub duration_ms: u64,
+}
+
+/// One recorded run of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Run {
+    /// The fencing token of its lock, which also orders the runs.
+    pub token: u64,
+    pub node: NodeId,
     pub attempt: u64,
-    /// What is wanted.
-    pub wish: LockWish,
+    pub invocation: Invocation,
+    /// When the lock was granted, in Unix milliseconds by the caller's clock.
+    pub started_ms: u64,
+    pub outcome: Outcome,
+    pub exit_status: Option<u8>,
+    /// Unknown while it runs, and if it was lost.
+    pub duration_ms: Option<u64>,
 }
 
-/// What is so of a lock, for the attempt that has asked.
+/// An operation on a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub enum LockState {
-    /// It holds the lock.
-    Yours {
-        /// Higher than that of every holder before.
-        token: u64,
-        /// For so many milliseconds from when it has asked.
-        for_ms: u32,
+pub enum LockOp {
+    /// Acquires the lock, waiting up to `wait_ms` for it.
+    Acquire {
+        ttl: Ttl,
+        /// The waiter with the lowest rank is next, and among equals the one that has waited longest.
+        rank: u8,
+        /// How long the client had been waiting before it sent this request.
+        waited_ms: u64,
+        wait_ms: u32,
+        /// Set if the lock guards a job, which is skipped if it has already run.
+        job: Option<Invocation>,
     },
-    /// It still holds the lock as in `Yours`, and is to end its work: it is another one's turn.
-    Yields { token: u64, for_ms: u32 },
-    /// Another attempt holds it.
+    /// Extends the grant with this token by its TTL.
+    Renew {
+        token: u64,
+        /// `None` keeps the TTL of the grant.
+        ttl: Option<Ttl>,
+        /// How long the holder has been working; 0 if unknown.
+        worked_ms: u64,
+        /// The holder's node is drained, so it should yield to any waiter.
+        yields: bool,
+        report: Option<Report>,
+    },
+    /// Releases the lock, or stops waiting for it. The report is accepted even if the grant has expired.
+    Release { report: Option<Report> },
+    /// Stops waiting for the lock, without releasing it.
+    Withdraw,
+    /// Asks the holder to yield to a waiter on this node.
+    Move { to: NodeId },
+    /// Returns the holder as soon as its token differs from `token` (0 for none), or after `wait_ms`.
+    Watch { token: u64, wait_ms: u32 },
+    /// Ends the quarantine that follows a rescue. It applies to all locks, whichever one the request names.
+    EndQuarantine,
+}
+
+/// A request from a client's node to the leader. It is retransmitted until it is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct LockRequest {
+    /// The term of the leader that it is addressed to.
+    pub term: u64,
+    /// Echoed by the response. A node process numbers its requests consecutively from a random start.
+    pub id: u64,
+    /// How long ago the node received the request from its client.
+    pub age_ms: u32,
+    pub lock: LockName,
+    /// A random number that identifies one acquisition by one client.
+    pub attempt: u64,
+    pub op: LockOp,
+}
+
+/// A limit of the lock service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum Limit {
+    Locks,
+    Waiters,
+    Jobs,
+}
+
+/// The result of a [`LockOp`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum LockResult {
+    /// The attempt holds the lock.
+    Granted {
+        /// Higher than the token of every earlier holder.
+        token: u64,
+        /// How long the grant is valid, counted from when the client sent its request.
+        valid_ms: u32,
+        ttl_ms: u32,
+        /// The holder should stop its work and release the lock.
+        yields: bool,
+        /// A voter that runs 0.2.0, and so limits the TTL.
+        limited_by: Option<NodeId>,
+    },
+    /// The request is waiting at the leader, and a final response will follow.
+    Queued,
+    /// Another attempt holds the lock.
     Held {
-        /// On which node.
         by: NodeId,
-        /// The token of that one.
         token: u64,
-        /// Since how many milliseconds.
         since_ms: u64,
+        left_ms: u32,
     },
-    /// The leader is new. The lock may have a holder that it has not heard yet.
+    /// For at most `for_ms`, the lock may have a holder that a 0.2.0 leader did not record.
     Unsettled {
-        /// For so many milliseconds at most.
         for_ms: u32,
     },
-    /// The job has run.
-    Done,
-    /// The attempt does not hold it.
+    /// For at most `for_ms`, the lock may have a holder whose record was lost.
+    Quarantined {
+        for_ms: u32,
+    },
+    /// The job is to be skipped.
+    Done {
+        /// The run that covers this invocation. A 0.2.0 leader does not name it.
+        run: Option<Box<Run>>,
+        /// The same node has already asked for this run.
+        repeated: bool,
+    },
+    /// The invocation is older than the recorded history, so it is unknown whether it has run.
+    TooOld,
+    /// The attempt does not hold the lock. In response to `Watch` and `Move`: nobody does.
     Free,
-    /// There are too many locks, or too many who wait.
-    TooMany,
-    /// This voter is of an earlier release, and would lose the locks if it led.
+    /// The holder is being asked to yield.
+    Moving,
+    TooMany(Limit),
+    /// This voter runs a release without locks.
     OldVoter(NodeId),
 }
 
-/// The answer to a [`LockClaim`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct LockReply {
+/// The response to a [`LockRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct LockResponse {
     /// The leader's term.
     pub term: u64,
-    /// The number of the claim.
-    pub number: u64,
-    /// The answer.
-    pub state: LockState,
+    pub id: u64,
+    pub result: LockResult,
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::{
-    Boot, LockClaim, LockReply, NodeId, Priority, Updates, VoterNotice, VoterSet, VoterSetId,
+    Boot, LockClaim, LockReply, LockRequest, LockResponse, NodeId, Priority, TableSync, Updates,
+    VoterNotice, VoterSet, VoterSetId,
 };
 
 /// Everything that one node sends to another.
@@ -59,22 +60,16 @@ pub enum Message {
     TransferReply(TransferReply),
     /// I no longer lead: this voter is to campaign at once.
     TimeoutNow(TimeoutNow),
-    /// What a process wants of a named lock.
+    /// A lock request of release 0.2.0.
     LockClaim(LockClaim),
-    /// The leader's answer to that.
+    /// The reply to a [`LockClaim`].
     LockReply(LockReply),
-}
-
-impl Message {
-    /// For how long its sender wants to lead, or to lead on.
-    #[must_use]
-    pub const fn lease_ms(&self) -> Option<u32> {
-        match self {
-            Self::VoteRequest(it) => Some(it.lease_ms),
-            Self::Heartbeat(it) => Some(it.lease_ms),
-            _ => None,
-        }
-    }
+    /// Acquires, renews or releases a lock.
+    LockRequest(Box<LockRequest>),
+    /// The response to a [`LockRequest`].
+    LockResponse(LockResponse),
+    /// Replicates the lock table.
+    TableSync(TableSync),
 }
 
 /// SWIM's ping [SWIM §3.1].

@@ -8,6 +8,11 @@ use ringrift_wire::{
     Update, Verdict, VoteReply, VoteRequest, Voter, VoterNotice, VoterSet, VoterSetId,
     VoterSetReply, VoterSetRequest,
 };
+use ringrift_wire::{
+    Batch, Change, Entry, Grant, Invocation, JobKey, LockOp, LockRequest, LockResponse, LockResult,
+    Outcome, Payload, Position, ReplicaHealth, ReplicaStatus, Report, Run, TableFlags, TableSync,
+    TableVersion, Transfer, Ttl, UserName,
+};
 use std::sync::Arc;
 
 /// The tag that the samples are encoded under.
@@ -251,7 +256,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
                 wish: LockWish::Take {
                     waited_ms: 1_500,
                     once_within_ms: Some(30_000),
-                    patience_ms: 1_000,
+                    wait_ms: 1_000,
                     rank: 0,
                 },
             }),
@@ -266,5 +271,115 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
         ),
     ];
     let sender = id("hetzner");
-    messages.into_iter().map(|(name, message)| (name, Envelope { sender, boot, message })).collect()
+    messages
+        .into_iter()
+        .chain(lock_messages())
+        .map(|(name, message)| (name, Envelope { sender, boot, message }))
+        .collect()
+}
+
+/// Lock requests, their responses and the replication of the lock table. The transfers also fix the encoding of every
+/// [`Change`], which voters store on disk.
+fn lock_messages() -> Vec<(&'static str, Message)> {
+    let (term, token, attempt) = (1_766_000_003, 1 << 50, 0x001f_ffff_ffff_fff0);
+    let lock = "nightly".parse().expect("a name");
+    let request = |op| {
+        let id = 0x1122_3344_5566_7788;
+        Message::LockRequest(Box::new(LockRequest { term, id, age_ms: 250, lock, attempt, op }))
+    };
+    let response =
+        |result| Message::LockResponse(LockResponse { term, id: 0x1122_3344_5566_7788, result });
+    let invocation = Invocation {
+        user: UserName::ROOT,
+        due_ms: 1_766_000_100_000,
+        within_ms: 30_000,
+        force: false,
+        retry: true,
+    };
+    let run = Run {
+        token,
+        node: id("cpu2"),
+        attempt,
+        invocation,
+        started_ms: 1_766_000_100_020,
+        outcome: Outcome::Finished,
+        exit_status: Some(3),
+        duration_ms: Some(90_000),
+    };
+    let ttl = Ttl::Auto { grace_ms: 2_000 };
+    let grant = Grant { node: id("cpu2"), attempt, token, ttl, bound_ms: 15_000, is_short: false };
+    let job = JobKey::of(lock, &invocation);
+    let version = TableVersion { term, index: 300 };
+    let position = Position { version, snapshot: Some((TableVersion { term, index: 400 }, 64)) };
+    let transfer = |payload| {
+        Message::TableSync(TableSync::Transfer(Transfer {
+            term,
+            intact_at: Some((7, version)),
+            is_last: true,
+            payload,
+        }))
+    };
+    let entries =
+        [Change::Release { lock }, Change::ForgetJob { job }].map(|change| Entry { term, change });
+    let changes = [
+        Change::Flags(TableFlags { settling: true, quarantined: false, long_grants: true }),
+        Change::Grant { lock, grant },
+        Change::Run { lock, run },
+        Change::LastSuccess { job, at_ms: 1_765_000_000_000 },
+    ];
+    let report =
+        Some(Report { outcome: Outcome::Interrupted, exit_status: Some(143), duration_ms: 4_000 });
+    let status =
+        ReplicaStatus { term, store: 99, position, durable: version, health: ReplicaHealth::Stale };
+    vec![
+        (
+            "lock_acquire",
+            request(LockOp::Acquire {
+                ttl,
+                rank: 1,
+                waited_ms: 1_500,
+                wait_ms: 60_000,
+                job: Some(invocation),
+            }),
+        ),
+        (
+            "lock_renew",
+            request(LockOp::Renew {
+                token,
+                ttl: Some(Ttl::Fixed { ms: 60_000 }),
+                worked_ms: 4_000,
+                yields: true,
+                report: None,
+            }),
+        ),
+        ("lock_release", request(LockOp::Release { report })),
+        (
+            "lock_granted",
+            response(LockResult::Granted {
+                token,
+                valid_ms: 14_700,
+                ttl_ms: 15_000,
+                yields: false,
+                limited_by: None,
+            }),
+        ),
+        ("lock_done", response(LockResult::Done { run: Some(Box::new(run)), repeated: true })),
+        ("table_status", Message::TableSync(TableSync::Status(status))),
+        (
+            "table_entries",
+            transfer(Payload::Entries {
+                after: version,
+                entries: Batch::take(&mut entries.into_iter().peekable()),
+            }),
+        ),
+        (
+            "table_snapshot",
+            transfer(Payload::Snapshot {
+                version,
+                total: 68,
+                offset: 64,
+                changes: Batch::take(&mut changes.into_iter().peekable()),
+            }),
+        ),
+    ]
 }

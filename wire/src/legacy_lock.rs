@@ -1,0 +1,83 @@
+//! The lock messages of release 0.2.0, which are still exchanged with nodes of that release.
+//!
+//! A 0.2.0 leader keeps its grants in memory only. It answers each [`LockClaim`] with one [`LockReply`].
+
+use bincode::{Decode, Encode};
+
+use crate::{LockName, NodeId};
+
+/// The operation of a [`LockClaim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum LockWish {
+    /// Acquires the lock.
+    Take {
+        /// How long the client has been waiting.
+        waited_ms: u64,
+        /// For a job: the window within which invocations count as the same run.
+        once_within_ms: Option<u32>,
+        /// How long the leader may hold the claim while the lock is taken.
+        wait_ms: u32,
+        /// The waiter with the lowest rank is next.
+        rank: u8,
+    },
+    /// Renews the lock.
+    Keep {
+        token: u64,
+        /// How long the holder has been working.
+        worked_ms: u64,
+        /// The job has finished. Clients also send this after their lock has expired.
+        is_done: bool,
+        /// The holder's node is drained.
+        yields: bool,
+    },
+    /// Releases the lock.
+    End,
+    /// Moves the lock to a waiting node.
+    Move { to: NodeId },
+    /// Sent by a new leader to the other voters, which reply how long earlier leases may still run.
+    Settle,
+}
+
+/// A lock request of release 0.2.0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct LockClaim {
+    /// The term of the leader that it is addressed to.
+    pub term: u64,
+    /// The request ID, which the reply echoes.
+    pub number: u64,
+    pub lock: LockName,
+    /// Identifies one acquisition by one client.
+    pub attempt: u64,
+    pub wish: LockWish,
+}
+
+/// The result of a [`LockClaim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum LockState {
+    /// The attempt holds the lock for `for_ms`, counted from when it sent the claim.
+    Yours { token: u64, for_ms: u32 },
+    /// Like `Yours`, but the holder should stop its work and release the lock.
+    Yields { token: u64, for_ms: u32 },
+    /// Another attempt holds the lock.
+    Held { by: NodeId, token: u64, since_ms: u64 },
+    /// For at most `for_ms`, the lock may have a holder that the leader does not know.
+    Unsettled { for_ms: u32 },
+    /// The job has already run.
+    Done,
+    /// The attempt does not hold the lock.
+    Free,
+    /// The limit on locks or waiters has been reached.
+    TooMany,
+    /// This voter runs a release without locks.
+    OldVoter(NodeId),
+}
+
+/// The reply to a [`LockClaim`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct LockReply {
+    /// The leader's term.
+    pub term: u64,
+    /// The ID of the claim.
+    pub number: u64,
+    pub state: LockState,
+}
