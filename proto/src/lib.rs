@@ -11,7 +11,7 @@
 //! | `setup`, `sender` | what all parts are told: of this node, and of who has sent a datagram |
 //! | [`membership`] | who is alive: SWIM with Lifeguard |
 //! | [`election`] | who leads: one voter at a time, elected by a quorum, for as long as its lease runs |
-//! | [`locks`] | who holds a named lock: what the leader lends |
+//! | [`locks`] | named locks and job history, replicated among the voters |
 //! | [`node`] | all of them coupled |
 //! | [`paths`] | UDP, or TCP where it does not get through |
 //!

@@ -29,7 +29,6 @@ mod change;
 mod cluster;
 mod explorer;
 mod local;
-mod locks;
 mod mutations;
 mod packet;
 mod seen;

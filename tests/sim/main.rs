@@ -14,7 +14,6 @@ mod gray;
 mod host;
 mod inject;
 mod liar;
-mod locks;
 mod mutations;
 mod network;
 mod node;

@@ -9,7 +9,7 @@
 //! 2. A yes is never followed by nothing.
 
 use ::core::time::Duration;
-use ringrift_wire::{LockState, Message, NodeId, StepDown, TransferRejection, TransferReply};
+use ringrift_wire::{LockResult, Message, NodeId, StepDown, TransferRejection, TransferReply};
 
 use super::ranking::Ineligible;
 use super::record::Promise;
@@ -80,12 +80,12 @@ pub enum Reply {
         why: Refused,
         after: Duration,
     },
-    /// What the leader says of a lock.
+    /// The response to a lock request.
     Lock {
-        /// Its term.
+        /// The leader's term.
         term: u64,
-        /// What it says. `None`: it is another leader than the one that was named, and was not asked.
-        state: Option<LockState>,
+        /// `None` if the request named another term, and was therefore not sent.
+        result: Option<LockResult>,
     },
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct Context {
     pub(super) out: Outbox,
     /// The process is about to end.
     pub(super) stopping: bool,
+    /// The only voter set that may be changed, because a majority of it has the lock table. `None` allows any.
+    pub(super) changeable_set: Option<VoterSetId>,
 }
 
 /// What this machine wants done, in order, and when it wants to be woken.
@@ -138,7 +140,7 @@ impl Context {
     }
 
     /// How long the lease is that this voter would ask for now.
-    pub(super) fn lease(&self) -> Duration {
+    pub(crate) fn lease(&self) -> Duration {
         self.with_work(self.auto_lease.length())
     }
 
@@ -186,6 +188,11 @@ impl Context {
 
     pub(crate) fn follows(&self, now: Instant) -> Option<&LeaderHint> {
         self.leader.leader(now).filter(|_| !self.safety.leads(now))
+    }
+
+    /// Returns the last leader that this node followed, even if its lease has run out.
+    pub(crate) const fn last_leader(&self) -> Option<&LeaderHint> {
+        self.leader.last()
     }
 
     /// Who leads, as far as this node may say, and in which term.

@@ -2,10 +2,11 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_wire::{Beacon, LockName, LockWish, Message, NodeId};
+use ringrift_wire::{Beacon, Message, NodeId};
 
 use super::record::Persisted;
 use super::{Event, LossCause, PeerHealth, Reply, VoterChange, safety};
+use crate::locks::LockCommand;
 use crate::sender::Sender;
 use crate::time::Instant;
 
@@ -98,15 +99,8 @@ pub enum Command {
     StartWithout { missing: Vec<NodeId> },
     /// Go on without a majority: it is lost for ever. For [`crate::node`] alone.
     Rescue { lost: Vec<NodeId> },
-    /// Ask the leader for a lock. For [`crate::node`] alone.
-    Lock {
-        lock: LockName,
-        /// One try of one process to hold the lock: a random number.
-        attempt: u64,
-        /// The term of the leader that this process has learned of, and still held the lock then.
-        term: Option<u64>,
-        wish: LockWish,
-    },
+    /// Send a lock request to the leader. Handled by [`crate::node`].
+    Lock(Box<LockCommand>),
     /// The process is about to end: resign and leave. A leader may lead on until a successor is
     /// ready, for less than a second.
     Stop,

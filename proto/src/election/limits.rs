@@ -76,7 +76,10 @@ pub(crate) const fn set_and_term(message: &Message) -> (Option<VoterSetId>, Opti
         | Message::Reachability(_)
         | Message::Conflict(_)
         | Message::LockClaim(_)
-        | Message::LockReply(_) => (None, None),
+        | Message::LockReply(_)
+        | Message::LockRequest(_)
+        | Message::LockResponse(_)
+        | Message::TableSync(_) => (None, None),
     }
 }
 

@@ -7,6 +7,8 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{LockName, MAX_VOTERS, NodeId};
 
+use crate::locks::{MAX_JOBS, MAX_LOCKS, MAX_RUNS, MAX_WAITERS};
+
 /// A length of time, to a tenth of a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seconds(pub Duration);
@@ -89,6 +91,9 @@ refusals! {
                         as before. See `ringrift-p2p check --net` there";
     TooFewAcknowledge =
         "NO_QUORUM", "too few of the other voters acknowledge heartbeats; nothing has changed";
+    TableNotReplicated =
+        "NO_QUORUM", "a majority of the voters has not stored the lock table yet; check their logs for disk errors, and \
+                      try again";
     TakenBack = "NO_QUORUM", "no majority of the new voters has answered; the change was taken back";
 
     // The first start, and a rescue.
@@ -112,19 +117,30 @@ refusals! {
     CannotRescue = "STORE", "this node cannot write its vote store; nothing has changed";
 
     // Locks.
-    NoLeader = "NO_LEADER", "there is no leader now, who lends the locks";
+    NoLeader = "NO_LEADER", "the cluster has no leader to grant locks";
+    LeaderUnresponsive { leader: NodeId } =
+        "NO_ANSWER", "the leader, {leader}, did not respond: it is unreachable, or a majority of the voters cannot write \
+                      the lock table";
+    NotCommitted = "NO_ANSWER", "a majority of the voters has not stored the lock table in time";
     OldLeader { leader: NodeId } =
-        "OLD_LEADER", "{leader} leads and is of an earlier release, which has no locks: upgrade it";
+        "OLD_LEADER", "the leader, {leader}, runs an earlier release that does not support this: upgrade it";
     OldVoter { voter: NodeId } =
-        "OLD_VOTER", "{voter} votes and is of an earlier release, which has no locks: if it led, they would be lost. \
-                      Upgrade it";
+        "OLD_VOTER", "the voter {voter} runs an earlier release without locks, and would lose them if it led: upgrade it";
     Held { lock: LockName, by: NodeId } = "HELD", "{by} holds {lock}";
     NotHeld { lock: LockName } = "NOT_HELD", "no machine holds {lock}";
     NotWaiting { lock: LockName, by: NodeId, to: NodeId } =
-        "NOT_WAITING", "{to} does not wait for {lock}, which {by} holds";
+        "NOT_WAITING", "{to} is not waiting for {lock}, which {by} holds";
     Unsettled { lock: LockName, seconds: u32 } =
-        "UNSETTLED", "the leader is new, and does not know yet whether {lock} is held: it will know in {seconds} s at most";
-    TooManyLocks = "TOO_MANY", "there are too many locks, or too many who wait for one";
+        "UNSETTLED", "an earlier leader may have run 0.2.0, which does not record its grants: whether {lock} is held \
+                      will be known within {seconds} s";
+    Quarantined { lock: LockName, minutes: u32 } =
+        "QUARANTINED", "the lock table may have lost grants, so {lock} is not granted for another {minutes} min; if all \
+                        earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`";
+    TooOld { lock: LockName } =
+        "TOO_OLD", "this invocation of {lock} is older than its last {MAX_RUNS} runs, so it may have run already";
+    TooManyLocks = "TOO_MANY", "too many locks are held: the limit is {MAX_LOCKS}";
+    TooManyWaiters = "TOO_MANY", "too many clients are waiting for locks: the limit is {MAX_WAITERS}";
+    TooManyJobs = "TOO_MANY", "too many jobs are running or within their window: the limit is {MAX_JOBS}";
 
     TooBusy = "TIMEOUT", "too many commands wait for the node";
 }

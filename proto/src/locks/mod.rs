@@ -1,54 +1,116 @@
-//! Named locks: each has one holder at a time, on any node, and work goes on when the leader changes.
+//! Named locks and the history of jobs.
 //!
-//! Think of a library whose list of loans burns with the building. The next librarian knows one thing: after two weeks,
-//! every book was due. So the leader keeps its loans in memory ([`Lending`]), and each of them ends by itself unless the
-//! holder renews it ([`Attempt`]). A new leader lends nothing until all earlier loans are over, except to those who
-//! show that they hold something.
+//! The voters keep one small [`Table`] on disk: the current grant of each lock, and the last runs of each job. The
+//! leader changes it and replicates each change. Renewals write nothing, so a new leader gives each recorded holder a
+//! full TTL from its election, as etcd does, and grants all other names at once.
 //!
-//! The leader:
-//! 1. It answers only while its lease runs, and looks at the lease when it answers.
-//! 2. A loan ends [`BEYOND_LEASE`] after that lease, of which at most [`LONGEST_LEASE`] counts.
-//! 3. Its loans are forgotten with its leadership, also if it is elected again.
-//! 4. A new leader lends only what it knows, a lock whose holder it has heard, until all earlier loans are over: for
-//!    [`SETTLING`], or for as long as a majority of the voters says ([`EarlierLeases`]).
-//! 5. A claim counts only if it names a term of this leadership. So its sender was the only holder when this leader
-//!    began to lead.
-//! 6. A holder is remembered until the latest end that it was told, or that an earlier leader may have told it.
-//! 7. Tokens rise with the term, and within it.
+//! | module | responsibility |
+//! |---|---|
+//! | `table` | the replicated state |
+//! | `replica` | one node's copy: its version, its disk writes, and transfers to and from other copies |
+//! | `replication` | the leader's side: recovers the table after an election, and tracks what is committed |
+//! | `manager` | the leader's side: grants, renewals, expiry and waiters |
+//! | `jobs` | which invocations count as the same run |
+//! | `requests` | a client's node: retransmits requests until a leader answers |
+//! | `compat` | nodes of earlier releases |
 //!
-//! The holder:
-//! 8. A loan counts from when it was asked for, less what clocks may differ by.
-//! 9. What has ended stays ended: a lock belongs to an attempt, not to a node, and an answer counts for the attempt that
-//!    has asked.
-//! 10. It says that it has ended when nothing of its work is left, and names the attempt.
+//! # Replication
 //!
-//! Who may ask is decided by [`crate::node`]: a false "I hold it" makes two holders.
-//! `tests/model/locks.rs` shows that these rules are enough, and that none can be left out.
+//! This is Raft's log matching and snapshotting with one difference: elections ignore the table, so a new leader first
+//! fetches the newest copy, as in Viewstamped Replication.
+//!
+//! 1. A replica's version only rises. A change is committed once a majority of the voters has it on disk, in a version
+//!    of the current leadership.
+//! 2. A new leader adopts the newest table of a majority, and commits a change of its own before it relies on it.
+//! 3. The voters change only after a majority of the current voters has everything that was committed.
+//! 4. A replica that was lost counts as unknown, never as empty. If grants may be missing as a result, or after a
+//!    rescue, no lock is granted for [`MAX_TTL`].
+//!
+//! # Grants
+//!
+//! 5. The leader answers only while it holds its lease, and only once the grant is committed.
+//! 6. A grant belongs to a node and an attempt together. Only that pair can renew or release it.
+//! 7. A grant expires no earlier than any deadline that its holder was given, by this leader or an earlier one. The
+//!    recorded [`bound_ms`](ringrift_wire::Grant::bound_ms) is raised before a longer deadline is given out.
+//! 8. A report of a job's outcome never creates a grant.
+//! 9. Tokens rise with the term, and within it.
+//!
+//! The client (`ringrift_client`) counts its deadline from when it sent the request, never revives an attempt that has
+//! lapsed, and releases a lock only once its work has stopped.
+//!
+//! # Release 0.2.0
+//!
+//! A 0.2.0 leader records nothing, and assumes that earlier grants end within 3 s of their leader's lease.
+//!
+//! 10. While a voter runs 0.2.0, deadlines keep to that limit, and the voter counts as having stored every change. In
+//!     return, its replica does not count as intact until a leader has brought it up to date.
+//! 11. A leader that cannot rule out a 0.2.0 predecessor grants nothing for [`SETTLING`]. Meanwhile it adopts holders
+//!     that renew in its own term, because those still held their lock when its leadership began.
+//! 12. A voter does not vote for a 0.2.0 candidate while a longer grant may be outstanding.
+//!
+//! `tests/model` checks these rules, and shows what breaks without each.
 
-mod claimant;
-mod earlier;
-mod leader;
+pub mod compat;
+mod jobs;
+mod manager;
+mod replica;
+mod replication;
+mod requests;
+mod table;
 
 use core::time::Duration;
 
-pub use claimant::Attempt;
-pub use earlier::EarlierLeases;
-pub use leader::{Asker, Lending, Loan, LockEvent, Tenure};
+pub use manager::{Answer, LockEvent, LockManager, LockStatus, Requester, Tenure};
+pub use replica::{Replica, StoredTable, TableWrite};
+pub use replication::{Quorum, Replication};
+pub use requests::{Action, LockCommand, Requests, Target};
+pub use table::{Job, Jobs, Table};
 
-/// How long a loan lasts beyond the leader's lease: the time to elect another leader, to find it, and to end the work.
-pub const BEYOND_LEASE: Duration = Duration::from_secs(3);
+/// The shortest TTL.
+pub const MIN_TTL: Duration = Duration::from_secs(2);
 
-/// The longest lease that counts.
-pub const LONGEST_LEASE: Duration = Duration::from_secs(10);
+/// The longest TTL.
+pub const MAX_TTL: Duration = Duration::from_secs(3_600);
 
-/// How long the loans of an earlier leader may last.
-pub const SETTLING: Duration = LONGEST_LEASE.saturating_add(BEYOND_LEASE);
+/// The grace period that the default TTL allows for, unless the client names another.
+pub const DEFAULT_GRACE: Duration = Duration::from_secs(2);
 
-/// The most locks that are held at once.
-pub const MAX_LOCKS: usize = 64;
+/// The longest that a request may wait at the leader.
+pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// The most attempts that wait at once.
-pub const MAX_WAITING: usize = 256;
+/// How long the grants of a 0.2.0 leader can outlast its leadership.
+pub const SETTLING: Duration = compat::LONGEST_LEASE.saturating_add(compat::BEYOND_LEASE);
 
-/// Attempts are numbered below this, so that every client can keep a number exactly.
+/// The most locks that can be held at once.
+pub const MAX_LOCKS: usize = 4_096;
+
+/// The most requests that can wait at the leader, for a lock or for a change of its holder.
+pub const MAX_WAITERS: usize = 4_096;
+
+/// The most jobs whose history is kept.
+pub const MAX_JOBS: usize = 1_024;
+
+/// The number of runs that are kept for each job.
+pub const MAX_RUNS: usize = 10;
+
+/// The most requests that a node tracks for its clients.
+pub const MAX_PENDING: usize = MAX_LOCKS + MAX_WAITERS;
+
+/// Attempts are below this, so that JSON clients can represent them exactly.
 pub const MAX_ATTEMPT: u64 = 1 << 53;
+
+/// Converts a duration to whole milliseconds, saturating.
+fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+fn long_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn from_millis(ms: impl Into<u64>) -> Duration {
+    Duration::from_millis(ms.into())
+}
+
+#[cfg(test)]
+mod tests;

@@ -20,6 +20,14 @@ impl Node {
         self.drain_membership();
         self.drain_election();
         self.follow_voters();
+        // The table may allow a change of the voters, which in turn has to be replicated to.
+        loop {
+            self.drive_locks();
+            self.drain_election();
+            if !self.follow_voters() {
+                break;
+            }
+        }
         if self.leaving && self.core().leading_term().is_none() {
             self.leaving = false;
             self.membership.leave(self.now);
@@ -75,6 +83,9 @@ impl Node {
                     self.push(Output::Notify(Event::Member(event)));
                     match event.member() {
                         Some(member) => {
+                            if let Some(member) = self.membership.member(member) {
+                                self.locks.on_member_event(event, member);
+                            }
                             self.retell(member);
                             if self.hearings.is_awaited(self.now) {
                                 self.review(self.now);
@@ -182,17 +193,14 @@ impl Node {
         }
     }
 
-    /// Tells all parts that the voters have changed.
-    pub(super) fn follow_voters(&mut self) {
+    /// Tells all parts if the voters have changed. Returns whether they have.
+    pub(super) fn follow_voters(&mut self) -> bool {
         if Arc::ptr_eq(&self.voters, self.core().voters()) {
-            return;
+            return false;
         }
         let voters = Arc::clone(self.core().voters());
         let before = core::mem::replace(&mut self.voters, Arc::clone(&voters));
-        if !before.ids().eq(voters.ids()) {
-            // A majority of these may know nothing of a leader that the others had.
-            self.earlier_leases.forget(self.now);
-        }
+        self.locks.releases.retain(&voters);
         if before.voters() != voters.voters() {
             let interval = self.membership.probe_interval();
             self.hearings = ReachabilityMatrix::new(self.id, &voters, interval);
@@ -206,5 +214,6 @@ impl Node {
             }
             self.drain_election();
         }
+        true
     }
 }

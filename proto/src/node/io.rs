@@ -8,6 +8,7 @@ use ringrift_wire::{Envelope, Message, NodeId};
 use super::{Event, Persisted, Setup, StandbyParams};
 use crate::election::record::Write;
 use crate::election::{self, Command, Fact, LossCause, Reply};
+use crate::locks::TableWrite;
 use crate::membership;
 use crate::time::Instant;
 
@@ -44,6 +45,8 @@ pub enum Input {
     },
     /// A write has ended.
     Persisted(Persisted),
+    /// The write of [`Output::StoreTable`] has completed.
+    TableStored { succeeded: bool },
     /// The host name of a peer was resolved.
     Resolved {
         peer: NodeId,
@@ -62,6 +65,8 @@ pub enum Output {
         number: u64,
         write: Write,
     },
+    /// Write the lock table, and answer with [`Input::TableStored`]. The next write follows only after that.
+    StoreTable(TableWrite),
     Send {
         /// The receiver's address.
         to: SocketAddr,

@@ -1,200 +1,541 @@
-//! Named locks: who may ask this node for one, and who is asked for it.
+//! Connects the lock service to the election, to membership and to the network.
 //!
-//! A node keeps nothing for those who ask it: it passes each question on to the leader, and the answer back. What a leader
-//! has lent is in [`Lending`], which exists from the first question of a leadership to its end.
-//!
-//! 1. A claim counts only from a member at its own address; without a key, only from a configured host. A false "I hold it"
-//!    would make two holders: who can forge datagrams in a cluster without a key can do that.
-//! 2. What earlier leaders have lent, a voter says from its own address: a copy of it elsewhere may know of less.
-//! 3. No answer to a question of an earlier process seems to answer one of this: numbers begin at the nonce.
-//! 4. Nothing is lent while a voter is known to be of a release without locks. If that one led, they would be lost.
+//! Lock messages count only from a member at its own address, and without a key only from a configured host. Anyone who
+//! can forge datagrams in a cluster without a key can forge a release, and so cause two holders.
 
+use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_wire::{LAST, LockClaim, LockName, LockReply, LockState, LockWish, Message, NodeId};
+use ringrift_wire::{
+    LAST, LockClaim, LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId,
+    PreVoteReply, PreVoteResult, ReplicaHealth, TableSync,
+};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
 
-use super::status::LockStatus;
+use super::status::LockTableStatus;
 use super::{Event, Node, Output, Refused, Reply};
-use crate::locks::{Asker, Lending, Loan, Tenure};
-use crate::membership::{Member, Sender, Standing};
+use crate::latest::remember;
+use crate::locks::compat::{self, Capability, Releases};
+use crate::locks::{
+    Action, Answer, LockCommand, LockManager, LockStatus, MAX_PENDING, Quorum, Replica,
+    Replication, Requester, Requests, StoredTable, Target, Tenure,
+};
+use crate::membership::{self, Member, Sender, Standing};
 use crate::time::Instant;
 
-/// The number of a question of this node itself; those of programs count from 0.
-const OWN_QUESTION: u64 = u64::MAX;
+/// The command number behind the ID of a probe. Those of clients count from 0.
+const PROBE_NUMBER: u64 = u64::MAX;
 
-impl Node {
-    /// A program on this machine wants something of a lock. `term` is that of the leader that it has learned of.
-    pub(super) fn ask_for_lock(
-        &mut self,
-        now: Instant,
-        number: u64,
-        term: Option<u64>,
-        (lock, attempt, wish): (LockName, u64, LockWish),
-    ) {
-        let Some((leader, present)) = self.election.cx.leader_and_term(now) else {
-            return self.reply(number, Reply::Refused(Refused::NoLeader));
-        };
-        if term.is_some_and(|term| term != present) {
-            return self.reply(number, Reply::Lock { term: present, state: None });
-        }
-        if self.hearings.lacks_locks(leader) {
-            return self.reply(number, Reply::Refused(Refused::OldLeader { leader }));
-        }
-        let mut wish = wish;
-        if self.core().record().drained {
-            match &mut wish {
-                LockWish::Take { rank, .. } => *rank = LAST,
-                LockWish::Keep { yields, .. } => *yields = true,
-                _ => {}
-            }
-        }
-        let claim = LockClaim {
-            term: present,
-            number: self.boot.nonce.wrapping_add(number),
-            lock,
-            attempt,
-            wish,
-        };
-        if leader == self.id {
-            let asker = Asker { node: self.id, address: None, number };
-            return self.lend(now, asker, &claim);
-        }
-        let address = self.membership.member(leader).and_then(Member::address);
-        if let Some(to) = address.or_else(|| self.address_of(leader)) {
-            self.push(Output::Send { to, message: Message::LockClaim(claim) });
+/// The interval between probes of a voter's release.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a new leader waits for voters to announce their release, unless it needs the table sooner. Releases before
+/// 0.2.0 count a probe as an error.
+const PROBE_DELAY: Duration = Duration::from_secs(2);
+
+/// When a pushed response is sent again, in case it was lost.
+const REPEAT_AFTER: [Duration; 3] =
+    [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(3)];
+
+/// This node's part in the lock service.
+#[derive(Clone, Debug)]
+pub(super) struct Locks {
+    replica: Replica,
+    requests: Requests,
+    pub(super) releases: Releases,
+    leadership: Option<Box<Leadership>>,
+    /// The leader that last sent changes, and its term. It is told when they are on disk.
+    upstream: Option<(SocketAddr, u64)>,
+    /// The last time at which a leader may have given out a long deadline, as far as this node knows.
+    long_grants_at: Instant,
+    probed: BTreeMap<NodeId, Instant>,
+}
+
+/// What exists only while this node leads.
+#[derive(Clone, Debug)]
+struct Leadership {
+    since: Instant,
+    first_term: u64,
+    replication: Replication,
+    /// `None` until the table has been recovered.
+    manager: Option<LockManager>,
+    /// Requests that have not been handled yet.
+    inbox: VecDeque<(Requester, LockRequest)>,
+    /// Pushed responses to send again, by when they are due.
+    repeats: BTreeMap<Instant, Vec<(SocketAddr, LockResponse)>>,
+    probe_at: Option<Instant>,
+}
+
+impl Locks {
+    pub(super) fn new(now: Instant, nonce: u64) -> Self {
+        Self {
+            replica: Replica::new(StoredTable::default()),
+            requests: Requests::new(nonce),
+            releases: Releases::default(),
+            leadership: None,
+            upstream: None,
+            long_grants_at: now,
+            probed: BTreeMap::new(),
         }
     }
 
-    /// Whether a claim or an answer of that sender counts (rule 1).
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let leading = self.leadership.iter().flat_map(|leadership| {
+            [
+                leadership.replication.next_deadline(),
+                leadership.manager.as_ref().and_then(LockManager::next_deadline),
+                leadership.repeats.keys().next().copied(),
+                leadership.probe_at,
+            ]
+        });
+        leading.chain([self.requests.next_deadline(), self.replica.next_deadline()]).flatten().min()
+    }
+
+    pub(super) fn on_member_event(&mut self, event: membership::Event, member: &Member) {
+        let Some(leadership) = &mut self.leadership else { return };
+        let has_restarted = matches!(event, membership::Event::MemberRestarted { .. });
+        if has_restarted {
+            leadership.replication.on_restart(member.id);
+        }
+        if let Some(manager) = &mut leadership.manager {
+            if has_restarted {
+                manager.on_restart(member.id);
+            }
+            manager.set_reachable(member.id, member.health == membership::Health::Alive);
+        }
+    }
+
+    /// Notes that this node is about to replace the voters with itself.
+    pub(super) fn on_rescue(&mut self) {
+        self.replica.set_health(ReplicaHealth::Rescued);
+    }
+
+    /// Returns whether a 0.2.0 leader could grant a lock that is still held (rule 12 of [`crate::locks`]).
+    fn has_long_grants(&self, now: Instant) -> bool {
+        self.replica.health() == ReplicaHealth::Intact
+            && self
+                .replica
+                .table()
+                .longest_grant()
+                .is_some_and(|ttl| now < self.long_grants_at + ttl)
+    }
+}
+
+impl Node {
+    /// Sets the lock table to what is on stable storage. Call this before the first input; without it the table is that
+    /// of a new vote store.
+    pub fn restore_lock_table(&mut self, stored: StoredTable) {
+        self.locks.replica = Replica::new(stored);
+    }
+
+    /// Accepts the request of a local client.
+    pub(super) fn submit_lock_command(
+        &mut self,
+        now: Instant,
+        number: u64,
+        mut command: LockCommand,
+    ) {
+        if self.core().record().drained {
+            match &mut command.op {
+                LockOp::Acquire { rank, .. } => *rank = LAST,
+                LockOp::Renew { yields, .. } => *yields = true,
+                _ => {}
+            }
+        }
+        if !self.locks.requests.submit(now, number, command) {
+            self.reply(number, Reply::Refused(Refused::TooBusy));
+        }
+    }
+
+    pub(super) fn on_table_written(&mut self, now: Instant, succeeded: bool) {
+        self.locks.replica.written(now, succeeded);
+        if let Some((leader, term)) = self.locks.upstream.filter(|_| succeeded) {
+            self.send_replica_status(leader, term);
+        }
+    }
+
+    /// Returns whether the lock messages of this sender count.
     pub(super) fn may_lock(&self, sender: Sender) -> bool {
         let is_there = sender.standing == Standing::Itself
             || (self.setup().has_key && sender.standing == Standing::Known);
         is_there && self.is_trusted(sender.id)
     }
 
-    pub(super) fn on_lock_claim(&mut self, now: Instant, sender: Sender, claim: &LockClaim) {
-        let nonce = sender.boot.nonce;
-        let (node, address, number) = (sender.id, Some(sender.from), claim.number);
-        if claim.wish == LockWish::Settle {
-            let for_ms = self.earlier_leases.left(now, nonce).as_millis().saturating_add(1);
-            let state = LockState::Unsettled { for_ms: u32::try_from(for_ms).unwrap_or(u32::MAX) };
-            return self.tell_asker(claim.term, Asker { node, address, number }, state);
-        }
-        self.lend(now, Asker { node, address, number }, claim);
-    }
-
-    pub(super) fn on_lock_reply(&mut self, now: Instant, sender: Sender, reply: &LockReply) {
-        let LockReply { term, number, state } = *reply;
-        let number = number.wrapping_sub(self.boot.nonce);
-        if number == OWN_QUESTION {
-            if let LockState::Unsettled { for_ms } = state
-                && sender.standing == Standing::Itself
-                && self.core().leading_term() == Some(term)
-            {
-                self.earlier_leases.hear(now, sender.id, Duration::from_millis(for_ms.into()));
-                self.settle(now);
-                self.tick_locks(now);
+    pub(super) fn on_lock_message(&mut self, now: Instant, sender: Sender, message: &Message) {
+        let from = |is_legacy| Requester { node: sender.id, address: Some(sender.from), is_legacy };
+        match message {
+            Message::LockRequest(request) => self.receive_request(from(false), **request),
+            Message::LockResponse(LockResponse { term, id, result }) => {
+                self.locks.requests.on_response(*term, *id, result.clone());
             }
-            return;
-        }
-        self.reply(number, Reply::Lock { term, state: Some(state) });
-    }
-
-    /// Asks the other voters when the loans of earlier leaders are over.
-    fn ask_for_earlier_leases(&mut self, now: Instant, term: u64, lock: LockName) {
-        let number = self.boot.nonce.wrapping_add(OWN_QUESTION);
-        let claim = LockClaim { term, number, lock, attempt: 0, wish: LockWish::Settle };
-        let is_asked = |id: &NodeId| *id != self.id && !self.earlier_leases.has_heard(*id);
-        let voters: Vec<NodeId> = self.voters.ids().filter(is_asked).collect();
-        for to in voters.into_iter().filter_map(|id| self.address_of(id)).collect::<Vec<_>>() {
-            self.push(Output::Send { to, message: Message::LockClaim(claim) });
-        }
-        self.settle(now);
-    }
-
-    fn settle(&mut self, now: Instant) {
-        let end = self.earlier_leases.loans_end(&self.voters);
-        if let (Some(lending), Some(end)) = (&mut self.lending, end) {
-            lending.settle(end.max(now));
+            Message::TableSync(sync) => {
+                self.note_release(sender, Capability::Table);
+                self.on_table_sync(now, sender, sync);
+            }
+            Message::LockClaim(claim) => match compat::request_from_claim(claim, self.unix_ms(now))
+            {
+                Some(request) => self.receive_request(from(true), request),
+                None => self.answer_settle(sender.from, claim),
+            },
+            Message::LockReply(reply)
+                if reply.number == self.boot.nonce.wrapping_add(PROBE_NUMBER) =>
+            {
+                self.note_release(sender, Capability::InMemory);
+            }
+            &Message::LockReply(LockReply { term, number, state }) => {
+                self.locks.requests.on_legacy_reply(sender.id, term, number, state);
+            }
+            _ => {}
         }
     }
 
-    /// Ends loans that are over, and answers who has waited for that.
-    pub(super) fn tick_locks(&mut self, now: Instant) {
-        let Some(lending) = &self.lending else { return };
-        if self.election.leads_since() != Some(lending.since()) {
-            self.lending = None;
-            return;
-        }
-        if let Some(tenure) = self.tenure(now)
-            && let Some(lending) = &mut self.lending
-        {
-            self.earlier_leases.saw(now, self.boot.nonce, now.until(tenure.lease_end));
-            lending.tick(tenure);
-            self.tell_askers(tenure.term);
-        }
-    }
-
-    fn tenure(&self, now: Instant) -> Option<Tenure> {
-        let core = self.core();
-        let lease_end = core.lease().map(|lease| lease.ends_at).filter(|&end| now < end)?;
-        Some(Tenure { now, term: core.leading_term()?, lease_end })
-    }
-
-    fn lend(&mut self, now: Instant, asker: Asker, claim: &LockClaim) {
-        let (Some(tenure), Some(since)) = (self.tenure(now), self.election.leads_since()) else {
-            return;
+    fn answer_settle(&mut self, to: SocketAddr, claim: &LockClaim) {
+        let message = match compat::is_probe(claim) {
+            true => Message::TableSync(TableSync::Hello),
+            false => Message::LockReply(LockReply {
+                term: claim.term,
+                number: claim.number,
+                state: compat::settle_reply(),
+            }),
         };
-        if let (LockWish::Take { .. }, Some(voter)) = (claim.wish, self.hearings.without_locks()) {
-            return self.tell_asker(tenure.term, asker, LockState::OldVoter(voter));
-        }
-        let drift_ppm = self.election.cx.params.clock_drift_ppm;
-        if self.lending.as_ref().is_none_or(|it| it.since() != since) {
-            self.lending = Some(Box::new(Lending::new(since, tenure.term, drift_ppm)));
-            self.earlier_leases.ask_anew(now);
-        }
-        // Until enough have answered, each claim asks once more.
-        if self.lending.as_ref().is_some_and(|it| !it.is_settled()) {
-            self.ask_for_earlier_leases(now, tenure.term, claim.lock);
-        }
-        self.earlier_leases.saw(now, self.boot.nonce, now.until(tenure.lease_end));
-        let Some(lending) = &mut self.lending else { return };
-        lending.claim(tenure, asker, claim);
-        if lending.needs_higher_term(tenure.term) {
-            self.election.raise_term(now);
-        }
-        self.tell_askers(tenure.term);
+        self.push(Output::Send { to, message });
     }
 
-    fn tell_askers(&mut self, term: u64) {
-        while let Some((asker, state)) = self.lending.as_mut().and_then(|it| it.poll_answer()) {
-            self.tell_asker(term, asker, state);
+    pub(super) fn note_release(&mut self, sender: Sender, capability: Capability) {
+        if self.voters.contains(sender.id) {
+            self.locks.releases.set(sender.id, sender.boot.nonce, capability);
         }
-        while let Some(event) = self.lending.as_mut().and_then(|it| it.poll_event()) {
+    }
+
+    fn receive_request(&mut self, from: Requester, request: LockRequest) {
+        if let Some(leadership) = &mut self.locks.leadership {
+            remember(&mut leadership.inbox, MAX_PENDING, (from, request));
+        }
+    }
+
+    fn on_table_sync(&mut self, now: Instant, sender: Sender, sync: &TableSync) {
+        // Like a vote, a replica counts only at the voter's own address: a copy elsewhere may know less.
+        if sender.standing != Standing::Itself || !self.voters.contains(sender.id) {
+            return;
+        }
+        let own_term = self.core().record().term;
+        let Locks { replica, leadership, upstream, .. } = &mut self.locks;
+        match (sync, leadership) {
+            (TableSync::Status(status), Some(leadership)) => {
+                leadership.replication.on_status(sender.id, sender.boot.nonce, *status);
+            }
+            (TableSync::Transfer(transfer), Some(leadership)) => {
+                leadership.replication.on_transfer(now, transfer, replica)
+            }
+            (TableSync::Transfer(transfer), None) if transfer.term == own_term => {
+                replica.receive(transfer, self.boot.nonce);
+                *upstream = Some((sender.from, transfer.term));
+                if transfer.is_last {
+                    self.send_replica_status(sender.from, transfer.term);
+                }
+            }
+            (&TableSync::Query { term }, None) => self.send_replica_status(sender.from, term),
+            (&TableSync::Fetch { term, position }, None) => {
+                for transfer in replica.window(term, position, None) {
+                    self.push(Output::Send {
+                        to: sender.from,
+                        message: Message::TableSync(TableSync::Transfer(transfer)),
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn send_replica_status(&mut self, to: SocketAddr, term: u64) {
+        let status = self.locks.replica.status(term, self.core().store());
+        self.push(Output::Send { to, message: Message::TableSync(TableSync::Status(status)) });
+    }
+
+    /// Applies rules 11 and 12 of [`crate::locks`] to an election message. Returns what the election should see of it.
+    pub(super) fn screen_for_locks<'a>(
+        &mut self,
+        now: Instant,
+        sender: Sender,
+        message: &'a Message,
+    ) -> Option<Cow<'a, Message>> {
+        let capability = self.locks.releases.of_process(sender.id, sender.boot.nonce);
+        let is_legacy = self.locks.releases.lacks_table(sender.id);
+        match message {
+            Message::PreVote(_) | Message::VoteRequest(_)
+                if capability != Some(Capability::Table) && self.locks.has_long_grants(now) =>
+            {
+                if capability.is_none() {
+                    self.probe_release(now, sender.id);
+                }
+                return None;
+            }
+            // A better voter that cannot get this node's vote must not keep it from campaigning.
+            Message::PreVoteReply(
+                reply @ PreVoteReply { opinion: PreVoteResult::Outranked(_), .. },
+            ) if is_legacy && self.locks.has_long_grants(now) => {
+                let opinion = PreVoteResult::WouldGrant { free_in_us: 0 };
+                return Some(Cow::Owned(Message::PreVoteReply(PreVoteReply { opinion, ..*reply })));
+            }
+            Message::Heartbeat(_) | Message::VoteRequest(_)
+                if capability == Some(Capability::InMemory) =>
+            {
+                if self.locks.replica.health() == ReplicaHealth::Intact {
+                    self.locks.replica.set_health(ReplicaHealth::Stale);
+                }
+            }
+            Message::Heartbeat(_) => self.locks.long_grants_at = now,
+            _ => {}
+        }
+        Some(Cow::Borrowed(message))
+    }
+
+    fn probe_release(&mut self, now: Instant, voter: NodeId) {
+        self.locks.probed.retain(|_, at| now < *at + PROBE_INTERVAL);
+        if !self.locks.probed.contains_key(&voter) {
+            self.locks.probed.insert(voter, now);
+            let probe = compat::probe(self.boot.nonce.wrapping_add(PROBE_NUMBER));
+            self.send_to_member(voter, Message::LockClaim(probe));
+        }
+    }
+
+    fn send_to_member(&mut self, id: NodeId, message: Message) {
+        let address = self.membership.member(id).and_then(Member::address);
+        if let Some(to) = address.or_else(|| self.address_of(id)) {
+            self.push(Output::Send { to, message });
+        }
+    }
+
+    fn unix_ms(&self, now: Instant) -> u64 {
+        self.election.cx.unix_now(now).saturating_mul(1_000)
+    }
+
+    /// Does whatever the last input has made due.
+    pub(super) fn drive_locks(&mut self) {
+        let now = self.now;
+        if !self.voters.is_empty() {
+            self.locks.replica.set_cluster(self.voters.cluster);
+        }
+        let leading = self.lease(now).map(|(term, _)| term).zip(self.election.leads_since());
+        if self.locks.leadership.as_ref().map(|leadership| leadership.since)
+            != leading.map(|(_, since)| since)
+        {
+            self.locks.upstream = None;
+            self.locks.leadership =
+                leading.map(|(term, since)| Box::new(Leadership::new(since, term)));
+        }
+        let target = self.lock_target(now);
+        self.locks.requests.tick(now, target);
+        self.run_request_actions(now, target);
+        if let Some(mut leadership) = self.locks.leadership.take() {
+            self.lead_locks(now, &mut leadership);
+            self.locks.leadership = Some(leadership);
+            self.run_request_actions(now, target);
+        }
+        if let Some(write) = self.locks.replica.poll_write(now) {
+            self.push(Output::StoreTable(write));
+        }
+    }
+
+    /// Returns this node's term and the end of its lease, if it leads.
+    fn lease(&self, now: Instant) -> Option<(u64, Instant)> {
+        let lease_end = self.core().lease().map(|lease| lease.ends_at).filter(|&end| now < end)?;
+        Some((self.core().leading_term()?, lease_end))
+    }
+
+    fn lock_target(&self, now: Instant) -> Option<Target> {
+        if let Some((term, _)) = self.lease(now) {
+            return Some(Target {
+                leader: self.id,
+                term,
+                capability: Some(Capability::Table),
+                is_current: true,
+            });
+        }
+        let hint = self.election.cx.last_leader()?;
+        let capability = self.locks.releases.of_process(hint.id, hint.nonce);
+        Some(Target {
+            leader: hint.id,
+            term: hint.term,
+            capability,
+            is_current: now < hint.valid_until(),
+        })
+    }
+
+    fn run_request_actions(&mut self, now: Instant, target: Option<Target>) {
+        while let Some(action) = self.locks.requests.poll_action() {
+            match (action, target) {
+                (Action::Send(request), Some(target)) if target.leader == self.id => {
+                    self.receive_request(
+                        Requester { node: self.id, address: None, is_legacy: false },
+                        request,
+                    );
+                }
+                (Action::Send(request), Some(target)) => {
+                    self.send_to_member(target.leader, Message::LockRequest(Box::new(request)));
+                }
+                (Action::SendLegacy(claim), Some(target)) => {
+                    self.send_to_member(target.leader, Message::LockClaim(claim))
+                }
+                (Action::Probe, Some(target)) => self.probe_release(now, target.leader),
+                (Action::Send(_) | Action::SendLegacy(_) | Action::Probe, None) => {}
+                (Action::Reply { number, term, result }, _) => {
+                    self.reply(number, Reply::Lock { term, result })
+                }
+                (Action::Unsupported { number, leader }, _) => {
+                    self.reply(number, Reply::Refused(Refused::OldLeader { leader }));
+                }
+                (Action::TimedOut { number }, _) => {
+                    let why = match target.filter(|target| target.is_current) {
+                        Some(Target { leader, .. }) if leader == self.id => Refused::NotCommitted,
+                        Some(Target { leader, .. }) => Refused::LeaderUnresponsive { leader },
+                        None => Refused::NoLeader,
+                    };
+                    self.reply(number, Reply::Refused(why));
+                }
+            }
+        }
+    }
+
+    fn lead_locks(&mut self, now: Instant, leadership: &mut Leadership) {
+        let Some((term, lease_end)) = self.lease(now) else { return };
+        self.probe_voters(now, leadership);
+        let (unix_ms, lease) = (self.unix_ms(now), self.election.cx.lease());
+        let Locks { replica, releases, long_grants_at, .. } = &mut self.locks;
+        let Leadership { since, first_term, replication, manager, inbox, .. } = leadership;
+        let quorum = Quorum { me: self.id, voters: &self.voters, releases };
+        *long_grants_at = now;
+        let mut messages = replication.poll(now, term, quorum, replica);
+        let mut answers = Vec::new();
+        if replication.is_recovered() {
+            let drift_ppm = self.election.cx.params.clock_drift_ppm;
+            let manager = manager
+                .get_or_insert_with(|| LockManager::new(*since, *first_term, drift_ppm, replica));
+            let legacy_voter = releases.any_without_table();
+            let tenure = |replica: &Replica| {
+                let committed = replication.committed(quorum, replica);
+                Tenure { now, unix_ms, term, lease_end, lease, committed, legacy_voter }
+            };
+            let before = replica.version();
+            for (to, request) in inbox.drain(..) {
+                // If that voter were elected, it would not know of any holder.
+                if let (LockOp::Acquire { .. }, Some(voter)) =
+                    (request.op, releases.any_without_locks())
+                {
+                    answers.push(Answer {
+                        to,
+                        id: request.id,
+                        result: LockResult::OldVoter(voter),
+                        is_pushed: false,
+                    });
+                } else {
+                    manager.handle(tenure(replica), replica, to, &request);
+                }
+            }
+            manager.tick(tenure(replica), replica);
+            if replica.version() != before {
+                // If most voters run 0.2.0, the changes count as committed already.
+                manager.tick(tenure(replica), replica);
+                messages.extend(replication.poll(now, term, quorum, replica));
+            }
+            answers.extend(core::iter::from_fn(|| manager.poll_answer()));
+        }
+        let allows_change = replication.allows_voter_change(quorum, replica);
+        for (voter, sync) in messages {
+            if let Some(to) = self.address_of(voter) {
+                self.push(Output::Send { to, message: Message::TableSync(sync) });
+            }
+        }
+        while let Some(event) = leadership.manager.as_mut().and_then(LockManager::poll_event) {
             self.push(Output::Notify(Event::Lock(event)));
         }
-    }
-
-    fn tell_asker(&mut self, term: u64, asker: Asker, state: LockState) {
-        let Asker { address, number, .. } = asker;
-        match address {
-            Some(to) => {
-                let reply = LockReply { term, number, state };
-                self.push(Output::Send { to, message: Message::LockReply(reply) });
+        for answer in answers {
+            self.send_answer(now, term, leadership, answer);
+        }
+        while let Some(due) = leadership.repeats.first_entry().filter(|entry| *entry.key() <= now) {
+            for (to, response) in due.remove() {
+                self.push(Output::Send { to, message: Message::LockResponse(response) });
             }
-            None => self.reply(number, Reply::Lock { term, state: Some(state) }),
+        }
+        if leadership.manager.as_ref().is_some_and(|manager| manager.needs_higher_term(term)) {
+            self.election.raise_term(now);
+        }
+        if allows_change {
+            self.election.allow_change_of(now, self.voters.id);
         }
     }
 
-    /// What this node has lent, if it leads.
-    pub(super) fn lent(&self, now: Instant) -> Vec<LockStatus> {
-        let Some(lending) = self.lending.as_ref().filter(|_| self.tenure(now).is_some()) else {
-            return Vec::new();
+    /// Probes the voters that are alive but have not announced their release.
+    fn probe_voters(&mut self, now: Instant, leadership: &mut Leadership) {
+        let is_unknown = |id: &NodeId| {
+            *id != self.id && self.locks.releases.latest(*id).is_none() && self.reaches(*id)
         };
-        let status = |(lock, loan): (LockName, &Loan)| LockStatus {
-            lock,
-            loan: *loan,
-            waiting: lending.waiting_for(lock).collect(),
+        let unknown: Vec<NodeId> = self.voters.ids().filter(is_unknown).collect();
+        if unknown.is_empty() {
+            leadership.probe_at = None;
+            return;
+        }
+        let is_urgent = !leadership.inbox.is_empty() || self.election.is_changing_voters();
+        if is_urgent || now >= *leadership.probe_at.get_or_insert(now + PROBE_DELAY) {
+            leadership.probe_at = Some(now + PROBE_INTERVAL);
+            unknown.into_iter().for_each(|voter| self.probe_release(now, voter));
+        }
+    }
+
+    fn send_answer(
+        &mut self,
+        now: Instant,
+        term: u64,
+        leadership: &mut Leadership,
+        answer: Answer,
+    ) {
+        let Answer { to: Requester { address, is_legacy, .. }, id, result, is_pushed } = answer;
+        let Some(to) = address else { return self.locks.requests.on_response(term, id, result) };
+        if is_legacy {
+            if let Some(state) = compat::state_from_result(&result) {
+                self.push(Output::Send {
+                    to,
+                    message: Message::LockReply(LockReply { term, number: id, state }),
+                });
+            }
+            return;
+        }
+        let response = LockResponse { term, id, result };
+        if is_pushed {
+            for delay in REPEAT_AFTER {
+                leadership.repeats.entry(now + delay).or_default().push((to, response.clone()));
+            }
+        }
+        self.push(Output::Send { to, message: Message::LockResponse(response) });
+    }
+
+    /// Returns the locks that are held and the state of the table, if this node leads and has recovered it.
+    pub(super) fn lock_status(&self, now: Instant) -> (Vec<LockStatus>, Option<LockTableStatus>) {
+        let leadership = self.locks.leadership.as_ref().filter(|_| self.lease(now).is_some());
+        let Some(manager) = leadership.and_then(|leadership| leadership.manager.as_ref()) else {
+            return (Vec::new(), None);
         };
-        lending.loans().map(status).collect()
+        let table = self.locks.replica.table();
+        let status = LockTableStatus {
+            jobs: table.jobs().clone(),
+            settling_until: manager.settling_until(table),
+            quarantined_until: manager.quarantined_until(table),
+            legacy_voter: self.locks.releases.any_without_table(),
+        };
+        (manager.held(table).collect(), Some(status))
+    }
+}
+
+impl Leadership {
+    fn new(since: Instant, first_term: u64) -> Self {
+        Self {
+            since,
+            first_term,
+            replication: Replication::new(first_term),
+            manager: None,
+            inbox: VecDeque::new(),
+            repeats: BTreeMap::new(),
+            probe_at: None,
+        }
     }
 }

@@ -1,0 +1,236 @@
+//! Locks in a cluster with nodes of earlier releases: which release a voter runs, and the translation of messages.
+
+use core::time::Duration;
+use ringrift_wire::{
+    Invocation, Limit, LockClaim, LockName, LockOp, LockRequest, LockResult, LockState, LockWish,
+    NodeId, Outcome, Report, Ttl, UserName, VoterSet,
+};
+use std::collections::BTreeMap;
+
+use super::{DEFAULT_GRACE, millis};
+use crate::time::Instant;
+
+/// A 0.2.0 grant ends this long after the lease of its leader.
+pub const BEYOND_LEASE: Duration = Duration::from_secs(3);
+
+/// The part of a lease that counts towards a 0.2.0 grant.
+pub const LONGEST_LEASE: Duration = Duration::from_secs(10);
+
+/// The longest wait at a 0.2.0 leader. The grant is only a few seconds long, and the client counts it from its request.
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(1);
+
+/// The attempt that marks a claim as a [`probe`]. A 0.2.0 leader sends the same claim with attempt 0.
+const PROBE_ATTEMPT: u64 = 1;
+
+/// Returns the longest grant that a 0.2.0 successor would wait for.
+pub(super) fn longest_grant(now: Instant, lease_end: Instant) -> Duration {
+    now.until(lease_end).min(LONGEST_LEASE) + BEYOND_LEASE
+}
+
+/// What a release knows about locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Capability {
+    /// Releases before 0.2.0.
+    NoLocks,
+    /// 0.2.0, whose leader keeps grants in memory.
+    InMemory,
+    Table,
+}
+
+/// The capability of each voter's latest process, where it is known.
+///
+/// Earlier releases count datagrams of unknown kinds as errors, so new kinds are sent only to nodes that are listed here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Releases(BTreeMap<NodeId, (u64, Capability)>);
+
+impl Releases {
+    /// Records the capability of the process `nonce` of a voter.
+    pub fn set(&mut self, voter: NodeId, nonce: u64, capability: Capability) {
+        self.0.insert(voter, (nonce, capability));
+    }
+
+    /// Notes a message from the process `nonce`, which outdates what is known about any other process of that voter.
+    pub fn heard(&mut self, voter: NodeId, nonce: u64) {
+        if self.0.get(&voter).is_some_and(|&(known, _)| known != nonce) {
+            self.0.remove(&voter);
+        }
+    }
+
+    pub fn retain(&mut self, voters: &VoterSet) {
+        self.0.retain(|&id, _| voters.contains(id));
+    }
+
+    #[must_use]
+    pub fn of_process(&self, voter: NodeId, nonce: u64) -> Option<Capability> {
+        self.0.get(&voter).filter(|&&(known, _)| known == nonce).map(|&(_, capability)| capability)
+    }
+
+    #[must_use]
+    pub fn latest(&self, voter: NodeId) -> Option<Capability> {
+        self.0.get(&voter).map(|&(_, capability)| capability)
+    }
+
+    /// Returns whether a voter is known to run an earlier release.
+    #[must_use]
+    pub fn lacks_table(&self, voter: NodeId) -> bool {
+        self.latest(voter).is_some_and(|capability| capability != Capability::Table)
+    }
+
+    /// Returns a voter that is known to run an earlier release.
+    #[must_use]
+    pub fn any_without_table(&self) -> Option<NodeId> {
+        self.0.keys().copied().find(|&voter| self.lacks_table(voter))
+    }
+
+    /// Returns a voter that is known to run a release without locks.
+    #[must_use]
+    pub fn any_without_locks(&self) -> Option<NodeId> {
+        self.0.keys().copied().find(|&voter| self.latest(voter) == Some(Capability::NoLocks))
+    }
+}
+
+/// Returns a claim that reveals the receiver's release: 0.2.0 answers it with a `LockReply`, later ones with `Hello`.
+#[must_use]
+pub const fn probe(id: u64) -> LockClaim {
+    LockClaim {
+        term: 0,
+        number: id,
+        lock: LockName::ANY,
+        attempt: PROBE_ATTEMPT,
+        wish: LockWish::Settle,
+    }
+}
+
+#[must_use]
+pub fn is_probe(claim: &LockClaim) -> bool {
+    claim.wish == LockWish::Settle && claim.attempt == PROBE_ATTEMPT
+}
+
+/// The reply to a new 0.2.0 leader that asks how long earlier leases may run: the longest time that it will accept.
+#[must_use]
+pub fn settle_reply() -> LockState {
+    LockState::Unsettled { for_ms: millis(LONGEST_LEASE) }
+}
+
+/// Translates the claim of a 0.2.0 node. `unix_ms` is the leader's wall clock, which stands in for the caller's.
+#[must_use]
+pub fn request_from_claim(claim: &LockClaim, unix_ms: u64) -> Option<LockRequest> {
+    let op = match claim.wish {
+        LockWish::Take { waited_ms, once_within_ms, wait_ms, rank } => {
+            let due_ms = unix_ms.saturating_sub(waited_ms);
+            let invocation = |within_ms| Invocation {
+                user: UserName::ROOT,
+                due_ms,
+                within_ms,
+                force: false,
+                retry: true,
+            };
+            let ttl = Ttl::Auto { grace_ms: millis(DEFAULT_GRACE) };
+            LockOp::Acquire { ttl, rank, waited_ms, wait_ms, job: once_within_ms.map(invocation) }
+        }
+        LockWish::Keep { token, worked_ms, is_done, yields } => {
+            let finished =
+                Report { outcome: Outcome::Finished, exit_status: None, duration_ms: worked_ms };
+            LockOp::Renew {
+                token,
+                ttl: None,
+                worked_ms,
+                yields,
+                report: is_done.then_some(finished),
+            }
+        }
+        LockWish::End => LockOp::Release { report: None },
+        LockWish::Move { to } => LockOp::Move { to },
+        LockWish::Settle => return None,
+    };
+    Some(LockRequest {
+        term: claim.term,
+        id: claim.number,
+        age_ms: 0,
+        lock: claim.lock,
+        attempt: claim.attempt,
+        op,
+    })
+}
+
+/// Translates a result for a 0.2.0 node, which expects exactly one reply and so is not told that it is queued.
+#[must_use]
+pub fn state_from_result(result: &LockResult) -> Option<LockState> {
+    Some(match *result {
+        LockResult::Granted { token, valid_ms: for_ms, yields: false, .. } => {
+            LockState::Yours { token, for_ms }
+        }
+        LockResult::Granted { token, valid_ms: for_ms, yields: true, .. } => {
+            LockState::Yields { token, for_ms }
+        }
+        LockResult::Queued => return None,
+        LockResult::Held { by, token, since_ms, .. } => LockState::Held { by, token, since_ms },
+        LockResult::Unsettled { for_ms } | LockResult::Quarantined { for_ms } => {
+            LockState::Unsettled { for_ms }
+        }
+        LockResult::Done { .. } | LockResult::TooOld => LockState::Done,
+        LockResult::Free => LockState::Free,
+        LockResult::Moving => LockState::Yours { token: 0, for_ms: 0 },
+        LockResult::TooMany(_) => LockState::TooMany,
+        LockResult::OldVoter(voter) => LockState::OldVoter(voter),
+    })
+}
+
+/// Translates a request for a 0.2.0 leader. Returns `None` for an operation that 0.2.0 lacks.
+#[must_use]
+pub fn claim_from_request(request: &LockRequest) -> Option<LockClaim> {
+    let age_ms = request.age_ms;
+    let wish = match request.op {
+        LockOp::Acquire { rank, waited_ms, wait_ms, job, .. } => LockWish::Take {
+            waited_ms: waited_ms.saturating_add(age_ms.into()),
+            once_within_ms: job.filter(|job| !job.force).map(|job| job.within_ms),
+            wait_ms: wait_ms.min(millis(LONGEST_WAIT)).saturating_sub(age_ms),
+            rank,
+        },
+        LockOp::Renew { token, worked_ms, yields, report, .. } => {
+            let is_done = report.is_some_and(|report| report.outcome == Outcome::Finished);
+            LockWish::Keep {
+                token,
+                worked_ms: worked_ms.saturating_add(age_ms.into()),
+                is_done,
+                yields,
+            }
+        }
+        LockOp::Release { .. } => LockWish::End,
+        LockOp::Move { to } => LockWish::Move { to },
+        LockOp::Withdraw | LockOp::Watch { .. } | LockOp::EndQuarantine => return None,
+    };
+    Some(LockClaim {
+        term: request.term,
+        number: request.id,
+        lock: request.lock,
+        attempt: request.attempt,
+        wish,
+    })
+}
+
+/// Translates the reply of the 0.2.0 `leader` to `op`.
+#[must_use]
+pub fn result_from_state(state: LockState, op: &LockOp, leader: NodeId) -> LockResult {
+    match state {
+        LockState::Yours { .. } if matches!(op, LockOp::Move { .. }) => LockResult::Moving,
+        LockState::Yours { token, for_ms } | LockState::Yields { token, for_ms } => {
+            let yields = matches!(state, LockState::Yields { .. });
+            LockResult::Granted {
+                token,
+                valid_ms: for_ms,
+                ttl_ms: for_ms,
+                yields,
+                limited_by: Some(leader),
+            }
+        }
+        LockState::Held { by, token, since_ms } => {
+            LockResult::Held { by, token, since_ms, left_ms: 0 }
+        }
+        LockState::Unsettled { for_ms } => LockResult::Unsettled { for_ms },
+        LockState::Done => LockResult::Done { run: None, repeated: false },
+        LockState::Free => LockResult::Free,
+        LockState::TooMany => LockResult::TooMany(Limit::Locks),
+        LockState::OldVoter(voter) => LockResult::OldVoter(voter),
+    }
+}

@@ -1,0 +1,120 @@
+//! Decides which invocations of a job count as the same run.
+//!
+//! Cron starts a job at 03:00 by each machine's own clock, so invocations are compared by their callers' wall clocks.
+//! Clock skew, a late leader and a waiter that returns after hours then make no difference. For jobs that something other
+//! than a clock starts, invocations also match if they happened within the window by the leader's clock. Both windows are
+//! symmetric, so that a machine whose clock is a year ahead cannot suppress later runs.
+
+use ringrift_wire::{Invocation, JobKey, LockName, LockResult, NodeId, Outcome, Run, UserName};
+use std::collections::BTreeMap;
+
+use super::table::{Job, Table};
+use super::{MAX_JOBS, MAX_RUNS};
+
+/// An invocation as the leader sees it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    pub(super) lock: LockName,
+    pub(super) node: NodeId,
+    pub(super) attempt: u64,
+    pub(super) invocation: Invocation,
+    /// When it was invoked, in milliseconds on the leader's clock.
+    pub(super) invoked_ms: i64,
+    /// How long ago that was.
+    pub(super) waited_ms: u64,
+}
+
+/// What this leader has seen of a run, beyond the table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Observed {
+    /// When it was invoked, on the leader's clock. Unknown if an earlier leader started it.
+    invoked_ms: Option<i64>,
+    /// The first attempt of each node that was skipped because of it.
+    skipped: BTreeMap<NodeId, u64>,
+}
+
+/// Matches invocations against recorded runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct RunMatcher {
+    /// The most recent runs, by token.
+    observed: BTreeMap<u64, Observed>,
+}
+
+impl RunMatcher {
+    pub(super) fn note_start(&mut self, token: u64, invoked_ms: i64) {
+        self.observe(token).invoked_ms = Some(invoked_ms);
+    }
+
+    fn observe(&mut self, token: u64) -> &mut Observed {
+        if self.observed.len() >= MAX_JOBS && !self.observed.contains_key(&token) {
+            self.observed.pop_first();
+        }
+        self.observed.entry(token).or_default()
+    }
+
+    /// Returns the response for an invocation that is to be skipped, or `None` if it should run.
+    ///
+    /// Root's runs count for every user, and other runs only for their own. With `ignore_users` all runs count, because
+    /// a 0.2.0 node reports every caller as root.
+    pub(super) fn skip(
+        &mut self,
+        table: &Table,
+        candidate: &Candidate,
+        ignore_users: bool,
+    ) -> Option<LockResult> {
+        let Candidate { lock, node, attempt, invocation, .. } = *candidate;
+        if invocation.force {
+            return None;
+        }
+        let counts = |run: &&Run| {
+            ignore_users || [UserName::ROOT, invocation.user].contains(&run.invocation.user)
+        };
+        let is_final = |run: &&Run| match run.outcome {
+            Outcome::Running => false,
+            Outcome::Finished => true,
+            // An attempt that is still asking has not started its command, even if it was granted the lock before.
+            Outcome::Lost if (run.node, run.attempt) == (node, attempt) => false,
+            Outcome::Interrupted | Outcome::NotStarted | Outcome::Lost => {
+                !(run.invocation.retry && invocation.retry)
+            }
+        };
+        let runs = table.jobs().runs(lock).filter(counts).filter(is_final);
+        let matching = runs.filter(|run| self.matches(run, candidate));
+        let Some(run) = matching.max_by_key(|run| (run.outcome == Outcome::Finished, run.token))
+        else {
+            let job = table.jobs().get(JobKey::of(lock, &invocation))?;
+            return predates_history(job, candidate).then_some(LockResult::TooOld);
+        };
+        let first = match run.node == node {
+            true => run.attempt,
+            false => *self.observe(run.token).skipped.entry(node).or_insert(attempt),
+        };
+        Some(LockResult::Done { run: Some(Box::new(*run)), repeated: first != attempt })
+    }
+
+    fn matches(&self, run: &Run, candidate: &Candidate) -> bool {
+        let within = u64::from(candidate.invocation.within_ms);
+        let invoked = self.observed.get(&run.token).and_then(|observed| observed.invoked_ms);
+        run.invocation.due_ms.abs_diff(candidate.invocation.due_ms) <= within
+            || invoked.is_some_and(|invoked| invoked.abs_diff(candidate.invoked_ms) <= within)
+    }
+}
+
+/// Returns whether the run that covered this invocation may have dropped out of the history.
+fn predates_history(job: &Job, candidate: &Candidate) -> bool {
+    let within = u64::from(candidate.invocation.within_ms);
+    let is_later = |run: &Run| run.invocation.due_ms > candidate.invocation.due_ms;
+    // A fresh invocation only seems old when the clock of the recorded runs was ahead.
+    job.runs.len() >= MAX_RUNS && candidate.waited_ms > within && job.runs.iter().all(is_later)
+}
+
+/// Chooses the job to forget when the table is full: the one that ran least recently, unless it is still running or its
+/// window is still open at `unix_ms`.
+pub(super) fn evictable(table: &Table, unix_ms: u64) -> Option<JobKey> {
+    let is_over = |run: &Run| {
+        let window_end = run.invocation.due_ms.saturating_add(run.invocation.within_ms.into());
+        run.outcome != Outcome::Running && window_end < unix_ms
+    };
+    let idle = table.jobs().iter().filter(|(_, job)| job.runs.last().is_none_or(is_over));
+    idle.min_by_key(|(_, job)| job.runs.last().map(|run| run.token)).map(|(key, _)| key)
+}

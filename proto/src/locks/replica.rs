@@ -1,0 +1,313 @@
+//! One node's copy of the lock table: its version, its disk writes, and transfers to and from other copies.
+
+use core::time::Duration;
+use ringrift_wire::{
+    Batch, Change, Entry, Payload, Position, ReplicaHealth, ReplicaStatus, TableVersion, Transfer,
+};
+use std::collections::VecDeque;
+
+use super::table::Table;
+use crate::time::Instant;
+
+/// How many recent changes are kept in memory. A replica that is further behind receives a snapshot.
+const LOG_LEN: usize = 1_024;
+
+/// How many datagrams are sent before waiting for the receiver's position.
+const WINDOW: usize = 16;
+
+/// The delay before a failed write is retried.
+const WRITE_RETRY: Duration = Duration::from_millis(500);
+
+/// A replica as it is stored. The default is that of a new vote store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct StoredTable {
+    /// The cluster that it belongs to; see [`VoterSet::cluster`](ringrift_wire::VoterSet::cluster).
+    pub cluster: u64,
+    pub version: TableVersion,
+    pub health: ReplicaHealth,
+    pub table: Table,
+}
+
+/// A request to put the replica on stable storage, atomically. At most one is outstanding.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct TableWrite {
+    /// The state to store.
+    pub state: StoredTable,
+    /// The changes that lead from the table of the previous write (or the one that was loaded) to this one. `None` if
+    /// the table has to be written in full, which is always the case after a write has failed.
+    pub changes: Option<Vec<Change>>,
+}
+
+/// A snapshot that has been received in part.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct PartialSnapshot {
+    version: TableVersion,
+    received: u32,
+    table: Table,
+}
+
+/// One node's copy of the lock table.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Replica {
+    state: StoredTable,
+    durable: TableVersion,
+    /// The changes that follow `log_base`, up to the current version.
+    log: VecDeque<Entry>,
+    log_base: TableVersion,
+    /// Whether `state` differs from the last write.
+    is_dirty: bool,
+    /// The next write's [`TableWrite::changes`].
+    unwritten: Option<Vec<Change>>,
+    /// The version of the outstanding write.
+    writing: Option<TableVersion>,
+    retry_at: Instant,
+    incoming: Option<PartialSnapshot>,
+    /// The snapshot that is being sent, which must stay the same while the table moves on.
+    outgoing: Option<(TableVersion, Table)>,
+}
+
+impl Replica {
+    /// Creates a replica from what is on stable storage.
+    #[must_use]
+    pub const fn new(stored: StoredTable) -> Self {
+        Self {
+            durable: stored.version,
+            log: VecDeque::new(),
+            log_base: stored.version,
+            state: stored,
+            is_dirty: false,
+            unwritten: Some(Vec::new()),
+            writing: None,
+            retry_at: Instant::ZERO,
+            incoming: None,
+            outgoing: None,
+        }
+    }
+
+    #[must_use]
+    pub const fn table(&self) -> &Table {
+        &self.state.table
+    }
+
+    #[must_use]
+    pub const fn version(&self) -> TableVersion {
+        self.state.version
+    }
+
+    /// The version that is on stable storage.
+    #[must_use]
+    pub const fn durable(&self) -> TableVersion {
+        self.durable
+    }
+
+    #[must_use]
+    pub const fn health(&self) -> ReplicaHealth {
+        self.state.health
+    }
+
+    #[must_use]
+    pub fn position(&self) -> Position {
+        let snapshot = self.incoming.as_ref().map(|partial| (partial.version, partial.received));
+        Position { version: self.version(), snapshot }
+    }
+
+    /// Describes this replica to the leader of `term`.
+    #[must_use]
+    pub fn status(&self, term: u64, store: u64) -> ReplicaStatus {
+        ReplicaStatus {
+            term,
+            store,
+            position: self.position(),
+            durable: self.durable,
+            health: self.health(),
+        }
+    }
+
+    pub fn set_health(&mut self, health: ReplicaHealth) {
+        self.is_dirty |= self.state.health != health;
+        self.state.health = health;
+    }
+
+    /// Records the cluster that this node belongs to. The table of another cluster is discarded.
+    pub fn set_cluster(&mut self, cluster: u64) {
+        if self.state.cluster != cluster && self.version() != TableVersion::default() {
+            self.replace(TableVersion::default(), Table::default());
+            self.set_health(ReplicaHealth::Lost);
+            self.durable = TableVersion::default();
+            self.writing = self.writing.and(Some(self.durable));
+        }
+        self.state.cluster = cluster;
+    }
+
+    /// Appends a change that the leader of `term` has made, and returns its index.
+    pub fn append(&mut self, term: u64, change: Change) -> u64 {
+        if term != self.version().term {
+            // A snapshot from an earlier term could be older than a replica that has diverged from it.
+            self.outgoing = None;
+        }
+        self.state.table.apply(&change);
+        self.state.version = successor(self.version(), term);
+        self.incoming = self.incoming.take().filter(|partial| partial.version > self.state.version);
+        self.log.push_back(Entry { term, change });
+        if self.log.len() > LOG_LEN
+            && let Some(oldest) = self.log.pop_front()
+        {
+            self.log_base = successor(self.log_base, oldest.term);
+            // A receiver could no longer catch up from there.
+            self.outgoing = self.outgoing.take().filter(|(version, _)| *version >= self.log_base);
+        }
+        self.is_dirty = true;
+        self.unwritten = self.unwritten.take().filter(|changes| changes.len() < LOG_LEN);
+        if let Some(changes) = &mut self.unwritten {
+            changes.push(change);
+        }
+        self.version().index
+    }
+
+    fn replace(&mut self, version: TableVersion, table: Table) {
+        (self.state.version, self.state.table) = (version, table);
+        (self.log_base, self.is_dirty, self.unwritten) = (version, true, None);
+        (self.incoming, self.outgoing) = (None, None);
+        self.log.clear();
+    }
+
+    /// Returns the next write, if one is due. Changes accumulate while a write is outstanding.
+    pub fn poll_write(&mut self, now: Instant) -> Option<TableWrite> {
+        if self.next_deadline().is_none_or(|at| now < at) {
+            return None;
+        }
+        (self.is_dirty, self.writing) = (false, Some(self.version()));
+        Some(TableWrite { state: self.state.clone(), changes: self.unwritten.replace(Vec::new()) })
+    }
+
+    /// Handles the completion of the outstanding write.
+    pub fn written(&mut self, now: Instant, succeeded: bool) {
+        let Some(version) = self.writing.take() else { return };
+        if succeeded {
+            self.durable = version;
+        } else {
+            (self.is_dirty, self.unwritten, self.retry_at) = (true, None, now + WRITE_RETRY);
+        }
+    }
+
+    /// Returns when [`Replica::poll_write`] will have a write.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        (self.is_dirty && self.writing.is_none()).then_some(self.retry_at)
+    }
+
+    /// Returns the next window for a replica at `position`. If that replica lacks nothing, the window is one empty
+    /// transfer.
+    pub fn window(
+        &mut self,
+        term: u64,
+        position: Position,
+        intact_at: Option<(u64, TableVersion)>,
+    ) -> Vec<Transfer> {
+        let payloads = match self.log_offset(position.version.min(self.version())) {
+            Some(offset) => self.entries(position.version.min(self.version()), offset),
+            None => self.snapshot(position),
+        };
+        let count = payloads.len();
+        let transfer =
+            |(payload, number)| Transfer { term, intact_at, is_last: number == count, payload };
+        payloads.into_iter().zip(1..).map(transfer).collect()
+    }
+
+    /// Returns where the changes after `version` begin in the log, if this table descends from that version.
+    fn log_offset(&self, version: TableVersion) -> Option<usize> {
+        let offset = usize::try_from(version.index.checked_sub(self.log_base.index)?).ok()?;
+        let term = match offset.checked_sub(1) {
+            None => self.log_base.term,
+            Some(previous) => self.log.get(previous)?.term,
+        };
+        (term == version.term).then_some(offset)
+    }
+
+    fn entries(&self, mut after: TableVersion, offset: usize) -> Vec<Payload> {
+        let mut rest = self.log.iter().skip(offset).copied().peekable();
+        let mut payloads = Vec::new();
+        while payloads.is_empty() || (payloads.len() < WINDOW && rest.peek().is_some()) {
+            let entries = Batch::take(&mut rest);
+            let end = entries.iter().fold(after, |version, entry| successor(version, entry.term));
+            payloads.push(Payload::Entries { after, entries });
+            after = end;
+        }
+        payloads
+    }
+
+    fn snapshot(&mut self, position: Position) -> Vec<Payload> {
+        let usable = self.outgoing.take().filter(|(version, _)| *version > position.version);
+        let current = || (self.state.version, self.state.table.clone());
+        let (version, table) = &*self.outgoing.insert(usable.unwrap_or_else(current));
+        let total = u32::try_from(table.snapshot().count()).unwrap_or(u32::MAX);
+        let resumed =
+            position.snapshot.filter(|&(of, received)| of == *version && received < total);
+        let mut offset = resumed.map_or(0, |(_, received)| received);
+        let mut rest = table.snapshot().skip(offset as usize).peekable();
+        let mut payloads = Vec::new();
+        while payloads.len() < WINDOW && rest.peek().is_some() {
+            let changes = Batch::take(&mut rest);
+            let count = changes.len() as u32;
+            payloads.push(Payload::Snapshot { version: *version, total, offset, changes });
+            offset += count;
+        }
+        payloads
+    }
+
+    /// Applies whatever part of a transfer continues this replica. `nonce` identifies this process.
+    ///
+    /// Versions of a term above the transfer's are refused, so that a table is never ahead of the elections.
+    pub fn receive(&mut self, transfer: &Transfer, nonce: u64) {
+        match &transfer.payload {
+            Payload::Entries { after, entries } => {
+                let mut previous = *after;
+                for entry in entries.iter() {
+                    if previous == self.version()
+                        && (previous.term..=transfer.term).contains(&entry.term)
+                    {
+                        self.append(entry.term, entry.change);
+                    }
+                    previous = successor(previous, entry.term);
+                }
+            }
+            &Payload::Snapshot { version, total, offset, ref changes } => {
+                if version > self.version() && version.term <= transfer.term {
+                    self.receive_snapshot(version, total, offset, changes);
+                }
+            }
+        }
+        // The nonce keeps a transfer that was sent before the table was lost from vouching for too old a version.
+        if transfer
+            .intact_at
+            .is_some_and(|(process, version)| process == nonce && self.version() >= version)
+        {
+            self.set_health(ReplicaHealth::Intact);
+        }
+    }
+
+    fn receive_snapshot(
+        &mut self,
+        version: TableVersion,
+        total: u32,
+        offset: u32,
+        changes: &[Change],
+    ) {
+        if offset == 0 && self.incoming.as_ref().is_none_or(|partial| partial.version != version) {
+            self.incoming = Some(PartialSnapshot { version, received: 0, table: Table::default() });
+        }
+        let continues = |partial: &&mut PartialSnapshot| {
+            (partial.version, partial.received) == (version, offset)
+        };
+        let Some(partial) = self.incoming.as_mut().filter(continues) else { return };
+        changes.iter().for_each(|change| partial.table.apply(change));
+        partial.received = offset.saturating_add(changes.len() as u32);
+        if let Some(complete) = self.incoming.take_if(|partial| partial.received >= total) {
+            self.replace(version, complete.table);
+        }
+    }
+}
+
+const fn successor(version: TableVersion, term: u64) -> TableVersion {
+    TableVersion { term, index: version.index.saturating_add(1) }
+}

@@ -1,0 +1,259 @@
+//! The lock requests of this node's clients, which it retransmits until a leader answers.
+//!
+//! The node keeps nothing between requests, so it can restart while its clients hold locks.
+
+use core::time::Duration;
+use ringrift_wire::{LockClaim, LockName, LockOp, LockRequest, LockResult, LockState, NodeId};
+use std::collections::{BTreeMap, VecDeque};
+
+use super::compat::{self, Capability};
+use super::{MAX_PENDING, MAX_TTL, MAX_WAIT, from_millis, millis};
+use crate::time::Instant;
+
+/// The retransmission interval while a client is waiting. It bounds how long a holder needs to recover from an outage.
+const RETRANSMIT: Duration = Duration::from_millis(200);
+
+/// The retransmission interval of a release whose client has given up.
+const RETRANSMIT_DETACHED: Duration = Duration::from_secs(1);
+
+/// A client's request for the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockCommand {
+    pub lock: LockName,
+    pub attempt: u64,
+    /// For a renewal: the term that the client knew of while it still held the lock. If the leader's term differs, the
+    /// client is told so and has to confirm that it still holds the lock.
+    pub term: Option<u64>,
+    pub op: LockOp,
+    /// How long to keep trying to reach a leader, in addition to the time that the operation may wait there.
+    pub timeout: Duration,
+}
+
+/// The leader that requests are sent to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub leader: NodeId,
+    pub term: u64,
+    /// `None` until its release is known.
+    pub capability: Option<Capability>,
+    /// Whether it is known to lead. If not, it is the last leader that this node heard of, and is tried all the same:
+    /// after an outage of this node's link, that is quicker than waiting to hear of it again.
+    pub is_current: bool,
+}
+
+/// What the node has to do for its requests. Commands are identified by their numbers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    Send(LockRequest),
+    SendLegacy(LockClaim),
+    /// Find out which release the leader runs.
+    Probe,
+    /// Reply to a command; without a result if the leader's term is not the one that it named.
+    Reply {
+        number: u64,
+        term: u64,
+        result: Option<LockResult>,
+    },
+    /// Fail a command that the leader's release does not support.
+    Unsupported {
+        number: u64,
+        leader: NodeId,
+    },
+    TimedOut {
+        number: u64,
+    },
+}
+
+#[derive(Clone, Debug)]
+struct Pending {
+    command: LockCommand,
+    received: Instant,
+    /// When the client is told that no leader answered; `None` once that has happened. Only a release outlives it.
+    reply_by: Option<Instant>,
+    /// [`Instant::NEVER`] while it is queued at the leader.
+    send_at: Instant,
+}
+
+/// The outstanding lock requests of one node.
+#[derive(Clone, Debug)]
+pub struct Requests {
+    /// Added to a command's number to form the ID of its request, so that no response to an earlier process matches.
+    first_id: u64,
+    pending: BTreeMap<u64, Pending>,
+    target: Option<Target>,
+    /// Nothing is due before this.
+    deadline: Instant,
+    actions: VecDeque<Action>,
+}
+
+impl Requests {
+    /// Creates the requests of the process `nonce`.
+    #[must_use]
+    pub const fn new(nonce: u64) -> Self {
+        Self {
+            first_id: nonce,
+            pending: BTreeMap::new(),
+            target: None,
+            deadline: Instant::NEVER,
+            actions: VecDeque::new(),
+        }
+    }
+
+    pub fn poll_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// Returns when [`Requests::tick`] is due.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        Some(self.deadline).filter(|_| !self.pending.is_empty())
+    }
+
+    /// Accepts a command. Returns `false` if too many are outstanding.
+    pub fn submit(&mut self, now: Instant, number: u64, command: LockCommand) -> bool {
+        self.supersede(&command);
+        if self.pending.len() >= MAX_PENDING {
+            return false;
+        }
+        let wait = match command.op {
+            LockOp::Acquire { wait_ms, .. } | LockOp::Watch { wait_ms, .. } => {
+                from_millis(wait_ms).min(MAX_WAIT)
+            }
+            _ => Duration::ZERO,
+        };
+        let reply_by = Some(now + wait + command.timeout);
+        self.pending.insert(number, Pending { command, received: now, reply_by, send_at: now });
+        self.deadline = now;
+        true
+    }
+
+    /// Drops the requests of the same attempt that `command` makes obsolete.
+    fn supersede(&mut self, command: &LockCommand) {
+        if !matches!(command.op, LockOp::Acquire { .. } | LockOp::Release { .. } | LockOp::Withdraw)
+        {
+            return;
+        }
+        let term = self.target.map_or(0, |target| target.term);
+        self.pending.retain(|&number, earlier| {
+            let is_same =
+                (earlier.command.lock, earlier.command.attempt) == (command.lock, command.attempt);
+            let is_obsolete = is_same
+                && match (earlier.command.op, command.op) {
+                    (LockOp::Acquire { .. }, LockOp::Release { .. } | LockOp::Withdraw) => true,
+                    (LockOp::Renew { report: None, .. }, LockOp::Release { .. }) => true,
+                    (LockOp::Release { report }, LockOp::Release { report: later }) => {
+                        earlier.reply_by.is_none() && (report.is_none() || later.is_some())
+                    }
+                    // Clients of 0.2.0 may reuse an attempt, and must not lose the lock to their own release.
+                    (LockOp::Release { .. }, LockOp::Acquire { .. }) => true,
+                    _ => false,
+                };
+            if is_obsolete && earlier.reply_by.is_some() {
+                self.actions.push_back(Action::Reply {
+                    number,
+                    term,
+                    result: Some(LockResult::Free),
+                });
+            }
+            !is_obsolete
+        });
+    }
+
+    /// Handles the response to the request `id`.
+    pub fn on_response(&mut self, term: u64, id: u64, result: LockResult) {
+        let number = id.wrapping_sub(self.first_id);
+        if result == LockResult::Queued {
+            // An earlier leader's queue is gone.
+            if let Some(pending) = self.pending.get_mut(&number)
+                && self.target.is_some_and(|target| target.term <= term)
+            {
+                pending.send_at = Instant::NEVER;
+            }
+        } else if self.pending.remove(&number).is_some_and(|pending| pending.reply_by.is_some()) {
+            self.actions.push_back(Action::Reply { number, term, result: Some(result) });
+        }
+    }
+
+    /// Handles the reply of a 0.2.0 `leader` to the request `id`.
+    pub fn on_legacy_reply(&mut self, leader: NodeId, term: u64, id: u64, state: LockState) {
+        if let Some(pending) = self.pending.get(&id.wrapping_sub(self.first_id)) {
+            let result = compat::result_from_state(state, &pending.command.op, leader);
+            self.on_response(term, id, result);
+        }
+    }
+
+    /// Sends what is due to `target`, and fails the commands that have timed out.
+    pub fn tick(&mut self, now: Instant, target: Option<Target>) {
+        // A leader that was out of reach may have pushed a response in vain, and a new one has an empty queue.
+        let resend = target != self.target && target.is_some_and(|target| target.is_current);
+        self.target = target;
+        if !resend && now < self.deadline {
+            return;
+        }
+        let (first_id, actions) = (self.first_id, &mut self.actions);
+        let mut deadline = Instant::NEVER;
+        self.pending.retain(|&number, pending| {
+            if pending.reply_by.take_if(|reply_by| *reply_by <= now).is_some() {
+                actions.push_back(Action::TimedOut { number });
+            }
+            // An unreported run would be repeated, and an unreleased lock would stay blocked for its TTL.
+            let is_release = matches!(pending.command.op, LockOp::Release { .. });
+            if pending.reply_by.is_none() && !(is_release && now < pending.received + MAX_TTL) {
+                return false;
+            }
+            if resend || pending.send_at <= now {
+                pending.send_at =
+                    now + if pending.reply_by.is_some() { RETRANSMIT } else { RETRANSMIT_DETACHED };
+                let action =
+                    target.and_then(|target| pending.transmit(now, number, first_id, target));
+                let is_final =
+                    matches!(action, Some(Action::Reply { .. } | Action::Unsupported { .. }));
+                actions.extend(
+                    action.filter(|action| {
+                        *action != Action::Probe || actions.back() != Some(action)
+                    }),
+                );
+                if is_final {
+                    return false;
+                }
+            }
+            deadline =
+                deadline.min(pending.send_at).min(pending.reply_by.unwrap_or(Instant::NEVER));
+            true
+        });
+        self.deadline = deadline;
+    }
+}
+
+impl Pending {
+    fn transmit(
+        &mut self,
+        now: Instant,
+        number: u64,
+        first_id: u64,
+        target: Target,
+    ) -> Option<Action> {
+        let Target { leader, term, capability, is_current } = target;
+        let LockCommand { lock, attempt, op, .. } = self.command;
+        if self.command.term.is_some_and(|named| named != term) {
+            return is_current.then_some(Action::Reply { number, term, result: None });
+        }
+        let age_ms = millis(now.since(self.received));
+        let request =
+            LockRequest { term, id: first_id.wrapping_add(number), age_ms, lock, attempt, op };
+        let claim = match capability {
+            None => return Some(Action::Probe),
+            Some(Capability::Table) => return Some(Action::Send(request)),
+            Some(Capability::InMemory) => compat::claim_from_request(&request),
+            Some(Capability::NoLocks) => None,
+        };
+        let Some(claim) = claim else {
+            return is_current.then_some(Action::Unsupported { number, leader });
+        };
+        // 0.2.0 does not acknowledge a claim that waits.
+        if let ringrift_wire::LockWish::Take { wait_ms, .. } = claim.wish {
+            self.send_at = self.send_at + from_millis(wait_ms);
+        }
+        Some(Action::SendLegacy(claim))
+    }
+}
