@@ -31,6 +31,7 @@ use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{info, warn};
 
+use crate::http::LockCall;
 use crate::net::encryption::Plaintext;
 use crate::net::encryption::keyring::{Keyring, KeyringError};
 use crate::net::transport::PeerTransport;
@@ -48,7 +49,7 @@ use ringrift_proto::node::{Command, Reply};
 /// The most answers of the storage thread that one turn handles.
 const WRITES_PER_TURN: usize = 64;
 
-/// The most commands, and the most resolved names, that one turn handles.
+/// The most commands, lock calls and resolved names, of each, that one turn handles.
 const COMMANDS_PER_TURN: usize = 16;
 
 /// Why a node ended that was not told to.
@@ -114,7 +115,10 @@ impl From<store::StoreError> for Error {
 pub struct Sources {
     /// Answers of the storage thread.
     pub writes: mpsc::Receiver<WriteResult>,
+    /// Whether each write of the lock table succeeded.
+    pub table_writes: mpsc::Receiver<bool>,
     pub commands: mpsc::Receiver<(Command, oneshot::Sender<Reply>)>,
+    pub lock_calls: mpsc::Receiver<LockCall>,
     /// Addresses of peers whose names were looked up.
     pub resolved: mpsc::Receiver<(NodeId, Vec<SocketAddr>)>,
     /// Key rings that were read again.
@@ -136,7 +140,9 @@ enum Wakeup {
     Deadline,
     Datagram,
     Written(WriteResult),
+    TableWritten(bool),
     DiskProbed(DiskProbeResult),
+    LockCall(LockCall),
     Command((Command, oneshot::Sender<Reply>)),
     Resolved((NodeId, Vec<SocketAddr>)),
     Stop,
@@ -179,6 +185,8 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
         match wakeup {
             Wakeup::Deadline | Wakeup::Datagram => {}
             Wakeup::Written(result) => engine.on_written(result),
+            Wakeup::TableWritten(succeeded) => engine.on_table_written(succeeded),
+            Wakeup::LockCall(call) => engine.on_lock_call(call),
             Wakeup::DiskProbed(result) => engine.on_disk_probed(result),
             Wakeup::Command((command, reply)) => engine.on_command(command, Some(reply)),
             Wakeup::Resolved(found) => on_resolved(&mut engine, &mut receiver, found),
@@ -203,12 +211,15 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
         for (command, reply) in take(&mut sources.commands, COMMANDS_PER_TURN) {
             engine.on_command(command, Some(reply));
         }
+        for call in take(&mut sources.lock_calls, COMMANDS_PER_TURN) {
+            engine.on_lock_call(call);
+        }
         for found in take(&mut sources.resolved, COMMANDS_PER_TURN) {
             on_resolved(&mut engine, &mut receiver, found);
         }
         let more = receiver.receive(&mut engine, clock.now(), &mut batch);
         engine.on_datagrams(&mut batch);
-        if more {
+        if more || !sources.lock_calls.is_empty() {
             // Under a flood the socket is always readable: let the runtime look at timer and
             // signals.
             tokio::task::yield_now().await;
@@ -243,11 +254,15 @@ async fn wait(
         result = sources.writes.recv() => {
             result.map_or_else(|| ended("storage"), Wakeup::Written)
         }
+        succeeded = sources.table_writes.recv() => {
+            succeeded.map_or_else(|| ended("lock table"), Wakeup::TableWritten)
+        }
         command = sources.commands.recv() => {
             command.map_or_else(|| ended("HTTP"), Wakeup::Command)
         }
         Some(found) = sources.resolved.recv() => Wakeup::Resolved(found),
         Some(keys) = sources.keyrings.recv() => Wakeup::KeysReloaded(keys),
+        Some(call) = sources.lock_calls.recv() => Wakeup::LockCall(call),
         ready = receiver.readable() => match ready {
             Ok(()) => Wakeup::Datagram,
             Err(error) => Wakeup::Failed(Error::Descriptor(error)),

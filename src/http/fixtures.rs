@@ -35,6 +35,7 @@ pub(super) fn info_of(status: &Status) -> NodeInfo {
         warnings: vec!["gossip is not sealed".to_owned()],
         keys: Default::default(),
         unhealthy: Default::default(),
+        lock_table_error: Default::default(),
         unreadable: Default::default(),
         command_keys: Default::default(),
         token: None,

@@ -36,7 +36,7 @@
 //! | `node_info`, `host_metrics`, `work`, `shadow` | what `/status` and `/health` say of this node, its machine, its work, and the process that it replaces |
 //! | `problems`, `advice` | what an operator should know and can do, the same everywhere |
 //! | `operator`, `voters` | what an operator can do by POST |
-//! | `locks`, `known_locks` | named locks, and who holds them |
+//! | `locks` | locks and jobs |
 //! | `exchange` | one request to another node, and its answer |
 //! | `errands` | commands that are passed on to another node |
 //! | `invitation`, `admission` | how a machine with a token gets the file and the keys |
@@ -73,7 +73,6 @@ pub(crate) mod fixtures;
 mod guard;
 mod host_metrics;
 pub mod invitation;
-mod known_locks;
 mod leader_wait;
 mod locks;
 mod members;
@@ -112,7 +111,7 @@ pub use advice::{IS_DEMO, start_command};
 pub use errands::{Connecting, Dialer, Errands, Random, key_of};
 pub use exchange::{exchange, in_words, send};
 pub use feed::{EventReceiver, Feed, feed};
-pub use known_locks::KnownLocks;
+pub use locks::{KnownLocks, LockCall};
 pub use node_info::{NodeInfo, UnreadablePeers, plaintext_warning};
 pub use problems::problem_codes;
 pub use route::routes;
@@ -144,6 +143,8 @@ pub struct Shared {
     pub info: Arc<NodeInfo>,
     /// The queue to the node; a full one is answered with 503.
     pub commands: mpsc::Sender<Request>,
+    /// The queue to the node's lock service; senders wait for room.
+    pub lock_calls: mpsc::Sender<LockCall>,
     /// The queue to the task that reads the key ring.
     pub reloads: mpsc::Sender<ReloadRequest>,
     /// Connections that carry datagrams.

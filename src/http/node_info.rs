@@ -31,6 +31,8 @@ pub struct NodeInfo {
     pub work: ArcSwap<WorkStatus>,
     /// Why this node is not fit to lead, replaced by the driver; `None` if it is.
     pub unhealthy: ArcSwapOption<String>,
+    /// Why the lock table cannot be written; `None` while it can.
+    pub lock_table_error: ArcSwapOption<String>,
     /// The process that watches this one; `None` without a supervisor.
     pub supervisor_pid: Option<u32>,
     /// What an operator should know about this start, one sentence each.

@@ -158,7 +158,7 @@ pub(super) async fn serve(
     let _ = socket2::SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER);
     let limits = server.limits;
     let addrs = ConnAddrs { peer, local, shares_localhost: false };
-    let (progress, mut progresses) = watch::channel(());
+    let (progress, mut progresses) = watch::channel(Duration::ZERO);
     let client = Arc::new(Client { addrs, slot, progress, accepts });
     let service = service_fn(move |request| {
         client.made_progress();
@@ -175,6 +175,7 @@ pub(super) async fn serve(
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
     loop {
+        let limit = limits.exchange + *progresses.borrow_and_update();
         tokio::select! {
             end = &mut connection => {
                 if let Err(error) = end {
@@ -182,7 +183,7 @@ pub(super) async fn serve(
                 }
                 return;
             }
-            progress = timeout(limits.exchange, progresses.changed()) => {
+            progress = timeout(limit, progresses.changed()) => {
                 if progress.is_err() {
                     debug!(%peer, "connection too slow");
                     return;
@@ -197,7 +198,8 @@ pub(super) async fn serve(
 pub(super) struct Client {
     addrs: ConnAddrs,
     slot: ConnectionSlot,
-    progress: watch::Sender<()>,
+    /// How long the current request may take beyond [`Limits::exchange`].
+    progress: watch::Sender<Duration>,
     accepts: bool,
 }
 
@@ -208,7 +210,12 @@ impl Client {
 
     /// Begins the time anew within which it must take something or ask again.
     pub(super) fn made_progress(&self) {
-        self.progress.send_replace(());
+        self.allow(Duration::ZERO);
+    }
+
+    /// Restarts the exchange timeout, and extends it for a request that may wait this long.
+    pub(super) fn allow(&self, wait: Duration) {
+        self.progress.send_replace(wait);
     }
 }
 
@@ -323,7 +330,7 @@ impl Server {
         client.slot.set_busy();
         let (path, body) = (parts.uri.path(), body?);
         match action {
-            Action::Lock => return self.lock(path, &body).await,
+            Action::Lock => return self.lock(path, &body, client).await,
             Action::Forwarded => return Ok(self.take_forwarded(&body).await),
             Action::Join => return self.admit(&body, client.addrs.peer.ip()).await,
             Action::Trigger | Action::Command(_) | Action::ReloadKeys => {}

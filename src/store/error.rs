@@ -38,6 +38,8 @@ pub enum StoreError {
     },
     /// A later version of this program wrote it.
     Newer { path: PathBuf, version: u32 },
+    /// A later release wrote the lock table.
+    NewerTable { path: PathBuf, version: u32 },
 }
 
 impl fmt::Display for StoreError {
@@ -88,6 +90,12 @@ impl fmt::Display for StoreError {
                 "the vote store {} was written by a later version of this program (format \
                  {version}): upgrade this node. To go on without its votes, move the file away: the \
                  leader then takes this node in as a new voter",
+                path.display()
+            ),
+            Self::NewerTable { path, version } => write!(
+                f,
+                "the lock table {} was written by a later release (format {version}): upgrade this \
+                 node, or move the file away and the leader will send a new copy",
                 path.display()
             ),
         }

@@ -12,10 +12,11 @@
 //! | `promise.rs` | the same-boot file |
 //! | `in_place.rs` | lets votes be written on a full disk |
 //! | `worker.rs` | the thread that writes |
+//! | `table/` | the lock table, which has a file and a thread of its own |
 //! | `disk_probe.rs` | tries a write now and then, to find a broken disk early |
 //! | `fields.rs`, `error.rs` | numbers and names in fixed places; errors with advice |
 //!
-//! In its directory are `votes`; `lock`, which is held while the process lives and contains its id
+//! In its directory are `votes`; `locks`; `lock`, which is held while the process lives and contains its id
 //! until it ends cleanly; and `check`, which the disk probe writes. The same-boot file is in a
 //! directory that need not survive a reboot.
 //!
@@ -38,6 +39,7 @@ mod first_release;
 mod in_place;
 mod promise;
 mod slot;
+pub mod table;
 pub mod worker;
 
 use core::fmt;
@@ -98,6 +100,8 @@ pub struct OpenedStore {
     /// The store, ready to write.
     pub store: Store,
     pub boot: Boot,
+    /// The previous start, by whichever release; `None` if the store is new.
+    pub previous_boot: Option<Boot>,
     /// The votes and promises of the process before.
     pub restored: Restored,
     /// The starts of this node after a crash, this one included.
@@ -199,7 +203,8 @@ pub fn open(
     if found.as_ref().is_some_and(|found| found.slot.owner != owner) {
         return Err(StoreError::WrongNode { path, node: start.node });
     }
-    let stored = found.as_ref().map_or(0, |found| found.slot.boot.sequence);
+    let previous_boot = found.as_ref().map(|found| found.slot.boot);
+    let stored = previous_boot.map_or(0, |boot| boot.sequence);
     let boot =
         Boot { sequence: start.unix_seconds.max(stored.saturating_add(1)), nonce: start.nonce };
     let promise_file = promise_path.zip(start.boot_clock);
@@ -246,7 +251,7 @@ pub fn open(
     let restored = Restored { store: newest.store, record: newest.record, promise, may_release };
     let location = StoreLocation { path, file: place };
     let store = Store { slots, promise: promise_file, location, _lock: lock };
-    Ok(OpenedStore { store, boot, restored, unclean_starts: newest.unclean })
+    Ok(OpenedStore { store, boot, previous_boot, restored, unclean_starts: newest.unclean })
 }
 
 /// The content of `votes`.
@@ -338,7 +343,7 @@ fn create(
     Ok((Slots::new(file, 0, slot), place))
 }
 
-/// An empty file for votes.
+/// Creates an empty file that can be overwritten on a full disk.
 fn create_file(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(path)?;

@@ -7,7 +7,7 @@
 //! 2. An event is at most [`MAX_FIELDS_BYTES`] long as JSON.
 //! 3. Text that a peer supplied is a field, never the words of a line.
 
-use ringrift_wire::NodeId;
+use ringrift_wire::{JobKey, NodeId, Outcome};
 use serde_json::{Map, Value, json};
 use tracing::Level;
 
@@ -281,21 +281,44 @@ events! {
             { address = address.to_string() }
             says format_args!("the process at {address} has the name of this node: this one stops");
     }
-    lock_taken: "this leader has lent a lock" {
-        Event::Lock(LockEvent::Taken { lock, holder, token }) =>
+    lock_taken: "this leader has granted a lock" {
+        Event::Lock(LockEvent::Acquired { lock, holder, token }) =>
             LOCKS INFO "lock taken"
             { lock = lock.as_str(), holder = holder.as_str(), token = token }
             says format_args!("{holder} holds the lock {lock}");
     }
-    lock_ended: "a lock is free again; `cause` is `ended`, or `lost` if its holder has not said so" {
-        Event::Lock(LockEvent::Ended { lock, holder, token, is_lost: false }) =>
+    lock_ended: "a lock is free again; `cause` is `ended`, or `lost` if it expired without a release" {
+        Event::Lock(LockEvent::Released { lock, holder, token }) =>
             LOCKS INFO "lock ended"
             { lock = lock.as_str(), holder = holder.as_str(), token = token, cause = "ended" }
             says format_args!("{holder} no longer holds the lock {lock}");
-        Event::Lock(LockEvent::Ended { lock, holder, token, is_lost: true }) =>
+        Event::Lock(LockEvent::Expired { lock, holder, token }) =>
             LOCKS WARN "lock lost"
             { lock = lock.as_str(), holder = holder.as_str(), token = token, cause = "lost" }
             says format_args!("{holder} was lost while it held the lock {lock}");
+    }
+    job_started: "this leader has let `holder` run a job" {
+        Event::Lock(LockEvent::JobStarted { job, node: holder, token }) =>
+            LOCKS INFO "job started"
+            { job = job.lock.as_str(), user = job.user.as_str(), holder = holder.as_str(), token = token }
+            says format_args!("job {} started on {holder}", job.lock);
+    }
+    job_ended: "a run has ended as `finished`, `interrupted`, `not_started` or `lost`; a lost run ends again if its report arrives late" {
+        Event::Lock(LockEvent::JobEnded { job, node: holder, token, outcome, exit_status, duration_ms })
+            if *outcome == Outcome::Finished && exit_status.unwrap_or(0) == 0 =>
+            LOCKS INFO "job ended" {
+                job = job.lock.as_str(), user = job.user.as_str(), holder = holder.as_str(), token = token,
+                outcome = outcome.as_str(), exit_status = exit_status,
+                duration_seconds = duration_ms.map(|ms| ms as f64 / 1e3)
+            }
+            says job_ended(*job, *holder, *outcome, *exit_status);
+        Event::Lock(LockEvent::JobEnded { job, node: holder, token, outcome, exit_status, duration_ms }) =>
+            LOCKS WARN "job ended" {
+                job = job.lock.as_str(), user = job.user.as_str(), holder = holder.as_str(), token = token,
+                outcome = outcome.as_str(), exit_status = exit_status,
+                duration_seconds = duration_ms.map(|ms| ms as f64 / 1e3)
+            }
+            says job_ended(*job, *holder, *outcome, *exit_status);
     }
     foreign_address: "a message in that voter's name came from an unknown address" {
         Event::ForeignAddress { voter } =>
@@ -314,6 +337,19 @@ pub fn kinds() -> impl Iterator<Item = &'static EventKind> {
 #[must_use]
 pub const fn is_told(event: &Event) -> bool {
     !matches!(event, Event::Election(Elect::VoteRefused { .. }))
+}
+
+fn job_ended(job: JobKey, node: NodeId, outcome: Outcome, exit_status: Option<u8>) -> String {
+    let name = job.lock;
+    match (outcome, exit_status) {
+        (Outcome::Finished, Some(status @ 1..)) => {
+            format!("job {name} failed on {node} with exit status {status}")
+        }
+        (Outcome::Finished | Outcome::Running, _) => format!("job {name} finished on {node}"),
+        (Outcome::Interrupted, _) => format!("job {name} was interrupted on {node}"),
+        (Outcome::NotStarted, _) => format!("job {name} could not start on {node}"),
+        (Outcome::Lost, _) => format!("job {name} was lost on {node}: its lock expired"),
+    }
 }
 
 fn new_voters(voters: usize, joined: Option<NodeId>, left: Option<NodeId>) -> String {
@@ -339,7 +375,12 @@ mod tests {
 
     /// `MemberJoined` of `Member(MemberJoined { .. })`, in snake case.
     fn type_name(event: &Event) -> String {
-        let text = format!("{event:?}").replace("Lock(", "Lock");
+        // Lock events keep the names under which they were released.
+        let text = format!("{event:?}")
+            .replace("Lock(Acquired", "LockTaken")
+            .replace("Lock(Released", "LockEnded")
+            .replace("Lock(Expired", "LockEnded")
+            .replace("Lock(", "");
         let inner = text.trim_start_matches("Member(").trim_start_matches("Election(");
         let name: String = inner.chars().take_while(|it| it.is_ascii_alphanumeric()).collect();
         let mut snake = String::new();

@@ -2,7 +2,7 @@
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
-use ringrift_wire::{Boot, Eligibility, NodeId, Priority, Voter, VoterSet, VoterSetId};
+use ringrift_wire::{Boot, Eligibility, Grant, NodeId, Priority, Ttl, Voter, VoterSet, VoterSetId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -130,14 +130,17 @@ fn status(node: &str) -> Status {
         members: started.members.into_iter().map(heard).collect(),
         locks: vec![LockStatus {
             lock: "nightly".parse().unwrap(),
-            loan: ringrift_proto::locks::Loan {
-                by: id(VOTERS[1]),
+            grant: Grant {
+                node: id(VOTERS[1]),
                 attempt: 1,
                 token: 5,
-                began: ago(9),
-                until: ago(0),
-                is_done: false,
+                ttl: Ttl::Fixed { ms: 15_000 },
+                bound_ms: 15_000,
+                is_short: false,
             },
+            since: ago(9),
+            expires: ago(0),
+            is_done: false,
             waiting: Vec::new(),
         }],
         ..started

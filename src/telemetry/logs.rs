@@ -136,7 +136,7 @@ pub(crate) mod tests {
     use ringrift_proto::locks::LockEvent;
     use ringrift_proto::membership;
     use ringrift_proto::node::Event;
-    use ringrift_wire::Refusal;
+    use ringrift_wire::{JobKey, Outcome, Refusal, UserName};
     use serde_json::Value;
     use std::sync::Mutex;
     use std::sync::mpsc::{Receiver, Sender, channel};
@@ -148,6 +148,18 @@ pub(crate) mod tests {
         let (a, b, cause) = (id("peer-1"), id("peer-2"), ElectionCause::NoLeader);
         let address = core::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let lock = "backup".parse().expect("a good name");
+        let job = JobKey { lock, user: UserName::ROOT };
+        let job_ended = |outcome, exit_status| {
+            let duration_ms = Some(1_500);
+            Event::Lock(LockEvent::JobEnded {
+                job,
+                node: a,
+                token: 3,
+                outcome,
+                exit_status,
+                duration_ms,
+            })
+        };
         let lost = |cause| Event::Election(Elect::LeadershipLost { term: 3, cause });
         vec![
             (Event::Member(Member::MemberJoined { member: a, address }), "INFO"),
@@ -211,9 +223,13 @@ pub(crate) mod tests {
                 "INFO",
             ),
             (Event::ForeignAddress { voter: a }, "WARN"),
-            (Event::Lock(LockEvent::Taken { lock, holder: a, token: 3 }), "INFO"),
-            (Event::Lock(LockEvent::Ended { lock, holder: a, token: 3, is_lost: false }), "INFO"),
-            (Event::Lock(LockEvent::Ended { lock, holder: a, token: 3, is_lost: true }), "WARN"),
+            (Event::Lock(LockEvent::Acquired { lock, holder: a, token: 3 }), "INFO"),
+            (Event::Lock(LockEvent::Released { lock, holder: a, token: 3 }), "INFO"),
+            (Event::Lock(LockEvent::Expired { lock, holder: a, token: 3 }), "WARN"),
+            (Event::Lock(LockEvent::JobStarted { job, node: a, token: 3 }), "INFO"),
+            (job_ended(Outcome::Finished, Some(0)), "INFO"),
+            (job_ended(Outcome::Finished, Some(1)), "WARN"),
+            (job_ended(Outcome::NotStarted, None), "WARN"),
             (
                 Event::Election(Elect::TransferEnded {
                     term: 3,

@@ -182,6 +182,10 @@ impl Net {
                     let now = self.now;
                     self.processes[number].node.handle_input(now, Input::Persisted(done));
                 }
+                Output::StoreTable(_) => {
+                    let (now, stored) = (self.now, Input::TableStored { succeeded: true });
+                    self.processes[number].node.handle_input(now, stored);
+                }
                 Output::Send { to, message } => self.carry(number, to, message),
                 Output::Notify(event) => {
                     let now = self.now;

@@ -2,16 +2,11 @@
 
 use ringrift_wire::{Kind, Message};
 
-use ringrift_proto::node::{Event, Output, Reply};
+use ringrift_proto::node::{Event, Output};
 
 /// Whether leases and votes wait for this kind of message.
 pub(super) const fn is_election(kind: Kind) -> bool {
-    !kind.is_gossip() && !matches!(kind, Kind::Reachability | Kind::LockClaim | Kind::LockReply)
-}
-
-/// Whether a client that gets this reply looks for its effect in the status. Locks are renewed all the time.
-pub(super) const fn shows_reply(output: &Output) -> bool {
-    matches!(output, Output::Reply { reply, .. } if !matches!(reply, Reply::Lock { .. }))
+    !kind.is_gossip() && !kind.is_lock() && !matches!(kind, Kind::Reachability)
 }
 
 /// Whether the new status has to be published before this output: it says who leads, or lets
@@ -23,6 +18,7 @@ pub(super) const fn changes_leadership(output: &Output) -> bool {
         Output::Notify(Event::Member(_) | Event::Lock(_) | Event::ForeignAddress { .. }) => false,
         Output::Send { message: Message::Release(_), .. } => true,
         Output::Persist { .. }
+        | Output::StoreTable(_)
         | Output::Send { .. }
         | Output::EndWork { .. }
         | Output::Reply { .. } => false,

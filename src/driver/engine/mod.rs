@@ -22,13 +22,15 @@
 //!
 //! 1. Outputs are taken after every input, and carried out in their order.
 //! 2. The status is published before the outputs of an input that changes who leads, and before a
-//!    reply: the status that a client reads next shows what was done.
+//!    reply: the status that a client reads next shows what was done. Lock commands are too frequent
+//!    for that, so readers of the lock table wait for the next status instead.
 //! 3. Other changes are seen within [`PUBLISH_EVERY`], or 50 times what taking a status costs if
 //!    that is longer, but before the lease in the last status ends. The last change is always seen.
 //! 4. Events are told in their order, without waiting, and the published status says how many of
 //!    them it includes.
 //! 5. Queues are bounded: a write for which the storage thread has no room is answered as failed, a
-//!    command beyond [`MAX_COMMANDS`] is refused.
+//!    command beyond [`MAX_COMMANDS`] is refused. Lock commands do not count towards that limit: the
+//!    node bounds them itself, and answers each within its timeout.
 
 mod clock_steps;
 mod disk_watchdog;
@@ -70,11 +72,12 @@ use clock_steps::ClockReading;
 use disk_watchdog::DiskWatchdog;
 pub use disk_watchdog::STORE_PATIENCE;
 use fitness::Fitness;
-use kinds::{changes_leadership, is_election, shows_reply};
+use kinds::{changes_leadership, is_election};
 use leaderless::Leaderless;
 pub use protocol::Protocol;
 pub use publish::PUBLISH_EVERY;
 use publish::PublishSchedule;
+use ringrift_proto::locks::TableWrite;
 use ringrift_proto::membership;
 use ringrift_proto::node::{
     Command, Event, Input, LastWill, Output, Persisted, Refused, Reply, Status,
@@ -112,6 +115,8 @@ pub struct Handles {
     pub info: Arc<http::NodeInfo>,
     /// The queue of the storage thread.
     pub storage: SyncSender<WriteRequest>,
+    /// The queue of the thread that writes the lock table.
+    pub table_storage: SyncSender<TableWrite>,
     /// The names of peers that are looked up.
     pub names: PeerNames,
     /// The stream of `GET /events`.
@@ -129,10 +134,12 @@ pub struct Engine<M, S, C> {
     buffer: [u8; MAX_DATAGRAM],
     /// Who waits for the reply to a command, by its number.
     replies: BTreeMap<u64, oneshot::Sender<Reply>>,
+    /// The same for lock commands.
+    lock_replies: BTreeMap<u64, oneshot::Sender<Reply>>,
     next_command: u64,
     /// Writes that found the queue full, to be answered as failed.
     failed_writes: VecDeque<Persisted>,
-    /// How many writes the storage thread has not answered.
+    /// How many writes the storage threads have not answered.
     pending_writes: usize,
     /// The hooks and the command that run while this node leads; `None` on a node without any.
     work: Option<Work>,
@@ -175,6 +182,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             encryption,
             buffer: [0; MAX_DATAGRAM],
             replies: BTreeMap::new(),
+            lock_replies: BTreeMap::new(),
             next_command: 0,
             failed_writes: VecDeque::new(),
             pending_writes: 0,
@@ -308,9 +316,30 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             }
             self.replies.insert(self.next_command, reply);
         }
+        self.submit(command);
+    }
+
+    /// Handles a call to the lock service.
+    pub fn on_lock_call(&mut self, call: http::LockCall) {
+        match call {
+            http::LockCall::Command(command, reply) => {
+                self.lock_replies.insert(self.next_command, reply);
+                self.submit(Command::Lock(command));
+            }
+            http::LockCall::Refresh(done) => self.publishing.notify_when_current(done),
+        }
+    }
+
+    fn submit(&mut self, command: Command) {
         let number = self.next_command;
         self.next_command += 1;
         self.handle(Input::Command { number, command });
+    }
+
+    /// Handles the completion of a write of the lock table.
+    pub fn on_table_written(&mut self, succeeded: bool) {
+        self.pending_writes = self.pending_writes.saturating_sub(1);
+        self.handle(Input::TableStored { succeeded });
     }
 
     /// Tells the protocol which addresses the name of a peer has.
@@ -368,6 +397,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.node.handle_input(now, input);
         let outputs: Vec<Output> = core::iter::from_fn(|| self.node.poll_output()).collect();
         self.publishing.is_dirty = true;
+        let shows_reply = |output: &Output| matches!(output, Output::Reply { number, .. } if !self.lock_replies.contains_key(number));
         if outputs.iter().any(|it| changes_leadership(it) || shows_reply(it)) {
             let told = |it: &&Output| matches!(it, Output::Notify(event) if is_told(event));
             self.publish(now, outputs.iter().filter(told).count() as u64);
@@ -396,6 +426,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                     }
                 }
             }
+            // The queue has room, because the node waits for each write. The loop notices if the thread has ended.
+            Output::StoreTable(write) => {
+                self.pending_writes +=
+                    usize::from(self.handles.table_storage.try_send(write).is_ok());
+            }
             Output::Send { to, message } => self.send(to, message),
             Output::Notify(event) => {
                 self.handles.metrics.record(&event, now);
@@ -406,7 +441,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 }
             }
             Output::Reply { number, reply } => {
-                if let Some(waiting) = self.replies.remove(&number) {
+                let waiting = self.lock_replies.remove(&number);
+                if let Some(waiting) = waiting.or_else(|| self.replies.remove(&number)) {
                     // A client that has gone away needs no reply.
                     let _ = waiting.send(reply);
                 }

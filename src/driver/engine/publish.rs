@@ -5,6 +5,7 @@
 
 use core::time::Duration;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 use super::{DatagramSink, Engine, Protocol};
 use crate::system::clock::Clock;
@@ -25,11 +26,22 @@ pub(super) struct PublishSchedule {
     next: Instant,
     /// What taking a status costs, as far as the last ones agree.
     pub(super) cost: Duration,
+    /// Readers that are waiting for the next status.
+    readers: Vec<oneshot::Sender<()>>,
 }
 
 impl PublishSchedule {
     pub(super) const fn new() -> Self {
-        Self { is_dirty: true, next: Instant::ZERO, cost: Duration::ZERO }
+        Self { is_dirty: true, next: Instant::ZERO, cost: Duration::ZERO, readers: Vec::new() }
+    }
+
+    /// Signals `done` once the published status shows the node's current state.
+    pub(super) fn notify_when_current(&mut self, done: oneshot::Sender<()>) {
+        if self.is_dirty {
+            self.readers.push(done);
+        } else {
+            let _ = done.send(());
+        }
     }
 
     /// When the next status has to be taken; `None` while nothing has changed.
@@ -46,6 +58,9 @@ impl PublishSchedule {
         self.cost = done.since(began).min((self.cost * 2).max(LEAST_COST));
         self.next = done + (self.cost * 50).min(valid).max(PUBLISH_EVERY);
         self.is_dirty = false;
+        for reader in self.readers.drain(..) {
+            let _ = reader.send(());
+        }
     }
 }
 

@@ -135,7 +135,8 @@ pub(super) fn bench(room: usize) -> Bench {
     let (events, _tap) = http::feed();
     let (metrics, names) = (Arc::new(metrics), PeerNames::default());
     let info = Arc::new(http::fixtures::info());
-    let outside = Handles { status, metrics, info, storage, names, events };
+    let table_storage = sync_channel(1).0;
+    let outside = Handles { status, metrics, info, storage, table_storage, names, events };
     let supervisor = SupervisorLink::new(UnixStream::pair().unwrap().0).unwrap();
     let clocks = Arc::clone(&clock);
     let engine = Engine::new(

@@ -4,12 +4,12 @@ mod events;
 
 use super::*;
 use crate::http::fixtures::{info, wall};
-use crate::http::{Dialer, Feed, feed};
+use crate::http::{Dialer, Feed, LockCall, feed};
 use crate::telemetry::Metrics;
 use crate::telemetry::fixtures::{self, NOW};
 use arc_swap::ArcSwap;
 use ringrift_client::api::GossipKeys;
-use ringrift_wire::{LockState, LockWish};
+use ringrift_wire::{LockOp, LockResult};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::time::Duration;
@@ -35,6 +35,7 @@ fn unlimited() -> Limits {
 struct Running {
     handle: Handle,
     commands: mpsc::Receiver<super::super::Request>,
+    lock_calls: mpsc::Receiver<LockCall>,
     reloading: mpsc::Receiver<super::super::ReloadRequest>,
     status: Arc<ArcSwap<ringrift_proto::node::Status>>,
     feed: Feed,
@@ -45,6 +46,7 @@ fn start(limits: Limits) -> Running {
     let metrics = Arc::new(Metrics::new(info.node, &info.config, None));
     let status = Arc::new(ArcSwap::from_pointee(fixtures::leader()));
     let (sender, commands) = mpsc::channel(1);
+    let (lock_sender, lock_calls) = mpsc::channel(1);
     let (reloads, reloading) = mpsc::channel(1);
     let shared = Shared {
         status: Arc::clone(&status),
@@ -53,6 +55,7 @@ fn start(limits: Limits) -> Running {
         metrics,
         info,
         commands: sender,
+        lock_calls: lock_sender,
         reloads,
         streams: mpsc::channel(1).0,
         connects: None,
@@ -65,7 +68,7 @@ fn start(limits: Limits) -> Running {
     let (feed, events) = feed();
     let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
     let handle = spawn(vec![listener], shared, events, limits).unwrap();
-    Running { handle, commands, reloading, status, feed }
+    Running { handle, commands, lock_calls, reloading, status, feed }
 }
 
 struct Client(net::TcpStream);
@@ -190,18 +193,18 @@ fn a_lock_moves_to_a_machine_that_has_to_ask_again() {
     let head =
         format!("POST /locks/x HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}", body.len());
     client.send(&format!("{head}\r\n\r\n{body}"));
-    let held = LockState::Held { by: "b".parse().unwrap(), token: 3, since_ms: 0 };
+    let held = LockResult::Held { by: "b".parse().unwrap(), token: 3, since_ms: 0, left_ms: 1 };
     let end = std::time::Instant::now() + PATIENCE;
-    for state in [held, LockState::Yours { token: 3, for_ms: 1_000 }] {
+    for result in [held, LockResult::Moving] {
         let (command, answer) = loop {
-            if let Ok(asked) = server.commands.try_recv() {
-                break asked;
+            if let Ok(LockCall::Command(command, answer)) = server.lock_calls.try_recv() {
+                break (command, answer);
             }
             assert!(std::time::Instant::now() < end, "the leader is not asked again");
             thread::yield_now();
         };
-        assert!(matches!(command, Command::Lock { wish: LockWish::Move { .. }, .. }));
-        answer.send(Reply::Lock { term: 7, state: Some(state) }).unwrap();
+        assert!(matches!(command.op, LockOp::Move { .. }));
+        answer.send(Reply::Lock { term: 7, result: Some(result) }).unwrap();
     }
     let (head, body) = client.receive();
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}{body}");

@@ -127,7 +127,7 @@ impl Metrics {
         use election::Event;
         let event = match event {
             node::Event::Election(event) => event,
-            node::Event::Lock(LockEvent::Taken { .. }) => return self.totals.locks_lent.add(1),
+            node::Event::Lock(LockEvent::Acquired { .. }) => return self.totals.locks_lent.add(1),
             _ => return,
         };
         match event {

@@ -62,7 +62,8 @@ fn host(config: &Config, number: u64) -> Host {
     let (events, _tap) = http::feed();
     let (metrics, names) = (Arc::new(metrics), PeerNames::default());
     let info = Arc::new(http::fixtures::info());
-    let outside = Handles { status, metrics, info, storage, names, events };
+    let table_storage = sync_channel(1).0;
+    let outside = Handles { status, metrics, info, storage, table_storage, names, events };
     let speaker = SenderId { id, boot, cluster_tag: CLUSTER };
     let supervisor = SupervisorLink::new(UnixStream::pair().unwrap().0).unwrap();
     let clocks = Arc::clone(&clock);

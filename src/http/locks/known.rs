@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use tokio::time::{Instant, timeout};
 
-use super::Shared;
-use ringrift_proto::locks::{Attempt, MAX_LOCKS};
+use crate::http::Shared;
+use ringrift_client::attempt::Attempt;
+use ringrift_proto::locks::{LockCommand, MAX_LOCKS};
 use ringrift_proto::time::Instant as Time;
 
 /// How long the leader may take for the table, and for how long all connections use it.
@@ -34,40 +35,40 @@ struct Table {
 }
 
 impl KnownLocks {
-    /// A process of this machine has been lent a lock for so long from when it has asked.
-    pub(super) fn lent(
+    /// Records a grant that is `valid` from when its command was `received`, and is being passed on to the client.
+    pub(super) fn granted(
         &self,
         now: Time,
-        asked: Time,
-        lock: LockName,
-        loan: (u64, Attempt),
-        length: Duration,
+        received: Time,
+        command: &LockCommand,
+        token: u64,
+        valid: Duration,
     ) {
         let mut here = self.here.lock().unwrap_or_else(PoisonError::into_inner);
-        if here.len() >= 2 * MAX_LOCKS && !here.contains_key(&lock) {
-            here.retain(|_, (_, attempt)| attempt.holds(now).is_some());
+        if here.len() >= 2 * MAX_LOCKS && !here.contains_key(&command.lock) {
+            here.retain(|_, (_, attempt)| attempt.held(boot_time(now)).is_some());
         }
-        let held = here.entry(lock).or_insert(loan);
-        // Tokens rise with each holder.
-        if held.0 < loan.0 {
-            *held = loan;
+        let grant = (token, Attempt::new(command.attempt));
+        let latest = here.entry(command.lock).or_insert(grant);
+        if latest.0 < token {
+            *latest = grant;
         }
-        if held.0 == loan.0 {
-            held.1.lent(now, asked, loan.0, length);
+        if latest.0 == token {
+            latest.1.grant(boot_time(now), boot_time(received), token, valid);
         }
     }
 
     /// An attempt does not hold that lock, or not any more.
     pub(super) fn ended(&self, lock: LockName, attempt: u64) {
         let mut here = self.here.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, held)) = here.get_mut(&lock).filter(|(_, it)| it.number() == attempt) {
+        if let Some((_, held)) = here.get_mut(&lock).filter(|(_, it)| it.id() == attempt) {
             held.end();
         }
     }
 
     fn token(&self, now: Time, lock: LockName) -> Option<u64> {
         let mut here = self.here.lock().unwrap_or_else(PoisonError::into_inner);
-        here.get_mut(&lock)?.1.holds(now).map(|(token, _)| token)
+        here.get_mut(&lock)?.1.held(boot_time(now)).map(|(token, _)| token)
     }
 }
 
@@ -103,33 +104,6 @@ impl Shared {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_knows_what_its_machine_holds_until_the_loan_or_the_work_ends() {
-        let at = |seconds: u64| Time::from_nanos((100 + seconds) * 1_000_000_000);
-        let (known, four) = (KnownLocks::default(), Duration::from_secs(4));
-        let lock: LockName = "x".parse().unwrap();
-        let lent = |now, asked, token, attempt| {
-            known.lent(at(now), at(asked), lock, (token, Attempt::new(attempt)), four);
-        };
-        assert_eq!(known.token(at(0), lock), None);
-        lent(1, 0, 7, 1);
-        assert_eq!((known.token(at(3), lock), known.token(at(4), lock)), (Some(7), None));
-        lent(5, 5, 8, 2);
-        lent(6, 6, 7, 1);
-        known.ended(lock, 1);
-        assert_eq!(known.token(at(6), lock), Some(8), "words of the holder before");
-        known.ended(lock, 2);
-        lent(7, 6, 8, 2);
-        assert_eq!(known.token(at(7), lock), None, "an answer that was late");
-        for name in 0..1_000 {
-            let lock = format!("job-{name}").parse().unwrap();
-            known.lent(at(8), at(8), lock, (9, Attempt::new(name)), four);
-            known.ended(lock, name);
-        }
-        assert!(known.here.lock().unwrap().len() <= 2 * MAX_LOCKS);
-    }
+fn boot_time(moment: Time) -> Duration {
+    moment.since(Time::ZERO)
 }

@@ -1,0 +1,224 @@
+//! Validates the body of `POST /locks/NAME` and translates it into a command.
+
+use core::time::Duration;
+use ringrift_client::api::ExtendedLockRequest;
+use ringrift_proto::locks::{DEFAULT_GRACE, LockCommand, MAX_ATTEMPT, MAX_TTL, MAX_WAIT, MIN_TTL};
+use ringrift_wire::{Invocation, LockName, LockOp, Outcome, Report, Ttl, UserName};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::DEFAULT_TIMEOUT;
+use crate::http::response::HttpResponse;
+
+/// The longest wait of a request without `timeout_seconds`, as in 0.2.0.
+const LEGACY_MAX_WAIT: Duration = Duration::from_secs(10);
+
+const MAX_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Translates the request of `user`, which arrived at `now`.
+///
+/// # Errors
+/// Returns a 400 response that names the invalid field.
+pub(super) fn command(
+    lock: LockName,
+    attempt: u64,
+    request: &ExtendedLockRequest,
+    user: UserName,
+    now: SystemTime,
+) -> Result<LockCommand, HttpResponse> {
+    let translate = || {
+        if attempt >= MAX_ATTEMPT {
+            return Err("`attempt` must be below 2^53".to_owned());
+        }
+        let timeout = duration("timeout_seconds", request.timeout_seconds)?;
+        let timeout = timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.min(MAX_TIMEOUT));
+        let op = operation(request, user, now)?;
+        let term = request.base.term.filter(|_| matches!(op, LockOp::Renew { .. }));
+        // The node checks the timeout before it sends anything.
+        Ok(LockCommand { lock, attempt, term, op, timeout: timeout.max(Duration::from_millis(50)) })
+    };
+    translate().map_err(HttpResponse::bad_request)
+}
+
+/// Returns how long a command may wait at the leader.
+pub(super) fn wait(command: &LockCommand) -> Duration {
+    match command.op {
+        LockOp::Acquire { wait_ms, .. } => Duration::from_millis(wait_ms.into()),
+        _ => Duration::ZERO,
+    }
+}
+
+fn operation(
+    request: &ExtendedLockRequest,
+    user: UserName,
+    now: SystemTime,
+) -> Result<LockOp, String> {
+    let base = &request.base;
+    if base.ended {
+        return Ok(LockOp::Release { report: report(request)? });
+    }
+    if let Some(token) = base.token {
+        if base.term.is_none() {
+            return Err("`token` requires the `term` of the previous response".to_owned());
+        }
+        let (ttl, worked_ms, report) = (ttl(request)?, worked_ms(request)?, report(request)?);
+        return Ok(LockOp::Renew { token, ttl, worked_ms, yields: false, report });
+    }
+    if request.outcome.is_some() || request.exit_status.is_some() {
+        return Err("`outcome` and `exit_status` require `token` or `ended`".to_owned());
+    }
+    if let Some(to) = &base.move_to {
+        return Ok(LockOp::Move { to: to.parse().map_err(|error| format!("`move_to`: {error}"))? });
+    }
+    let max_wait = if request.timeout_seconds.is_some() { MAX_WAIT } else { LEGACY_MAX_WAIT };
+    let wait = duration("wait_seconds", base.wait_seconds)?.unwrap_or_default().min(max_wait);
+    let waited = duration("waited_seconds", base.waited_seconds)?.unwrap_or_default();
+    let invoked = now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(waited);
+    Ok(LockOp::Acquire {
+        ttl: ttl(request)?.unwrap_or(Ttl::Auto { grace_ms: millis(DEFAULT_GRACE) }),
+        rank: base.rank,
+        waited_ms: long_millis(waited),
+        wait_ms: millis(wait),
+        job: invocation(request, user, invoked)?,
+    })
+}
+
+fn ttl(request: &ExtendedLockRequest) -> Result<Option<Ttl>, String> {
+    let (min, max) = (MIN_TTL.as_secs_f64(), MAX_TTL.as_secs_f64());
+    if let Some(seconds) = request.ttl_seconds.filter(|seconds| !(min..=max).contains(seconds)) {
+        return Err(format!("`ttl_seconds` must be between {min} and {max}, got {seconds}"));
+    }
+    let ttl = duration("ttl_seconds", request.ttl_seconds)?;
+    match (ttl, duration("grace_seconds", request.grace_seconds)?) {
+        (Some(ttl), Some(grace)) if grace >= ttl => {
+            Err("`grace_seconds` must be shorter than `ttl_seconds`".to_owned())
+        }
+        (Some(ttl), _) => Ok(Some(Ttl::Fixed { ms: millis(ttl) })),
+        (None, Some(grace)) if grace >= MAX_TTL => {
+            Err(format!("`grace_seconds` must be shorter than the longest TTL, {max}"))
+        }
+        (None, grace) => Ok(grace.map(|grace| Ttl::Auto { grace_ms: millis(grace) })),
+    }
+}
+
+/// Returns the job that the request guards, if any. `invoked` is the default of `due_unix`.
+fn invocation(
+    request: &ExtendedLockRequest,
+    user: UserName,
+    invoked: Duration,
+) -> Result<Option<Invocation>, String> {
+    let due = duration("due_unix", request.due_unix)?;
+    let Some(within) = duration("once_within_seconds", request.base.once_within_seconds)? else {
+        if due.is_some() || request.force || request.no_retry {
+            return Err(
+                "`due_unix`, `force` and `no_retry` require `once_within_seconds`".to_owned()
+            );
+        }
+        return Ok(None);
+    };
+    Ok(Some(Invocation {
+        user,
+        due_ms: long_millis(due.unwrap_or(invoked)),
+        within_ms: millis(within),
+        force: request.force,
+        retry: !request.no_retry,
+    }))
+}
+
+fn report(request: &ExtendedLockRequest) -> Result<Option<Report>, String> {
+    let outcome = match &request.outcome {
+        Some(name) => [Outcome::Finished, Outcome::Interrupted, Outcome::NotStarted]
+            .into_iter()
+            .find(|outcome| outcome.as_str() == name)
+            .ok_or("`outcome` must be `finished`, `interrupted` or `not_started`")?,
+        None if request.base.done => Outcome::Finished,
+        None if request.exit_status.is_some() => {
+            return Err("`exit_status` requires `outcome` or `done`".to_owned());
+        }
+        None => return Ok(None),
+    };
+    Ok(Some(Report { outcome, exit_status: request.exit_status, duration_ms: worked_ms(request)? }))
+}
+
+fn worked_ms(request: &ExtendedLockRequest) -> Result<u64, String> {
+    Ok(duration("worked_seconds", request.base.worked_seconds)?.map_or(0, long_millis))
+}
+
+fn duration(field: &str, seconds: Option<f64>) -> Result<Option<Duration>, String> {
+    let invalid = |_| format!("`{field}` must be a number of seconds from 0 to 2^64");
+    seconds.map(Duration::try_from_secs_f64).transpose().map_err(invalid)
+}
+
+pub(super) fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+fn long_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::operator;
+
+    fn parse(body: &str) -> Result<LockCommand, HttpResponse> {
+        let request: ExtendedLockRequest = operator::parse(body.as_bytes())?;
+        let now = UNIX_EPOCH + Duration::from_secs(1_000);
+        command(LockName::ANY, request.base.attempt.unwrap_or(1), &request, UserName::ROOT, now)
+    }
+
+    #[test]
+    fn timeout_raises_the_wait_limit() {
+        let legacy = parse(r#"{"wait_seconds":90}"#).unwrap();
+        assert_eq!((wait(&legacy), legacy.timeout), (LEGACY_MAX_WAIT, DEFAULT_TIMEOUT));
+        let current = parse(r#"{"wait_seconds":90,"timeout_seconds":90}"#).unwrap();
+        assert_eq!((wait(&current), current.timeout), (MAX_WAIT, MAX_TIMEOUT));
+    }
+
+    #[test]
+    fn job_is_due_when_its_client_began_to_wait() {
+        let due_ms = |body| match parse(body).unwrap().op {
+            LockOp::Acquire { job: Some(job), .. } => job.due_ms,
+            op => panic!("{op:?}"),
+        };
+        assert_eq!(due_ms(r#"{"once_within_seconds":30,"waited_seconds":1.5}"#), 998_500);
+        assert_eq!(due_ms(r#"{"once_within_seconds":30,"waited_seconds":1,"due_unix":7}"#), 7_000);
+    }
+
+    #[test]
+    fn done_reports_a_finished_run_and_keeps_the_ttl() {
+        let command = parse(r#"{"token":5,"term":7,"done":true,"worked_seconds":2}"#).unwrap();
+        let report =
+            Some(Report { outcome: Outcome::Finished, exit_status: None, duration_ms: 2_000 });
+        let op = LockOp::Renew { token: 5, ttl: None, worked_ms: 2_000, yields: false, report };
+        assert_eq!((command.op, command.term), (op, Some(7)));
+    }
+
+    #[test]
+    fn release_ignores_the_term() {
+        let command = parse(r#"{"token":5,"term":7,"ended":true}"#).unwrap();
+        assert_eq!((command.op, command.term), (LockOp::Release { report: None }, None));
+    }
+
+    #[test]
+    fn invalid_field_is_named() {
+        for (body, field) in [
+            (r#"{"token":5}"#, "`term`"),
+            (r#"{"attempt":9007199254740992}"#, "`attempt`"),
+            (r#"{"wait_seconds":-1}"#, "`wait_seconds`"),
+            (r#"{"timeout_seconds":-1}"#, "`timeout_seconds`"),
+            (r#"{"ttl_seconds":1.9}"#, "`ttl_seconds`"),
+            (r#"{"token":5,"term":7,"ttl_seconds":3601}"#, "`ttl_seconds`"),
+            (r#"{"ttl_seconds":5,"grace_seconds":5}"#, "`grace_seconds`"),
+            (r#"{"grace_seconds":3600}"#, "`grace_seconds`"),
+            (r#"{"outcome":"finished"}"#, "`outcome`"),
+            (r#"{"ended":true,"outcome":"lost"}"#, "`outcome`"),
+            (r#"{"ended":true,"exit_status":1}"#, "`exit_status`"),
+            (r#"{"force":true}"#, "`force`"),
+            (r#"{"move_to":"a b"}"#, "`move_to`"),
+        ] {
+            let response = parse(body).unwrap_err();
+            assert!(response.status == 400 && response.body.contains(field), "{response:?}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Translates the leader's result into the response to `POST /locks/NAME`.
+
+use hyper::StatusCode;
+use ringrift_client::api::{ExtendedLockResponse, JobRun, LockResponse};
+use ringrift_proto::locks::LockCommand;
+use ringrift_proto::node::Refused;
+use ringrift_wire::{Limit, LockOp, LockResult, Run};
+
+use crate::http::operator;
+use crate::http::response::HttpResponse;
+
+/// Returns the response to `command`. Without a result, the leader's `term` is not the one that the command named.
+pub(super) fn of(command: &LockCommand, term: u64, result: Option<LockResult>) -> HttpResponse {
+    let LockCommand { lock, attempt, op, .. } = *command;
+    let mut body = ExtendedLockResponse::default();
+    body.base = LockResponse { lock: lock.to_string(), attempt, term, ..LockResponse::default() };
+    if let LockOp::Move { to } = op {
+        let why = match result {
+            Some(LockResult::Held { by, .. }) if by != to => Refused::NotWaiting { lock, by, to },
+            Some(LockResult::Free) => Refused::NotHeld { lock },
+            _ => return HttpResponse::json(StatusCode::OK, &body),
+        };
+        return operator::refused(StatusCode::CONFLICT, why.code(), why.to_string());
+    }
+    let (state, error) = match result {
+        None => ("new_leader", None),
+        Some(LockResult::Granted { token, valid_ms, ttl_ms, yields, limited_by }) => {
+            body.base.token = Some(token);
+            body.base.seconds_left = Some(seconds(valid_ms.into()));
+            body.base.yields = yields;
+            body.ttl_seconds = Some(seconds(ttl_ms.into()));
+            body.limited_by = limited_by.map(|voter| voter.to_string());
+            ("yours", None)
+        }
+        Some(LockResult::Held { by, token, since_ms, .. }) => {
+            body.base.token = Some(token);
+            body.base.holder = Some(by.to_string());
+            body.base.since_seconds = Some(seconds(since_ms));
+            ("held", Some(Refused::Held { lock, by }))
+        }
+        Some(LockResult::Unsettled { for_ms }) => {
+            body.base.seconds_left = Some(seconds(for_ms.into()));
+            ("unsettled", Some(Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }))
+        }
+        Some(LockResult::Quarantined { for_ms }) => {
+            body.base.seconds_left = Some(seconds(for_ms.into()));
+            ("unsettled", Some(Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }))
+        }
+        Some(LockResult::Done { run, repeated }) => {
+            (body.run, body.repeated) = (run.as_deref().map(job_run), repeated);
+            ("done", None)
+        }
+        Some(LockResult::TooOld) => ("done", Some(Refused::TooOld { lock })),
+        // The node never passes on `Queued`, and `Moving` answers only a move.
+        Some(LockResult::Free | LockResult::Queued | LockResult::Moving) => ("free", None),
+        Some(LockResult::TooMany(Limit::Locks)) => ("refused", Some(Refused::TooManyLocks)),
+        Some(LockResult::TooMany(Limit::Waiters)) => ("refused", Some(Refused::TooManyWaiters)),
+        Some(LockResult::TooMany(Limit::Jobs)) => ("refused", Some(Refused::TooManyJobs)),
+        Some(LockResult::OldVoter(voter)) => ("refused", Some(Refused::OldVoter { voter })),
+    };
+    let is_conflict = error.is_some() && state != "done";
+    state.clone_into(&mut body.base.state);
+    (body.base.error_code, body.base.error) =
+        error.map(|why| (why.code().to_owned(), why.to_string())).unzip();
+    HttpResponse::json(if is_conflict { StatusCode::CONFLICT } else { StatusCode::OK }, &body)
+}
+
+pub(super) fn job_run(run: &Run) -> JobRun {
+    let mut info = JobRun::default();
+    info.node = run.node.to_string();
+    info.user = run.invocation.user.to_string();
+    info.token = run.token;
+    info.due_unix = seconds(run.invocation.due_ms);
+    info.started_unix = seconds(run.started_ms);
+    info.duration_seconds = run.duration_ms.map(seconds);
+    info.outcome = run.outcome.as_str().to_owned();
+    info.exit_status = run.exit_status;
+    info
+}
+
+pub(super) fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1e3
+}

@@ -1,0 +1,196 @@
+//! The `locks` file: this node's replica of the lock table.
+//!
+//! 1. A write is atomic, and an ordinary one costs a single `fdatasync`.
+//! 2. A table that cannot be loaded is [`Lost`](ReplicaHealth::Lost), never empty or older than it was.
+//! 3. Every start is recorded here as well as in `votes`. Release 0.2.0 ignores this file, so a start that only `votes`
+//!    knows of makes the table [`Stale`](ReplicaHealth::Stale).
+//! 4. The file is preallocated and compacted when half of it is used, so the other half is a reserve for a full disk.
+//! 5. A failure to write does not stop the node: elections do not depend on this file.
+
+mod format;
+mod worker;
+
+use ringrift_proto::locks::StoredTable;
+use ringrift_wire::{Change, NodeId, ReplicaHealth};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use tracing::{info, warn};
+
+use super::{StoreError, create_file, owner};
+use format::{LOG_START, Log, Unusable};
+pub use worker::spawn;
+
+const FILE_NAME: &str = "locks";
+
+/// The smallest file. Its second half holds about 2,500 acquisitions with their releases.
+const MIN_CAPACITY: usize = 1 << 20;
+
+/// The most that is read. A full table takes about 3 MB, and its file four times that.
+const MAX_CAPACITY: u64 = 64 << 20;
+
+/// Identifies the process that opens the file.
+#[derive(Clone, Copy, Debug)]
+pub struct TableOptions {
+    pub node: NodeId,
+    /// The boot nonce of this process.
+    pub nonce: u64,
+    /// The boot nonce that `votes` held before this start; `None` if the vote store is new.
+    pub previous_nonce: Option<u64>,
+}
+
+/// The `locks` file of a data directory whose vote store this process holds.
+#[derive(Debug)]
+pub struct TableFile {
+    path: PathBuf,
+    owner: u64,
+    nonce: u64,
+    /// `None` if the next write has to create the file.
+    log: Option<OpenLog>,
+}
+
+#[derive(Debug)]
+struct OpenLog {
+    file: File,
+    end: usize,
+    capacity: usize,
+    /// The log is compacted rather than extended beyond this offset.
+    compact_at: usize,
+}
+
+/// Loads the table in `data_dir`. The caller has to [write](TableFile::write) it back to record this start.
+///
+/// # Errors
+/// Returns [`StoreError::NewerTable`] if a later release wrote the file.
+pub fn open(
+    data_dir: &Path,
+    options: TableOptions,
+) -> Result<(TableFile, StoredTable), StoreError> {
+    let TableOptions { node, nonce, previous_nonce } = options;
+    let path = data_dir.join(FILE_NAME);
+    let mut file = TableFile { path, owner: owner(node), nonce, log: None };
+    let Some(previous_nonce) = previous_nonce else { return Ok((file, StoredTable::default())) };
+    let path = file.path.display().to_string();
+    match file.load() {
+        Ok(Ok(Log { mut state, nonce, .. })) => {
+            if nonce != previous_nonce && state.health == ReplicaHealth::Intact {
+                info!(
+                    path,
+                    "lock table may be stale: another release has run since it was written"
+                );
+                state.health = ReplicaHealth::Stale;
+            }
+            return Ok((file, state));
+        }
+        Ok(Err(Unusable::Newer { version })) => {
+            return Err(StoreError::NewerTable { path: file.path, version });
+        }
+        Ok(Err(Unusable::Damaged)) => warn!(path, "lock table discarded: it is damaged"),
+        Ok(Err(Unusable::Foreign)) => {
+            warn!(path, "lock table discarded: it belongs to another node");
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            info!(
+                path,
+                "lock table not found, which is normal on the first start after an upgrade"
+            );
+        }
+        Err(error) => warn!(path, %error, "lock table discarded: it cannot be read"),
+    }
+    Ok((file, StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() }))
+}
+
+impl TableFile {
+    fn load(&mut self) -> io::Result<Result<Log, Unusable>> {
+        let mut bytes = Vec::new();
+        File::open(&self.path)?.take(MAX_CAPACITY).read_to_end(&mut bytes)?;
+        let decoded = format::decode(&bytes, self.owner);
+        if let Ok(log) = &decoded {
+            // If the file cannot be appended to, the first write replaces it or reports the error.
+            self.log = OpenLog::resume(&self.path, self.owner, &bytes, log.end).ok();
+        }
+        Ok(decoded)
+    }
+
+    /// Puts `state` on stable storage. `changes` lead to it from the previous write, if they are known.
+    ///
+    /// # Errors
+    /// After an error the file holds either state, and the next write must not pass `changes`.
+    pub fn write(&mut self, state: &StoredTable, changes: Option<&[Change]>) -> io::Result<()> {
+        let Some(mut log) = self.log.take().filter(|log| log.is_at(&self.path)) else {
+            return self.compact(state);
+        };
+        let record = format::record(self.nonce, state, changes);
+        if log.end + record.len() > log.compact_at {
+            match self.compact(state) {
+                Ok(()) => return Ok(()),
+                Err(error) if !log.is_at(&self.path) => return Err(error),
+                // The disk is probably full: use the reserve, and try again later.
+                Err(_) => log.compact_at = log.capacity.min(log.end + log.capacity / 16),
+            }
+        }
+        self.log.insert(log).append(self.owner, &record)
+    }
+
+    /// Replaces the file with one that holds a snapshot of `state`.
+    fn compact(&mut self, state: &StoredTable) -> io::Result<()> {
+        let record = format::record(self.nonce, state, None);
+        let end = LOG_START + record.len();
+        let capacity = (4 * end).next_multiple_of(MIN_CAPACITY);
+        let draft = self.path.with_extension("new");
+        let create = || {
+            let file = create_file(&draft)?;
+            // Real zeros rather than `fallocate`, whose unwritten extents make each sync update the file's metadata.
+            write_zeros(&file, 0, capacity)?;
+            file.write_all_at(&format::header(self.owner, end, end), 0)?;
+            file.write_all_at(&record, LOG_START as u64)?;
+            file.sync_all()?;
+            fs::rename(&draft, &self.path)?;
+            File::open(self.path.parent().unwrap_or(&self.path))?.sync_all()?;
+            Ok(file)
+        };
+        let file = create().inspect_err(|_: &io::Error| drop(fs::remove_file(&draft)))?;
+        self.log = Some(OpenLog { file, end, capacity, compact_at: capacity / 2 });
+        Ok(())
+    }
+}
+
+impl OpenLog {
+    /// Opens the file that holds `bytes` to append at `end`.
+    fn resume(path: &Path, owner: u64, bytes: &[u8], end: usize) -> io::Result<Self> {
+        let file = OpenOptions::new().write(true).open(path)?;
+        // The previous process may have died before its last write was synced.
+        file.sync_data()?;
+        if !format::is_zero(bytes.get(end..).unwrap_or_default()) {
+            // The next record can be recognized as torn only if it replaces zeros.
+            write_zeros(&file, end, bytes.len())?;
+            file.write_all_at(&format::header(owner, end, end), 0)?;
+            file.sync_data()?;
+        }
+        Ok(Self { file, end, capacity: bytes.len(), compact_at: bytes.len() / 2 })
+    }
+
+    /// Returns whether the next start will find this file at `path`.
+    fn is_at(&self, path: &Path) -> bool {
+        let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let (open, named) = (self.file.metadata().map(identity), fs::metadata(path).map(identity));
+        matches!((open, named), (Ok(open), Ok(named)) if open == named)
+    }
+
+    fn append(&mut self, owner: u64, record: &[u8]) -> io::Result<()> {
+        let end = self.end + record.len();
+        self.file.write_all_at(record, self.end as u64)?;
+        self.file.write_all_at(&format::header(owner, self.end, end), 0)?;
+        self.file.sync_data()?;
+        self.end = end;
+        Ok(())
+    }
+}
+
+fn write_zeros(file: &File, start: usize, end: usize) -> io::Result<()> {
+    let zeros = vec![0; 64 * 1024];
+    (start..end).step_by(zeros.len()).try_for_each(|offset| {
+        file.write_all_at(&zeros[..zeros.len().min(end - offset)], offset as u64)
+    })
+}
