@@ -1,15 +1,20 @@
-//! Decides which invocations of a job count as the same run.
+//! Records the runs of jobs, and decides which invocations count as the same run.
 //!
 //! Cron starts a job at 03:00 by each machine's own clock, so invocations are compared by their callers' wall clocks.
 //! Clock skew, a late leader and a waiter that returns after hours then make no difference. For jobs that something other
 //! than a clock starts, invocations also match if they happened within the window by the leader's clock. Both windows are
 //! symmetric, so that a machine whose clock is a year ahead cannot suppress later runs.
 
-use ringrift_wire::{Invocation, JobKey, LockName, LockResult, NodeId, Outcome, Run, UserName};
+use ringrift_wire::{
+    Change, Invocation, JobKey, LockName, LockResult, NodeId, Outcome, Report, Run, UserName,
+};
 use std::collections::BTreeMap;
 
+use super::io::{LockEvent, Tenure};
+use super::replica::Replica;
 use super::table::{Job, Table};
-use super::{MAX_JOBS, MAX_RUNS};
+use super::waiters::Request;
+use super::{MAX_JOBS, MAX_RUNS, clock_ms, long_millis};
 
 /// An invocation as the leader sees it.
 #[derive(Clone, Copy, Debug)]
@@ -33,16 +38,92 @@ struct Observed {
     skipped: BTreeMap<NodeId, u64>,
 }
 
-/// Matches invocations against recorded runs.
+/// Records runs, and matches invocations against them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct RunMatcher {
+pub(super) struct JobTracker {
     /// The most recent runs, by token.
     observed: BTreeMap<u64, Observed>,
 }
 
-impl RunMatcher {
-    pub(super) fn note_start(&mut self, token: u64, invoked_ms: i64) {
+impl JobTracker {
+    /// Records that a run has started under the grant `token`, unless that is recorded already.
+    pub(super) fn start(
+        &mut self,
+        at: Tenure,
+        replica: &mut Replica,
+        job: &Candidate,
+        token: u64,
+    ) -> Option<LockEvent> {
+        let Candidate { lock, node, attempt, invocation, invoked_ms, waited_ms } = *job;
+        if replica
+            .table()
+            .jobs()
+            .runs(lock)
+            .any(|run| run.token == token && run.outcome != Outcome::Lost)
+        {
+            return None;
+        }
+        let started_ms = invocation.due_ms.saturating_add(waited_ms);
+        let (outcome, exit_status, duration_ms) = (Outcome::Running, None, None);
+        let run =
+            Run { token, node, attempt, invocation, started_ms, outcome, exit_status, duration_ms };
+        replica.append(at.term, Change::Run { lock, run });
         self.observe(token).invoked_ms = Some(invoked_ms);
+        Some(LockEvent::JobStarted { job: JobKey::of(lock, &invocation), node, token })
+    }
+
+    /// Records how the requester's run ended, unless that is recorded already. `token` is that of its grant, if known.
+    pub(super) fn report(
+        &mut self,
+        at: Tenure,
+        replica: &mut Replica,
+        request: &Request,
+        token: Option<u64>,
+        report: Report,
+    ) -> Option<LockEvent> {
+        let (lock, node, attempt) = (request.lock, request.from.node, request.attempt);
+        let Report { outcome, exit_status, duration_ms } = report;
+        let own =
+            replica.table().jobs().runs(lock).filter(|run| request.is_from(run.node, run.attempt));
+        let recorded = own.max_by_key(|run| run.token).copied();
+        let run = match (recorded, token) {
+            _ if matches!(outcome, Outcome::Running | Outcome::Lost) => return None,
+            (Some(run), _) if matches!(run.outcome, Outcome::Running | Outcome::Lost) => run,
+            // A 0.2.0 leader started this run. Its waiters must still learn that it has finished.
+            (None, Some(token)) if outcome == Outcome::Finished => {
+                let ago_ms = duration_ms.saturating_add(long_millis(at.now.since(request.sent)));
+                let due_ms = at.unix_ms.saturating_sub(ago_ms);
+                let invocation = Invocation {
+                    user: UserName::ROOT,
+                    due_ms,
+                    within_ms: 0,
+                    force: false,
+                    retry: true,
+                };
+                if !make_room(at, replica, lock, &invocation) {
+                    return None;
+                }
+                self.observe(token).invoked_ms =
+                    Some(clock_ms(at.now).saturating_sub_unsigned(ago_ms));
+                Run {
+                    token,
+                    node,
+                    attempt,
+                    invocation,
+                    started_ms: due_ms,
+                    outcome,
+                    exit_status,
+                    duration_ms: None,
+                }
+            }
+            _ => return None,
+        };
+        Some(end_run(
+            at,
+            replica,
+            lock,
+            Run { outcome, exit_status, duration_ms: Some(duration_ms), ..run },
+        ))
     }
 
     fn observe(&mut self, token: u64) -> &mut Observed {
@@ -100,6 +181,20 @@ impl RunMatcher {
     }
 }
 
+/// Records the outcome of a run.
+pub(super) fn end_run(at: Tenure, replica: &mut Replica, lock: LockName, run: Run) -> LockEvent {
+    replica.append(at.term, Change::Run { lock, run });
+    let Run { token, node, outcome, exit_status, duration_ms, .. } = run;
+    LockEvent::JobEnded {
+        job: JobKey::of(lock, &run.invocation),
+        node,
+        token,
+        outcome,
+        exit_status,
+        duration_ms,
+    }
+}
+
 /// Returns whether the run that covered this invocation may have dropped out of the history.
 fn predates_history(job: &Job, candidate: &Candidate) -> bool {
     let within = u64::from(candidate.invocation.within_ms);
@@ -108,9 +203,25 @@ fn predates_history(job: &Job, candidate: &Candidate) -> bool {
     job.runs.len() >= MAX_RUNS && candidate.waited_ms > within && job.runs.iter().all(is_later)
 }
 
+/// Makes sure that the table can hold the history of this job. Returns `false` if it is full.
+pub(super) fn make_room(
+    at: Tenure,
+    replica: &mut Replica,
+    lock: LockName,
+    invocation: &Invocation,
+) -> bool {
+    let table = replica.table();
+    if !table.jobs().is_full() || table.jobs().get(JobKey::of(lock, invocation)).is_some() {
+        return true;
+    }
+    let Some(job) = evictable(table, invocation.due_ms) else { return false };
+    replica.append(at.term, Change::ForgetJob { job });
+    true
+}
+
 /// Chooses the job to forget when the table is full: the one that ran least recently, unless it is still running or its
 /// window is still open at `unix_ms`.
-pub(super) fn evictable(table: &Table, unix_ms: u64) -> Option<JobKey> {
+fn evictable(table: &Table, unix_ms: u64) -> Option<JobKey> {
     let is_over = |run: &Run| {
         let window_end = run.invocation.due_ms.saturating_add(run.invocation.within_ms.into());
         run.outcome != Outcome::Running && window_end < unix_ms

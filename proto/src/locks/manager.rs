@@ -2,171 +2,26 @@
 //!
 //! Grants and runs are recorded in the table. Deadlines and waiters exist only here, and end with the leadership.
 
-use core::net::SocketAddr;
-use core::time::Duration;
 use ringrift_wire::{
-    Change, Grant, Invocation, JobKey, LAST, Limit, LockName, LockOp, LockRequest, LockResult,
-    NodeId, Outcome, Report, Run, TableFlags, Ttl, UserName,
+    Change, Grant, Invocation, LAST, Limit, LockName, LockOp, LockRequest, LockResult, NodeId,
+    Outcome, Report, Run, TableFlags, Ttl,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::jobs::{self, Candidate, RunMatcher};
+use super::io::{Answer, LockEvent, LockStatus, Requester, Tenure};
+use super::jobs::{self, Candidate, JobTracker};
 use super::replica::Replica;
 use super::table::Table;
+use super::ttl::Terms;
+use super::waiters::{Request, Waiters};
 use super::{
-    DEFAULT_GRACE, MAX_LOCKS, MAX_PENDING, MAX_TTL, MAX_WAIT, MAX_WAITERS, MIN_TTL, SETTLING,
-    compat, from_millis, long_millis, millis,
+    DEFAULT_GRACE, MAX_LOCKS, MAX_PENDING, MAX_TTL, SETTLING, clock_ms, from_millis, long_millis,
+    millis,
 };
-use crate::latest::remember;
 use crate::time::{Instant, under_drift};
 
 /// Each term has 2^19 tokens. With the terms of this century, tokens stay below 2^53.
 const TOKEN_BITS: u32 = 19;
-
-/// The default TTL without the grace period. It covers an outage of 10 s, a renewal interval and clock drift.
-const DEFAULT_TTL: Duration = Duration::from_secs(13);
-
-/// What the default TTL allows beyond the lease for electing a leader and reaching it.
-const FAILOVER_MARGIN: Duration = Duration::from_secs(8);
-
-/// A default TTL that follows the lease is rounded up to a multiple of this, because each change is a write.
-const TTL_STEP_SECONDS: u64 = 5;
-
-/// How many ended attempts are remembered, in order to ignore their delayed requests.
-const MAX_ENDED: usize = 256;
-
-/// The leader's circumstances at the moment of a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tenure {
-    pub now: Instant,
-    /// The leader's estimate of the wall clock, in Unix milliseconds.
-    pub unix_ms: u64,
-    pub term: u64,
-    /// The end of its lease, which must be later than `now` (rule 5).
-    pub lease_end: Instant,
-    /// The length of the lease that it currently asks for.
-    pub lease: Duration,
-    /// The highest index of the table that is committed.
-    pub committed: u64,
-    /// A voter that runs an earlier release, if there is one (rule 10).
-    pub legacy_voter: Option<NodeId>,
-}
-
-/// Where a request came from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Requester {
-    pub node: NodeId,
-    /// `None` for the leader's own clients.
-    pub address: Option<SocketAddr>,
-    /// Whether it expects the reply of 0.2.0.
-    pub is_legacy: bool,
-}
-
-/// A response that is ready to be sent.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Answer {
-    pub to: Requester,
-    /// The ID of the request.
-    pub id: u64,
-    pub result: LockResult,
-    /// The request had been queued, so its node no longer retransmits it.
-    pub is_pushed: bool,
-}
-
-/// Something that happened to a lock or a job. Only the leader emits these.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum LockEvent {
-    Acquired {
-        lock: LockName,
-        holder: NodeId,
-        token: u64,
-    },
-    Released {
-        lock: LockName,
-        holder: NodeId,
-        token: u64,
-    },
-    Expired {
-        lock: LockName,
-        holder: NodeId,
-        token: u64,
-    },
-    JobStarted {
-        job: JobKey,
-        node: NodeId,
-        token: u64,
-    },
-    /// A run that was lost ends a second time if its report arrives after all.
-    JobEnded {
-        job: JobKey,
-        node: NodeId,
-        token: u64,
-        outcome: Outcome,
-        exit_status: Option<u8>,
-        duration_ms: Option<u64>,
-    },
-}
-
-/// A lock that is held.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockStatus {
-    pub lock: LockName,
-    pub grant: Grant,
-    /// When the holder's work began.
-    pub since: Instant,
-    /// When the grant expires unless it is renewed.
-    pub expires: Instant,
-    /// Its job has finished, and a 0.2.0 client is still holding the lock.
-    pub is_done: bool,
-    /// The nodes that are waiting, the next holder first.
-    pub waiting: Vec<NodeId>,
-}
-
-/// A request, with the times that it implies on the leader's clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Request {
-    from: Requester,
-    id: u64,
-    lock: LockName,
-    attempt: u64,
-    op: LockOp,
-    /// No earlier than when the client sent it.
-    sent: Instant,
-    /// When the client began to wait, in milliseconds. It can be negative: the client may have waited since before this
-    /// machine booted.
-    invoked_ms: i64,
-    was_queued: bool,
-}
-
-impl Request {
-    fn deadline(&self) -> Instant {
-        match self.op {
-            LockOp::Acquire { wait_ms, .. } | LockOp::Watch { wait_ms, .. } => {
-                self.sent + from_millis(wait_ms).min(MAX_WAIT)
-            }
-            _ => self.sent,
-        }
-    }
-
-    /// The rank of a request to acquire; `None` for any other.
-    const fn rank(&self) -> Option<u8> {
-        if let LockOp::Acquire { rank, .. } = self.op { Some(rank) } else { None }
-    }
-
-    /// Its place in the queue. Watchers come last, so that they see the new holder rather than the gap before it.
-    const fn turn(&self) -> (bool, Option<u8>, i64) {
-        (self.rank().is_none(), self.rank(), self.invoked_ms)
-    }
-
-    fn is_from(&self, node: NodeId, attempt: u64) -> bool {
-        (self.from.node, self.attempt) == (node, attempt)
-    }
-
-    /// Returns whether the same node process sent this request before the one numbered `id`.
-    const fn precedes(&self, id: u64) -> bool {
-        matches!(id.wrapping_sub(self.id), 1..=0xffff_ffff)
-    }
-}
 
 /// The part of a grant that is not recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -220,14 +75,8 @@ pub struct LockManager {
     quarantined_until: Instant,
     /// One for each grant in the table.
     leases: BTreeMap<LockName, Lease>,
-    /// In the order of [`Request::turn`].
-    waiters: BTreeMap<LockName, Vec<Request>>,
-    waiter_count: usize,
-    /// Nodes whose waiters are passed over, because a grant to a dead machine would block the lock for its TTL.
-    unreachable: BTreeSet<NodeId>,
-    /// The node, attempt and ID of recent releases and withdrawals.
-    ended: VecDeque<(NodeId, u64, u64)>,
-    runs: RunMatcher,
+    waiters: Waiters,
+    jobs: JobTracker,
     /// The latest term in which tokens were issued, and how many.
     tokens: (u64, u64),
     /// Decisions that wait until an index is committed.
@@ -261,11 +110,8 @@ impl LockManager {
             settled_at: since + SETTLING,
             quarantined_until: since + MAX_TTL,
             leases: replica.table().grants().map(lease).collect(),
-            waiters: BTreeMap::new(),
-            waiter_count: 0,
-            unreachable: BTreeSet::new(),
-            ended: VecDeque::new(),
-            runs: RunMatcher::default(),
+            waiters: Waiters::default(),
+            jobs: JobTracker::default(),
             tokens: (first_term, 0),
             uncommitted: Vec::new(),
             deadline: since,
@@ -310,13 +156,9 @@ impl LockManager {
     pub fn held<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = LockStatus> + 'a {
         table.grants().filter_map(|(lock, &grant)| {
             let Lease { since, expires, is_done, .. } = *self.leases.get(&lock)?;
-            let waiting = self.acquirers(lock).map(|waiter| waiter.from.node).collect();
+            let waiting = self.waiters.acquirers(lock).map(|waiter| waiter.from.node).collect();
             Some(LockStatus { lock, grant, since, expires, is_done, waiting })
         })
-    }
-
-    fn acquirers(&self, lock: LockName) -> impl Iterator<Item = &Request> {
-        self.waiters.get(&lock).into_iter().flatten().filter(|waiter| waiter.rank().is_some())
     }
 
     /// Handles a request that has just arrived. Its answer may follow later.
@@ -333,33 +175,29 @@ impl LockManager {
         }
         self.set_reachable(from.node, true);
         self.tick(at, replica);
-        let LockRequest { id, age_ms, lock, attempt, op, .. } = *request;
-        let waited_ms = if let LockOp::Acquire { waited_ms, .. } = op { waited_ms } else { 0 };
-        let invoked_ms =
-            clock_ms(at.now).saturating_sub_unsigned(waited_ms.saturating_add(age_ms.into()));
-        let sent = at.now - from_millis(age_ms);
-        let request = Request { from, id, lock, attempt, op, sent, invoked_ms, was_queued: false };
+        let request = Request::new(at.now, from, request);
+        let Request { lock, op, .. } = request;
         if self.is_outdated(replica.table(), &request) {
-            // A client that is still there, which takes two requests in flight, asks again.
+            // If its client is still waiting after all, it asks again.
             return self.answer(&request, LockResult::Free);
         }
         let before = replica.version();
         let mut successor = None;
         let decision = match op {
             LockOp::Acquire { .. } | LockOp::Watch { .. } => {
-                self.dequeue(&request);
+                self.waiters.remove(&request);
                 self.evaluate(at, replica, &request)
             }
             LockOp::Renew { token, ttl, worked_ms, report, .. } => {
                 self.renew(at, replica, &request, token, ttl, worked_ms, report)
             }
             LockOp::Release { report } => {
-                self.end_attempt(&request);
+                self.waiters.end_attempt(&request);
                 successor = self.leases.get(&lock).and_then(|lease| lease.moves_to);
                 self.release(at, replica, &request, report)
             }
             LockOp::Withdraw => {
-                self.end_attempt(&request);
+                self.waiters.end_attempt(&request);
                 Decision::Reply(LockResult::Free)
             }
             LockOp::Move { to } => self.start_move(at, replica.table(), lock, to),
@@ -389,21 +227,14 @@ impl LockManager {
 
     /// Notes whether membership considers a node alive.
     pub fn set_reachable(&mut self, node: NodeId, is_reachable: bool) {
-        if is_reachable && self.unreachable.remove(&node) {
+        if self.waiters.set_reachable(node, is_reachable) {
             self.deadline = Instant::ZERO;
-        } else if !is_reachable
-            && self.waiters.values().flatten().any(|waiter| waiter.from.node == node)
-        {
-            self.unreachable.insert(node);
         }
     }
 
     /// Drops the waiters of a node that has restarted. Clients that outlived it ask again.
     pub fn on_restart(&mut self, node: NodeId) {
-        self.waiters.retain(|_, waiters| {
-            self.waiter_count -= waiters.extract_if(.., |waiter| waiter.from.node == node).count();
-            !waiters.is_empty()
-        });
+        self.waiters.remove_node(node);
     }
 
     fn expire(&mut self, at: Tenure, replica: &mut Replica) {
@@ -424,17 +255,18 @@ impl LockManager {
             }
             self.serve(at, replica, lock, successor);
         }
-        let is_due = |(lock, waiters): &(&LockName, &Vec<Request>)| {
-            !self.leases.contains_key(lock)
-                || waiters.iter().any(|waiter| waiter.deadline() <= at.now)
+        let is_due = |waiter: &&Request| {
+            waiter.deadline() <= at.now || !self.leases.contains_key(&waiter.lock)
         };
-        for lock in self.waiters.iter().filter(is_due).map(|(&lock, _)| lock).collect::<Vec<_>>() {
+        let due: BTreeSet<LockName> =
+            self.waiters.iter().filter(is_due).map(|waiter| waiter.lock).collect();
+        for lock in due {
             self.serve(at, replica, lock, None);
         }
         let blocked =
             [self.settling_until(replica.table()), self.quarantined_until(replica.table())];
         let leases = self.leases.values().map(|lease| lease.expires);
-        let waiters = self.waiters.values().flatten().map(Request::deadline);
+        let waiters = self.waiters.iter().map(Request::deadline);
         self.deadline = leases
             .chain(waiters)
             .chain(blocked.into_iter().flatten())
@@ -448,41 +280,17 @@ impl LockManager {
         let by_holder =
             holder(table, request).and_then(|_| self.leases.get(&request.lock)?.last_request);
         let by_holder = by_holder.is_some_and(|id| request.precedes(id));
-        let has_ended = || {
-            self.ended
-                .iter()
-                .any(|&(node, attempt, id)| request.is_from(node, attempt) && request.precedes(id))
-        };
         match request.op {
             LockOp::Acquire { .. } => {
                 (by_holder
                     && self.leases.get(&request.lock).is_some_and(|lease| !lease.accepts_retry))
-                    || has_ended()
+                    || self.waiters.has_ended(request)
             }
             LockOp::Release { report: None } => by_holder,
-            LockOp::Renew { report: None, .. } => table.flags().settling && has_ended(),
-            _ => false,
-        }
-    }
-
-    fn end_attempt(&mut self, request: &Request) {
-        self.dequeue(request);
-        remember(&mut self.ended, MAX_ENDED, (request.from.node, request.attempt, request.id));
-    }
-
-    /// Removes the waiter that `request` repeats, replaces or cancels.
-    fn dequeue(&mut self, request: &Request) {
-        let Some(waiters) = self.waiters.get_mut(&request.lock) else { return };
-        let is_watch = |request: &Request| matches!(request.op, LockOp::Watch { .. });
-        let is_superseded = |waiter: &mut Request| match (is_watch(waiter), is_watch(request)) {
-            (false, false) => {
-                waiter.is_from(request.from.node, request.attempt) && !request.precedes(waiter.id)
+            LockOp::Renew { report: None, .. } => {
+                table.flags().settling && self.waiters.has_ended(request)
             }
-            _ => (waiter.from.node, waiter.id) == (request.from.node, request.id),
-        };
-        self.waiter_count -= waiters.extract_if(.., is_superseded).count();
-        if waiters.is_empty() {
-            self.waiters.remove(&request.lock);
+            _ => false,
         }
     }
 
@@ -494,14 +302,11 @@ impl LockManager {
         lock: LockName,
         successor: Option<NodeId>,
     ) {
-        let Some(mut waiters) = self.waiters.remove(&lock) else { return };
-        self.waiter_count -= waiters.len();
-        waiters
-            .sort_by_key(|waiter| waiter.rank().is_none() || Some(waiter.from.node) != successor);
-        for waiter in waiters {
-            let decision = match self.unreachable.contains(&waiter.from.node) {
-                true => Decision::Wait(self.describe(at, replica.table(), lock)),
-                false => self.evaluate(at, replica, &waiter),
+        for waiter in self.waiters.take(lock, successor) {
+            let decision = if self.waiters.is_reachable(waiter.from.node) {
+                self.evaluate(at, replica, &waiter)
+            } else {
+                Decision::Wait(self.describe(at, replica.table(), lock))
             };
             self.conclude(at, replica, waiter, decision);
         }
@@ -526,16 +331,12 @@ impl LockManager {
     }
 
     fn enqueue(&mut self, request: Request) {
-        if self.waiter_count >= MAX_WAITERS {
+        if !self.waiters.push(request) {
             return self.answer(&request, LockResult::TooMany(Limit::Waiters));
         }
         if !request.was_queued {
             self.answer(&request, LockResult::Queued);
         }
-        let waiters = self.waiters.entry(request.lock).or_default();
-        let position = waiters.partition_point(|waiter| waiter.turn() <= request.turn());
-        waiters.insert(position, Request { was_queued: true, ..request });
-        self.waiter_count += 1;
         self.deadline = self.deadline.min(request.deadline());
     }
 
@@ -629,14 +430,14 @@ impl LockManager {
             None => {
                 let ignore_users = at.legacy_voter.is_some();
                 if let Some(skip) =
-                    job.and_then(|job| self.runs.skip(replica.table(), &job, ignore_users))
+                    job.and_then(|job| self.jobs.skip(replica.table(), &job, ignore_users))
                 {
                     return Decision::Commit(skip);
                 }
                 if state != LockResult::Free {
                     return Decision::Wait(state);
                 }
-                if job.is_some_and(|job| !make_room(at, replica, lock, &job.invocation)) {
+                if job.is_some_and(|job| !jobs::make_room(at, replica, lock, &job.invocation)) {
                     return Decision::Reply(LockResult::TooMany(Limit::Jobs));
                 }
                 let has_room = self.leases.len() < MAX_LOCKS;
@@ -649,8 +450,9 @@ impl LockManager {
             }
         };
         // Also for a retry: the previous leader may have replicated the grant but not the run.
-        if let Some(job) = job {
-            self.start_run(at, replica, &job, token);
+        if let Some(event) = job.and_then(|job| self.jobs.start(at, replica, &job, token)) {
+            self.events.push_back(event);
+            self.leases.entry(lock).and_modify(|lease| lease.index = replica.version().index);
         }
         Decision::Holder(token)
     }
@@ -703,7 +505,7 @@ impl LockManager {
         let mut is_holder =
             holder(replica.table(), request).is_some_and(|grant| grant.token == token);
         if let Some(report) = report {
-            self.report(at, replica, request, Some(token), report);
+            self.events.extend(self.jobs.report(at, replica, request, Some(token), report));
         } else if !is_holder
             && replica.table().flags().settling
             && recorded.map_or(self.leases.len() < MAX_LOCKS, |grant| grant.token < token)
@@ -773,7 +575,8 @@ impl LockManager {
             token,
             valid_ms: millis(under_drift(request.sent.until(at.now + length), self.drift_ppm)),
             ttl_ms: millis(length),
-            yields: moves_to.is_some() || (is_drained && self.acquirers(lock).any(can_take_over)),
+            yields: moves_to.is_some()
+                || (is_drained && self.waiters.acquirers(lock).any(can_take_over)),
             limited_by: at.legacy_voter,
         };
         self.answer(&request, result);
@@ -789,7 +592,7 @@ impl LockManager {
         let lock = request.lock;
         let token = holder(replica.table(), request).map(|grant| grant.token);
         if let Some(report) = report {
-            self.report(at, replica, request, token, report);
+            self.events.extend(self.jobs.report(at, replica, request, token, report));
         }
         if let Some(token) = token {
             self.revoke(at, replica, lock, Outcome::Interrupted);
@@ -813,14 +616,19 @@ impl LockManager {
         if let Some(run) = running {
             let duration_ms =
                 (outcome != Outcome::Lost).then(|| long_millis(at.now.since(lease.since)));
-            self.end_run(at, replica, lock, Run { outcome, duration_ms, ..run });
+            self.events.push_back(jobs::end_run(
+                at,
+                replica,
+                lock,
+                Run { outcome, duration_ms, ..run },
+            ));
         }
         replica.append(at.term, Change::Release { lock });
         Some(grant)
     }
 
     fn start_move(&mut self, at: Tenure, table: &Table, lock: LockName, to: NodeId) -> Decision {
-        let is_waiting = self.acquirers(lock).any(|waiter| waiter.from.node == to);
+        let is_waiting = self.waiters.acquirers(lock).any(|waiter| waiter.from.node == to);
         Decision::Reply(match self.leases.get_mut(&lock) {
             Some(lease) if is_waiting => {
                 lease.moves_to = Some(to);
@@ -830,145 +638,9 @@ impl LockManager {
             None => LockResult::Free,
         })
     }
-
-    fn start_run(&mut self, at: Tenure, replica: &mut Replica, job: &Candidate, token: u64) {
-        let Candidate { lock, node, attempt, invocation, invoked_ms, waited_ms } = *job;
-        if replica
-            .table()
-            .jobs()
-            .runs(lock)
-            .any(|run| run.token == token && run.outcome != Outcome::Lost)
-        {
-            return;
-        }
-        let started_ms = invocation.due_ms.saturating_add(waited_ms);
-        let (outcome, exit_status, duration_ms) = (Outcome::Running, None, None);
-        let run =
-            Run { token, node, attempt, invocation, started_ms, outcome, exit_status, duration_ms };
-        let index = replica.append(at.term, Change::Run { lock, run });
-        if let Some(lease) = self.leases.get_mut(&lock) {
-            lease.index = index;
-        }
-        self.runs.note_start(token, invoked_ms);
-        self.events.push_back(LockEvent::JobStarted {
-            job: JobKey::of(lock, &invocation),
-            node,
-            token,
-        });
-    }
-
-    /// Records how the requester's run ended. It has no effect on who holds the lock (rule 8).
-    fn report(
-        &mut self,
-        at: Tenure,
-        replica: &mut Replica,
-        request: &Request,
-        token: Option<u64>,
-        report: Report,
-    ) {
-        let Request { lock, attempt, from: Requester { node, .. }, .. } = *request;
-        let Report { outcome, exit_status, duration_ms } = report;
-        let own =
-            replica.table().jobs().runs(lock).filter(|run| request.is_from(run.node, run.attempt));
-        let recorded = own.max_by_key(|run| run.token).copied();
-        let run = match (recorded, token) {
-            _ if matches!(outcome, Outcome::Running | Outcome::Lost) => return,
-            (Some(run), _) if matches!(run.outcome, Outcome::Running | Outcome::Lost) => run,
-            // A 0.2.0 leader started this run. Its waiters must still learn that it has finished.
-            (None, Some(token)) if outcome == Outcome::Finished => {
-                let ago_ms = duration_ms.saturating_add(long_millis(at.now.since(request.sent)));
-                let due_ms = at.unix_ms.saturating_sub(ago_ms);
-                let invocation = Invocation {
-                    user: UserName::ROOT,
-                    due_ms,
-                    within_ms: 0,
-                    force: false,
-                    retry: true,
-                };
-                if !make_room(at, replica, lock, &invocation) {
-                    return;
-                }
-                self.runs.note_start(token, clock_ms(at.now).saturating_sub_unsigned(ago_ms));
-                Run {
-                    token,
-                    node,
-                    attempt,
-                    invocation,
-                    started_ms: due_ms,
-                    outcome,
-                    exit_status,
-                    duration_ms: None,
-                }
-            }
-            _ => return,
-        };
-        self.end_run(
-            at,
-            replica,
-            lock,
-            Run { outcome, exit_status, duration_ms: Some(duration_ms), ..run },
-        );
-    }
-
-    fn end_run(&mut self, at: Tenure, replica: &mut Replica, lock: LockName, run: Run) {
-        replica.append(at.term, Change::Run { lock, run });
-        let Run { token, node, outcome, exit_status, duration_ms, .. } = run;
-        let job = JobKey::of(lock, &run.invocation);
-        self.events.push_back(LockEvent::JobEnded {
-            job,
-            node,
-            token,
-            outcome,
-            exit_status,
-            duration_ms,
-        });
-    }
-}
-
-/// How long a grant lasts from now, and what the table has to say about it.
-struct Terms {
-    length: Duration,
-    bound_ms: u32,
-    is_short: bool,
-}
-
-impl Terms {
-    fn of(at: Tenure, ttl: Ttl) -> Self {
-        let ttl = match ttl {
-            Ttl::Fixed { ms } => from_millis(ms),
-            Ttl::Auto { grace_ms } => {
-                let failover = at.lease.max(at.now.until(at.lease_end)) + FAILOVER_MARGIN;
-                let rounded = Duration::from_secs(
-                    (failover.as_secs() + 1).next_multiple_of(TTL_STEP_SECONDS),
-                );
-                from_millis(grace_ms) + if failover <= DEFAULT_TTL { DEFAULT_TTL } else { rounded }
-            }
-        }
-        .clamp(MIN_TTL, MAX_TTL);
-        if at.legacy_voter.is_none() {
-            return Self { length: ttl, bound_ms: millis(ttl), is_short: false };
-        }
-        let length = ttl.min(compat::longest_grant(at.now, at.lease_end));
-        Self { length, bound_ms: millis(ttl.min(SETTLING)), is_short: true }
-    }
 }
 
 /// Returns the grant of the request's lock, if it belongs to the requester (rule 6).
 fn holder(table: &Table, request: &Request) -> Option<Grant> {
     table.grant(request.lock).filter(|grant| request.is_from(grant.node, grant.attempt))
-}
-
-/// Makes sure that the table can hold the history of this job. Returns `false` if it is full.
-fn make_room(at: Tenure, replica: &mut Replica, lock: LockName, invocation: &Invocation) -> bool {
-    let table = replica.table();
-    if !table.jobs().is_full() || table.jobs().get(JobKey::of(lock, invocation)).is_some() {
-        return true;
-    }
-    let Some(job) = jobs::evictable(table, invocation.due_ms) else { return false };
-    replica.append(at.term, Change::ForgetJob { job });
-    true
-}
-
-const fn clock_ms(now: Instant) -> i64 {
-    (now.as_nanos() / 1_000_000).cast_signed()
 }

@@ -9,8 +9,8 @@
 //! | `table` | the replicated state |
 //! | `replica` | one node's copy: its version, its disk writes, and transfers to and from other copies |
 //! | `replication` | the leader's side: recovers the table after an election, and tracks what is committed |
-//! | `manager` | the leader's side: grants, renewals, expiry and waiters |
-//! | `jobs` | which invocations count as the same run |
+//! | `manager`, `io` | the leader's side: grants, renewals and expiry |
+//! | `waiters`, `ttl`, `jobs` | parts of the manager: wait queues, the length of a grant, and runs of jobs |
 //! | `requests` | a client's node: retransmits requests until a leader answers |
 //! | `compat` | nodes of earlier releases |
 //!
@@ -51,16 +51,21 @@
 //! `tests/model` checks these rules, and shows what breaks without each.
 
 pub mod compat;
+mod io;
 mod jobs;
 mod manager;
 mod replica;
 mod replication;
 mod requests;
 mod table;
+mod ttl;
+mod waiters;
 
 use core::time::Duration;
 
-pub use manager::{Answer, LockEvent, LockManager, LockStatus, Requester, Tenure};
+pub use io::{Answer, LockEvent, LockStatus, Requester, Tenure};
+pub use manager::LockManager;
+
 pub use replica::{Replica, StoredTable, TableWrite};
 pub use replication::{Quorum, Replication};
 pub use requests::{Action, LockCommand, Requests, Target};
@@ -102,6 +107,11 @@ pub const MAX_ATTEMPT: u64 = 1 << 53;
 /// Converts a duration to whole milliseconds, saturating.
 fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+/// Converts an instant to signed milliseconds, from which any wait can be subtracted.
+const fn clock_ms(now: crate::time::Instant) -> i64 {
+    (now.as_nanos() / 1_000_000).cast_signed()
 }
 
 fn long_millis(duration: Duration) -> u64 {

@@ -1,1 +1,500 @@
+//! Behaviour that the model in `tests/model` does not check: timing, queueing, limits and job matching.
 
+use core::time::Duration;
+use ringrift_wire::{
+    Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId, Outcome, ReplicaHealth,
+    Report, TableVersion, Ttl, UserName,
+};
+
+use super::*;
+use crate::time::Instant;
+
+const SECOND: Duration = Duration::from_secs(1);
+const AUTO: Ttl = Ttl::Auto { grace_ms: 2_000 };
+
+/// A leader whose changes are committed at once, unless `commits` is cleared.
+struct Leader {
+    at: Tenure,
+    replica: Replica,
+    manager: LockManager,
+    commits: bool,
+    next_id: u64,
+    lock: LockName,
+}
+
+impl Leader {
+    fn new() -> Self {
+        let now = Instant::ZERO + SECOND * 100;
+        let at = Tenure {
+            now,
+            unix_ms: 0,
+            term: 1,
+            lease_end: now + SECOND,
+            lease: SECOND,
+            committed: 0,
+            legacy_voter: None,
+        };
+        let replica = Replica::new(StoredTable::default());
+        let manager = LockManager::new(now, 1, 0, &replica);
+        Self { at, replica, manager, commits: true, next_id: 0, lock: "x".parse().unwrap() }
+    }
+
+    fn reelect(&mut self) {
+        self.at.term += 1;
+        self.manager = LockManager::new(self.at.now, self.at.term, 0, &self.replica);
+    }
+
+    /// Lets time pass, and returns the responses by node.
+    fn wait(&mut self, duration: Duration) -> Vec<(String, LockResult)> {
+        self.at.now = self.at.now + duration;
+        self.at.lease_end = self.at.now + self.at.lease;
+        self.manager.tick(self.at, &mut self.replica);
+        if self.commits {
+            self.at.committed = self.replica.version().index;
+            self.manager.tick(self.at, &mut self.replica);
+        }
+        core::iter::from_fn(|| self.manager.poll_answer())
+            .map(|answer| (answer.to.node.to_string(), answer.result))
+            .collect()
+    }
+
+    fn send(&mut self, node: &str, attempt: u64, op: LockOp) -> Vec<(String, LockResult)> {
+        self.next_id += 1;
+        let from = Requester { node: id(node), address: None, is_legacy: false };
+        let request = LockRequest {
+            term: self.at.term,
+            id: self.next_id,
+            age_ms: 0,
+            lock: self.lock,
+            attempt,
+            op,
+        };
+        self.manager.handle(self.at, &mut self.replica, from, &request);
+        self.wait(Duration::ZERO)
+    }
+
+    /// Sends a request that gets exactly one response.
+    fn ask(&mut self, node: &str, attempt: u64, op: LockOp) -> LockResult {
+        let [(_, result)] = self.send(node, attempt, op).try_into().unwrap();
+        result
+    }
+
+    fn holder(&self) -> Option<String> {
+        self.replica.table().grant(self.lock).map(|grant| grant.node.to_string())
+    }
+
+    /// Runs an invocation to the given outcome. Returns `None` if it ran, and otherwise the refusal.
+    fn invoke(
+        &mut self,
+        node: &str,
+        job: Invocation,
+        waited: Duration,
+        outcome: Outcome,
+    ) -> Option<LockResult> {
+        let attempt = self.next_id;
+        let op = LockOp::Acquire {
+            ttl: AUTO,
+            rank: 0,
+            waited_ms: long_millis(waited),
+            wait_ms: 0,
+            job: Some(job),
+        };
+        match self.ask(node, attempt, op) {
+            LockResult::Granted { .. } => {
+                self.ask(node, attempt, release(Some(outcome)));
+                None
+            }
+            other => Some(other),
+        }
+    }
+
+    fn runs(&mut self, node: &str, job: Invocation) -> bool {
+        self.invoke(node, job, Duration::ZERO, Outcome::Finished).is_none()
+    }
+}
+
+fn id(name: &str) -> NodeId {
+    name.parse().unwrap()
+}
+
+const fn acquire(ttl: Ttl, wait_ms: u32) -> LockOp {
+    LockOp::Acquire { ttl, rank: 0, waited_ms: 0, wait_ms, job: None }
+}
+
+const fn renew(token: u64) -> LockOp {
+    LockOp::Renew { token, ttl: None, worked_ms: 0, yields: false, report: None }
+}
+
+fn release(outcome: Option<Outcome>) -> LockOp {
+    LockOp::Release {
+        report: outcome.map(|outcome| Report { outcome, exit_status: Some(0), duration_ms: 5 }),
+    }
+}
+
+const fn due(seconds: u64) -> Invocation {
+    Invocation {
+        user: UserName::ROOT,
+        due_ms: seconds * 1_000,
+        within_ms: 30_000,
+        force: false,
+        retry: true,
+    }
+}
+
+/// Returns the token and the TTL in seconds.
+#[track_caller]
+fn granted(result: &LockResult) -> (u64, u32) {
+    let &LockResult::Granted { token, ttl_ms, .. } = result else {
+        panic!("not granted: {result:?}")
+    };
+    (token, ttl_ms / 1_000)
+}
+
+#[test]
+fn grant_waits_for_commit_but_renewal_does_not_write() {
+    let mut leader = Leader::new();
+    leader.commits = false;
+    assert_eq!(leader.send("a", 1, acquire(AUTO, 0)), []);
+    leader.commits = true;
+    let (token, ttl) = granted(&leader.wait(SECOND)[0].1);
+    assert_eq!(ttl, 15);
+    let version = leader.replica.version();
+    leader.commits = false;
+    leader.wait(SECOND);
+    assert_eq!(granted(&leader.ask("a", 1, renew(token))), (token, 15));
+    assert_eq!(leader.replica.version(), version);
+}
+
+#[test]
+fn new_leader_waits_a_full_ttl_for_recorded_holders_only() {
+    let mut leader = Leader::new();
+    leader.ask("a", 1, acquire(Ttl::Fixed { ms: 40_000 }, 0));
+    leader.wait(SECOND * 39);
+    leader.reelect();
+    assert_eq!(leader.ask("b", 2, acquire(AUTO, 60_000)), LockResult::Queued);
+    leader.lock = "other".parse().unwrap();
+    granted(&leader.ask("c", 3, acquire(Ttl::Fixed { ms: 60_000 }, 0)));
+    assert_eq!(leader.wait(SECOND * 40 - Duration::from_millis(1)), []);
+    let (node, result) = leader.wait(Duration::from_millis(1)).remove(0);
+    assert_eq!(node, "b");
+    // The client counts from its request, 40 s ago.
+    assert!(
+        matches!(result, LockResult::Granted { valid_ms: 55_000, ttl_ms: 15_000, .. }),
+        "{result:?}"
+    );
+}
+
+#[test]
+fn default_ttl_follows_the_lease_and_is_recorded_first() {
+    let mut leader = Leader::new();
+    let (token, _) = granted(&leader.ask("a", 1, acquire(AUTO, 0)));
+    (leader.at.lease, leader.commits) = (SECOND * 30, false);
+    assert_eq!(leader.send("a", 1, renew(token)), []);
+    leader.commits = true;
+    assert_eq!(granted(&leader.wait(Duration::ZERO)[0].1), (token, 42));
+
+    leader.at.lease = SECOND;
+    let bound = |leader: &Leader| leader.replica.table().grant(leader.lock).unwrap().bound_ms;
+    for elapsed in 1..=30 {
+        leader.wait(SECOND);
+        assert_eq!(granted(&leader.ask("a", 1, renew(token))), (token, 15));
+        assert_eq!(bound(&leader), if elapsed < 27 { 42_000 } else { 15_000 }, "after {elapsed} s");
+    }
+}
+
+#[test]
+fn legacy_voter_limits_ttl_and_long_grants_drain() {
+    let mut leader = Leader::new();
+    let (token, _) = granted(&leader.ask("a", 1, acquire(Ttl::Fixed { ms: 20_000 }, 0)));
+    leader.at.legacy_voter = Some(id("old"));
+    for elapsed in 1..=20 {
+        leader.wait(SECOND);
+        assert_eq!(granted(&leader.ask("a", 1, renew(token))), (token, 4));
+        assert_eq!(
+            leader.replica.table().longest_grant().is_some(),
+            elapsed < 16,
+            "after {elapsed} s"
+        );
+    }
+    leader.at.legacy_voter = None;
+    assert_eq!(granted(&leader.ask("a", 1, renew(token))), (token, 20));
+}
+
+#[test]
+fn waiters_are_served_by_rank_then_age_and_a_move_overrides_both() {
+    let mut leader = Leader::new();
+    leader.ask("a", 1, acquire(AUTO, 0));
+    for (node, rank, waited_ms) in [("b", 1, 9_000), ("c", 0, 0), ("d", 0, 5_000), ("e", 2, 0)] {
+        leader.ask(
+            node,
+            1,
+            LockOp::Acquire { ttl: AUTO, rank, waited_ms, wait_ms: 60_000, job: None },
+        );
+    }
+    assert_eq!(leader.ask("a", 0, LockOp::Move { to: id("e") }), LockResult::Moving);
+    let mut order = String::new();
+    while let Some(holder) = leader.holder() {
+        order += &holder;
+        leader.send(&holder, 1, release(None));
+    }
+    assert_eq!(order, "aedcb");
+}
+
+#[test]
+fn waiter_on_an_unreachable_node_is_passed_over_until_it_returns() {
+    let mut leader = Leader::new();
+    leader.ask("a", 1, acquire(AUTO, 0));
+    leader.ask("b", 2, acquire(AUTO, 60_000));
+    leader.manager.set_reachable(id("b"), false);
+    leader.send("a", 1, release(None));
+    assert_eq!(leader.holder(), None);
+    leader.manager.set_reachable(id("b"), true);
+    leader.wait(Duration::ZERO);
+    assert_eq!(leader.holder().as_deref(), Some("b"));
+}
+
+#[test]
+fn delayed_acquire_does_not_outlive_its_release() {
+    let mut leader = Leader::new();
+    leader.next_id = 10;
+    leader.ask("a", 1, release(None));
+    leader.next_id = 5;
+    leader.ask("a", 1, acquire(AUTO, 0));
+    assert_eq!(leader.holder(), None);
+}
+
+#[test]
+fn same_attempt_on_the_same_node_is_another_client_once_the_holder_has_renewed() {
+    let mut leader = Leader::new();
+    let (token, _) = granted(&leader.ask("a", 42, acquire(AUTO, 0)));
+    assert_eq!(granted(&leader.ask("a", 42, acquire(AUTO, 0))).0, token, "a retry");
+    leader.ask("a", 42, renew(token));
+    assert!(matches!(leader.ask("a", 42, acquire(AUTO, 0)), LockResult::Held { .. }));
+}
+
+#[test]
+fn watcher_sees_the_new_holder_rather_than_the_gap() {
+    let mut leader = Leader::new();
+    let (token, _) = granted(&leader.ask("a", 1, acquire(AUTO, 0)));
+    assert_eq!(leader.ask("w", 0, LockOp::Watch { token, wait_ms: 60_000 }), LockResult::Queued);
+    leader.ask("b", 2, acquire(AUTO, 60_000));
+    let answers = leader.send("a", 1, release(None));
+    let (_, seen) = answers.iter().find(|(node, _)| node == "w").unwrap();
+    assert!(matches!(seen, LockResult::Held { by, .. } if *by == id("b")), "{seen:?}");
+}
+
+#[test]
+fn limits_are_refused_immediately() {
+    let mut leader = Leader::new();
+    for number in 0..MAX_LOCKS {
+        leader.lock = format!("lock{number}").parse().unwrap();
+        granted(&leader.ask("a", 1, acquire(AUTO, 60_000)));
+    }
+    for attempt in 0..MAX_WAITERS as u64 {
+        assert_eq!(leader.ask("b", attempt, acquire(AUTO, 60_000)), LockResult::Queued);
+    }
+    assert_eq!(leader.ask("c", 1, acquire(AUTO, 60_000)), LockResult::TooMany(Limit::Waiters));
+    leader.lock = "more".parse().unwrap();
+    assert_eq!(leader.ask("c", 1, acquire(AUTO, 60_000)), LockResult::TooMany(Limit::Locks));
+}
+
+#[test]
+fn full_history_forgets_the_oldest_job_once_its_window_has_closed() {
+    let mut leader = Leader::new();
+    for number in 0..MAX_JOBS {
+        leader.lock = format!("job{number}").parse().unwrap();
+        assert!(leader.runs("a", due(1_000)));
+    }
+    leader.lock = "more".parse().unwrap();
+    let refusal = leader.invoke("a", due(1_030), Duration::ZERO, Outcome::Finished);
+    assert_eq!(refusal, Some(LockResult::TooMany(Limit::Jobs)));
+    assert!(leader.runs("a", due(1_031)));
+    let runs = |name: &str| leader.replica.table().jobs().runs(name.parse().unwrap()).count();
+    assert_eq!(["job0", "job1", "more"].map(runs), [0, 1, 1]);
+}
+
+#[test]
+fn invocations_match_by_their_own_clocks_across_leaders() {
+    let mut leader = Leader::new();
+    assert!(leader.runs("a", due(1_000)));
+    leader.wait(SECOND * 3_600);
+    leader.reelect();
+    assert!(!leader.runs("b", due(970)) && !leader.runs("c", due(1_030)));
+    assert!(leader.runs("b", due(1_031)));
+}
+
+#[test]
+fn simultaneous_invocations_match_whatever_their_clocks_say() {
+    let mut leader = Leader::new();
+    assert!(leader.runs("ahead", due(40_000_000)));
+    assert!(!leader.runs("b", due(1_000)));
+    leader.wait(SECOND * 60);
+    assert!(leader.runs("b", due(1_060)), "a clock that is ahead must not suppress later runs");
+}
+
+#[test]
+fn late_run_does_not_cover_the_next_invocation() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.invoke("a", due(1_000), SECOND * 55, Outcome::Finished), None);
+    leader.wait(SECOND * 5);
+    assert!(leader.runs("a", due(1_060)));
+}
+
+#[test]
+fn unfinished_run_is_repeated_unless_either_side_forbids_it() {
+    let no_retry = Invocation { retry: false, ..due(1_000) };
+    for outcome in [Outcome::Interrupted, Outcome::NotStarted] {
+        for (first, second, repeats) in [
+            (due(1_000), due(1_000), true),
+            (no_retry, due(1_000), false),
+            (due(1_000), no_retry, false),
+        ] {
+            let mut leader = Leader::new();
+            leader.invoke("a", first, Duration::ZERO, outcome);
+            assert_eq!(leader.runs("b", second), repeats, "{outcome:?} {first:?} {second:?}");
+            assert!(leader.runs("c", Invocation { force: true, ..no_retry }));
+        }
+    }
+}
+
+#[test]
+fn late_report_completes_a_lost_run_without_touching_the_lock() {
+    let mut leader = Leader::new();
+    leader.ask(
+        "a",
+        1,
+        LockOp::Acquire { ttl: AUTO, rank: 0, waited_ms: 0, wait_ms: 0, job: Some(due(1_000)) },
+    );
+    leader.wait(SECOND * 15);
+    let outcome =
+        |leader: &Leader| leader.replica.table().jobs().runs(leader.lock).next().unwrap().outcome;
+    assert_eq!(outcome(&leader), Outcome::Lost);
+    leader.ask("b", 2, acquire(AUTO, 0));
+    leader.ask("a", 1, release(Some(Outcome::Finished)));
+    assert_eq!((outcome(&leader), leader.holder().as_deref()), (Outcome::Finished, Some("b")));
+}
+
+#[test]
+fn only_roots_runs_count_for_other_users() {
+    let nobody = Invocation { user: "nobody".parse().unwrap(), ..due(1_000) };
+    let mut leader = Leader::new();
+    assert!(leader.runs("a", nobody) && !leader.runs("b", nobody));
+    assert!(leader.runs("a", due(1_000)));
+    assert!(!leader.runs("a", Invocation { user: "postgres".parse().unwrap(), ..nobody }));
+}
+
+#[test]
+fn second_invocation_on_a_node_is_flagged_as_repeated() {
+    let mut leader = Leader::new();
+    assert!(leader.runs("a", due(1_000)));
+    let repeated = ["b", "a", "b", "c"].map(|node| {
+        matches!(
+            leader.invoke(node, due(1_010), Duration::ZERO, Outcome::Finished),
+            Some(LockResult::Done { repeated: true, .. })
+        )
+    });
+    assert_eq!(repeated, [false, true, true, false]);
+}
+
+#[test]
+fn invocation_older_than_the_history_is_skipped_and_last_success_is_kept() {
+    let mut leader = Leader::new();
+    assert!(leader.runs("a", due(1_000)));
+    for minute in 1..=MAX_RUNS as u64 {
+        leader.wait(SECOND * 60);
+        leader.invoke("a", due(1_000 + 60 * minute), Duration::ZERO, Outcome::Interrupted);
+    }
+    let (_, job) = leader.replica.table().jobs().iter().next().unwrap();
+    assert_eq!((job.runs.len(), job.last_success_ms), (MAX_RUNS, Some(1_000_005)));
+    assert_eq!(
+        leader.invoke("b", due(1_000), SECOND * 600, Outcome::Finished),
+        Some(LockResult::TooOld)
+    );
+    assert!(leader.runs("b", due(500)), "a fresh invocation with a slow clock");
+}
+
+#[test]
+fn lagging_or_diverged_replica_converges_by_windows() {
+    let mut leader = Leader::new();
+    assert!(leader.runs("a", due(1)));
+    let mut diverged = leader.replica.clone();
+    diverged.append(1, ringrift_wire::Change::Release { lock: leader.lock });
+    let mut replicas = [Replica::new(StoredTable::default()), leader.replica.clone(), diverged];
+    leader.reelect();
+    // First within the log, then beyond it.
+    for jobs in [0..20, 20..600] {
+        for number in jobs {
+            leader.lock = format!("job{number}").parse().unwrap();
+            assert!(leader.runs("a", due(1)));
+        }
+        for replica in &mut replicas {
+            for round in 0.. {
+                assert!(round < 1_000, "no progress at {:?}", replica.position());
+                if replica.version() == leader.replica.version() {
+                    break;
+                }
+                let window = leader.replica.window(2, replica.position(), None);
+                // Some datagrams are lost, and the table changes meanwhile.
+                for (number, transfer) in window.iter().enumerate() {
+                    if (round + number) % 7 != 3 {
+                        replica.receive(transfer, 0);
+                    }
+                }
+                if round == 1 {
+                    assert!(leader.runs("a", Invocation { force: true, ..due(1) }));
+                }
+            }
+            assert_eq!(replica.table(), leader.replica.table());
+        }
+    }
+}
+
+#[test]
+fn failed_write_is_retried_in_full() {
+    let now = Instant::ZERO + SECOND;
+    let mut replica = Replica::new(StoredTable::default());
+    assert_eq!(replica.poll_write(now), None);
+    let change = ringrift_wire::Change::Release { lock: LockName::ANY };
+    replica.append(1, change);
+    assert_eq!(replica.poll_write(now).unwrap().changes, Some(vec![change]));
+    replica.set_health(ReplicaHealth::Stale);
+    assert_eq!(replica.poll_write(now), None, "one write at a time");
+    replica.written(now, false);
+    assert_eq!((replica.durable(), replica.poll_write(now)), (TableVersion::default(), None));
+    let retry = replica.poll_write(now + SECOND).unwrap();
+    assert_eq!((retry.changes, retry.state.health), (None, ReplicaHealth::Stale));
+    replica.written(now + SECOND, true);
+    assert_eq!(replica.durable(), replica.version());
+}
+
+#[test]
+fn node_retransmits_until_queued_and_keeps_releasing_after_its_client_has_gone() {
+    let mut now = Instant::ZERO + SECOND;
+    let capability = Some(compat::Capability::Table);
+    let target = |term| Some(Target { leader: id("l"), term, capability, is_current: true });
+    let mut requests = Requests::new(1_000);
+    let mut sent_in = |requests: &mut Requests, seconds: u32, term| {
+        let mut sent = 0;
+        for _ in 0..seconds * 10 {
+            requests.tick(now, target(term));
+            sent += core::iter::from_fn(|| requests.poll_action())
+                .filter(|action| matches!(action, Action::Send(_)))
+                .count();
+            now = now + SECOND / 10;
+        }
+        sent
+    };
+    let command =
+        |op| LockCommand { lock: LockName::ANY, attempt: 1, term: None, op, timeout: SECOND };
+    assert!(requests.submit(Instant::ZERO + SECOND, 7, command(acquire(AUTO, 60_000))));
+    assert_eq!(sent_in(&mut requests, 1, 1), 5);
+    requests.on_response(1, 1_007, LockResult::Queued);
+    assert_eq!(sent_in(&mut requests, 30, 1), 0, "a waiter does not poll");
+    assert_eq!(sent_in(&mut requests, 1, 2), 5, "a new leader has an empty queue");
+
+    assert!(requests.submit(Instant::ZERO + SECOND * 33, 8, command(release(None))));
+    sent_in(&mut requests, 2, 2);
+    assert_eq!(sent_in(&mut requests, 10, 2), 10);
+    requests.on_response(2, 1_008, LockResult::Free);
+    assert_eq!(requests.next_deadline(), None);
+}

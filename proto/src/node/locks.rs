@@ -1,7 +1,7 @@
 //! Connects the lock service to the election, to membership and to the network.
 //!
-//! Lock messages count only from a member at its own address, and without a key only from a configured host. Anyone who
-//! can forge datagrams in a cluster without a key can forge a release, and so cause two holders.
+//! Lock messages count only from a member at its own address, and without a key only from a voter or a configured
+//! host. Anyone who can forge datagrams in a cluster without a key can forge a release, and so cause two holders.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -158,7 +158,7 @@ impl Node {
     pub(super) fn may_lock(&self, sender: Sender) -> bool {
         let is_there = sender.standing == Standing::Itself
             || (self.setup().has_key && sender.standing == Standing::Known);
-        is_there && self.is_trusted(sender.id)
+        is_there && (self.is_trusted(sender.id) || self.voters.contains(sender.id))
     }
 
     pub(super) fn on_lock_message(&mut self, now: Instant, sender: Sender, message: &Message) {

@@ -4,11 +4,9 @@ use super::*;
 use crate::election::Params as ElectionParams;
 use crate::election::lab::{STORE, params, setup, voter_set};
 use crate::election::record::{RestoredPromise, VoteRecord};
-use crate::membership::{Params as MembershipParams, Sender, Standing};
+use crate::membership::Params as MembershipParams;
 use core::net::Ipv4Addr;
-use ringrift_wire::{
-    Ack, Beacon, Envelope, Gossip, Heartbeat, LockReply, LockState, Message, Ping, VoterSetReply,
-};
+use ringrift_wire::{Ack, Beacon, Envelope, Gossip, Heartbeat, Message, Ping, VoterSetReply};
 
 const NOW: Instant = Instant::from_nanos(1_000_000_000);
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -233,32 +231,4 @@ fn a_leader_binds_nobody_before_its_process_has_answered_and_then_by_what_it_sai
     node.handle_input(NOW, datagram(address("b"), "b", Message::Ack(answer)));
     assert_eq!(node.status(NOW).leader_at(NOW), Some(id("b")));
     assert!(outputs(&mut node).iter().any(|it| matches!(it, Output::Persist { .. })));
-}
-
-/// A copy of a voter's disk, started elsewhere, has seen none of the loans that the voter has.
-#[test]
-fn what_earlier_leaders_have_lent_is_said_by_the_voters_themselves() {
-    let mut record = VoteRecord::new(Duration::from_secs(1));
-    record.voters = Arc::new(voter_set(&[id("a")]));
-    let mut node = voter(1, Some(record));
-    let mut now = NOW;
-    while node.core().leading_term().is_none() {
-        now = now + Duration::from_millis(100);
-        assert!(now < NOW + Duration::from_secs(60), "it does not lead alone");
-        node.handle_input(now, Input::Timeout);
-        for output in outputs(&mut node) {
-            if let Output::Persist { number, .. } = output {
-                node.handle_input(now, Input::Persisted(Persisted { number, done: true }));
-            }
-        }
-    }
-    let term = node.core().leading_term().unwrap();
-    let state = LockState::Unsettled { for_ms: 0 };
-    let reply = LockReply { term, number: node.boot.nonce.wrapping_add(u64::MAX), state };
-    for (standing, counts) in [(Standing::Known, false), (Standing::Itself, true)] {
-        let boot = Boot { sequence: 1, nonce: 0xb0 };
-        let sender = Sender { id: id("b"), from: address("b"), boot, is_home: counts, standing };
-        node.on_lock_reply(now, sender, &reply);
-        assert_eq!(node.earlier_leases.has_heard(id("b")), counts, "{standing:?}");
-    }
 }

@@ -1,0 +1,166 @@
+//! The requests that wait at the leader, for a lock or for a change of its holder.
+
+use ringrift_wire::{LockName, LockOp, LockRequest, NodeId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::io::Requester;
+use super::{MAX_WAIT, MAX_WAITERS, clock_ms, from_millis};
+use crate::latest::remember;
+use crate::time::Instant;
+
+/// How many ended attempts are remembered, in order to ignore their delayed requests.
+const MAX_ENDED: usize = 256;
+
+/// A request, with the times that it implies on the leader's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Request {
+    pub(super) from: Requester,
+    pub(super) id: u64,
+    pub(super) lock: LockName,
+    pub(super) attempt: u64,
+    pub(super) op: LockOp,
+    /// No earlier than when the client sent it.
+    pub(super) sent: Instant,
+    /// When the client began to wait, in milliseconds. It can be negative: the client may have waited since before this
+    /// machine booted.
+    pub(super) invoked_ms: i64,
+    pub(super) was_queued: bool,
+}
+
+impl Request {
+    pub(super) fn new(now: Instant, from: Requester, request: &LockRequest) -> Self {
+        let LockRequest { id, age_ms, lock, attempt, op, .. } = *request;
+        let waited_ms = if let LockOp::Acquire { waited_ms, .. } = op { waited_ms } else { 0 };
+        let invoked_ms =
+            clock_ms(now).saturating_sub_unsigned(waited_ms.saturating_add(age_ms.into()));
+        Self {
+            from,
+            id,
+            lock,
+            attempt,
+            op,
+            sent: now - from_millis(age_ms),
+            invoked_ms,
+            was_queued: false,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        match self.op {
+            LockOp::Acquire { wait_ms, .. } | LockOp::Watch { wait_ms, .. } => {
+                self.sent + from_millis(wait_ms).min(MAX_WAIT)
+            }
+            _ => self.sent,
+        }
+    }
+
+    /// The rank of a request to acquire; `None` for any other.
+    pub(super) const fn rank(&self) -> Option<u8> {
+        if let LockOp::Acquire { rank, .. } = self.op { Some(rank) } else { None }
+    }
+
+    /// Its place in the queue. Watchers come last, so that they see the new holder rather than the gap before it.
+    const fn turn(&self) -> (bool, Option<u8>, i64) {
+        (self.rank().is_none(), self.rank(), self.invoked_ms)
+    }
+
+    pub(super) fn is_from(&self, node: NodeId, attempt: u64) -> bool {
+        (self.from.node, self.attempt) == (node, attempt)
+    }
+
+    /// Returns whether the same node process sent this request before the one numbered `id`.
+    pub(super) const fn precedes(&self, id: u64) -> bool {
+        matches!(id.wrapping_sub(self.id), 1..=0xffff_ffff)
+    }
+}
+
+/// The wait queues of all locks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Waiters {
+    /// Each in the order of [`Request::turn`], and none empty.
+    queues: BTreeMap<LockName, Vec<Request>>,
+    len: usize,
+    /// Nodes whose waiters are passed over, because a grant to a dead machine would block the lock for its TTL.
+    unreachable: BTreeSet<NodeId>,
+    /// The node, attempt and ID of recent releases and withdrawals.
+    ended: VecDeque<(NodeId, u64, u64)>,
+}
+
+impl Waiters {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Request> {
+        self.queues.values().flatten()
+    }
+
+    /// Returns the requests to acquire a lock, the next holder first.
+    pub(super) fn acquirers(&self, lock: LockName) -> impl Iterator<Item = &Request> {
+        self.queues.get(&lock).into_iter().flatten().filter(|waiter| waiter.rank().is_some())
+    }
+
+    /// Queues a request. Returns `false` if the limit has been reached.
+    pub(super) fn push(&mut self, request: Request) -> bool {
+        if self.len >= MAX_WAITERS {
+            return false;
+        }
+        let queue = self.queues.entry(request.lock).or_default();
+        let position = queue.partition_point(|waiter| waiter.turn() <= request.turn());
+        queue.insert(position, Request { was_queued: true, ..request });
+        self.len += 1;
+        true
+    }
+
+    /// Removes and returns the queue of a lock, with the acquirers on `successor` at its front.
+    pub(super) fn take(&mut self, lock: LockName, successor: Option<NodeId>) -> Vec<Request> {
+        let mut queue = self.queues.remove(&lock).unwrap_or_default();
+        self.len -= queue.len();
+        queue.sort_by_key(|waiter| waiter.rank().is_none() || Some(waiter.from.node) != successor);
+        queue
+    }
+
+    /// Removes the waiter that `request` repeats, replaces or cancels.
+    pub(super) fn remove(&mut self, request: &Request) {
+        let Some(queue) = self.queues.get_mut(&request.lock) else { return };
+        let is_watch = |request: &Request| matches!(request.op, LockOp::Watch { .. });
+        let is_superseded = |waiter: &mut Request| match (is_watch(waiter), is_watch(request)) {
+            (false, false) => {
+                waiter.is_from(request.from.node, request.attempt) && !request.precedes(waiter.id)
+            }
+            _ => (waiter.from.node, waiter.id) == (request.from.node, request.id),
+        };
+        self.len -= queue.extract_if(.., is_superseded).count();
+        if queue.is_empty() {
+            self.queues.remove(&request.lock);
+        }
+    }
+
+    pub(super) fn remove_node(&mut self, node: NodeId) {
+        self.queues.retain(|_, queue| {
+            self.len -= queue.extract_if(.., |waiter| waiter.from.node == node).count();
+            !queue.is_empty()
+        });
+    }
+
+    /// Cancels the wait of the attempt that sent `request`, including requests of it that are still in flight.
+    pub(super) fn end_attempt(&mut self, request: &Request) {
+        self.remove(request);
+        remember(&mut self.ended, MAX_ENDED, (request.from.node, request.attempt, request.id));
+    }
+
+    /// Returns whether the attempt has ended since it sent `request`.
+    pub(super) fn has_ended(&self, request: &Request) -> bool {
+        self.ended
+            .iter()
+            .any(|&(node, attempt, id)| request.is_from(node, attempt) && request.precedes(id))
+    }
+
+    pub(super) fn is_reachable(&self, node: NodeId) -> bool {
+        !self.unreachable.contains(&node)
+    }
+
+    /// Notes whether a node is alive. Returns `true` if its waiters were being passed over, and no longer are.
+    pub(super) fn set_reachable(&mut self, node: NodeId, is_reachable: bool) -> bool {
+        if !is_reachable && self.iter().any(|waiter| waiter.from.node == node) {
+            self.unreachable.insert(node);
+        }
+        is_reachable && self.unreachable.remove(&node)
+    }
+}
