@@ -44,6 +44,19 @@ fn three_voters_elect_after_every_attack_of_the_corpus() {
 }
 
 #[test]
+fn forged_lock_messages_stop_no_election() {
+    let selects_lock_message = bodies::messages::FIRST_LATER + 1;
+    let mut rng = ringrift_proto::rng::Rng::new(1);
+    for _ in 0..100 {
+        let byte = |word: u64| {
+            if word.is_multiple_of(3) { selects_lock_message } else { word.to_le_bytes()[7] }
+        };
+        let input: Vec<u8> = (0..2_000).map(|_| byte(rng.next_u64())).collect();
+        bodies::cluster::three_voters_elect_after_any_attack(&input);
+    }
+}
+
+#[test]
 fn every_file_of_the_corpus_is_refused_or_loads_again() {
     replay("config", bodies::config::text_is_refused_or_loads_again);
 }

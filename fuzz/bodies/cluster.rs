@@ -14,6 +14,7 @@ use core::time::Duration;
 use ringrift_proto::election::auto_lease::LeaseRange;
 use ringrift_proto::election::record::{Promise, Restored, RestoredPromise, VoteRecord};
 use ringrift_proto::election::{self, Hysteresis, StaticRank, VoterChange, names_hash};
+use ringrift_proto::locks::StoredTable;
 use ringrift_proto::membership;
 use ringrift_proto::node::{
     Command, Event, Input, Node, Output, Params, Peer, Persisted, Setup, StandbyParams, Write,
@@ -49,6 +50,7 @@ const fn highest_term(unix: u64) -> u64 {
 }
 
 enum Arrival {
+    TableStored { by: usize, process: u64 },
     Datagram { from: SocketAddr, to: usize, envelope: Box<Envelope> },
     Written { by: usize, process: u64, number: u64 },
     Start { voter: usize },
@@ -63,6 +65,7 @@ struct Voter {
     store: u64,
     record: Option<VoteRecord>,
     promise: Option<Promise>,
+    table: StoredTable,
     /// Its next process finds nothing that proves what it has promised.
     forgets: bool,
     /// How many seconds its clock is ahead.
@@ -114,6 +117,7 @@ impl Cluster {
             store: number,
             record: (!new).then(|| record.clone()),
             promise: None,
+            table: StoredTable::default(),
             forgets: false,
             ahead: u64::from(bytes.byte() % 3),
         };
@@ -194,7 +198,10 @@ impl Cluster {
             },
             may_release: !forgets,
         };
-        state.node = Some(Node::new(params, restored, self.now));
+        state
+            .node
+            .insert(Node::new(params, restored, self.now))
+            .restore_lock_table(state.table.clone());
         self.drain(voter);
     }
 
@@ -329,6 +336,11 @@ impl Cluster {
                         Arrival::Written { by: voter, process, number },
                     );
                 }
+                Output::StoreTable(write) => {
+                    state.table = write.state;
+                    let process = state.boot.nonce;
+                    self.arrive(self.now + LATENCY, Arrival::TableStored { by: voter, process });
+                }
                 Output::Send { to, message } => {
                     if self.sent.len() == MAX_SENT {
                         self.sent.pop_front();
@@ -387,7 +399,10 @@ impl Cluster {
             Arrival::Written { by, process, number } if self.voters[by].boot.nonce == process => {
                 self.feed(by, Input::Persisted(Persisted { number, done: true }));
             }
-            Arrival::Written { .. } => {}
+            Arrival::TableStored { by, process } if self.voters[by].boot.nonce == process => {
+                self.feed(by, Input::TableStored { succeeded: true });
+            }
+            Arrival::Written { .. } | Arrival::TableStored { .. } => {}
             Arrival::Start { voter } => self.start(voter),
         }
     }

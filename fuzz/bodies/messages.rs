@@ -11,6 +11,7 @@ use ringrift_wire::{
 use std::sync::Arc;
 
 use super::bytes::Bytes;
+use super::lock_messages;
 
 /// Voters, two observers that may be configured, a stranger, and `a`, which is the node's own name in `node`.
 pub(crate) const SENDERS: [&str; 8] = ["b", "c", "d", "e", "o1", "o2", "x", "a"];
@@ -236,7 +237,11 @@ impl Forger {
         // From here on for kinds that came later: what older inputs say stays the same.
         if kind >= FIRST_LATER {
             return match kind - FIRST_LATER {
-                0..=2 => {
+                1 | 2 => {
+                    let term = self.term(bytes);
+                    lock_messages::message(bytes, term, self.store)
+                }
+                0 => {
                     let row = (0..bytes.below(8)).map(|_| bytes.byte()).collect();
                     Message::Reachability(Reachability { version: set.version, row })
                 }

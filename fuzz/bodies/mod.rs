@@ -6,5 +6,6 @@ pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod decode;
 pub(crate) mod http;
+pub(crate) mod lock_messages;
 pub(crate) mod messages;
 pub(crate) mod node;

@@ -32,6 +32,7 @@ use std::sync::Arc;
 
 use super::bytes::Bytes;
 use super::decode::{CLUSTER, mend};
+use super::lock_messages;
 use super::messages::{FIRST_LATER, Forger, SENDERS, address, id, source, voter};
 
 const VOTERS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -97,6 +98,8 @@ struct Account {
     questions: BTreeSet<u32>,
     /// The one that it has just asked.
     question: Option<u32>,
+    /// Inputs of the lock table, on which changes of the voters wait. They arrive at once.
+    table_inputs: VecDeque<Input>,
     asked: Vec<Asked>,
     /// The sends that others granted: voter, its vote store, number, term.
     credits: BTreeSet<(NodeId, u64, u64, u64)>,
@@ -334,6 +337,7 @@ impl Account {
         let mut account = Self {
             questions: questions(&node, now),
             question: None,
+            table_inputs: VecDeque::new(),
             node,
             now,
             pending: VecDeque::new(),
@@ -557,6 +561,9 @@ impl Account {
         self.node.handle_input(self.now, input);
         self.drain();
         self.check_lease();
+        if let Some(input) = self.table_inputs.pop_front() {
+            self.feed(input);
+        }
     }
 
     fn drain(&mut self) {
@@ -566,6 +573,9 @@ impl Account {
                 None => break,
                 Some(Output::Persist { number, write }) => self.on_persist(number, write),
                 Some(Output::Send { to, message }) => self.on_send(to, message),
+                Some(Output::StoreTable(_)) => {
+                    self.table_inputs.push_back(Input::TableStored { succeeded: true })
+                }
                 Some(Output::Notify(event)) => self.on_event(event),
                 Some(Output::EndWork { by, .. }) => {
                     let before = by - Duration::from_nanos(1);
@@ -720,6 +730,17 @@ impl Account {
                 self.released.insert(it.term);
             }
             _ => {}
+        }
+        if message.kind().is_lock() {
+            let voter = self.written.voters.voters().iter().find(|voter| voter.address == to);
+            let reply = voter.and_then(|voter| {
+                let message = lock_messages::reply(&message, voter.store)?;
+                Some(Input::Datagram {
+                    from: to,
+                    envelope: Envelope { sender: voter.id, boot: PEER, message },
+                })
+            });
+            return self.table_inputs.extend(reply);
         }
         if matches!(message, Message::Reachability(_)) {
             // Nobody answers it.

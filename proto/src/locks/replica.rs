@@ -15,6 +15,9 @@ const LOG_LEN: usize = 1_024;
 /// How many datagrams are sent before waiting for the receiver's position.
 const WINDOW: usize = 16;
 
+/// No table reaches this index. A forged snapshot that claimed the highest one would stop all replication.
+const MAX_INDEX: u64 = 1 << 62;
+
 /// The delay before a failed write is retried.
 const WRITE_RETRY: Duration = Duration::from_millis(500);
 
@@ -272,7 +275,10 @@ impl Replica {
                 }
             }
             &Payload::Snapshot { version, total, offset, ref changes } => {
-                if version > self.version() && version.term <= transfer.term {
+                if version > self.version()
+                    && version.term <= transfer.term
+                    && version.index < MAX_INDEX
+                {
                     self.receive_snapshot(version, total, offset, changes);
                 }
             }

@@ -1,0 +1,226 @@
+//! Bytes as lock requests and table replication, with values at the edges of every range.
+
+use ringrift_wire::{
+    Batch, Change, Entry, Grant, Invocation, JobKey, LockClaim, LockName, LockOp, LockReply,
+    LockRequest, LockResponse, LockResult, LockState, LockWish, Message, Outcome, Payload,
+    Position, ReplicaHealth, ReplicaStatus, Report, Run, TableFlags, TableSync, TableVersion,
+    Transfer, Ttl, UserName,
+};
+
+use super::bytes::Bytes;
+use super::messages::Forger;
+
+/// Returns any message of the lock service, for a hearer in `term`. `store` is the speaker's vote store.
+pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
+    let (lock, id, attempt) = (lock(bytes), long(bytes), long(bytes));
+    match bytes.below(12) {
+        0..=3 => {
+            let request =
+                LockRequest { term, id, age_ms: short(bytes), lock, attempt, op: op(bytes, term) };
+            Message::LockRequest(Box::new(request))
+        }
+        4 => {
+            let wish = match bytes.below(4) {
+                0 => LockWish::Settle,
+                1 => LockWish::End,
+                2 => LockWish::Keep {
+                    token: token(bytes, term),
+                    worked_ms: long(bytes),
+                    is_done: bytes.bool(),
+                    yields: false,
+                },
+                _ => LockWish::Take {
+                    waited_ms: long(bytes),
+                    once_within_ms: Some(short(bytes)),
+                    wait_ms: short(bytes),
+                    rank: 0,
+                },
+            };
+            Message::LockClaim(LockClaim { term, number: id, lock, attempt, wish })
+        }
+        5 if bytes.bool() => {
+            Message::LockReply(LockReply { term, number: id, state: LockState::Free })
+        }
+        5 => Message::LockResponse(LockResponse { term, id, result: LockResult::Queued }),
+        6 => Message::TableSync(TableSync::Query { term }),
+        7 => Message::TableSync(TableSync::Fetch { term, position: position(bytes, term) }),
+        8 => {
+            let healths = [
+                ReplicaHealth::Intact,
+                ReplicaHealth::Stale,
+                ReplicaHealth::Lost,
+                ReplicaHealth::Rescued,
+            ];
+            let (position, durable) = (position(bytes, term), version(bytes, term));
+            let health = bytes.pick(&healths).unwrap_or_default();
+            Message::TableSync(TableSync::Status(ReplicaStatus {
+                term,
+                store,
+                position,
+                durable,
+                health,
+            }))
+        }
+        _ => {
+            let version = version(bytes, term);
+            let changes: Vec<Change> = (0..bytes.below(4)).map(|_| change(bytes, term)).collect();
+            let payload = if bytes.bool() {
+                let entries = changes.into_iter().map(|change| Entry { term, change });
+                Payload::Entries { after: version, entries: Batch::take(&mut entries.peekable()) }
+            } else {
+                let changes = Batch::take(&mut changes.into_iter().peekable());
+                Payload::Snapshot { version, total: short(bytes), offset: short(bytes), changes }
+            };
+            Message::TableSync(TableSync::Transfer(Transfer {
+                term,
+                intact_at: None,
+                is_last: bytes.bool(),
+                payload,
+            }))
+        }
+    }
+}
+
+/// Returns what a voter with an empty, intact table replies to `message`, if anything.
+pub(crate) fn reply(message: &Message, store: u64) -> Option<Message> {
+    let sync = match *message {
+        Message::LockClaim(LockClaim { wish: LockWish::Settle, .. }) => TableSync::Hello,
+        Message::TableSync(TableSync::Query { term }) => {
+            let (position, durable, health) = Default::default();
+            TableSync::Status(ReplicaStatus { term, store, position, durable, health })
+        }
+        _ => return None,
+    };
+    Some(Message::TableSync(sync))
+}
+
+fn long(bytes: &mut Bytes<'_>) -> u64 {
+    bytes.pick(&[0, 1, 2, 1_000, 1 << 63, u64::MAX]).unwrap_or(0)
+}
+
+fn short(bytes: &mut Bytes<'_>) -> u32 {
+    bytes.pick(&[0, 1, 2, 2_000, 60_000, u32::MAX]).unwrap_or(0)
+}
+
+fn lock(bytes: &mut Bytes<'_>) -> LockName {
+    if bytes.bool() { LockName::ANY } else { "x".parse().unwrap() }
+}
+
+/// Mostly one of the first tokens of the term.
+fn token(bytes: &mut Bytes<'_>, term: u64) -> u64 {
+    (term << 19).wrapping_add(long(bytes))
+}
+
+fn ttl(bytes: &mut Bytes<'_>) -> Ttl {
+    if bytes.bool() {
+        Ttl::Auto { grace_ms: short(bytes) }
+    } else {
+        Ttl::Fixed { ms: short(bytes) }
+    }
+}
+
+fn version(bytes: &mut Bytes<'_>, term: u64) -> TableVersion {
+    let term = bytes.pick(&[0, term.saturating_sub(1), term, u64::MAX]).unwrap_or(0);
+    TableVersion { term, index: long(bytes) }
+}
+
+fn position(bytes: &mut Bytes<'_>, term: u64) -> Position {
+    Position {
+        version: version(bytes, term),
+        snapshot: bytes.bool().then(|| (version(bytes, term), short(bytes))),
+    }
+}
+
+fn invocation(bytes: &mut Bytes<'_>) -> Invocation {
+    Invocation {
+        user: UserName::ROOT,
+        due_ms: long(bytes),
+        within_ms: short(bytes),
+        force: bytes.bool(),
+        retry: bytes.bool(),
+    }
+}
+
+fn report(bytes: &mut Bytes<'_>) -> Report {
+    let outcomes = [
+        Outcome::Finished,
+        Outcome::Running,
+        Outcome::Interrupted,
+        Outcome::NotStarted,
+        Outcome::Lost,
+    ];
+    Report {
+        outcome: bytes.pick(&outcomes).unwrap_or(Outcome::Lost),
+        exit_status: Some(0),
+        duration_ms: long(bytes),
+    }
+}
+
+fn op(bytes: &mut Bytes<'_>, term: u64) -> LockOp {
+    match bytes.below(10) {
+        0..=2 => LockOp::Acquire {
+            ttl: ttl(bytes),
+            rank: bytes.byte(),
+            waited_ms: long(bytes),
+            wait_ms: short(bytes),
+            job: bytes.bool().then(|| invocation(bytes)),
+        },
+        3 | 4 => LockOp::Renew {
+            token: token(bytes, term),
+            ttl: bytes.bool().then(|| ttl(bytes)),
+            worked_ms: long(bytes),
+            yields: bytes.bool(),
+            report: bytes.bool().then(|| report(bytes)),
+        },
+        5 => LockOp::Release { report: bytes.bool().then(|| report(bytes)) },
+        6 => LockOp::Withdraw,
+        7 => LockOp::Move { to: Forger::name(bytes) },
+        8 => LockOp::Watch { token: token(bytes, term), wait_ms: short(bytes) },
+        _ => LockOp::EndQuarantine,
+    }
+}
+
+fn change(bytes: &mut Bytes<'_>, term: u64) -> Change {
+    let (lock, node, attempt, token) =
+        (lock(bytes), Forger::name(bytes), long(bytes), token(bytes, term));
+    let job = JobKey { lock, user: UserName::ROOT };
+    match bytes.below(6) {
+        0 => Change::Flags(TableFlags {
+            settling: bytes.bool(),
+            quarantined: bytes.bool(),
+            long_grants: bytes.bool(),
+        }),
+        1 => {
+            let grant = Grant {
+                node,
+                attempt,
+                token,
+                ttl: ttl(bytes),
+                bound_ms: short(bytes),
+                is_short: bytes.bool(),
+            };
+            Change::Grant { lock, grant }
+        }
+        2 => Change::Release { lock },
+        3 => {
+            let Report { outcome, exit_status, duration_ms } = report(bytes);
+            let (invocation, started_ms, duration_ms) =
+                (invocation(bytes), long(bytes), Some(duration_ms));
+            Change::Run {
+                lock,
+                run: Run {
+                    token,
+                    node,
+                    attempt,
+                    invocation,
+                    started_ms,
+                    outcome,
+                    exit_status,
+                    duration_ms,
+                },
+            }
+        }
+        4 => Change::LastSuccess { job, at_ms: long(bytes) },
+        _ => Change::ForgetJob { job },
+    }
+}
