@@ -4,6 +4,7 @@ use arc_swap::ArcSwapOption;
 use core::net::SocketAddr;
 use core::time::Duration;
 use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use tokio::sync::oneshot;
@@ -40,6 +41,7 @@ use super::token;
 #[derive(Debug)]
 pub struct Lock {
     grant: Arc<ArcSwapOption<Grant>>,
+    is_stopped: AtomicBool,
     /// Dropping the sender makes the thread release the lock.
     renewer: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
@@ -71,12 +73,15 @@ impl Lock {
     /// Returns the fencing token if work may continue. Never blocks.
     ///
     /// Returns `None` if the lock is lost, if it is within its [grace period](LockOptions::grace) of expiring, or if an
-    /// operator is moving it to another machine.
+    /// operator is moving it to another machine. Once it has returned `None`, it always does.
     #[must_use]
     pub fn token(&self) -> Option<u64> {
         let grant = self.grant.load();
-        let grant = grant.as_ref()?;
-        (boot_clock() < grant.stop_at() && !grant.yields).then_some(grant.token)
+        let grant = grant.as_ref().filter(|grant| boot_clock() < grant.stop_at() && !grant.yields);
+        if grant.is_none() {
+            self.is_stopped.store(true, Ordering::Relaxed);
+        }
+        grant.filter(|_| !self.is_stopped.load(Ordering::Relaxed)).map(|grant| grant.token)
     }
 }
 
@@ -172,7 +177,7 @@ impl LockOptions {
             }
         })?;
         result.recv().map_err(io::Error::other)??;
-        Ok(Lock { grant, renewer: Some((release, thread)) })
+        Ok(Lock { grant, is_stopped: AtomicBool::new(false), renewer: Some((release, thread)) })
     }
 }
 
@@ -198,7 +203,7 @@ async fn hold(
         };
         session.keep_alive(publish).await;
         // Even a lapsed lock is released only when the program has stopped its work.
-        core::future::pending().await
+        core::future::pending::<()>().await;
     };
     tokio::select! {
         () = renewals => {}

@@ -50,7 +50,8 @@ fn interrupted_job_goes_to_a_waiter_whatever_its_status() {
             [0]
         .expect("it runs");
     };
-    let faults: [(&str, &dyn Fn(&Process)); 5] = [
+    type Fault<'a> = &'a dyn Fn(&Process);
+    let faults: [(&str, Fault<'_>); 5] = [
         ("term", &|once| once.signal(Signal::TERM)),
         ("group-term", &|once| kill_process_group(once.pid(), Signal::TERM).expect("it runs")),
         ("shutdown", &shutdown_in_reverse),
