@@ -2,7 +2,8 @@
 
 use core::time::Duration;
 use ringrift_wire::{
-    Batch, Change, Entry, Payload, Position, ReplicaHealth, ReplicaStatus, TableVersion, Transfer,
+    Batch, Change, Entry, Payload, Position, ReplicaHealth, ReplicaStatus, TableFlags,
+    TableVersion, Transfer,
 };
 use std::collections::VecDeque;
 
@@ -29,6 +30,17 @@ pub struct StoredTable {
     pub version: TableVersion,
     pub health: ReplicaHealth,
     pub table: Table,
+}
+
+impl StoredTable {
+    /// Returns the replica of a node whose file is damaged. Unlike a missing file, which is normal after an upgrade, it
+    /// may have recorded long grants, and no other voter may be left to say so.
+    #[must_use]
+    pub fn damaged() -> Self {
+        let mut table = Table::default();
+        table.apply(&Change::Flags(TableFlags { long_grants: true, ..TableFlags::default() }));
+        Self { health: ReplicaHealth::Lost, table, ..Self::default() }
+    }
 }
 
 /// A request to put the replica on stable storage, atomically. At most one is outstanding.
@@ -191,6 +203,12 @@ impl Replica {
         } else {
             (self.is_dirty, self.unwritten, self.retry_at) = (true, None, now + WRITE_RETRY);
         }
+    }
+
+    /// Returns whether the table and its health are on stable storage as they are.
+    #[must_use]
+    pub const fn is_written(&self) -> bool {
+        !self.is_dirty && self.writing.is_none()
     }
 
     /// Returns when [`Replica::poll_write`] will have a write.

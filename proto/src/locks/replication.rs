@@ -35,13 +35,6 @@ pub struct Quorum<'a> {
     pub releases: &'a Releases,
 }
 
-impl Quorum<'_> {
-    /// Returns whether this many replicas include one of every majority.
-    const fn intersects_every_majority(&self, replicas: usize) -> bool {
-        replicas + self.voters.quorum() > self.voters.len()
-    }
-}
-
 /// Schedules retransmissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Retry {
@@ -68,7 +61,18 @@ struct Progress {
     status: Option<(ReplicaStatus, u64)>,
     /// The highest index of this leadership that it has stored.
     acknowledged: u64,
+    /// The nonce of its process that last acknowledged a heartbeat of this leadership.
+    follower: Option<u64>,
     retry: Retry,
+}
+
+impl Progress {
+    /// Returns whether the voter has run an earlier release during this leadership. What the leader remembers from
+    /// before does not count: the voter may have been upgraded since, and its replica be taken for complete.
+    fn is_legacy(&self, voter: NodeId, releases: &Releases) -> bool {
+        let capability = self.follower.and_then(|nonce| releases.of_process(voter, nonce));
+        capability.is_some_and(|capability| capability != Capability::Table)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -139,6 +143,15 @@ impl Replication {
             progress.retry = Retry::default();
         }
         progress.status = Some((status, nonce));
+    }
+
+    /// Notes that the process `nonce` of a voter has acknowledged a heartbeat of `term`.
+    pub fn on_heartbeat_reply(&mut self, voter: NodeId, nonce: u64, term: u64) {
+        if term >= self.first_term {
+            for (_, progress) in self.voters.iter_mut().filter(|((id, _), _)| *id == voter) {
+                progress.follower = Some(nonce);
+            }
+        }
     }
 
     /// Handles a part of the table that the recovery has asked for.
@@ -242,10 +255,9 @@ impl Replication {
         let answers =
             self.voters.iter().filter_map(|(&(id, _), progress)| Some((id, progress.status?.0)));
         let answers: Vec<(NodeId, ReplicaStatus)> = answers.collect();
-        let is_legacy = |id: &NodeId| {
-            quorum.releases.lacks_table(*id) && !answers.iter().any(|(by, _)| by == id)
-        };
-        let legacy = quorum.voters.ids().filter(is_legacy).count();
+        let silent = self.voters.iter().filter(|(_, progress)| progress.status.is_none());
+        let legacy =
+            silent.filter(|((id, _), progress)| progress.is_legacy(*id, quorum.releases)).count();
         let answered = 1 + answers.len() + legacy;
         if answered < quorum.voters.quorum() {
             return Some(Recovery::default());
@@ -272,10 +284,12 @@ impl Replication {
         let count = |health| healths().filter(|&other| other == health).count();
         let intact = count(ReplicaHealth::Intact);
         let known = replica.table().flags();
-        let may_be_unrecorded = !quorum.intersects_every_majority(intact);
+        // Half of an even set would intersect each of its majorities, but not those of the set before a change.
+        let majority = quorum.voters.quorum();
+        let may_be_unrecorded = intact < majority;
         // Voters that were rolled back to 0.2.0 do not cause a quarantine: the rollback waits for long grants to end.
-        let may_be_lost = known.long_grants
-            && !quorum.intersects_every_majority(intact + count(ReplicaHealth::Stale) + legacy);
+        let may_be_lost =
+            known.long_grants && intact + count(ReplicaHealth::Stale) + legacy < majority;
         let wait = if may_be_lost { AVOID_QUARANTINE } else { AVOID_SETTLING };
         if may_be_unrecorded && answered < quorum.voters.len() && now < majority_at + wait {
             self.deadline = Some(majority_at + wait);
@@ -307,7 +321,9 @@ impl Replication {
                     0
                 }
             }
-            _ if quorum.releases.lacks_table(voter.id) => replica.version().index,
+            Some(progress) if progress.is_legacy(voter.id, quorum.releases) => {
+                replica.version().index
+            }
             progress => progress.map_or(0, |progress| progress.acknowledged),
         };
         let mut indexes: Vec<u64> = quorum.voters.voters().iter().map(stored).collect();

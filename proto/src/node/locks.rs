@@ -7,7 +7,7 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{
     LAST, LockClaim, LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId,
-    PreVoteReply, PreVoteResult, ReplicaHealth, TableSync,
+    PreVoteReply, PreVoteResult, ReplicaHealth, TableSync, Verdict,
 };
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -105,9 +105,10 @@ impl Locks {
         }
     }
 
-    /// Notes that this node is about to replace the voters with itself.
-    pub(super) fn on_rescue(&mut self) {
+    /// Notes that this node is about to replace the voters with itself. Returns whether that note is on disk.
+    pub(super) fn prepare_rescue(&mut self) -> bool {
         self.replica.set_health(ReplicaHealth::Rescued);
+        self.replica.is_written()
     }
 
     /// Returns whether a 0.2.0 leader could grant a lock that is still held (rule 12 of [`crate::locks`]).
@@ -285,6 +286,15 @@ impl Node {
                 }
             }
             Message::Heartbeat(_) => self.locks.long_grants_at = now,
+            Message::HeartbeatReply(reply) if reply.verdict == Verdict::Granted => {
+                if let Some(leadership) = &mut self.locks.leadership {
+                    leadership.replication.on_heartbeat_reply(
+                        sender.id,
+                        sender.boot.nonce,
+                        reply.term,
+                    );
+                }
+            }
             _ => {}
         }
         Some(Cow::Borrowed(message))
