@@ -21,7 +21,7 @@
 //! `as_large_as_asked`, and `MODEL_DEPTH` how deep the second checker looks into two terms (0: to the end).
 //!
 //! Here the voters are always the same. Changes of the voters, and voters that have lost their disk, have a
-//! model of their own: [`change`]. So have named locks, which rest on the election: [`locks`].
+//! model of their own: [`change`]. So have named locks, which rest on the election: [`locks`] and [`replication`].
 
 #![cfg(test)]
 
@@ -29,8 +29,11 @@ mod change;
 mod cluster;
 mod explorer;
 mod local;
+mod locks;
 mod mutations;
 mod packet;
+mod replication;
+mod search;
 mod seen;
 mod setup;
 mod state;

@@ -48,7 +48,9 @@ pub fn fingerprint(state: &impl Hash) -> u128 {
             self.0
         }
         fn write(&mut self, bytes: &[u8]) {
-            bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+            let (words, rest) = bytes.as_chunks();
+            words.iter().for_each(|word| self.write_u64(u64::from_le_bytes(*word)));
+            rest.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
         }
         fn write_u8(&mut self, number: u8) {
             self.write_u64(number.into());

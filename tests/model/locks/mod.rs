@@ -1,0 +1,233 @@
+//! A bounded model of one lock, over the production [`LockManager`](ringrift_proto::locks::LockManager) and the client's
+//! [`Attempt`](ringrift_client::attempt::Attempt).
+//!
+//! The election and replication are taken as given (see [`crate::replication`]): there is one leader at a time, and each
+//! recovers what was committed plus any prefix of what was not. Clients send every message that production can send. The
+//! last request of each kind may be lost, delayed, duplicated or retransmitted at any later time, and so may a grant.
+//!
+//! Each test checks every history of a few steps after a scripted prefix. Random walks then combine all features.
+
+mod system;
+
+use ringrift_wire::Ttl;
+
+use crate::search::{Search, Violation};
+use system::Call::{Acquire, Renew, TryAcquire};
+use system::Step::{Call, DelayGrant, Elect, ElectLegacy, Expire, Tick, ToggleReplication};
+use system::{Client, Locks, Step};
+
+const OVERLAP: Violation = "two clients hold the lock";
+const TOKEN_ORDER: Violation = "a holder's token is not above all earlier ones";
+const REPEATED_JOB: Violation = "a job starts again after it finished, or despite no-retry";
+
+const SHORT: Ttl = Ttl::Fixed { ms: 2_000 };
+const LONG: Ttl = Ttl::Fixed { ms: 60_000 };
+const AUTO: Ttl = Ttl::Auto { grace_ms: 2_000 };
+
+/// A rule that is removed, around the unchanged production code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutation {
+    /// A grant belongs to an attempt, whichever node it comes from.
+    IgnoresNode,
+    /// A grant belongs to a node, whichever attempt asks.
+    IgnoresAttempt,
+    /// A report releases the lock, whoever holds it.
+    ReportReleases,
+    /// A report during the settling period proves that the lock is free, as in 0.2.0.
+    ReportSettles,
+    /// A new leader derives the default TTL from its own lease instead of the record.
+    TrustsOwnLease,
+    /// A renewal with a longer TTL is not recorded.
+    KeepsFirstTtl,
+    /// A client releases the lock while a process that it could not kill is still running.
+    ReleasesUnkillable,
+    AnswersBeforeCommit,
+    AnswersAfterLease,
+    IgnoresDrift,
+    CountsFromReply,
+    TokensIgnoreTerm,
+    /// The history of a job ends with its leader.
+    ForgetsRuns,
+    SkipsSettling,
+    SkipsQuarantine,
+    ElectsLegacyOverLongGrant,
+}
+
+/// A system, and the steps after which the search begins.
+struct Scenario {
+    name: &'static str,
+    system: Locks,
+    prefix: Vec<Step>,
+}
+
+impl Scenario {
+    fn new(name: &'static str, clients: [Client; 2], prefix: &[Step]) -> Self {
+        let system = Locks { clients: clients.to_vec(), ..Locks::default() };
+        Self { name, system, prefix: prefix.to_vec() }
+    }
+
+    fn with(mut self, configure: impl FnOnce(&mut Locks)) -> Self {
+        configure(&mut self.system);
+        self
+    }
+
+    fn then(mut self, steps: &[Step]) -> Self {
+        self.prefix.extend(steps);
+        self
+    }
+
+    fn search(&self) -> Search<'_, Locks> {
+        Search { name: self.name, system: &self.system, prefix: &self.prefix }
+    }
+
+    /// Asserts that the invariants hold to `depth`, and that each mutation violates one of them within that depth.
+    fn check(mut self, depth: usize, mutations: &[(Mutation, Violation)]) {
+        self.search().assert_safe(depth);
+        for &(mutation, violation) in mutations {
+            self.system.mutation = Some(mutation);
+            let name = format!("{}, {mutation:?}", self.name);
+            Search { name: &name, ..self.search() }.assert_finds(violation, depth);
+        }
+    }
+}
+
+/// The first client holds the lock, and the second waits for it.
+const CONTENDED: &[Step] = &[Call(0, Acquire), Call(1, Acquire)];
+
+fn locks() -> [Client; 2] {
+    [Client::new(0, &[SHORT, LONG]), Client::new(1, &[SHORT])]
+}
+
+fn jobs(retry: bool) -> [Client; 2] {
+    [0, 1].map(|node| Client::new(node, &[SHORT]).job(retry, false))
+}
+
+#[test]
+fn equal_attempts_on_two_nodes() {
+    let mutations = [(Mutation::IgnoresNode, OVERLAP), (Mutation::TokensIgnoreTerm, TOKEN_ORDER)];
+    Scenario::new("equal attempts", locks(), &[]).check(4, &mutations);
+}
+
+#[test]
+fn two_attempts_on_one_node() {
+    let clients = [1, 2].map(|attempt| Client { attempt, ..Client::new(0, &[SHORT]) });
+    Scenario::new("one node", clients, &[]).check(4, &[(Mutation::IgnoresAttempt, OVERLAP)]);
+}
+
+#[test]
+fn contended_lock_with_mixed_ttls() {
+    let mutations = [(Mutation::ReleasesUnkillable, OVERLAP), (Mutation::KeepsFirstTtl, OVERLAP)];
+    Scenario::new("contended", locks(), CONTENDED).check(4, &mutations);
+}
+
+#[test]
+fn leader_change_during_a_grant() {
+    let scenario = Scenario::new("uncommitted", locks(), &[ToggleReplication, Call(0, Acquire)]);
+    scenario.check(4, &[(Mutation::AnswersBeforeCommit, OVERLAP)]);
+}
+
+#[test]
+fn renewal_after_a_leader_change() {
+    let prefix = [Call(0, Acquire), Elect(0), Call(1, Acquire)];
+    Scenario::new("new leader", locks(), &prefix)
+        .check(3, &[(Mutation::AnswersAfterLease, OVERLAP)]);
+}
+
+#[test]
+fn clocks_drift_and_grants_are_slow() {
+    let scenario = Scenario::new("drift", locks(), &[DelayGrant(0)]).then(CONTENDED);
+    let mutations = [(Mutation::IgnoresDrift, OVERLAP), (Mutation::CountsFromReply, OVERLAP)];
+    scenario.with(|system| system.drift = true).check(4, &mutations);
+}
+
+/// The default TTL follows the lease, which is shortened from 30 s to 1 s while the lock is held.
+#[test]
+fn lease_is_shortened_node_by_node() {
+    let clients = [0, 1].map(|node| Client::new(node, &[AUTO]));
+    let scenario = Scenario::new("shorter lease", clients, &[Call(0, Acquire)]);
+    scenario
+        .with(|system| system.leases = vec![30, 1])
+        .check(4, &[(Mutation::TrustsOwnLease, OVERLAP)]);
+}
+
+#[test]
+fn finished_job_does_not_start_again() {
+    let scenario = Scenario::new("job", jobs(true), &[Call(0, Acquire)]);
+    scenario.check(4, &[(Mutation::ForgetsRuns, REPEATED_JOB)]);
+}
+
+#[test]
+fn leader_change_during_a_report() {
+    let scenario =
+        Scenario::new("uncommitted report", jobs(true), &[Call(0, Acquire), ToggleReplication]);
+    scenario.check(4, &[(Mutation::AnswersBeforeCommit, REPEATED_JOB)]);
+}
+
+#[test]
+fn no_retry_job_starts_at_most_once() {
+    let scenario = Scenario::new("no retry", jobs(false), &[Call(0, Acquire), Expire]);
+    scenario.check(3, &[(Mutation::ForgetsRuns, REPEATED_JOB)]);
+}
+
+/// The job of the first client has lapsed, the second client holds the lock, and a third wants it.
+fn late_report(name: &'static str, prefix: &[Step]) -> Scenario {
+    let clients = [Client::new(0, &[SHORT]).job(true, false), Client::new(1, &[LONG])];
+    Scenario::new(name, clients, prefix)
+        .with(|system| system.clients.push(Client::new(2, &[SHORT])))
+}
+
+#[test]
+fn late_report_frees_nothing() {
+    let scenario = late_report("late report", CONTENDED).then(&[Expire]);
+    scenario.check(3, &[(Mutation::ReportReleases, OVERLAP)]);
+}
+
+/// The second client got the lock from a 0.2.0 leader, so the next leader has no record of it.
+#[test]
+fn late_report_settles_nothing() {
+    let prefix = [Call(0, Acquire), Expire, ElectLegacy(0), Expire, Call(1, TryAcquire), Elect(0)];
+    let scenario =
+        late_report("late report, settling", &prefix).with(|system| system.legacy = true);
+    scenario.check(3, &[(Mutation::ReportSettles, OVERLAP), (Mutation::SkipsSettling, OVERLAP)]);
+}
+
+#[test]
+fn legacy_voter_takes_over() {
+    let clients = [Client::new(0, &[LONG]), Client::new(1, &[AUTO]).legacy()];
+    let scenario = Scenario::new("0.2.0 leader", clients, &[Call(0, Acquire)]);
+    let mutations = [(Mutation::ElectsLegacyOverLongGrant, OVERLAP)];
+    scenario.with(|system| system.legacy = true).check(4, &mutations);
+}
+
+#[test]
+fn rescue_loses_a_grant() {
+    let scenario = Scenario::new("rescue", locks(), &[Call(0, Acquire), Tick, Call(0, Renew(0))]);
+    scenario
+        .with(|system| system.operator = true)
+        .check(3, &[(Mutation::SkipsQuarantine, OVERLAP)]);
+}
+
+#[test]
+fn random_walks_send_every_message() {
+    let mixed = vec![
+        Client::new(0, &[SHORT, LONG, AUTO]),
+        Client::new(1, &[AUTO]).job(true, false).legacy(),
+        Client::new(2, &[LONG, SHORT]).job(true, false),
+        Client { attempt: 43, ..Client::new(2, &[SHORT]).job(true, true) },
+    ];
+    let all_jobs =
+        |retry| (0..4).map(|node| Client::new(node, &[SHORT, AUTO]).job(retry, false)).collect();
+    let base = Locks { leases: vec![1, 30], ..Locks::default() };
+    let systems = [
+        Locks { clients: mixed.clone(), legacy: true, operator: true, ..base.clone() },
+        Locks { clients: mixed, legacy: true, drift: true, ..base.clone() },
+        Locks { clients: all_jobs(true), drift: true, ..base.clone() },
+        Locks { clients: all_jobs(false), ..base },
+    ];
+    for system in &systems {
+        Search { name: "random walks", system, prefix: &[] }.assert_safe_on_walks();
+    }
+    // Eleven operations, five claims of 0.2.0, and the report of a job whose lock has lapsed.
+    let coverage = systems[0].coverage.borrow();
+    assert_eq!(coverage.len(), 17, "{coverage:?}");
+}

@@ -1,0 +1,759 @@
+//! The clients, the network and the succession of leaders around the production lock manager.
+
+use core::cell::RefCell;
+use core::time::Duration;
+use ringrift_client::attempt::Attempt;
+use ringrift_proto::locks::{
+    LockManager, Replica, Requester, SETTLING, StoredTable, Table, Tenure, compat,
+};
+use ringrift_proto::time::{Instant, under_drift};
+use ringrift_wire::{
+    Change, Grant, Invocation, JobKey, LockClaim, LockName, LockOp, LockRequest, LockResult,
+    LockState, LockWish, Outcome, Report, TableFlags, TableVersion, Ttl, UserName,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Mutation, OVERLAP, REPEATED_JOB, TOKEN_ORDER};
+use crate::search::{System, Violation};
+use crate::setup::id;
+
+const LOCK: LockName = LockName::ANY;
+const START: Instant = Instant::from_nanos(1_000_000_000_000);
+const UNIX_MS: u64 = 1_765_000_000_000;
+
+/// Less than the shortest TTL.
+const TICK: Duration = Duration::from_millis(1_500);
+
+/// With clocks this far fast and slow, one runs at twice the rate of the other.
+const DRIFT_PPM: u32 = 333_334;
+
+/// The operator's requests come from this node.
+const OPERATOR: u8 = 7;
+
+/// A program that wants the lock.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub node: u8,
+    pub attempt: u64,
+    /// It acquires with the first, and renews with any.
+    pub ttls: Vec<Ttl>,
+    pub job: Option<Invocation>,
+    /// Its node runs 0.2.0.
+    pub is_legacy: bool,
+}
+
+impl Client {
+    /// Every client draws the same attempt, as programs do that seed their random numbers.
+    pub fn new(node: u8, ttls: &[Ttl]) -> Self {
+        Self { node, attempt: 42, ttls: ttls.to_vec(), job: None, is_legacy: false }
+    }
+
+    pub fn job(self, retry: bool, force: bool) -> Self {
+        // All invocations are the same occasion, however far the clocks drift apart.
+        let (user, within_ms) = (UserName::ROOT, 86_400_000);
+        Self { job: Some(Invocation { user, due_ms: UNIX_MS, within_ms, force, retry }), ..self }
+    }
+
+    pub fn legacy(self) -> Self {
+        Self { is_legacy: true, ..self }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Locks {
+    pub clients: Vec<Client>,
+    /// The values of `election.lease`, in seconds, starting with the first.
+    pub leases: Vec<u64>,
+    /// The leaders' clocks run twice as fast as the clients'.
+    pub drift: bool,
+    /// Voters are upgraded and rolled back, and those that run 0.2.0 may lead.
+    pub legacy: bool,
+    /// An operator moves and watches the lock, and rescues the cluster.
+    pub operator: bool,
+    pub mutation: Option<Mutation>,
+    /// The kinds of message that have reached a lock manager.
+    pub coverage: RefCell<BTreeSet<&'static str>>,
+}
+
+/// What a client does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Call {
+    TryAcquire,
+    Acquire,
+    /// Its connection closes while it waits.
+    Withdraw,
+    GiveUp,
+    /// Renews with the TTL at this index.
+    Renew(usize),
+    /// Its job ends, and it reports that with a renewal. 0.2.0 does so even after the lock has lapsed.
+    RenewFinished,
+    ReleaseFinished,
+    /// It stops its work and releases the lock without a report.
+    Release,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Call(usize, Call),
+    /// The network holds back the client's next request.
+    DelayRequest(usize),
+    /// The network holds back the next grant to the client.
+    DelayGrant(usize),
+    /// The client's node sends its last request of this kind again, to the current leader.
+    Retransmit(usize, Call),
+    /// The first transmission of that request arrives, perhaps for a second time.
+    Deliver(usize, Call),
+    /// The grant that was held back arrives.
+    Receive(usize),
+    /// Changes stop being committed, or are committed again.
+    ToggleReplication,
+    Tick,
+    /// Time advances to the moment at which the leader stops protecting a holder.
+    Expire,
+    /// Another leader takes over, and recovers this many of the uncommitted changes.
+    Elect(usize),
+    ElectLegacy(usize),
+    ToggleLegacyVoter,
+    SetLease(u64),
+    Move(usize),
+    Watch,
+    /// The next leader has an outdated table.
+    Rescue,
+    EndQuarantine,
+    /// The client renews at the previous leader. Only a mutation answers.
+    RenewAtDeposed(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    Waiting,
+    /// It works for as long as its attempt holds the lock.
+    Started(u64),
+    /// Its job has finished, but it has not released the lock.
+    Finished,
+    Gone,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Request {
+    id: u64,
+    term: u64,
+    op: LockOp,
+    /// On the client's clock.
+    sent_at: Duration,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct ClientState {
+    attempt: Attempt,
+    phase: Phase,
+    /// Its process outlives the release. Only a mutation releases in that case.
+    is_unkillable: bool,
+    requests: BTreeMap<Call, Request>,
+    sent: u64,
+    delays_request: bool,
+    delays_grant: bool,
+    /// The send time, token and length of a grant that is held back.
+    delayed_grant: Option<(Duration, u64, Duration)>,
+}
+
+/// A leader of 0.2.0, without its bugs. It records nothing.
+#[derive(Clone, Debug, Hash)]
+struct LegacyLeader {
+    settled_at: Instant,
+    /// The client, the token and the expiry.
+    grant: Option<(usize, u64, Instant)>,
+    tokens: u64,
+}
+
+#[derive(Clone, Debug, Hash)]
+enum Leader {
+    Current(Box<LockManager>),
+    Legacy(LegacyLeader),
+}
+
+#[derive(Clone, Debug, Hash)]
+pub struct State {
+    now: Instant,
+    term: u64,
+    lease: Duration,
+    leader: Leader,
+    deposed: Option<Box<Self>>,
+    has_legacy_voter: bool,
+    /// The leader's table, and its index.
+    table: Table,
+    index: u64,
+    /// The table that is committed, and the changes that lead from there to the leader's.
+    committed: Table,
+    uncommitted: Vec<Change>,
+    is_replicating: bool,
+    /// What a lagging replica has; `None` once the cluster has been rescued.
+    outdated: Option<Table>,
+    clients: Vec<ClientState>,
+    /// The highest token that a leader has issued, and the highest with which a client has started.
+    issued: u64,
+    started: u64,
+    /// The value of `issued` when a leader first confirmed that the job had finished.
+    finished: Option<u64>,
+    /// A rescue or a 0.2.0 voter may have cost the job's history.
+    may_forget_runs: bool,
+}
+
+/// Names each kind of message. A new operation fails to compile here until the model generates it.
+const fn op_kind(op: &LockOp) -> &'static str {
+    match op {
+        LockOp::Acquire { job: Some(_), .. } => "acquire a job",
+        LockOp::Acquire { wait_ms: 0, .. } => "acquire without waiting",
+        LockOp::Acquire { .. } => "acquire",
+        LockOp::Renew { report: None, .. } => "renew",
+        LockOp::Renew { report: Some(_), .. } => "renew with a report",
+        LockOp::Release { report: None } => "release",
+        LockOp::Release { report: Some(_) } => "release with a report",
+        LockOp::Withdraw => "withdraw",
+        LockOp::Move { .. } => "move",
+        LockOp::Watch { .. } => "watch",
+        LockOp::EndQuarantine => "end the quarantine",
+    }
+}
+
+const fn wish_kind(wish: &LockWish) -> &'static str {
+    match wish {
+        LockWish::Take { .. } => "0.2.0 take",
+        LockWish::Keep { is_done: false, .. } => "0.2.0 keep",
+        LockWish::Keep { is_done: true, .. } => "0.2.0 done",
+        LockWish::End => "0.2.0 end",
+        LockWish::Move { .. } => "0.2.0 move",
+        LockWish::Settle => panic!("voters answer this, not the lock manager"),
+    }
+}
+
+fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).expect("less than 49 days")
+}
+
+impl State {
+    fn set_flags(&mut self, flags: TableFlags) {
+        self.table.apply(&Change::Flags(flags));
+        self.uncommitted.push(Change::Flags(flags));
+        self.index += 1;
+    }
+
+    fn replica(&self) -> Replica {
+        let version = TableVersion { term: self.term, index: self.index };
+        Replica::new(StoredTable { version, table: self.table.clone(), ..StoredTable::default() })
+    }
+
+    /// Returns the table of a replica that has the first `count` uncommitted changes.
+    fn recovered(&self, count: usize) -> Table {
+        let mut table = self.committed.clone();
+        self.uncommitted[..count].iter().for_each(|change| table.apply(change));
+        table
+    }
+
+    fn unix_ms(&self) -> u64 {
+        UNIX_MS + u64::from(millis(self.now.since(START)))
+    }
+
+    fn next_expiry(&self) -> Option<Instant> {
+        let times = match &self.leader {
+            Leader::Current(manager) => [
+                manager.held(&self.table).next().map(|status| status.expires),
+                manager.settling_until(&self.table),
+                manager.quarantined_until(&self.table),
+            ],
+            Leader::Legacy(leader) => {
+                [leader.grant.map(|(.., until)| until), Some(leader.settled_at), None]
+            }
+        };
+        times.into_iter().flatten().filter(|&at| at > self.now).min()
+    }
+}
+
+impl Locks {
+    fn is(&self, mutation: Mutation) -> bool {
+        self.mutation == Some(mutation)
+    }
+
+    fn drift_ppm(&self) -> u32 {
+        if self.drift && !self.is(Mutation::IgnoresDrift) { DRIFT_PPM } else { 0 }
+    }
+
+    fn client_clock(&self, state: &State) -> Duration {
+        state.now.since(START) / if self.drift { 2 } else { 1 }
+    }
+
+    /// The term that the lock manager is told.
+    fn manager_term(&self, term: u64) -> u64 {
+        if self.is(Mutation::TokensIgnoreTerm) { 1 } else { term }
+    }
+
+    fn holds(&self, state: &State, client: &ClientState) -> bool {
+        let mut attempt = client.attempt;
+        attempt.held(self.client_clock(state)).is_some()
+    }
+
+    fn is_working(&self, state: &State, client: &ClientState) -> bool {
+        (matches!(client.phase, Phase::Started(_)) || client.is_unkillable)
+            && self.holds(state, client)
+    }
+
+    fn calls(&self, state: &State, index: usize) -> Vec<Call> {
+        let (config, client) = (&self.clients[index], &state.clients[index]);
+        let is_job = config.job.is_some();
+        let mut calls = Vec::new();
+        match client.phase {
+            Phase::Waiting => {
+                calls.extend([Call::TryAcquire, Call::Acquire]);
+                if client.sent > 0 {
+                    calls.push(Call::GiveUp);
+                    calls.extend((!config.is_legacy).then_some(Call::Withdraw));
+                }
+            }
+            Phase::Started(_) => {
+                if self.holds(state, client) {
+                    calls.extend((0..config.ttls.len()).map(Call::Renew));
+                }
+                calls.push(Call::Release);
+                calls.extend(is_job.then_some(Call::RenewFinished));
+                calls.extend((is_job && !config.is_legacy).then_some(Call::ReleaseFinished));
+            }
+            Phase::Finished => calls.push(Call::ReleaseFinished),
+            Phase::Gone => {}
+        }
+        calls
+    }
+
+    /// Issues a request without transmitting it.
+    fn issue(&self, state: &mut State, index: usize, call: Call) {
+        let (sent_at, term) = (self.client_clock(state), state.term);
+        let (config, client) = (&self.clients[index], &mut state.clients[index]);
+        let report = |outcome| Some(Report { outcome, exit_status: Some(0), duration_ms: 0 });
+        let acquire = |wait_ms| {
+            let (ttl, waited_ms) = (config.ttls[0], millis(sent_at).into());
+            LockOp::Acquire { ttl, rank: 0, waited_ms, wait_ms, job: config.job }
+        };
+        let token = if let Phase::Started(token) = client.phase { token } else { 0 };
+        let renew = |ttl, report| LockOp::Renew { token, ttl, worked_ms: 0, yields: false, report };
+        let (op, phase) = match call {
+            Call::TryAcquire => (acquire(0), client.phase),
+            Call::Acquire => (acquire(60_000), client.phase),
+            Call::Withdraw => (LockOp::Withdraw, client.phase),
+            Call::GiveUp => {
+                let report = config.job.and(report(Outcome::NotStarted));
+                (LockOp::Release { report }, Phase::Gone)
+            }
+            Call::Renew(ttl) => (renew(Some(config.ttls[ttl]), None), client.phase),
+            Call::RenewFinished => (renew(None, report(Outcome::Finished)), Phase::Finished),
+            Call::ReleaseFinished => {
+                (LockOp::Release { report: report(Outcome::Finished) }, Phase::Gone)
+            }
+            Call::Release => (LockOp::Release { report: None }, Phase::Gone),
+        };
+        client.is_unkillable = call == Call::Release && self.is(Mutation::ReleasesUnkillable);
+        client.phase = phase;
+        client.sent += 1;
+        let id = client.sent * 8 + index as u64;
+        client.requests.insert(call, Request { id, term, op, sent_at });
+    }
+
+    /// Hands a client's request to the leader, through the messages of 0.2.0 if either of them runs that.
+    fn transmit(
+        &self,
+        state: &mut State,
+        index: usize,
+        call: Call,
+        is_retransmission: bool,
+    ) -> Result<(), Violation> {
+        let config = &self.clients[index];
+        let Request { id: request_id, term, op, sent_at } = state.clients[index].requests[&call];
+        let (term, age_ms) = match is_retransmission {
+            true => (state.term, millis(self.client_clock(state) - sent_at)),
+            false => (term, 0),
+        };
+        let (term, attempt) = (self.manager_term(term), config.attempt);
+        let mut request = LockRequest { term, id: request_id, age_ms, lock: LOCK, attempt, op };
+        if let Leader::Legacy(_) = state.leader {
+            let claim = compat::claim_from_request(&request).filter(|_| term == state.term);
+            let Some(claim) = claim else { return Ok(()) };
+            let result = compat::result_from_state(self.claim(state, index, &claim), &op, id(0));
+            return self.respond(state, request_id, &result);
+        }
+        let mut from = Requester { node: id(config.node), address: None, is_legacy: false };
+        if config.is_legacy {
+            (request, from.is_legacy) = (self.through_claim(state, &request), true);
+        }
+        let is_late = !self.holds(state, &state.clients[index]);
+        if is_late && matches!(call, Call::RenewFinished | Call::ReleaseFinished) {
+            self.coverage.borrow_mut().insert("late report");
+        }
+        self.mutate(state, &mut from, &mut request);
+        self.run_manager(state, Some((from, request)))
+    }
+
+    fn through_claim(&self, state: &State, request: &LockRequest) -> LockRequest {
+        let claim = compat::claim_from_request(request).expect("0.2.0 has this operation");
+        self.coverage.borrow_mut().insert(wish_kind(&claim.wish));
+        compat::request_from_claim(&claim, state.unix_ms()).expect("a claim for the leader")
+    }
+
+    /// Applies the mutations that concern a request.
+    fn mutate(&self, state: &mut State, from: &mut Requester, request: &mut LockRequest) {
+        let (grant, flags) = (state.table.grant(LOCK), state.table.flags());
+        match (self.mutation, &mut request.op, grant) {
+            (Some(Mutation::IgnoresNode), ..) => from.node = id(0),
+            (Some(Mutation::IgnoresAttempt), ..) => request.attempt = 0,
+            (Some(Mutation::ReportReleases), LockOp::Release { report: Some(_) }, Some(grant)) => {
+                (from.node, request.attempt) = (grant.node, grant.attempt);
+            }
+            (Some(Mutation::ReportSettles), LockOp::Renew { report: Some(_), .. }, None) => {
+                state.set_flags(TableFlags { settling: false, ..flags });
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles a claim as a leader of 0.2.0 does.
+    fn claim(&self, state: &mut State, client: usize, claim: &LockClaim) -> LockState {
+        let Leader::Legacy(leader) = &mut state.leader else { unreachable!() };
+        let length = state.lease.min(compat::LONGEST_LEASE) + compat::BEYOND_LEASE;
+        let is_settled = state.now >= leader.settled_at;
+        leader.grant = leader.grant.filter(|&(.., until)| state.now < until);
+        let own = leader.grant.filter(|&(holder, ..)| holder == client);
+        let token = match (claim.wish, own) {
+            (LockWish::Take { .. } | LockWish::Keep { .. }, Some((_, token, _))) => token,
+            (LockWish::End, Some(_)) => {
+                leader.grant = None;
+                return LockState::Free;
+            }
+            _ if leader.grant.is_some() => return LockState::Free,
+            (LockWish::Take { .. }, _) if is_settled => {
+                leader.tokens += 1;
+                (state.term << 19) + leader.tokens
+            }
+            (LockWish::Keep { token, is_done: false, .. }, _) if !is_settled => token,
+            _ => return LockState::Free,
+        };
+        let until = own.map_or(state.now, |(.., until)| until).max(state.now + length);
+        leader.grant = Some((client, token, until));
+        LockState::Yours { token, for_ms: millis(under_drift(length, self.drift_ppm())) }
+    }
+
+    /// Gives the lock manager a request or a tick, commits its changes unless replication is stalled, and delivers its
+    /// answers.
+    fn run_manager(
+        &self,
+        state: &mut State,
+        mut request: Option<(Requester, LockRequest)>,
+    ) -> Result<(), Violation> {
+        loop {
+            let mut replica = state.replica();
+            let committed = match self.is(Mutation::AnswersBeforeCommit) {
+                true => u64::MAX,
+                false => state.index - state.uncommitted.len() as u64,
+            };
+            let tenure = Tenure {
+                now: state.now,
+                unix_ms: state.unix_ms(),
+                term: self.manager_term(state.term),
+                lease_end: state.now + state.lease,
+                lease: state.lease,
+                committed,
+                legacy_voter: state.has_legacy_voter.then(|| id(OPERATOR)),
+            };
+            let Leader::Current(manager) = &mut state.leader else { return Ok(()) };
+            match request.take() {
+                Some((from, request)) => {
+                    self.coverage.borrow_mut().insert(op_kind(&request.op));
+                    manager.handle(tenure, &mut replica, from, &request);
+                }
+                None => manager.tick(tenure, &mut replica),
+            }
+            while manager.poll_event().is_some() {}
+            let answers: Vec<_> = core::iter::from_fn(|| manager.poll_answer()).collect();
+            if let Some(write) = replica.poll_write(state.now) {
+                state.uncommitted.extend(write.changes.expect("few changes"));
+                (state.table, state.index) = (write.state.table, write.state.version.index);
+                let token = state.table.grant(LOCK).map_or(0, |grant| grant.token);
+                state.issued = state.issued.max(token);
+            }
+            for answer in answers {
+                self.respond(state, answer.id, &answer.result)?;
+            }
+            if !state.is_replicating || state.uncommitted.is_empty() {
+                return Ok(());
+            }
+            let before = core::mem::replace(&mut state.committed, state.table.clone());
+            state.outdated = state.outdated.as_ref().map(|_| before).filter(|_| self.operator);
+            state.uncommitted.clear();
+        }
+    }
+
+    fn respond(&self, state: &mut State, id: u64, result: &LockResult) -> Result<(), Violation> {
+        let index = (id % 8) as usize;
+        let Some(client) = state.clients.get_mut(index) else { return Ok(()) };
+        let Some(&request) = client.requests.values().find(|request| request.id == id) else {
+            return Ok(());
+        };
+        let report = match request.op {
+            LockOp::Renew { report, .. } => report,
+            // The release of 0.2.0 carries no report.
+            LockOp::Release { report } if !self.clients[index].is_legacy => report,
+            _ => None,
+        };
+        if report.is_some_and(|report| report.outcome == Outcome::Finished) {
+            state.finished.get_or_insert(state.issued);
+        }
+        let result = match self.clients[index].is_legacy {
+            true => compat::state_from_result(result)
+                .map(|reply| compat::result_from_state(reply, &request.op, crate::setup::id(0))),
+            false => Some(result.clone()),
+        };
+        // Any other result can only make the client stop sooner, which it may do at any time.
+        let Some(LockResult::Granted { token, valid_ms, .. }) = result else { return Ok(()) };
+        let grant = (request.sent_at, token, Duration::from_millis(valid_ms.into()));
+        if core::mem::take(&mut client.delays_grant) {
+            client.delayed_grant = Some(grant);
+            return Ok(());
+        }
+        self.receive(state, index, grant)
+    }
+
+    fn receive(
+        &self,
+        state: &mut State,
+        index: usize,
+        (sent_at, token, length): (Duration, u64, Duration),
+    ) -> Result<(), Violation> {
+        let now = self.client_clock(state);
+        let sent_at = if self.is(Mutation::CountsFromReply) { now } else { sent_at };
+        let client = &mut state.clients[index];
+        let may_hold = matches!(client.phase, Phase::Waiting | Phase::Started(_));
+        if !may_hold
+            || !client.attempt.grant(now, sent_at, token, length)
+            || client.phase != Phase::Waiting
+        {
+            return Ok(());
+        }
+        client.phase = Phase::Started(token);
+        if state.clients.iter().filter(|client| self.is_working(state, client)).count() > 1 {
+            return Err(OVERLAP);
+        }
+        if token <= state.started {
+            return Err(TOKEN_ORDER);
+        }
+        let is_repeat = |job: Invocation| {
+            // A grant from before the confirmation is the price of a report that came too late.
+            let has_finished = state.finished.is_some_and(|issued| token > issued);
+            !job.force && (has_finished || (!job.retry && state.started > 0))
+        };
+        if self.clients[index].job.is_some_and(is_repeat) && !state.may_forget_runs {
+            return Err(REPEATED_JOB);
+        }
+        state.started = token;
+        Ok(())
+    }
+
+    fn operate(&self, state: &mut State, op: LockOp) -> Result<(), Violation> {
+        let (term, request_id) = (self.manager_term(state.term), OPERATOR.into());
+        let mut request =
+            LockRequest { term, id: request_id, age_ms: 0, lock: LOCK, attempt: 0, op };
+        let is_legacy = state.has_legacy_voter && matches!(op, LockOp::Move { .. });
+        if is_legacy {
+            request = self.through_claim(state, &request);
+        }
+        let from = Requester { node: id(OPERATOR), address: None, is_legacy };
+        self.run_manager(state, Some((from, request)))
+    }
+
+    /// Replaces the leader at once, which is the worst case, by one that has `count` of the uncommitted changes.
+    fn elect(&self, state: &mut State, count: usize) -> Result<(), Violation> {
+        if self.is(Mutation::AnswersAfterLease) {
+            state.deposed = Some(Box::new(State { deposed: None, ..state.clone() }));
+        }
+        state.table = state.recovered(count);
+        state.index -= (state.uncommitted.split_off(count).len()) as u64;
+        state.term += 1;
+        let own_ttl = millis(state.lease.max(Duration::from_secs(5))) + 10_000;
+        match (self.mutation, state.table.grant(LOCK)) {
+            (Some(Mutation::TrustsOwnLease), Some(grant)) => {
+                state.table.apply(&Change::Grant {
+                    lock: LOCK,
+                    grant: Grant { bound_ms: own_ttl, ..grant },
+                });
+            }
+            (Some(Mutation::KeepsFirstTtl), Some(grant)) => {
+                let Ttl::Fixed { ms: bound_ms } = self.clients[0].ttls[0] else { unreachable!() };
+                state
+                    .table
+                    .apply(&Change::Grant { lock: LOCK, grant: Grant { bound_ms, ..grant } });
+            }
+            (Some(Mutation::ForgetsRuns), _) => {
+                let job = JobKey { lock: LOCK, user: UserName::ROOT };
+                state.table.apply(&Change::ForgetJob { job });
+            }
+            _ => {}
+        }
+        state.set_flags(state.table.flags());
+        let (term, replica) = (self.manager_term(state.term), state.replica());
+        let manager = LockManager::new(state.now, term, self.drift_ppm(), &replica);
+        state.leader = Leader::Current(Box::new(manager));
+        self.run_manager(state, None)
+    }
+
+    /// Makes `table` the table that the next leader recovers, with these flags added.
+    fn reset_table(state: &mut State, mut table: Table, settling: bool, quarantined: bool) {
+        let flags = table.flags();
+        let (settling, quarantined) =
+            (flags.settling || settling, flags.quarantined || quarantined);
+        table.apply(&Change::Flags(TableFlags { settling, quarantined, ..flags }));
+        (state.committed, state.table, state.may_forget_runs) = (table.clone(), table, true);
+        state.uncommitted.clear();
+    }
+}
+
+impl System for Locks {
+    type State = State;
+    type Step = Step;
+
+    fn initial(&self) -> State {
+        let client = |config: &Client| ClientState {
+            attempt: Attempt::new(config.attempt),
+            phase: Phase::Waiting,
+            is_unkillable: false,
+            requests: BTreeMap::new(),
+            sent: 0,
+            delays_request: false,
+            delays_grant: false,
+            delayed_grant: None,
+        };
+        let replica = Replica::new(StoredTable::default());
+        State {
+            now: START,
+            term: 1,
+            lease: Duration::from_secs(self.leases.first().copied().unwrap_or(1)),
+            leader: Leader::Current(Box::new(LockManager::new(
+                START,
+                1,
+                self.drift_ppm(),
+                &replica,
+            ))),
+            deposed: None,
+            has_legacy_voter: false,
+            table: Table::default(),
+            index: 0,
+            committed: Table::default(),
+            uncommitted: Vec::new(),
+            is_replicating: true,
+            outdated: self.operator.then(Table::default),
+            clients: self.clients.iter().map(client).collect(),
+            issued: 0,
+            started: 0,
+            finished: None,
+            may_forget_runs: false,
+        }
+    }
+
+    fn steps(&self, state: &State) -> Vec<Step> {
+        let mut steps = vec![Step::Tick, Step::ToggleReplication];
+        steps.extend(state.next_expiry().map(|_| Step::Expire));
+        steps.extend((0..=state.uncommitted.len()).map(Step::Elect));
+        let leases = self.leases.iter().filter(|&&lease| lease != state.lease.as_secs());
+        steps.extend(leases.map(|&lease| Step::SetLease(lease)));
+        for (index, client) in state.clients.iter().enumerate() {
+            steps.extend(self.calls(state, index).into_iter().map(|call| Step::Call(index, call)));
+            for (&call, request) in &client.requests {
+                let is_old =
+                    request.sent_at < self.client_clock(state) || request.term < state.term;
+                steps.push(Step::Deliver(index, call));
+                steps.extend(is_old.then_some(Step::Retransmit(index, call)));
+            }
+            if client.phase != Phase::Gone {
+                steps.extend((!client.delays_request).then_some(Step::DelayRequest(index)));
+                steps.extend((!client.delays_grant).then_some(Step::DelayGrant(index)));
+            }
+            steps.extend(client.delayed_grant.map(|_| Step::Receive(index)));
+            if state.deposed.is_some() && self.is_working(state, client) {
+                steps.push(Step::RenewAtDeposed(index));
+            }
+        }
+        let flags = state.committed.flags();
+        if self.legacy {
+            steps.push(Step::ToggleLegacyVoter);
+            let may_vote = |count: &usize| {
+                let is_safe = state.recovered(*count).longest_grant().is_none();
+                (is_safe && !flags.quarantined) || self.is(Mutation::ElectsLegacyOverLongGrant)
+            };
+            steps.extend((0..=state.uncommitted.len()).filter(may_vote).map(Step::ElectLegacy));
+        }
+        if self.operator {
+            steps.push(Step::Watch);
+            steps.extend((0..self.clients.len()).map(Step::Move));
+            steps.extend(state.outdated.as_ref().map(|_| Step::Rescue));
+            let may_work = |client: &ClientState| {
+                self.is_working(state, client) || client.delayed_grant.is_some()
+            };
+            if flags.quarantined && !state.clients.iter().any(may_work) {
+                steps.push(Step::EndQuarantine);
+            }
+        }
+        steps
+    }
+
+    fn apply(&self, state: &mut State, step: Step) -> Result<(), Violation> {
+        match step {
+            Step::Call(client, call) => {
+                self.issue(state, client, call);
+                if !core::mem::take(&mut state.clients[client].delays_request) {
+                    self.transmit(state, client, call, false)?;
+                }
+            }
+            Step::DelayRequest(client) => state.clients[client].delays_request = true,
+            Step::DelayGrant(client) => state.clients[client].delays_grant = true,
+            Step::Retransmit(client, call) => self.transmit(state, client, call, true)?,
+            Step::Deliver(client, call) => self.transmit(state, client, call, false)?,
+            Step::Receive(client) => {
+                let grant = state.clients[client].delayed_grant.take().expect("a delayed grant");
+                self.receive(state, client, grant)?;
+            }
+            Step::ToggleReplication => {
+                state.is_replicating = !state.is_replicating;
+                self.run_manager(state, None)?;
+            }
+            Step::Tick | Step::Expire => {
+                let expiry = state.next_expiry().filter(|_| step == Step::Expire);
+                state.now = expiry.unwrap_or(state.now + TICK);
+                self.run_manager(state, None)?;
+            }
+            Step::Elect(count) => self.elect(state, count)?,
+            Step::ElectLegacy(count) => {
+                let table = state.recovered(count);
+                Self::reset_table(state, table, !self.is(Mutation::SkipsSettling), false);
+                let settled_at = state.now + SETTLING;
+                state.leader = Leader::Legacy(LegacyLeader { settled_at, grant: None, tokens: 0 });
+                state.term += 1;
+            }
+            Step::ToggleLegacyVoter => state.has_legacy_voter = !state.has_legacy_voter,
+            Step::SetLease(seconds) => state.lease = Duration::from_secs(seconds),
+            Step::Move(to) => {
+                self.operate(state, LockOp::Move { to: id(self.clients[to].node) })?
+            }
+            Step::Watch => {
+                let token = state.table.grant(LOCK).map_or(0, |grant| grant.token);
+                self.operate(state, LockOp::Watch { token, wait_ms: 60_000 })?;
+            }
+            Step::Rescue => {
+                let table = state.outdated.take().expect("one rescue");
+                Self::reset_table(state, table, false, !self.is(Mutation::SkipsQuarantine));
+                self.elect(state, 0)?;
+            }
+            Step::EndQuarantine => self.operate(state, LockOp::EndQuarantine)?,
+            Step::RenewAtDeposed(client) => {
+                let mut old = *state.deposed.take().expect("a deposed leader");
+                (old.now, old.clients) = (state.now, state.clients.clone());
+                self.apply(&mut old, Step::Call(client, Call::Renew(0)))?;
+                state.clients = old.clients;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,723 @@
+//! A bounded model of the lock table's replication, over the production [`Replica`] and [`Replication`].
+//!
+//! The election is taken as given: there is one leader at a time, elected by a majority of the current voters, or of the
+//! previous ones while a change is unconfirmed. The leader records grants. Datagrams are lost, delayed and duplicated,
+//! writes are slow or fail, processes crash, table files are lost, voters are added, removed, upgraded and rolled back,
+//! and the cluster is rescued.
+//!
+//! Every leader must either know each grant that a holder may rely on, or refuse to grant for long enough.
+
+use core::time::Duration;
+use ringrift_proto::locks::compat::{Capability, Releases};
+use ringrift_proto::locks::{Quorum, Replica, Replication, StoredTable};
+use ringrift_proto::time::Instant;
+use ringrift_wire::{
+    Change, Grant, LockName, Position, ReplicaHealth, TableFlags, TableSync, TableVersion, Ttl,
+    Voter, VoterSet, VoterSetId,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::search::{Search, System, Violation};
+use crate::setup::{ADDRESS, id};
+use Step::{
+    Append, Crash, Delay, Elect, Exchange, LoseTable, Receive, Rescue, Rollback, ToggleVoter,
+    Upgrade, Wait,
+};
+
+const LOST_GRANT: Violation = "a leader may grant a lock that is held";
+const NEEDLESS_WAIT: Violation = "a leader settles or quarantines although nothing was lost";
+const DIVERGED: Violation = "two replicas with one version differ";
+
+const STORE: u64 = 1;
+
+/// Longer than every timeout of the recovery.
+const WAIT: Duration = Duration::from_secs(4);
+
+/// A rule that is removed, around the unchanged production code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mutation {
+    /// A voter acknowledges a change before it is on disk.
+    AcknowledgesFromMemory,
+    /// A new leader keeps its own table.
+    SkipsFetch,
+    /// A new leader relies on what it has recovered before it has committed a change of its own.
+    SkipsWriteBack,
+    /// A status that answered an earlier leader counts.
+    AcceptsOldStatus,
+    /// The voters change whether or not they have the table.
+    ChangesVotersFreely,
+    LostTableIsEmpty,
+    /// A transfer to an earlier process can declare a replica intact.
+    IgnoresNonce,
+    /// A table is intact although 0.2.0 has run since it was written.
+    UpgradedTableIsIntact,
+    /// A voter that follows a 0.2.0 leader keeps its table intact.
+    IgnoresLegacyLeader,
+    /// A voter counts as running 0.2.0 because it did when it was last heard.
+    RemembersRelease,
+    RescuedTableIsIntact,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// The leader records a grant, and writes its table.
+    Append,
+    /// The leader and this voter exchange messages until neither has more to say. The voter's writes complete.
+    Exchange(u8),
+    /// The same, but the voter's write stays outstanding.
+    Receive(u8),
+    /// The network holds back the leader's messages to this voter.
+    Delay(u8),
+    /// The voter receives them, and the network holds back its replies.
+    DelayReply(u8),
+    /// What was held back arrives. It may arrive again.
+    Deliver,
+    FailWrite(u8),
+    Wait,
+    /// A node is elected by these voters, one bit each.
+    Elect(u8, u8),
+    /// The same, by the voters before an unconfirmed change.
+    ElectByPrevious(u8, u8),
+    Crash(u8),
+    LoseTable(u8),
+    ToggleVoter(u8),
+    /// The leader returns to the voters before an unconfirmed change.
+    Withdraw,
+    Upgrade(u8),
+    Rollback(u8),
+    Rescue(u8),
+}
+
+#[derive(Clone, Debug, Default)]
+struct Cluster {
+    nodes: u8,
+    /// The first voters, one bit each.
+    voters: u8,
+    /// Whether a long grant has been committed everywhere before.
+    is_in_use: bool,
+    crashes: bool,
+    losses: bool,
+    delays: bool,
+    changes: bool,
+    upgrades: bool,
+    rescues: bool,
+    mutation: Option<Mutation>,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Node {
+    nonce: u64,
+    term: u64,
+    is_legacy: bool,
+    replica: Replica,
+    disk: StoredTable,
+    writing: Option<StoredTable>,
+    releases: Releases,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Leader {
+    node: u8,
+    replication: Replication,
+    /// The messages to each voter that have not been delivered or lost yet.
+    outbox: BTreeMap<u8, Vec<TableSync>>,
+    /// The grants that count once this index is committed.
+    pending: Vec<(u64, LockName)>,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Packet {
+    from: u8,
+    to: u8,
+    nonce: u64,
+    message: TableSync,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct State {
+    now: Instant,
+    term: u64,
+    nodes: Vec<Node>,
+    voters: u8,
+    version: u32,
+    /// The voters before the last change, which may still elect a leader.
+    previous: Option<u8>,
+    /// `None` while no node leads, or one that runs 0.2.0.
+    leader: Option<Leader>,
+    delayed: Vec<Packet>,
+    appended: u8,
+    has_long_grants: bool,
+    /// The grants that holders rely on, and whether each keeps to the limit of 0.2.0.
+    relied_on: BTreeSet<(LockName, bool)>,
+    /// A table was lost, 0.2.0 has run, or the cluster was rescued.
+    may_be_incomplete: bool,
+}
+
+fn members(bits: u8) -> impl Iterator<Item = u8> + Clone {
+    (0..8).filter(move |node| bits & 1 << node != 0)
+}
+
+/// Returns the smallest majorities of `voters` that include `node`.
+fn majorities(voters: u8, node: u8) -> impl Iterator<Item = u8> {
+    let size = voters.count_ones() / 2 + 1;
+    (0..=voters)
+        .filter(move |set| set & !voters == 0 && set & 1 << node != 0 && set.count_ones() == size)
+}
+
+fn lock(number: u8) -> LockName {
+    format!("{number}").parse().expect("a name")
+}
+
+impl Node {
+    const fn capability(&self) -> Capability {
+        if self.is_legacy { Capability::InMemory } else { Capability::Table }
+    }
+
+    fn start_write(&mut self, now: Instant) {
+        if let Some(write) = self.replica.poll_write(now) {
+            self.writing = Some(write.state);
+        }
+    }
+
+    /// Completes all writes, and returns whether there were any.
+    fn flush(&mut self, now: Instant) -> bool {
+        self.start_write(now);
+        let has_writes = self.writing.is_some();
+        while let Some(state) = self.writing.take() {
+            self.disk = state;
+            self.replica.written(now, true);
+            self.start_write(now);
+        }
+        has_writes
+    }
+}
+
+impl State {
+    fn node(&mut self, node: u8) -> &mut Node {
+        &mut self.nodes[usize::from(node)]
+    }
+
+    fn voter_set(&self) -> VoterSet {
+        let voter = |node| Voter { id: id(node), store: STORE, address: ADDRESS };
+        VoterSet::new(
+            VoterSetId { term: 0, version: self.version },
+            members(self.voters).map(voter),
+        )
+    }
+
+    /// Lets `node` learn which process `other` runs, and of which release.
+    fn meet(&mut self, node: u8, other: u8) {
+        let (nonce, capability) = (self.node(other).nonce, self.node(other).capability());
+        if node != other && self.voters & 1 << other != 0 {
+            self.node(node).releases.set(id(other), nonce, capability);
+        }
+    }
+
+    fn set_voters(&mut self, voters: u8) {
+        (self.previous, self.voters) = (Some(self.voters), voters);
+        self.version += 1;
+        let set = self.voter_set();
+        self.nodes.iter_mut().for_each(|node| node.releases.retain(&set));
+    }
+
+    fn restart(&mut self, index: u8) {
+        self.leader.take_if(|leader| leader.node == index);
+        let node = self.node(index);
+        (node.replica, node.writing) = (Replica::new(node.disk.clone()), None);
+        node.releases = Releases::default();
+        node.nonce += 1;
+    }
+}
+
+impl Cluster {
+    fn new(nodes: u8, voters: u8) -> Self {
+        Self { nodes, voters, is_in_use: true, ..Self::default() }
+    }
+
+    fn is(&self, mutation: Mutation) -> bool {
+        self.mutation == Some(mutation)
+    }
+
+    /// Polls the leader, writes its table, and checks that it cannot grant a lock that is held.
+    fn drive(&self, state: &mut State) -> Result<(), Violation> {
+        let voters = state.voter_set();
+        let Some(leader) = &mut state.leader else { return Ok(()) };
+        let node = &mut state.nodes[usize::from(leader.node)];
+        let releases = node.releases.clone();
+        let quorum = Quorum { me: id(leader.node), voters: &voters, releases: &releases };
+        let was_recovered = leader.replication.is_recovered();
+        let mut outbox: BTreeMap<u8, Vec<TableSync>> = BTreeMap::new();
+        for (to, message) in
+            leader.replication.poll(state.now, state.term, quorum, &mut node.replica)
+        {
+            outbox.entry(to.as_bytes()[0] - b'a').or_default().push(message);
+        }
+        leader.outbox.extend(outbox);
+        node.flush(state.now);
+        if !leader.replication.is_recovered() {
+            return Ok(());
+        }
+        let (table, head) = (node.replica.table(), node.replica.version().index);
+        if !was_recovered {
+            let index = if self.is(Mutation::SkipsWriteBack) { 0 } else { head };
+            leader.pending.extend(table.grants().map(|(lock, _)| (index, lock)));
+        }
+        let committed = leader.replication.committed(quorum, &node.replica);
+        for (_, lock) in leader.pending.extract_if(.., |(index, _)| *index <= committed) {
+            // While a voter runs 0.2.0, the lock manager gives out short deadlines whatever the record says.
+            let is_short = table.grant(lock).is_some_and(|grant| grant.is_short)
+                || releases.any_without_table().is_some();
+            state.relied_on.insert((lock, is_short));
+        }
+        let TableFlags { settling, quarantined, .. } = table.flags();
+        let is_protected = |&(lock, is_short): &(LockName, bool)| {
+            table.grant(lock).is_some() || quarantined || (is_short && settling)
+        };
+        if !state.relied_on.iter().all(is_protected) {
+            return Err(LOST_GRANT);
+        }
+        if (settling || quarantined) && !state.may_be_incomplete {
+            return Err(NEEDLESS_WAIT);
+        }
+        Ok(())
+    }
+
+    fn status(&self, state: &mut State, from: u8, to: u8, term: u64) -> Packet {
+        let node = state.node(from);
+        let mut status = node.replica.status(term, STORE);
+        if self.is(Mutation::AcknowledgesFromMemory) {
+            status.durable = status.position.version;
+        }
+        Packet { from, to, nonce: node.nonce, message: TableSync::Status(status) }
+    }
+
+    /// Dispatches a message as `Node` does, and returns the replies.
+    fn deliver(&self, state: &mut State, packet: &Packet) -> Result<Vec<Packet>, Violation> {
+        let &Packet { from, to, nonce, .. } = packet;
+        let (now, term) = (state.now, state.term);
+        let node = &mut state.nodes[usize::from(to)];
+        let leader = state.leader.as_mut().filter(|leader| leader.node == to);
+        // Membership drops the datagrams of a process once it knows of a later one.
+        let is_outdated = node.releases.latest(id(from)).is_some()
+            && (nonce + 1..nonce + 64)
+                .any(|later| node.releases.of_process(id(from), later).is_some());
+        let mut replies = Vec::new();
+        match (packet.message.clone(), leader) {
+            _ if node.is_legacy || is_outdated => {}
+            (TableSync::Status(mut status), Some(leader)) => {
+                if self.is(Mutation::AcceptsOldStatus) {
+                    status.term = term;
+                }
+                if self.is(Mutation::SkipsFetch) && !leader.replication.is_recovered() {
+                    status.position = Position::default();
+                }
+                leader.replication.on_status(id(from), nonce, status);
+            }
+            (TableSync::Transfer(transfer), Some(leader)) => {
+                leader.replication.on_transfer(now, &transfer, &mut node.replica);
+            }
+            (TableSync::Transfer(mut transfer), None) if transfer.term == node.term => {
+                if self.is(Mutation::IgnoresNonce) {
+                    transfer.intact_at =
+                        transfer.intact_at.map(|(_, version)| (node.nonce, version));
+                }
+                node.replica.receive(&transfer, node.nonce);
+                node.start_write(now);
+                replies
+                    .extend(transfer.is_last.then(|| self.status(state, to, from, transfer.term)));
+            }
+            (TableSync::Query { term }, None) => replies.push(self.status(state, to, from, term)),
+            (TableSync::Fetch { term, position }, None) => {
+                let window = node.replica.window(term, position, None).into_iter();
+                let reply = |message| Packet { from: to, to: from, nonce: node.nonce, message };
+                replies.extend(window.map(TableSync::Transfer).map(reply));
+            }
+            _ => {}
+        }
+        self.drive(state)?;
+        Ok(replies)
+    }
+
+    /// Takes the leader's messages to a voter.
+    fn outgoing(state: &mut State, to: u8) -> Vec<Packet> {
+        let Some(leader) = &mut state.leader else { return Vec::new() };
+        let (from, nonce) = (leader.node, state.nodes[usize::from(leader.node)].nonce);
+        let messages = leader.outbox.remove(&to).unwrap_or_default();
+        messages.into_iter().map(|message| Packet { from, to, nonce, message }).collect()
+    }
+
+    fn deliver_all(&self, state: &mut State, packets: &[Packet]) -> Result<Vec<Packet>, Violation> {
+        let mut replies = Vec::new();
+        for packet in packets {
+            replies.extend(self.deliver(state, packet)?);
+        }
+        Ok(replies)
+    }
+
+    /// The voter acknowledges a heartbeat, and the leader learns which process it runs.
+    fn heartbeat(&self, state: &mut State, voter: u8) -> Result<(), Violation> {
+        let Some(leader) = &mut state.leader else { return Ok(()) };
+        let (me, nonce) = (leader.node, state.nodes[usize::from(voter)].nonce);
+        if state.nodes[usize::from(me)].releases.of_process(id(voter), nonce).is_none() {
+            leader.replication.on_restart(id(voter));
+        }
+        leader.replication.on_heartbeat_reply(id(voter), nonce, state.term);
+        state.node(voter).term = state.term;
+        state.meet(me, voter);
+        state.meet(voter, me);
+        self.drive(state)
+    }
+
+    fn exchange(&self, state: &mut State, voter: u8, writes: bool) -> Result<(), Violation> {
+        self.heartbeat(state, voter)?;
+        let (now, term) = (state.now, state.term);
+        let leader = state.leader.as_ref().expect("a leader").node;
+        loop {
+            let requests = Self::outgoing(state, voter);
+            let mut replies = self.deliver_all(state, &requests)?;
+            if writes && state.node(voter).flush(now) {
+                replies.push(self.status(state, voter, leader, term));
+            }
+            if replies.is_empty() {
+                return Ok(());
+            }
+            self.deliver_all(state, &replies)?;
+        }
+    }
+
+    fn elect(&self, state: &mut State, node: u8, electors: u8) -> Result<(), Violation> {
+        state.term += 1;
+        let (now, term, is_legacy) = (state.now, state.term, state.node(node).is_legacy);
+        for elector in members(electors) {
+            state.meet(node, elector);
+            state.meet(elector, node);
+            let elector = state.node(elector);
+            elector.term = term;
+            // A 0.2.0 leader waits 13 s before its first grant, so this is on disk by then.
+            if is_legacy
+                && !elector.is_legacy
+                && elector.replica.health() == ReplicaHealth::Intact
+                && !self.is(Mutation::IgnoresLegacyLeader)
+            {
+                elector.replica.set_health(ReplicaHealth::Stale);
+                elector.flush(now + WAIT);
+            }
+        }
+        if is_legacy {
+            state.leader = None;
+            state.relied_on.insert((LockName::ANY, true));
+            return Ok(());
+        }
+        let replication = Replication::new(term);
+        state.leader =
+            Some(Leader { node, replication, outbox: BTreeMap::new(), pending: Vec::new() });
+        self.drive(state)?;
+        if self.is(Mutation::RemembersRelease) {
+            let leader = state.leader.as_mut().expect("a leader");
+            let releases = &state.nodes[usize::from(node)].releases;
+            for voter in members(state.voters).map(id) {
+                let nonce = (0..64).find(|&nonce| releases.of_process(voter, nonce).is_some());
+                leader.replication.on_heartbeat_reply(voter, nonce.unwrap_or(0), term);
+            }
+        }
+        self.drive(state)
+    }
+
+    fn append(state: &mut State) {
+        let leader = state.leader.as_mut().expect("a leader");
+        let node = &mut state.nodes[usize::from(leader.node)];
+        let is_short = node.releases.any_without_table().is_some();
+        let (ttl, bound_ms) = (Ttl::Fixed { ms: 60_000 }, 60_000);
+        let grant = Grant { node: id(0), attempt: 1, token: state.term, ttl, bound_ms, is_short };
+        let lock = lock(state.appended);
+        leader.pending.push((node.replica.append(state.term, Change::Grant { lock, grant }), lock));
+        state.appended += 1;
+        state.has_long_grants |= !is_short;
+    }
+
+    /// Returns the elections that `voters` can hold.
+    fn elections(state: &State, voters: u8) -> impl Iterator<Item = (u8, u8)> {
+        let node = |index: u8| &state.nodes[usize::from(index)];
+        let refuses_legacy = move |voter: u8| {
+            let Node { is_legacy, replica, .. } = node(voter);
+            !is_legacy
+                && replica.health() == ReplicaHealth::Intact
+                && replica.table().longest_grant().is_some()
+        };
+        let all = members(voters)
+            .flat_map(move |node| majorities(voters, node).map(move |set| (node, set)));
+        all.filter(move |&(candidate, set)| {
+            !node(candidate).is_legacy || !members(set).any(refuses_legacy)
+        })
+    }
+
+    fn leader_steps(&self, state: &State, leader: &Leader, steps: &mut Vec<Step>) {
+        let node = &state.nodes[usize::from(leader.node)];
+        steps.push(Wait);
+        steps.extend(leader.replication.is_recovered().then_some(Append));
+        for voter in members(state.voters).filter(|&voter| voter != leader.node) {
+            steps.push(Exchange(voter));
+            if leader.outbox.contains_key(&voter) {
+                steps.extend(self.crashes.then_some(Receive(voter)));
+                steps.extend(
+                    [Delay(voter), Step::DelayReply(voter)].into_iter().filter(|_| self.delays),
+                );
+            }
+        }
+        let voters = state.voter_set();
+        let quorum = Quorum { me: id(leader.node), voters: &voters, releases: &node.releases };
+        let may_change = leader.replication.allows_voter_change(quorum, &node.replica)
+            || self.is(Mutation::ChangesVotersFreely);
+        if self.changes && may_change {
+            steps.extend((0..self.nodes).filter(|&node| node != leader.node).map(ToggleVoter));
+        }
+        if self.changes && state.previous.is_some_and(|voters| voters & 1 << leader.node != 0) {
+            steps.push(Step::Withdraw);
+        }
+    }
+}
+
+impl System for Cluster {
+    type State = State;
+    type Step = Step;
+
+    fn initial(&self) -> State {
+        let mut disk = StoredTable::default();
+        if self.is_in_use {
+            disk.version = TableVersion { term: 1, index: 1 };
+            disk.table
+                .apply(&Change::Flags(TableFlags { long_grants: true, ..TableFlags::default() }));
+        }
+        let (replica, releases) = (Replica::new(disk.clone()), Releases::default());
+        let node =
+            Node { nonce: 1, term: 1, is_legacy: false, replica, disk, writing: None, releases };
+        let mut state = State {
+            now: Instant::ZERO,
+            term: 1,
+            nodes: vec![node; self.nodes.into()],
+            voters: self.voters,
+            version: 1,
+            previous: None,
+            leader: None,
+            delayed: Vec::new(),
+            appended: 0,
+            has_long_grants: false,
+            relied_on: BTreeSet::new(),
+            may_be_incomplete: false,
+        };
+        for node in 0..self.nodes {
+            members(self.voters).for_each(|voter| state.meet(node, voter));
+        }
+        state
+    }
+
+    fn steps(&self, state: &State) -> Vec<Step> {
+        let mut steps: Vec<Step> =
+            Self::elections(state, state.voters).map(|(node, set)| Elect(node, set)).collect();
+        if let Some(voters) = state.previous {
+            steps.extend(
+                Self::elections(state, voters).map(|(node, set)| Step::ElectByPrevious(node, set)),
+            );
+        }
+        if let Some(leader) = &state.leader {
+            self.leader_steps(state, leader, &mut steps);
+        }
+        steps.extend((!state.delayed.is_empty()).then_some(Step::Deliver));
+        for (index, node) in
+            (0..).zip(&state.nodes).filter(|(index, _)| state.voters & 1 << index != 0)
+        {
+            if node.is_legacy {
+                steps.push(Upgrade(index));
+                continue;
+            }
+            steps.extend(self.crashes.then_some(Crash(index)));
+            steps.extend(node.writing.as_ref().map(|_| Step::FailWrite(index)));
+            steps.extend(self.losses.then_some(LoseTable(index)));
+            steps.extend(self.rescues.then_some(Rescue(index)));
+            // The rollback procedure waits for long grants to end.
+            steps.extend((self.upgrades && !state.has_long_grants).then_some(Rollback(index)));
+        }
+        steps
+    }
+
+    fn apply(&self, state: &mut State, step: Step) -> Result<(), Violation> {
+        match step {
+            Append => Self::append(state),
+            Exchange(voter) => self.exchange(state, voter, true)?,
+            Receive(voter) => self.exchange(state, voter, false)?,
+            Delay(voter) => state.delayed = Self::outgoing(state, voter),
+            Step::DelayReply(voter) => {
+                let requests = Self::outgoing(state, voter);
+                state.delayed = self.deliver_all(state, &requests)?;
+            }
+            Step::Deliver => {
+                let replies = self.deliver_all(state, &state.delayed.clone())?;
+                self.deliver_all(state, &replies)?;
+            }
+            Step::FailWrite(node) => {
+                let now = state.now;
+                state.node(node).writing = None;
+                state.node(node).replica.written(now, false);
+            }
+            Wait => state.now = state.now + WAIT,
+            Elect(node, electors) => self.elect(state, node, electors)?,
+            Step::ElectByPrevious(node, electors) => {
+                state.set_voters(state.previous.expect("previous voters"));
+                self.elect(state, node, electors)?;
+            }
+            Crash(node) => state.restart(node),
+            LoseTable(node) => {
+                state.node(node).disk = match self.is(Mutation::LostTableIsEmpty) {
+                    true => StoredTable::default(),
+                    false => StoredTable::damaged(),
+                };
+                state.restart(node);
+                state.may_be_incomplete = true;
+            }
+            ToggleVoter(node) => state.set_voters(state.voters ^ 1 << node),
+            Step::Withdraw => state.set_voters(state.previous.expect("previous voters")),
+            Upgrade(node) | Rollback(node) => {
+                if step == Upgrade(node) && !self.is(Mutation::UpgradedTableIsIntact) {
+                    state.node(node).disk.health = ReplicaHealth::Stale;
+                }
+                state.node(node).is_legacy = step == Rollback(node);
+                state.restart(node);
+                state.may_be_incomplete = true;
+            }
+            Rescue(node) => {
+                if !self.is(Mutation::RescuedTableIsIntact) {
+                    let now = state.now + WAIT;
+                    state.node(node).replica.set_health(ReplicaHealth::Rescued);
+                    state.node(node).flush(now);
+                }
+                state.set_voters(1 << node);
+                (state.previous, state.may_be_incomplete) = (None, true);
+                self.elect(state, node, 1 << node)?;
+            }
+        }
+        self.drive(state)?;
+        let differ = |one: &Node, other: &Node| {
+            one.replica.version() == other.replica.version()
+                && !one.replica.table().grants().eq(other.replica.table().grants())
+        };
+        match state.nodes.iter().any(|one| state.nodes.iter().any(|other| differ(one, other))) {
+            true => Err(DIVERGED),
+            false => Ok(()),
+        }
+    }
+}
+
+const A: u8 = 0;
+const B: u8 = 1;
+const C: u8 = 2;
+const AB: u8 = 0b011;
+const AC: u8 = 0b101;
+const BC: u8 = 0b110;
+const ABC: u8 = 0b111;
+
+/// `a` leads, and all replicas are up to date.
+const LED: &[Step] = &[Elect(A, AB), Exchange(B), Exchange(C)];
+
+/// Asserts that the invariants hold to `depth` after `prefix`, and that each mutation loses a grant within that depth.
+fn check(name: &str, cluster: &Cluster, prefix: &[&[Step]], depth: usize, mutations: &[Mutation]) {
+    let prefix = &prefix.concat();
+    Search { name, system: cluster, prefix }.assert_safe(depth);
+    for &mutation in mutations {
+        let system = &Cluster { mutation: Some(mutation), ..cluster.clone() };
+        let name = &format!("{name}, {mutation:?}");
+        Search { name, system, prefix }.assert_finds(LOST_GRANT, depth);
+    }
+}
+
+#[test]
+fn committed_grant_survives_crashes() {
+    let cluster = Cluster { crashes: true, ..Cluster::new(3, ABC) };
+    let mutations = [Mutation::AcknowledgesFromMemory, Mutation::SkipsFetch];
+    check("crashes", &cluster, &[LED, &[Append]], 4, &mutations);
+}
+
+/// `a` is elected again, with a grant that no other voter has.
+#[test]
+fn recovered_grant_is_committed_before_use() {
+    let cluster = Cluster { crashes: true, ..Cluster::new(3, ABC) };
+    check("write-back", &cluster, &[LED, &[Append, Elect(A, AB)]], 4, &[Mutation::SkipsWriteBack]);
+}
+
+#[test]
+fn first_grant_of_a_new_cluster() {
+    let cluster = Cluster { is_in_use: false, crashes: true, ..Cluster::new(3, ABC) };
+    check("new cluster", &cluster, &[&[Elect(A, AB), Exchange(B), Append]], 4, &[]);
+}
+
+/// `b` told `c` of its table in an earlier leadership, and has stored a grant since.
+#[test]
+fn delayed_status_hides_nothing() {
+    let cluster = Cluster { delays: true, ..Cluster::new(3, ABC) };
+    let prefix = [Elect(C, BC), Step::DelayReply(B), Elect(A, AB), Exchange(B), Append];
+    check("delays", &cluster, &[&prefix], 4, &[Mutation::AcceptsOldStatus]);
+}
+
+#[test]
+fn lost_table_is_unknown() {
+    let cluster = Cluster { losses: true, ..Cluster::new(3, ABC) };
+    check("lost table", &cluster, &[LED, &[Append, Exchange(B)]], 4, &[Mutation::LostTableIsEmpty]);
+}
+
+/// A transfer that would make `b` intact at an old version is still on its way when `b` loses its table.
+#[test]
+fn delayed_transfer_does_not_repair_a_lost_table() {
+    let cluster = Cluster { is_in_use: false, losses: true, delays: true, ..Cluster::new(3, ABC) };
+    let first = [Append, Delay(B), Exchange(C), Wait, Exchange(B)];
+    let second = [Append, Exchange(B), LoseTable(B)];
+    check("delayed transfer", &cluster, &[LED, &first, &second], 3, &[Mutation::IgnoresNonce]);
+}
+
+/// Only `a` and `b` have the grant when `d` joins.
+#[test]
+fn committed_grant_survives_voter_changes() {
+    let cluster = Cluster { changes: true, ..Cluster::new(4, ABC) };
+    let prefix = [Append, Exchange(B), ToggleVoter(3)];
+    check("voter changes", &cluster, &[LED, &prefix], 3, &[Mutation::ChangesVotersFreely]);
+}
+
+/// Only `a` and `c` have the grant when `c` is removed. `b` alone is in every majority of two, but lacks it.
+#[test]
+fn table_is_lost_during_a_voter_change() {
+    let cluster = Cluster { changes: true, losses: true, ..Cluster::new(3, ABC) };
+    check("change and loss", &cluster, &[LED, &[Append, Exchange(C), ToggleVoter(C)]], 4, &[]);
+}
+
+#[test]
+fn rescue_quarantines() {
+    let cluster = Cluster { rescues: true, ..Cluster::new(3, ABC) };
+    check("rescue", &cluster, &[LED, &[Append]], 3, &[Mutation::RescuedTableIsIntact]);
+}
+
+#[test]
+fn grants_of_a_mixed_cluster_are_waited_for() {
+    let cluster = Cluster { upgrades: true, is_in_use: false, ..Cluster::new(3, ABC) };
+    let mutations = [Mutation::UpgradedTableIsIntact, Mutation::IgnoresLegacyLeader];
+    check("0.2.0 voter", &cluster, &[LED, &[Rollback(C), Exchange(C), Append]], 4, &mutations);
+}
+
+/// `b` last heard `c` before its upgrade, after which `a` has brought `c` up to date.
+#[test]
+fn voter_is_upgraded_out_of_sight() {
+    let cluster = Cluster { upgrades: true, is_in_use: false, ..Cluster::new(3, ABC) };
+    let legacy = [Rollback(C), Elect(B, BC), Exchange(A), Elect(A, AC), Exchange(B)];
+    let upgraded = [Upgrade(C), Exchange(C), Elect(B, AB), Exchange(A), Append];
+    check("unseen upgrade", &cluster, &[&legacy, &upgraded], 3, &[Mutation::RemembersRelease]);
+}
+
+#[test]
+fn random_walks() {
+    let faults = Cluster { crashes: true, delays: true, changes: true, ..Cluster::new(5, ABC) };
+    for system in &[
+        Cluster { is_in_use: false, ..faults.clone() },
+        Cluster { losses: true, ..faults.clone() },
+        Cluster { upgrades: true, is_in_use: false, ..faults.clone() },
+        Cluster { losses: true, changes: false, voters: 0b11111, ..faults },
+    ] {
+        Search { name: "random walks", system, prefix: &[] }.assert_safe_on_walks();
+    }
+}
