@@ -95,10 +95,14 @@ pub fn open(
                 path,
                 "lock table not found, which is normal on the first start after an upgrade"
             );
+            return Ok((
+                file,
+                StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() },
+            ));
         }
         Err(error) => warn!(path, %error, "lock table discarded: it cannot be read"),
     }
-    Ok((file, StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() }))
+    Ok((file, StoredTable::damaged()))
 }
 
 impl TableFile {
