@@ -321,10 +321,9 @@ impl Cluster {
                     transfer.intact_at =
                         transfer.intact_at.map(|(_, version)| (node.nonce, version));
                 }
-                node.replica.receive(&transfer, node.nonce);
+                let ends_window = node.replica.receive(&transfer, node.nonce);
                 node.start_write(now);
-                replies
-                    .extend(transfer.is_last.then(|| self.status(state, to, from, transfer.term)));
+                replies.extend(ends_window.then(|| self.status(state, to, from, transfer.term)));
             }
             (TableSync::Query { term }, None) => replies.push(self.status(state, to, from, term)),
             (TableSync::Fetch { term, position }, None) => {

@@ -8,6 +8,7 @@ use ringrift_wire::{
 use std::collections::VecDeque;
 
 use super::table::Table;
+use crate::latest::remember;
 use crate::time::Instant;
 
 /// How many recent changes are kept in memory. A replica that is further behind receives a snapshot.
@@ -77,6 +78,8 @@ pub struct Replica {
     writing: Option<TableVersion>,
     retry_at: Instant,
     incoming: Option<PartialSnapshot>,
+    /// Datagrams that arrived before their predecessors.
+    early: VecDeque<Transfer>,
     /// The snapshot that is being sent, which must stay the same while the table moves on.
     outgoing: Option<(TableVersion, Table)>,
 }
@@ -95,6 +98,7 @@ impl Replica {
             writing: None,
             retry_at: Instant::ZERO,
             incoming: None,
+            early: VecDeque::new(),
             outgoing: None,
         }
     }
@@ -148,6 +152,7 @@ impl Replica {
         if self.state.cluster != cluster && self.version() != TableVersion::default() {
             self.replace(TableVersion::default(), Table::default());
             self.set_health(ReplicaHealth::Lost);
+            self.early.clear();
             self.durable = TableVersion::default();
             self.writing = self.writing.and(Some(self.durable));
         }
@@ -276,10 +281,44 @@ impl Replica {
         payloads
     }
 
-    /// Applies whatever part of a transfer continues this replica. `nonce` identifies this process.
-    ///
+    /// Applies whatever part of a transfer continues this replica, or keeps it until the gap before it is filled. `nonce`
+    /// identifies this process. Returns whether the sender should be told the new position.
+    pub fn receive(&mut self, transfer: &Transfer, nonce: u64) -> bool {
+        let mut ends_window = transfer.is_last;
+        if !self.is_early(&transfer.payload) {
+            self.apply(transfer);
+        } else if !self.early.iter().any(|known| known.payload == transfer.payload) {
+            remember(&mut self.early, 2 * WINDOW, transfer.clone());
+        }
+        while let Some(at) = self.early.iter().position(|next| !self.is_early(&next.payload))
+            && let Some(next) = self.early.remove(at)
+        {
+            self.apply(&next);
+            ends_window |= next.is_last;
+        }
+        // The nonce keeps a transfer that was sent before the table was lost from vouching for too old a version.
+        if transfer
+            .intact_at
+            .is_some_and(|(process, version)| process == nonce && self.version() >= version)
+        {
+            self.set_health(ReplicaHealth::Intact);
+        }
+        ends_window
+    }
+
+    /// Returns whether a part has overtaken one that must be applied first.
+    fn is_early(&self, payload: &Payload) -> bool {
+        match *payload {
+            Payload::Entries { after, .. } => after > self.version(),
+            Payload::Snapshot { version, offset, .. } => {
+                let partial = self.incoming.as_ref().filter(|partial| partial.version == version);
+                version > self.version() && offset > partial.map_or(0, |partial| partial.received)
+            }
+        }
+    }
+
     /// Versions of a term above the transfer's are refused, so that a table is never ahead of the elections.
-    pub fn receive(&mut self, transfer: &Transfer, nonce: u64) {
+    fn apply(&mut self, transfer: &Transfer) {
         match &transfer.payload {
             Payload::Entries { after, entries } => {
                 let mut previous = *after;
@@ -300,13 +339,6 @@ impl Replica {
                     self.receive_snapshot(version, total, offset, changes);
                 }
             }
-        }
-        // The nonce keeps a transfer that was sent before the table was lost from vouching for too old a version.
-        if transfer
-            .intact_at
-            .is_some_and(|(process, version)| process == nonce && self.version() >= version)
-        {
-            self.set_health(ReplicaHealth::Intact);
         }
     }
 

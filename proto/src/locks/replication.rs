@@ -162,10 +162,15 @@ impl Replication {
         };
         // All of it must predate this leadership.
         let term = self.first_term.saturating_sub(1);
-        replica.receive(&Transfer { term, intact_at: None, ..transfer.clone() }, 0);
-        if transfer.is_last && replica.position() > recovery.position {
-            recovery.retry = Retry::default();
+        let before = replica.position();
+        let ends_window =
+            replica.receive(&Transfer { term, intact_at: None, ..transfer.clone() }, 0);
+        if replica.position() > before {
+            recovery.retry.unanswered = 0;
             recovery.source = recovery.source.map(|(source, _)| (source, now));
+        }
+        if ends_window && replica.position() > recovery.position {
+            recovery.retry = Retry::default();
         }
     }
 

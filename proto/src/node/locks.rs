@@ -229,9 +229,8 @@ impl Node {
                 leadership.replication.on_transfer(now, transfer, replica)
             }
             (TableSync::Transfer(transfer), None) if transfer.term == own_term => {
-                replica.receive(transfer, self.boot.nonce);
                 *upstream = Some((sender.from, transfer.term));
-                if transfer.is_last {
+                if replica.receive(transfer, self.boot.nonce) {
                     self.send_replica_status(sender.from, transfer.term);
                 }
             }
