@@ -195,6 +195,7 @@ impl World {
         self.ran[host].insert(boot.nonce);
         self.leading[host] = None;
         let mut node = Node::new(params, restored, local);
+        node.restore_lock_table(self.hosts[host].disk.table.stored.clone());
         node.remember_unclean_starts(local, &unclean_starts);
         self.hosts[host].process = Some(Process {
             node,
@@ -252,6 +253,7 @@ impl World {
         self.checkers.honesty.ended(host);
         self.unsound(host, 0);
         self.leading[host] = None;
+        self.end_table_write(host, false);
         let keep = chance(&mut self.rng, 500);
         let now = self.now;
         let disk = &mut self.hosts[host].disk;

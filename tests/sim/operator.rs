@@ -120,7 +120,7 @@ impl World {
             Command::Rescue { lost } => {
                 Verb::Rescue(lost.iter().fold(0, |bits, &id| bits | 1 << name(id)))
             }
-            Command::Lock { .. } => {
+            Command::Lock(_) => {
                 self.lock_questions.insert(number);
                 return;
             }
@@ -159,7 +159,7 @@ impl World {
                 Reply::NotFounder { .. } => "answers: another voter starts the cluster".to_owned(),
                 Reply::Started { .. } => "answers: an election has started".to_owned(),
                 Reply::AlreadyInProgress => "answers: an election is under way".to_owned(),
-                Reply::Lock { state, .. } => format!("answers: {state:?}"),
+                Reply::Lock { result, .. } => format!("answers: {result:?}"),
             };
             transcript.says(self.now, &self.hosts[host].name, text);
         }

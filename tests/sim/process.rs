@@ -121,7 +121,10 @@ impl World {
                 }
                 Output::Send { message: Message::Release(_), .. } => changes = true,
                 Output::Reply { number, reply } => replies.push((*number, reply.clone())),
-                Output::Persist { .. } | Output::Send { .. } | Output::EndWork { .. } => {}
+                Output::Persist { .. }
+                | Output::StoreTable(_)
+                | Output::Send { .. }
+                | Output::EndWork { .. } => {}
             }
         }
         let result = self.checkers.bounds.caused(self.now, host, caused);
@@ -195,6 +198,7 @@ impl World {
                     self.hosts[host].disk.ask(number, write, coalesce);
                     self.begin_write(host);
                 }
+                Some(Output::StoreTable(write)) => self.begin_table_write(host, write),
                 Some(Output::Send { to, message }) => self.send(host, to, message),
                 Some(Output::Reply { number, reply }) => {
                     self.note(host, || format!("reply #{number}: {reply:?}"));

@@ -419,7 +419,7 @@ struct Run {
     is_lost: bool,
 }
 
-fn draw_change(world: &mut World) -> VoterChange {
+pub(crate) fn draw_change(world: &mut World) -> VoterChange {
     let hosts = world.hosts.len() as u64;
     let (one, other) = (world.rng.below(hosts) as usize, world.rng.below(hosts) as usize);
     let (one, other) = (world.hosts[one].id, world.hosts[other].id);
@@ -427,6 +427,30 @@ fn draw_change(world: &mut World) -> VoterChange {
         0 => VoterChange::Add(one),
         1 => VoterChange::Remove(one),
         _ => VoterChange::Replace { old: one, new: other },
+    }
+}
+
+/// Ends every fault, and starts every host.
+pub(crate) fn heal_all(world: &mut World) {
+    let all: Vec<usize> = (0..world.hosts.len()).collect();
+    world.network.settle();
+    world.network.shape(&Shape::Whole);
+    world.network.heal(&all, Quality::calm(MS / 2));
+    for host in all {
+        if let Some(process) = &mut world.hosts[host].process {
+            process.crash = None;
+            process.pause = None;
+        }
+        world.hosts[host].disk.slow = None;
+        world.hosts[host].disk.failing_until = 0;
+        if world.is_drained(host) {
+            world.crash(host, Ending::Killed);
+            world.resume_drained(host);
+        }
+        if world.hosts[host].process.is_none() {
+            world.start(host);
+        }
+        world.resume(host);
     }
 }
 
@@ -466,26 +490,8 @@ fn run(seed: u64, timeline: bool) -> Run {
         let change = draw_change(&mut world);
         world.operate(host, Verb::Voters(change));
     }
+    heal_all(&mut world);
     let all: Vec<usize> = (0..hosts).collect();
-    world.network.settle();
-    world.network.shape(&Shape::Whole);
-    world.network.heal(&all, Quality::calm(MS / 2));
-    for host in 0..hosts {
-        if let Some(process) = &mut world.hosts[host].process {
-            process.crash = None;
-            process.pause = None;
-        }
-        world.hosts[host].disk.slow = None;
-        world.hosts[host].disk.failing_until = 0;
-        if world.is_drained(host) {
-            world.crash(host, Ending::Killed);
-            world.resume_drained(host);
-        }
-        if world.hosts[host].process.is_none() {
-            world.start(host);
-        }
-        world.resume(host);
-    }
     // An empty store asks again within a second.
     let deadline = world.now + options.lease * 30 + 6 * SECOND;
     while world.violation.is_none() && world.now < deadline && world.leader().is_none() {

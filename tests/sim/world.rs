@@ -32,6 +32,8 @@ pub(crate) enum What {
     Wake { host: usize, epoch: u64, wake: u64 },
     /// The write under way is done.
     Written { host: usize, epoch: u64 },
+    /// The write of the lock table is done.
+    TableWritten { host: usize, epoch: u64 },
     /// A standing process goes on.
     Resume { host: usize, epoch: u64 },
     /// A host starts its process.
@@ -237,6 +239,11 @@ impl World {
             What::Written { host, epoch } => {
                 if self.process_is(host, epoch) {
                     self.written(host);
+                }
+            }
+            What::TableWritten { host, epoch } => {
+                if self.process_is(host, epoch) {
+                    self.table_written(host);
                 }
             }
             What::Resume { host, epoch } => {

@@ -1,0 +1,196 @@
+//! A program that uses a lock through its node, as `lock` and `once` do.
+
+use core::time::Duration;
+use ringrift_client::attempt::Attempt;
+use ringrift_proto::election::Reply;
+use ringrift_proto::locks::LockCommand;
+use ringrift_proto::node::Command;
+use ringrift_wire::{Invocation, LockName, LockOp, LockResult, Outcome, Report, Ttl};
+
+use crate::host::duration;
+use crate::options::{MS, Nanos, SECOND};
+use crate::world::World;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Nanos = 100 * MS;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Waiting,
+    Working {
+        token: u64,
+        until: Nanos,
+    },
+    Releasing(Outcome),
+    /// The leader has confirmed the release.
+    Released(Outcome),
+    /// Another machine has run the job.
+    Skipped,
+    /// It died with its machine.
+    Dead,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Outstanding {
+    number: u64,
+    /// The node process that holds the connection.
+    epoch: u64,
+    sent_at: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) host: usize,
+    pub(crate) lock: LockName,
+    pub(crate) ttl: Ttl,
+    pub(crate) job: Option<Invocation>,
+    /// How long its work takes.
+    pub(crate) work: Nanos,
+    pub(crate) phase: Phase,
+    /// How its work has ended.
+    pub(crate) outcome: Option<Outcome>,
+    /// The shortest time that was ever left until its deadline. Below the grace period, its command is terminated.
+    pub(crate) least_margin: Duration,
+    /// When it last sent a renewal that was granted, and when that grant arrived.
+    pub(crate) renewed: (Nanos, Nanos),
+    attempt: Attempt,
+    boot_clock: u128,
+    invoked_at: Duration,
+    term: u64,
+    outstanding: Option<Outstanding>,
+    sent_at: Nanos,
+    send_at: Nanos,
+}
+
+fn clock(world: &World, host: usize) -> Duration {
+    Duration::from_nanos(world.hosts[host].clock.local(world.now).as_nanos())
+}
+
+pub(crate) fn renewal_interval(ttl: Nanos) -> Nanos {
+    (ttl / 20).clamp(100 * MS, SECOND)
+}
+
+impl Client {
+    pub(crate) fn new(world: &mut World, host: usize, lock: &str, ttl: Ttl, work: Nanos) -> Self {
+        Self {
+            host,
+            lock: lock.parse().expect("a lock name"),
+            ttl,
+            job: None,
+            work,
+            phase: Phase::Waiting,
+            outcome: None,
+            least_margin: Duration::MAX,
+            renewed: (0, 0),
+            attempt: Attempt::new(world.rng.next_u64() >> 11),
+            boot_clock: world.hosts[host].boot_clock,
+            invoked_at: clock(world, host),
+            term: 0,
+            outstanding: None,
+            sent_at: 0,
+            send_at: 0,
+        }
+    }
+
+    pub(crate) const fn is_active(&self) -> bool {
+        matches!(self.phase, Phase::Waiting | Phase::Working { .. } | Phase::Releasing(_))
+    }
+
+    pub(crate) const fn token(&self) -> Option<u64> {
+        if let Phase::Working { token, .. } = self.phase { Some(token) } else { None }
+    }
+
+    /// Ends the work if it is complete, if its lock has lapsed, or if its machine has rebooted.
+    pub(crate) fn advance(&mut self, world: &World) {
+        if self.is_active() && world.hosts[self.host].boot_clock != self.boot_clock {
+            self.phase = Phase::Dead;
+        }
+        let Phase::Working { until, .. } = self.phase else { return };
+        let now = clock(world, self.host);
+        let deadline = self.attempt.held(now).map_or(now, |(_, deadline)| deadline);
+        self.least_margin = self.least_margin.min(deadline - now);
+        if deadline == now {
+            self.stop(Outcome::Interrupted);
+        } else if world.now >= until {
+            self.stop(Outcome::Finished);
+        }
+    }
+
+    const fn stop(&mut self, outcome: Outcome) {
+        self.attempt.end();
+        self.outcome = Some(outcome);
+        (self.phase, self.outstanding, self.send_at) = (Phase::Releasing(outcome), None, 0);
+    }
+
+    /// Handles the node's reply, and sends the next request when it is due.
+    pub(crate) fn poll(&mut self, world: &mut World) {
+        let epoch = world.hosts[self.host].process.as_ref().map(|process| process.epoch);
+        if let Some(request) = self.outstanding.filter(|_| self.is_active()) {
+            let reply = world.lock_replies.remove(&request.number);
+            if reply.is_none() && epoch == Some(request.epoch) {
+                return;
+            }
+            (self.outstanding, self.send_at) = (None, world.now + RETRY);
+            if let Some(Reply::Lock { term, result }) = reply {
+                self.term = term;
+                self.on_result(world, request, result);
+            }
+        }
+        if let Some(epoch) = epoch.filter(|_| world.now >= self.send_at) {
+            self.send(world, epoch);
+        }
+    }
+
+    fn on_result(&mut self, world: &World, request: Outstanding, result: Option<LockResult>) {
+        match (self.phase, result) {
+            (_, None) => self.send_at = world.now,
+            (Phase::Releasing(outcome), Some(_)) => self.phase = Phase::Released(outcome),
+            (_, Some(LockResult::Granted { token, valid_ms, ttl_ms, .. })) => {
+                let (now, length) =
+                    (clock(world, self.host), Duration::from_millis(valid_ms.into()));
+                let holds = self.attempt.grant(now, request.sent_at, token, length);
+                if holds && self.phase == Phase::Waiting {
+                    self.phase =
+                        Phase::Working { token, until: world.now.saturating_add(self.work) };
+                }
+                let interval = renewal_interval(u64::from(ttl_ms) * MS);
+                (self.renewed, self.send_at) = ((self.sent_at, world.now), self.sent_at + interval);
+            }
+            (Phase::Waiting, Some(LockResult::Done { .. } | LockResult::TooOld)) => {
+                self.phase = Phase::Skipped;
+            }
+            (Phase::Working { .. }, Some(_)) => {
+                self.least_margin = Duration::ZERO;
+                self.stop(Outcome::Interrupted);
+            }
+            _ => {}
+        }
+    }
+
+    fn send(&mut self, world: &mut World, epoch: u64) {
+        let sent_at = clock(world, self.host);
+        let (op, term) = match self.phase {
+            Phase::Waiting => {
+                let waited_ms = (sent_at - self.invoked_at).as_millis() as u64;
+                let (ttl, job) = (self.ttl, self.job);
+                (LockOp::Acquire { ttl, rank: 0, waited_ms, wait_ms: 60_000, job }, None)
+            }
+            Phase::Working { token, .. } => {
+                let (ttl, report) = (Some(self.ttl), None);
+                (LockOp::Renew { token, ttl, worked_ms: 0, yields: false, report }, Some(self.term))
+            }
+            Phase::Releasing(outcome) => {
+                let duration_ms = duration(self.work).as_millis() as u64;
+                let report =
+                    self.job.map(|_| Report { outcome, exit_status: Some(0), duration_ms });
+                (LockOp::Release { report }, None)
+            }
+            Phase::Released(_) | Phase::Skipped | Phase::Dead => return,
+        };
+        let (lock, attempt) = (self.lock, self.attempt.id());
+        let command = LockCommand { lock, attempt, term, op, timeout: TIMEOUT };
+        let number = world.command(self.host, Command::Lock(Box::new(command)));
+        (self.outstanding, self.sent_at) =
+            (Some(Outstanding { number, epoch, sent_at }), world.now);
+    }
+}

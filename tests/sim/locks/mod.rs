@@ -1,0 +1,117 @@
+//! Lock holders and jobs on whole nodes. Every test checks that holders never overlap, that tokens rise, and that a job
+//! is not granted again once its finish has been confirmed.
+
+mod client;
+mod random;
+mod scenarios;
+
+use ringrift_wire::{LockName, Outcome};
+use std::collections::BTreeMap;
+
+use crate::checkers::Violation;
+use crate::options::{MS, Nanos};
+use crate::world::World;
+use client::{Client, Phase};
+
+/// How often clients look at their replies and their clocks.
+const STEP: Nanos = 10 * MS;
+
+/// A job's name, and when it was due.
+type Occasion = (LockName, u64);
+
+/// The clients of a simulation, and what they have done.
+#[derive(Default)]
+struct Workload {
+    clients: Vec<Client>,
+    /// The token of each lock's latest holder.
+    tokens: BTreeMap<LockName, u64>,
+    /// For each occasion whose finish was confirmed, the highest token that had been recorded by then.
+    confirmed: BTreeMap<Occasion, u64>,
+    /// How often each occasion has been started.
+    starts: BTreeMap<Occasion, u32>,
+    acquisitions: u64,
+}
+
+impl Workload {
+    /// Adds a client, and returns its index.
+    fn add(&mut self, client: Client) -> usize {
+        self.clients.push(client);
+        self.clients.len() - 1
+    }
+
+    fn step(&mut self, world: &mut World) {
+        world.run_for(STEP);
+        self.clients.iter_mut().for_each(|client| client.advance(world));
+        for index in 0..self.clients.len() {
+            let before = self.clients[index].phase;
+            self.clients[index].poll(world);
+            let result = match (before, self.clients[index].phase) {
+                (Phase::Waiting, Phase::Working { token, .. }) => self.on_start(index, token),
+                (Phase::Releasing(_), Phase::Released(Outcome::Finished)) => {
+                    self.on_confirmed(world, index);
+                    Ok(())
+                }
+                _ => Ok(()),
+            };
+            let at = world.now;
+            world.check(result.map_err(|what| Violation { at, rule: "locks", what }));
+        }
+    }
+
+    fn on_start(&mut self, index: usize, token: u64) -> Result<(), String> {
+        let client = &self.clients[index];
+        self.acquisitions += 1;
+        let mut holders = self
+            .clients
+            .iter()
+            .filter(|other| other.lock == client.lock && other.token().is_some());
+        if let Some(other) = holders.find(|other| !core::ptr::eq(*other, client)) {
+            return Err(format!("{client:?} overlaps {other:?}"));
+        }
+        if let Some(earlier) =
+            self.tokens.insert(client.lock, token).filter(|&earlier| earlier >= token)
+        {
+            return Err(format!("{client:?} follows the token {earlier}"));
+        }
+        let Some(job) = client.job else { return Ok(()) };
+        let occasion = (client.lock, job.due_ms);
+        let starts = self.starts.entry(occasion).or_default();
+        *starts += 1;
+        if self.confirmed.get(&occasion).is_some_and(|&recorded| token > recorded) {
+            return Err(format!("{client:?} repeats a job that has finished"));
+        }
+        if !job.retry && *starts > 1 {
+            return Err(format!("{client:?} repeats a job that must not be retried"));
+        }
+        Ok(())
+    }
+
+    /// A report that comes after the lock has lapsed cannot undo a grant that was made in between.
+    fn on_confirmed(&mut self, world: &World, index: usize) {
+        let Client { lock, job: Some(job), .. } = self.clients[index] else { return };
+        let grants = world.hosts.iter().filter_map(|host| host.disk.table.stored.table.grant(lock));
+        let recorded = grants.map(|grant| grant.token).max().unwrap_or(0);
+        self.confirmed.entry((lock, job.due_ms)).or_insert(recorded);
+    }
+
+    fn run_for(&mut self, world: &mut World, length: Nanos) {
+        self.run_until(world, length, |_, _| false);
+    }
+
+    /// Runs until `condition` holds, and returns how long that took; `None` if `limit` passes first.
+    fn run_until(
+        &mut self,
+        world: &mut World,
+        limit: Nanos,
+        condition: impl Fn(&Self, &World) -> bool,
+    ) -> Option<Nanos> {
+        let began = world.now;
+        while !condition(self, world) {
+            if world.now >= began + limit || world.violation.is_some() {
+                return None;
+            }
+            self.step(world);
+        }
+        Some(world.now - began)
+    }
+}

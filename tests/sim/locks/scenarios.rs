@@ -1,0 +1,300 @@
+//! One fault at a time, with the default timings: what a holder survives, and how soon a lock is taken over.
+
+use core::time::Duration;
+use ringrift_proto::locks::{MAX_LOCKS, StoredTable};
+use ringrift_wire::{Change, Grant, ReplicaHealth, TableVersion, Ttl};
+
+use super::Workload;
+use super::client::{Client, Phase, renewal_interval};
+use crate::host::{Ending, duration};
+use crate::liar::Lie;
+use crate::network::Shape;
+use crate::operator::Verb;
+use crate::options::{MS, Nanos, Options, Quality, SECOND};
+use crate::world::{What, World};
+
+const FOREVER: Nanos = Nanos::MAX;
+const DEFAULT_TTL: Ttl = Ttl::Auto { grace_ms: 2_000 };
+
+/// The voters are hosts 0 to 2, and these two do not vote.
+const HOLDER: usize = 3;
+const WAITER: usize = 4;
+
+struct Cluster {
+    world: World,
+    workload: Workload,
+}
+
+fn options(seed: u64) -> Options {
+    Options {
+        seed,
+        observers: 2,
+        heartbeat: 140 * MS,
+        lease: 700 * MS,
+        election_timeout: 30 * SECOND,
+        probe: SECOND,
+        silence: 60 * SECOND,
+        // That limit allows for no lock traffic.
+        unwatched: vec!["bounds"],
+        ..Options::quiet(3)
+    }
+}
+
+fn fixed(ttl: Nanos) -> Ttl {
+    Ttl::Fixed { ms: u32::try_from(ttl / MS).expect("at most an hour") }
+}
+
+impl Cluster {
+    fn start(world: World) -> Self {
+        let mut cluster = Self { world, workload: Workload::default() };
+        (0..cluster.world.hosts.len()).for_each(|host| cluster.world.at(0, What::Start { host }));
+        cluster.wait(30 * SECOND, "a leader", |_, world| world.leader().is_some());
+        cluster
+    }
+
+    fn new(options: Options) -> Self {
+        Self::start(World::new(options, Lie::None, false))
+    }
+
+    /// Starts a cluster in which [`HOLDER`] holds `lock` as client 0, and [`WAITER`] waits for it as client 1.
+    fn contended(options: Options, ttl: Ttl) -> Self {
+        let seed = options.seed;
+        let mut cluster = Self::new(options);
+        cluster.acquire(HOLDER, "lock", ttl, 20 * SECOND);
+        cluster.request(WAITER, "lock", ttl);
+        // Each seed injects its fault at another point of the renewal interval.
+        cluster.run_for(2 * SECOND + seed * 130 * MS);
+        cluster
+    }
+
+    fn request(&mut self, host: usize, lock: &str, ttl: Ttl) -> usize {
+        self.workload.add(Client::new(&mut self.world, host, lock, ttl, FOREVER))
+    }
+
+    #[track_caller]
+    fn acquire(&mut self, host: usize, lock: &str, ttl: Ttl, limit: Nanos) {
+        let client = self.request(host, lock, ttl);
+        self.wait_for_grant(client, limit);
+    }
+
+    #[track_caller]
+    fn wait_for_grant(&mut self, client: usize, limit: Nanos) {
+        self.wait(limit, "a grant", |workload, _| workload.clients[client].token().is_some());
+    }
+
+    #[track_caller]
+    fn wait(&mut self, limit: Nanos, what: &str, condition: impl Fn(&Workload, &World) -> bool) {
+        let took = self.workload.run_until(&mut self.world, limit, condition);
+        assert_eq!(self.world.violation, None);
+        assert!(
+            took.is_some(),
+            "no {what} within {:?} in seed {}",
+            duration(limit),
+            self.world.options.seed
+        );
+    }
+
+    #[track_caller]
+    fn run_for(&mut self, length: Nanos) {
+        self.workload.run_for(&mut self.world, length);
+        assert_eq!(self.world.violation, None);
+    }
+
+    fn leader(&self) -> usize {
+        self.world.leader().expect("a leader")
+    }
+
+    fn stop_for(&mut self, hosts: impl IntoIterator<Item = usize>, ending: Ending, length: Nanos) {
+        for host in hosts {
+            self.world.crash(host, ending);
+            self.world.at(self.world.now.saturating_add(length), What::Start { host });
+        }
+    }
+
+    fn isolate(&mut self, host: usize) {
+        let groups = (0..self.world.hosts.len()).map(|other| usize::from(other == host));
+        self.world.network.shape(&Shape::Split(groups.collect()));
+    }
+
+    fn suffer(&mut self, outage: Outage, length: Nanos) {
+        let leader = self.leader();
+        match outage {
+            Outage::Node => self.stop_for([HOLDER], Ending::Killed, length),
+            Outage::Link => self.isolate(HOLDER),
+            Outage::Followers => {
+                self.stop_for((0..3).filter(|&host| host != leader), Ending::Killed, length)
+            }
+            Outage::Network => self.world.network.shape(&Shape::Split((0..5).collect())),
+            Outage::AllNodes => self.stop_for(0..5, Ending::Killed, length),
+            Outage::VotersReboot => self.stop_for(0..3, Ending::Reboot, length),
+        }
+        self.run_for(length);
+        self.world.network.shape(&Shape::Whole);
+    }
+
+    /// Returns the least time that the first client has had left until its deadline.
+    fn margin(&self) -> Duration {
+        self.workload.clients[0].least_margin
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Node,
+    Link,
+    Followers,
+    Network,
+    AllNodes,
+    VotersReboot,
+}
+
+const OUTAGES: [Outage; 6] = [
+    Outage::Node,
+    Outage::Link,
+    Outage::Followers,
+    Outage::Network,
+    Outage::AllNodes,
+    Outage::VotersReboot,
+];
+
+/// The holder's command is never terminated, which it would be with less than its grace period left.
+#[test]
+fn holder_survives_outages_within_its_ttl() {
+    for (ttl, grace) in
+        [(3 * SECOND, SECOND / 2), (15 * SECOND, 2 * SECOND), (60 * SECOND, 10 * SECOND)]
+    {
+        for (seed, outage) in (0..3).flat_map(|seed| OUTAGES.map(|outage| (seed, outage))) {
+            // An outage lasts until a leader answers again. After a reboot, the voters first abstain for a lease.
+            let recovery = if let Outage::VotersReboot = outage { SECOND } else { 300 * MS };
+            // The holder allows 2 % for drift, and its clock may also be 1 % fast.
+            let drift = ttl * 3 / 100;
+            let mut cluster = Cluster::contended(options(seed), fixed(ttl));
+            cluster.suffer(outage, ttl - grace - renewal_interval(ttl) - drift - recovery);
+            cluster.run_for(2 * SECOND);
+            let margin = cluster.margin();
+            assert!(margin > duration(grace), "{outage:?}, TTL {ttl}, seed {seed}: {margin:?}");
+        }
+    }
+}
+
+#[test]
+fn default_holder_survives_ten_seconds_of_any_outage() {
+    for (seed, outage) in (0..3).flat_map(|seed| OUTAGES.map(|outage| (seed, outage))) {
+        let mut cluster = Cluster::contended(options(seed), DEFAULT_TTL);
+        cluster.suffer(outage, 10 * SECOND);
+        cluster.run_for(5 * SECOND);
+        assert!(
+            cluster.margin() > duration(2 * SECOND),
+            "{outage:?}, seed {seed}: {:?}",
+            cluster.margin()
+        );
+    }
+}
+
+#[test]
+fn default_holder_survives_the_leaders_machine_at_any_lease() {
+    for lease in [700 * MS, 5 * SECOND, 20 * SECOND, 60 * SECOND] {
+        let options = Options { lease, heartbeat: lease / 5, ..options(1) };
+        let mut cluster = Cluster::contended(options, DEFAULT_TTL);
+        cluster.stop_for([cluster.leader()], Ending::Reboot, FOREVER);
+        cluster.run_for(lease + 15 * SECOND);
+        assert!(cluster.margin() > duration(2 * SECOND), "lease {lease}: {:?}", cluster.margin());
+    }
+}
+
+#[test]
+fn lock_is_taken_over_within_its_ttl_and_a_second() {
+    for (seed, ttl) in (0..4).flat_map(|seed| [2, 15, 60].map(|ttl| (seed, ttl * SECOND))) {
+        let mut cluster = Cluster::contended(options(seed), fixed(ttl));
+        cluster.stop_for([HOLDER], Ending::Reboot, FOREVER);
+        let mut since = cluster.workload.clients[0].renewed.0;
+        if seed % 2 == 1 {
+            let leader = cluster.leader();
+            cluster.stop_for([leader], Ending::Reboot, FOREVER);
+            cluster.wait(2 * SECOND, "election", |_, world| world.leader().is_some());
+            since = cluster.world.now;
+        }
+        cluster.wait_for_grant(1, since + ttl + SECOND - cluster.world.now);
+    }
+}
+
+#[test]
+fn free_lock_is_granted_at_once_beside_a_long_one() {
+    let mut cluster = Cluster::new(Options { first_start: true, ..options(1) });
+    cluster.acquire(0, "first", DEFAULT_TTL, 100 * MS);
+    cluster.acquire(HOLDER, "long", fixed(3_600 * SECOND), SECOND);
+    cluster.stop_for([HOLDER, cluster.leader()], Ending::Reboot, FOREVER);
+    cluster.wait(2 * SECOND, "election", |_, world| world.leader().is_some());
+    cluster.acquire(cluster.leader(), "second", DEFAULT_TTL, 100 * MS);
+    cluster.acquire(WAITER, "third", DEFAULT_TTL, SECOND);
+}
+
+#[test]
+fn renewal_works_at_a_round_trip_of_one_second() {
+    let quality = Quality { delay_min: 480 * MS, loss: 20, ..Quality::calm(520 * MS) };
+    for seed in 0..3 {
+        let options = Options { quality, lease: 6 * SECOND, heartbeat: 400 * MS, ..options(seed) };
+        let mut cluster = Cluster::contended(options, DEFAULT_TTL);
+        cluster.run_for(20 * SECOND);
+        cluster.stop_for([cluster.leader()], Ending::Reboot, FOREVER);
+        cluster.run_for(25 * SECOND);
+        assert!(cluster.margin() > duration(2 * SECOND), "seed {seed}: {:?}", cluster.margin());
+    }
+}
+
+/// One voter has a full table that the other lacks, and which has never been in a log.
+#[test]
+fn full_table_is_transferred_despite_loss() {
+    let quality = Quality { loss: 100, duplicate: 50, ..Quality::calm(10 * MS) };
+    // The next leader has the table and sends it, or lacks it and fetches it.
+    for (seed, (full, empty)) in (0..6).zip([(0, 1), (1, 0)].into_iter().cycle()) {
+        let mut world = World::new(
+            Options { quality: Quality::calm(10 * MS), ..options(seed) },
+            Lie::None,
+            false,
+        );
+        let voters = world.hosts[0].voters();
+        let version = TableVersion { term: voters.id.term, index: MAX_LOCKS as u64 };
+        let mut stored = StoredTable { cluster: voters.cluster, version, ..StoredTable::default() };
+        for token in 1..MAX_LOCKS as u64 {
+            let (node, ttl, bound_ms) = (world.hosts[HOLDER].id, fixed(600 * SECOND), 600_000);
+            let grant = Grant { node, attempt: token, token, ttl, bound_ms, is_short: false };
+            let lock = format!("lock-{token}").parse().expect("a lock name");
+            stored.table.apply(&Change::Grant { lock, grant });
+        }
+        world.hosts[full].disk.table.stored = stored;
+        world.hosts[2].retired = true;
+        let mut cluster = Cluster::start(world);
+        assert_eq!(cluster.leader(), 0);
+        cluster.world.network.become_quality(quality);
+        let waiter = cluster.request(WAITER, "lock-77", DEFAULT_TTL);
+        cluster.acquire(WAITER, "last", DEFAULT_TTL, 5 * SECOND);
+        let [full, empty] = [full, empty].map(|host| &cluster.world.hosts[host].disk.table.stored);
+        assert_eq!((empty.table.grants().len(), empty), (MAX_LOCKS, full));
+        assert_eq!(cluster.workload.clients[waiter].phase, Phase::Waiting);
+    }
+}
+
+/// The survivor has missed a grant. Its disk fails for a while, and it crashes as soon as it has replaced the voters.
+#[test]
+fn rescue_quarantines_even_if_the_survivor_crashes() {
+    let mut cluster = Cluster::new(Options { changes: true, ..options(1) });
+    cluster.stop_for([2], Ending::Killed, SECOND);
+    cluster.acquire(HOLDER, "lock", fixed(600 * SECOND), SECOND / 2);
+    cluster.stop_for([0, 1], Ending::Killed, FOREVER);
+    cluster.run_for(20 * SECOND);
+    cluster.world.operate(2, Verb::Rescue(0b11));
+    cluster.world.hosts[2].disk.failing_until = cluster.world.now + 5 * SECOND;
+    cluster.wait(20 * SECOND, "rescue", |_, world| world.hosts[2].voters().len() == 1);
+    assert_eq!(cluster.world.hosts[2].disk.table.stored.health, ReplicaHealth::Rescued);
+    cluster.wait(SECOND, "write", |_, world| {
+        world.hosts[2].disk.record().is_some_and(|record| record.voters.len() == 1)
+    });
+    cluster.stop_for([2], Ending::Killed, 0);
+    let waiter = cluster.request(2, "lock", DEFAULT_TTL);
+    cluster.run_for(30 * SECOND);
+    assert_eq!(
+        (cluster.world.leader().is_some(), cluster.workload.clients[waiter].phase),
+        (true, Phase::Waiting)
+    );
+}

@@ -1,0 +1,51 @@
+//! The file of a host's lock table. It has its own writer, on a disk that is slow or fails together with the vote store's.
+
+use ringrift_proto::locks::{StoredTable, TableWrite};
+use ringrift_proto::node::Input;
+
+use crate::checkers::Violation;
+use crate::options::{between, chance};
+use crate::world::{What, World};
+
+#[derive(Default)]
+pub(crate) struct TableDisk {
+    pub(crate) stored: StoredTable,
+    writing: Option<TableWrite>,
+}
+
+impl World {
+    pub(crate) fn begin_table_write(&mut self, host: usize, write: TableWrite) {
+        let state = &mut self.hosts[host];
+        let (epoch, disk) = (state.starts, &mut state.disk);
+        // Production appends these changes to the file, so they must lead from its contents to the new table.
+        let mut table = disk.table.stored.table.clone();
+        write.changes.iter().flatten().for_each(|change| table.apply(change));
+        let is_consistent = write.changes.is_none() || table == write.state.table;
+        let overlaps = disk.table.writing.replace(write).is_some();
+        let slow = disk.slow.filter(|&(until, _)| self.now < until);
+        let longest = slow.map_or(self.options.fsync_max, |(_, longest)| longest);
+        if overlaps || !is_consistent {
+            let what =
+                format!("host {host} writes its table twice at once, or with the wrong changes");
+            self.check(Err(Violation { at: self.now, rule: "table", what }));
+        }
+        let took = between(&mut self.rng, 10_000, longest);
+        self.at(self.now + took, What::TableWritten { host, epoch });
+    }
+
+    pub(crate) fn table_written(&mut self, host: usize) {
+        let succeeded = self.now >= self.hosts[host].disk.failing_until;
+        self.end_table_write(host, succeeded);
+        self.feed(host, Input::TableStored { succeeded });
+    }
+
+    /// Ends the outstanding write. One that fails or is cut short by a crash may still have reached the disk.
+    pub(crate) fn end_table_write(&mut self, host: usize, succeeded: bool) {
+        let disk = &mut self.hosts[host].disk.table;
+        if let Some(write) = disk.writing.take()
+            && (succeeded || chance(&mut self.rng, 500))
+        {
+            disk.stored = write.state;
+        }
+    }
+}
