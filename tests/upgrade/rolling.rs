@@ -67,8 +67,13 @@ fn under_load<T>(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster) -> T) ->
     done
 }
 
-/// Restarts `node` with that program, and waits until the documented signs are there. No node may have received
-/// anything that it could not read.
+/// Returns how many datagrams of an unknown kind a node has received.
+fn unknown_kinds(cluster: &Cluster, node: usize) -> u64 {
+    cluster.metric(node, "ringrift_p2p_datagrams_rejected_total{reason=\"unknown_kind\"}") as u64
+}
+
+/// Restarts `node` with that program, and waits until the documented signs are there. No node may receive anything
+/// that it cannot read, except that a node which is rolled back can receive messages meant for its previous process.
 #[track_caller]
 fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
     cluster.signal(node, Signal::TERM);
@@ -78,11 +83,15 @@ fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
         cluster.ask(node, "GET", "/ready").filter(|answer| answer.status == 200).map(drop)
     });
     cluster.wait_settled();
+    let is_rollback = ["8902267", "2d0261b"].iter().any(|release| program.ends_with(release));
     for other in ALL {
         let rejected =
             |of: &str| cluster.metric(other, &format!("ringrift_p2p_datagrams_rejected_total{of}"));
         // A datagram may come twice.
-        let unread = rejected("") - rejected("{reason=\"replayed\"}");
+        let mut unread = rejected("") - rejected("{reason=\"replayed\"}");
+        if is_rollback {
+            unread -= unknown_kinds(cluster, other) as f64;
+        }
         assert!(unread < 0.5, "{other} could not read {unread} datagrams");
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{replace, start};
+use super::{replace, start, unknown_kinds};
 use crate::support::cluster::{Cluster, on_loopback};
 use crate::support::documents::file;
 use crate::support::harness::needs;
@@ -125,17 +125,20 @@ impl Workload {
             ("new-python", Client::Python(file("examples"))),
         ];
         let cluster = voters(binary, 0);
-        let mut locks = Vec::new();
+        let mut holders = Vec::new();
         for (index, (kind, client)) in clients.iter().enumerate() {
             for node in [0, 1] {
                 let name = format!("{kind}-{node}");
-                let holder = client.lock(&cluster, node, &name, "holder");
-                wait_holders(&cluster, &name, 1);
                 let (_, other) = &clients[(index + node + 1) % clients.len()];
-                let waiter = other.lock(&cluster, 1 - node, &name, "waiter");
-                locks.push(Contested { name, holder, waiter });
+                holders.push((client.lock(&cluster, node, &name, "holder"), name, other, 1 - node));
             }
         }
+        let add_waiter = |(holder, name, client, node): (Process, String, &Client, usize)| {
+            wait_holders(&cluster, &name, 1);
+            let waiter = client.lock(&cluster, node, &name, "waiter");
+            Contested { name, holder, waiter }
+        };
+        let locks: Vec<_> = holders.into_iter().map(add_waiter).collect();
         for lock in &locks {
             wait_queued(&cluster, &lock.name, 1);
         }
@@ -284,7 +287,12 @@ fn rollback_keeps_holders_and_runs_jobs_once() {
     workload.replace(1, &old);
     let limited_by = wait_for("a limited TTL", || ttl_limited_by(&workload.cluster, 2));
     assert_eq!(limited_by, NAMES[1]);
-    workload.hold("the wait", DEFAULT_TTL);
+    // Retransmissions to the node's previous process end within seconds.
+    workload.hold("the wait", DEFAULT_TTL / 3);
+    let unknown = unknown_kinds(&workload.cluster, 1);
+    assert!(ttl_limited_by(&workload.cluster, 2).is_some());
+    workload.hold("the wait", DEFAULT_TTL * 2 / 3);
+    assert_eq!(unknown_kinds(&workload.cluster, 1), unknown, "0.2.0 is still sent new messages");
     for node in [2, 3, 4] {
         workload.replace(node, &old);
     }
