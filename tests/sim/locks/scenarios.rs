@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use ringrift_proto::locks::{MAX_LOCKS, StoredTable};
-use ringrift_wire::{Change, Grant, ReplicaHealth, TableVersion, Ttl};
+use ringrift_wire::{Change, Grant, Invocation, ReplicaHealth, TableVersion, Ttl, UserName};
 
 use super::Workload;
 use super::client::{Client, Phase, renewal_interval};
@@ -297,4 +297,30 @@ fn rescue_quarantines_even_if_the_survivor_crashes() {
         (cluster.world.leader().is_some(), cluster.workload.clients[waiter].phase),
         (true, Phase::Waiting)
     );
+}
+
+/// Shows that the checks can fail: the voters restart with empty tables that claim to be intact.
+#[test]
+fn mutation_tables_are_forgotten_in_a_restart() {
+    let invocation =
+        Invocation { user: UserName::ROOT, due_ms: 0, within_ms: 1_000, force: false, retry: true };
+    for (job, work, expected) in
+        [(None, FOREVER, "overlaps"), (Some(invocation), 0, "has finished")]
+    {
+        let mut cluster = Cluster::new(options(1));
+        for host in [HOLDER, WAITER] {
+            let mut client = Client::new(&mut cluster.world, host, "lock", DEFAULT_TTL, work);
+            client.job = job;
+            cluster.workload.add(client);
+            cluster.workload.run_for(&mut cluster.world, 3 * SECOND);
+            // The holder's node stays down, so that the holder is not told of its loss.
+            cluster.stop_for([host], Ending::Killed, FOREVER);
+            cluster.stop_for(0..3, Ending::Killed, 0);
+            (0..3).for_each(|voter| {
+                cluster.world.hosts[voter].disk.table.stored = StoredTable::default()
+            });
+        }
+        let violation = cluster.world.violation.expect("a violation");
+        assert!(violation.what.contains(expected), "{violation:?}");
+    }
 }
