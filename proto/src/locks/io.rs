@@ -67,7 +67,7 @@ pub enum LockEvent {
         node: NodeId,
         token: u64,
     },
-    /// A run that was lost ends a second time if its report arrives after all.
+    /// A run that was lost, or released without a report, ends a second time if its report arrives after all.
     JobEnded {
         job: JobKey,
         node: NodeId,

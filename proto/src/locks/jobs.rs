@@ -89,6 +89,12 @@ impl JobTracker {
         let run = match (recorded, token) {
             _ if matches!(outcome, Outcome::Running | Outcome::Lost) => return None,
             (Some(run), _) if matches!(run.outcome, Outcome::Running | Outcome::Lost) => run,
+            // The release of a 0.2.0 node carries no report, and may overtake the renewal that does.
+            (Some(run), _)
+                if (run.outcome, outcome) == (Outcome::Interrupted, Outcome::Finished) =>
+            {
+                run
+            }
             // A 0.2.0 leader started this run. Its waiters must still learn that it has finished.
             (None, Some(token)) if outcome == Outcome::Finished => {
                 let ago_ms = duration_ms.saturating_add(long_millis(at.now.since(request.sent)));

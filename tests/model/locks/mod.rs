@@ -163,6 +163,18 @@ fn leader_change_during_a_report() {
     scenario.check(4, &[(Mutation::AnswersBeforeCommit, REPEATED_JOB)]);
 }
 
+/// A 0.2.0 client reports with a renewal, which its release may overtake.
+#[test]
+fn legacy_report_arrives_after_the_release() {
+    let [first, second] = jobs(true);
+    Scenario::new(
+        "overtaken report",
+        [first.legacy(), second],
+        &[Call(0, Acquire), Step::DelayRequest(0)],
+    )
+    .check(4, &[]);
+}
+
 #[test]
 fn no_retry_job_starts_at_most_once() {
     let scenario = Scenario::new("no retry", jobs(false), &[Call(0, Acquire), Expire]);
