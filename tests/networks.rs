@@ -8,6 +8,10 @@ extern crate ringrift_test;
 mod netns;
 #[expect(dead_code, reason = "other tests use the rest")]
 mod support;
+mod upgrade {
+    #[expect(dead_code, reason = "other tests use the rest")]
+    pub mod programs;
+}
 
 fn main() {
     support::harness::run();
