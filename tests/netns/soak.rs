@@ -5,7 +5,7 @@
 //! a leader in bounded time. Two of the voters are only ever cut off or paused, never ended: their resident
 //! memory and open files are what must not grow.
 //!
-//! `SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --release --test processes soak -- --ignored --nocapture`
+//! `SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --release --test processes netns::soak -- --ignored --nocapture`
 
 use core::fmt;
 use core::time::Duration;

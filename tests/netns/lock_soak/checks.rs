@@ -1,0 +1,210 @@
+//! Checks the history of a soak.
+//!
+//! 1. The commands of one lock or job never overlap, and their tokens rise.
+//! 2. A holder keeps its lock through a disruption that its TTL covers.
+//! 3. A client that the test has left alone exits with a documented status.
+//! 4. A `once` reports success only after its occasion has finished. The soak also waits for every `once` to exit, so an
+//!    occasion with a surviving waiter finishes at least once.
+//! 5. A finished occasion starts again only if its runner was lost or cut off before it could report.
+//! 6. With `--no-retry`, an occasion never starts twice.
+
+use core::fmt;
+use core::ops::Range;
+use std::collections::BTreeMap;
+
+use super::history::{Client, Exit, History, Outage, Start};
+
+/// How long a node may take to reach the leader again after an outage, in seconds.
+const RECOVERY: f64 = 2.0;
+
+/// How far the recorded time of an event may be off on a busy machine, in seconds.
+const SKEW: f64 = 0.3;
+
+pub fn violations(history: &History) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut previous = BTreeMap::<&str, &Client>::new();
+    for client in history.starts.iter().map(|&id| &history.clients[id]) {
+        let Some(last) = previous.insert(client.name, client) else { continue };
+        let token = |client: &Client| client.start.map(|start| start.token);
+        if client.overlapped {
+            found.push(format!("two holders at once:\n  {last:?}\n  {client:?}"));
+        }
+        if token(client) <= token(last) {
+            found.push(format!("the token did not rise:\n  {last:?}\n  {client:?}"));
+        }
+    }
+    for client in history.clients.iter().filter(|client| client.killed.is_none()) {
+        if client.has_lost_lock() && !may_lose_lock(history, client) {
+            found.push(format!("a holder lost its lock within its TTL:\n  {client:?}"));
+        }
+        if !has_expected_exit(client) {
+            found.push(format!("unexpected exit:\n  {client:?}"));
+        }
+    }
+    for clients in history.occasions().values() {
+        check_occasion(history, clients, &mut found);
+    }
+    found
+}
+
+fn overlap(a: &Range<f64>, b: &Range<f64>) -> bool {
+    a.start <= b.end && b.start <= a.end
+}
+
+fn may_lose_lock(history: &History, client: &Client) -> bool {
+    let lifetime = client.invoked..client.exit.as_ref().map_or(f64::INFINITY, |exit| exit.at);
+    // A slow round trip or a busy machine alone can exhaust the shortest TTLs.
+    let covered = client.survives - RECOVERY;
+    let is_fatal =
+        |period: &Range<f64>| period.end - period.start >= covered && overlap(period, &lifetime);
+    covered <= 1.0 || history.disruptions.iter().any(is_fatal)
+}
+
+fn has_expected_exit(client: &Client) -> bool {
+    let Some(Exit { code, stderr, .. }) = &client.exit else { return true };
+    let says = |text| stderr.contains(text);
+    match code {
+        Some(0 | 3) if client.finished.is_some() => true,
+        Some(0) => client.occasion.is_some() && client.start.is_none(),
+        Some(75) if client.no_retry && says("--no-retry") => true,
+        Some(75) => says("was lost") || says("is moving") || says("expired immediately"),
+        _ => false,
+    }
+}
+
+fn check_occasion(history: &History, clients: &[&Client], found: &mut Vec<String>) {
+    let mut report = |what: &str| {
+        let lines: String = clients.iter().map(|client| format!("\n  {client:?}")).collect();
+        found.push(format!("{what}:{lines}"));
+    };
+    let has_finished_by =
+        |at: f64| clients.iter().any(|client| client.finished.is_some_and(|end| end <= at));
+    let skipped = clients.iter().filter(|client| client.start.is_none());
+    let mut exits = skipped.filter_map(|client| client.exit.as_ref());
+    if exits.any(|exit| exit.code == Some(0) && !has_finished_by(exit.at)) {
+        report("a waiter reported success for an occasion that had not finished");
+    }
+    if clients[0].no_retry && clients.iter().filter(|client| client.start.is_some()).count() > 1 {
+        report("an occasion started twice despite --no-retry");
+    }
+    if reruns(clients).any(|(first, again)| !could_not_report(history, first, again)) {
+        report("a finished occasion ran again although its runner could report");
+    }
+}
+
+/// Returns each run that finished, paired with the start of each later run.
+fn reruns<'a>(clients: &'a [&'a Client]) -> impl Iterator<Item = (&'a Client, f64)> {
+    clients.iter().filter(|client| client.finished.is_some()).flat_map(move |&first| {
+        let is_later = move |start: &Start| first.start.is_some_and(|own| own.token < start.token);
+        let later = clients.iter().filter_map(|client| client.start).filter(is_later);
+        later.map(move |start| (first, start.at))
+    })
+}
+
+/// Returns whether something happened to `runner` or to its own machine between the end of its command and its report.
+fn could_not_report(history: &History, runner: &Client, rerun_at: f64) -> bool {
+    let Some(finished) = runner.finished else { return false };
+    // `once` exits as soon as its report is committed.
+    let exited = runner.exit.as_ref().map_or(f64::INFINITY, |exit| exit.at);
+    let reporting = finished..exited.min(rerun_at).max(finished + SKEW);
+    let is_cut_off = |Outage { machine, period }: &Outage| {
+        *machine == runner.machine && overlap(&(period.start..period.end + RECOVERY), &reporting)
+    };
+    // The watchdog reports for a suspended `once`, unless it had already begun to stop the command.
+    let was_stopped = runner.has_lost_lock()
+        && runner.frozen.as_ref().is_some_and(|period| overlap(period, &reporting));
+    history.outages.iter().any(is_cut_off)
+        || runner.killed.is_some_and(|at| at <= reporting.end)
+        || was_stopped
+}
+
+/// Counts of what a soak has exercised.
+pub struct Coverage {
+    faults: BTreeMap<String, usize>,
+    /// Each count, and whether a run without any is meaningless.
+    counts: Vec<(&'static str, usize, bool)>,
+}
+
+impl Coverage {
+    pub fn of(history: &History) -> Self {
+        let started = || history.starts.iter().map(|&id| &history.clients[id]);
+        let holders = || started().filter(|client| client.occasion.is_none());
+        let mut previous = BTreeMap::new();
+        let handovers: Vec<&Client> = holders()
+            .filter_map(|next| {
+                previous.insert(next.name, next).filter(|c| c.machine != next.machine)
+            })
+            .collect();
+        let takeovers = handovers.iter().filter(|client| client.finished.is_none());
+        let survivors = holders().filter(|client| {
+            let held = client.start.zip(client.finished).map(|(start, end)| start.at..end);
+            held.is_some_and(|held| {
+                let is_own = |outage: &&Outage| outage.machine == client.machine;
+                let mut outages = history.outages.iter().filter(is_own);
+                outages.any(|outage| overlap(&outage.period, &held))
+            })
+        });
+
+        let occasions = history.occasions();
+        let count = |test: fn(&[&Client]) -> bool| occasions.values().filter(|c| test(c)).count();
+        let finished = count(|clients| clients.iter().any(|client| client.finished.is_some()));
+        let retried = count(|clients| {
+            let runs = || clients.iter().filter(|client| client.start.is_some());
+            runs().any(|run| run.finished.is_none()) && runs().any(|run| run.finished.is_some())
+        });
+        let repeated = count(|clients| clients.iter().filter(|c| c.finished.is_some()).count() > 1);
+        let abandoned = count(|clients| {
+            let has_failed = |client: &&Client| client.finished.is_none() && client.exit.is_some();
+            clients[0].no_retry && clients.iter().all(has_failed)
+        });
+        let counts = vec![
+            ("acquisitions", holders().count(), true),
+            ("handovers between machines", handovers.len(), true),
+            ("takeovers from a holder that was stopped", takeovers.count(), true),
+            ("locks lost", holders().filter(|client| client.has_lost_lock()).count(), true),
+            ("holders that finished despite an outage of their node", survivors.count(), true),
+            ("occasions", occasions.len(), true),
+            ("occasions finished", finished, true),
+            ("occasions finished by a retry", retried, true),
+            ("occasions finished twice after their runner was lost or cut off", repeated, false),
+            ("occasions abandoned under --no-retry", abandoned, false),
+        ];
+        Self { faults: history.faults.clone(), counts }
+    }
+
+    /// Returns something that should have happened but has not.
+    pub fn missing(&self) -> Option<&'static str> {
+        let missing =
+            self.counts.iter().find(|&&(_, count, is_required)| is_required && count == 0);
+        missing.map(|&(what, ..)| what)
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:>6} faults: {:?}", self.faults.values().sum::<usize>(), self.faults)?;
+        self.counts.iter().try_for_each(|(what, count, _)| writeln!(f, "{count:>6} {what}"))
+    }
+}
+
+#[test]
+fn only_an_outage_of_the_runner_before_its_report_excuses_a_second_run() {
+    let is_excused = |machine: usize, period: Range<f64>| {
+        let run = |machine: usize, at: f64| Client {
+            machine,
+            occasion: Some(1),
+            start: Some(Start { at, token: machine as u64 }),
+            finished: Some(at + 1.0),
+            exit: Some(Exit { at: at + 2.0, code: Some(0), stderr: String::new() }),
+            ..Client::default()
+        };
+        let mut history = History::default();
+        history.clients = vec![run(0, 10.0), run(1, 20.0)];
+        history.outages = vec![Outage { machine, period }];
+        violations(&history).is_empty()
+    };
+    assert!(is_excused(0, 10.5..19.0));
+    assert!(!is_excused(1, 10.5..19.0), "another machine's outage");
+    assert!(!is_excused(0, 13.0..19.0), "an outage after the report");
+    assert!(!is_excused(0, 1.0..5.0), "an outage before the run");
+}

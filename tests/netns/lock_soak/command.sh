@@ -1,0 +1,22 @@
+# The command that runs under `lock` and `once`. It records what it does in the journal.
+id=$1 machine=$2 seconds=$3 status=$4 on_term=$5
+
+record() {
+  read -r now _ </proc/uptime
+  echo "$now command $id $*" >>journal
+}
+
+case $on_term in
+  ignore) trap '' TERM ;;
+  # Exiting 0 after saving its state at a shutdown must not count as finishing.
+  checkpoint) trap '[ -e "shutdown-$machine" ] && exit 0; exit 143' TERM ;;
+esac
+
+# The kernel holds this until the last process of the command is gone, so even a suspended one counts as a holder.
+exec 9>>"$RINGRIFT_LOCK.flock"
+flock -n 9 || record overlap
+record start "$RINGRIFT_TOKEN"
+sleep "$seconds" &
+wait $! || exit
+record finish
+exit "$status"

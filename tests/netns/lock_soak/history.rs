@@ -1,0 +1,166 @@
+//! What happened during the soak.
+//!
+//! The commands and the test append to one journal, so its order is the real order of events. Times are seconds since boot,
+//! which a shell can read without starting a process.
+
+use core::fmt;
+use core::ops::Range;
+use rustix::time::{ClockId, clock_gettime};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::Path;
+use std::time::SystemTime;
+
+pub fn now() -> f64 {
+    let time = clock_gettime(ClockId::Boottime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+}
+
+/// One invocation of `lock` or `once`.
+#[derive(Clone, Debug, Default)]
+pub struct Client {
+    pub name: &'static str,
+    pub machine: usize,
+    /// For `once`: the number of the occasion, which all machines' invocations share.
+    pub occasion: Option<usize>,
+    pub no_retry: bool,
+    /// The length of an outage that it must survive, in seconds.
+    pub survives: f64,
+    pub invoked: f64,
+    pub start: Option<Start>,
+    /// When its command reached its last line.
+    pub finished: Option<f64>,
+    /// Its command found the previous holder's still alive.
+    pub overlapped: bool,
+    /// When the test first killed or terminated it, or its watchdog.
+    pub killed: Option<f64>,
+    /// When the test last suspended it.
+    pub frozen: Option<Range<f64>>,
+    pub exit: Option<Exit>,
+}
+
+/// The start of a client's command.
+#[derive(Clone, Copy, Debug)]
+pub struct Start {
+    pub at: f64,
+    pub token: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct Exit {
+    pub at: f64,
+    /// `None` if it died of a signal.
+    pub code: Option<i32>,
+    pub stderr: String,
+}
+
+impl Client {
+    pub fn is_running_command(&self) -> bool {
+        self.start.is_some() && self.finished.is_none() && self.exit.is_none()
+    }
+
+    pub fn has_lost_lock(&self) -> bool {
+        self.exit.as_ref().is_some_and(|exit| exit.stderr.contains("was lost"))
+    }
+}
+
+/// A period in which a machine was down, or its node could not reach a quorum.
+#[derive(Clone, Debug)]
+pub struct Outage {
+    pub machine: usize,
+    pub period: Range<f64>,
+}
+
+#[derive(Default)]
+pub struct History {
+    /// A client's index is its ID in the journal.
+    pub clients: Vec<Client>,
+    /// Client IDs, in the order in which their commands started.
+    pub starts: Vec<usize>,
+    pub outages: Vec<Outage>,
+    /// The periods from a fault until all machines agreed on a leader again.
+    pub disruptions: Vec<Range<f64>>,
+    pub faults: BTreeMap<String, usize>,
+    journal: Option<Journal>,
+}
+
+struct Journal {
+    writer: File,
+    reader: BufReader<File>,
+    /// The part of the next line that has been read.
+    line: String,
+}
+
+impl History {
+    pub fn new(dir: &Path) -> Self {
+        let path = dir.join("journal");
+        let writer = File::options().append(true).create(true).open(&path).expect("create journal");
+        let reader = BufReader::new(File::open(&path).expect("open journal"));
+        let journal = Some(Journal { writer, reader, line: String::new() });
+        let history = Self { journal, ..Self::default() };
+        // Relates the journal to the nodes' logs.
+        history.note(humantime::format_rfc3339_millis(SystemTime::now()));
+        history
+    }
+
+    /// Appends a line to the journal, for whoever investigates a failure.
+    pub fn note(&self, text: impl fmt::Display) {
+        let mut writer = &self.journal.as_ref().expect("a journal").writer;
+        writer.write_all(format!("{:.2} {text}\n", now()).as_bytes()).expect("write journal");
+    }
+
+    /// Reads what the commands have recorded since the last call.
+    pub fn read_journal(&mut self) {
+        let Journal { reader, line, .. } = self.journal.as_mut().expect("a journal");
+        while reader.read_line(line).expect("read journal") > 0 && line.ends_with('\n') {
+            let words: Vec<&str> = line.split_whitespace().collect();
+            if let [at, "command", id, event @ ..] = words.as_slice() {
+                let (at, id) = (at.parse().expect("a time"), id.parse::<usize>().expect("an ID"));
+                let client = &mut self.clients[id];
+                match event {
+                    ["overlap"] => client.overlapped = true,
+                    ["start", token] => {
+                        client.start = Some(Start { at, token: token.parse().expect("a token") });
+                        self.starts.push(id);
+                    }
+                    ["finish"] => client.finished = Some(at),
+                    _ => panic!("malformed journal line: {line}"),
+                }
+            }
+            line.clear();
+        }
+    }
+
+    /// Returns the invocations of each occasion.
+    pub fn occasions(&self) -> BTreeMap<usize, Vec<&Client>> {
+        let mut occasions = BTreeMap::<_, Vec<_>>::new();
+        for client in &self.clients {
+            if let Some(occasion) = client.occasion {
+                occasions.entry(occasion).or_default().push(client);
+            }
+        }
+        occasions
+    }
+
+    /// Returns whether each of `locks` has been acquired after `since`, and every earlier `once` has exited.
+    pub fn has_progressed(
+        &self,
+        since: f64,
+        mut locks: impl Iterator<Item = &'static str>,
+    ) -> bool {
+        let was_acquired = |client: &Client| client.start.is_some_and(|start| start.at > since);
+        let is_pending = |client: &Client| client.occasion.is_some() && client.exit.is_none();
+        let clients = || self.clients.iter();
+        locks.all(|name| clients().any(|client| client.name == name && was_acquired(client)))
+            && !clients().any(|client| client.invoked < since && is_pending(client))
+    }
+
+    /// Lists the holders and the invocations of `once` that have not exited.
+    pub fn unfinished(&self) -> String {
+        let clients = self.clients.iter().enumerate().filter(|(_, client)| client.exit.is_none());
+        let clients =
+            clients.filter(|(_, client)| client.start.is_some() || client.occasion.is_some());
+        clients.map(|(id, client)| format!("{id}: {client:?}\n")).collect()
+    }
+}
