@@ -1,0 +1,175 @@
+//! What happens when a host's link goes down.
+//!
+//! The results depend on where in its renewal interval a holder is at the cut. So many holders of independent locks share each
+//! cut, with their renewals spread evenly over the interval.
+
+use core::time::Duration;
+use serde_json::json;
+use std::sync::Mutex;
+use std::thread::{self, sleep};
+
+use super::testbed::{Client, HOLD, Hosts, STAMP, Samples, TTL, Testbed, Tool, now, start_nodes};
+use crate::processes::support::wait_for;
+use crate::report::Report;
+
+/// How long a lost host stays away. A shorter absence counts as a pause, after which the leader's lease is longer.
+const AWAY: Duration = Duration::from_secs(15);
+
+/// The most takeovers per tool that share a cut. More would compete for the CPU.
+const BATCH: usize = 10;
+
+/// The lengths of the outages that holders are exposed to, in seconds.
+const OUTAGES: [f64; 7] = [4.0, 5.0, 6.0, 7.0, 8.0, 9.0, 10.0];
+
+/// Each failover needs a cut of its own.
+const MAX_FAILOVERS: usize = 3;
+
+fn sleep_until(time: f64) {
+    sleep(Duration::from_secs_f64((time - now()).max(0.0)));
+}
+
+/// Starts `count` holders per tool, and waits until all of them have renewed their lock.
+fn start_holders(testbed: &Testbed, host: usize, prefix: &str, count: usize) -> Vec<Client> {
+    let mut holders = Vec::new();
+    for tool in testbed.tools() {
+        let (first, step) = (now(), tool.renewal_interval().as_secs_f64() / count as f64);
+        for index in 0..count {
+            sleep_until(first + step * index as f64);
+            holders.push(testbed.lock(tool, host, &format!("{prefix}-{index}"), HOLD));
+        }
+    }
+    let renewed =
+        |holder: &Client| holder.time_of("start") + holder.tool.renewal_interval().as_secs_f64();
+    sleep_until(holders.iter().map(renewed).fold(0.0, f64::max));
+    holders
+}
+
+/// Measures the time until the waiter's command starts after the holder's machine is lost.
+///
+/// It counts from the cut, and from the last renewal that the leader received.
+pub fn takeover(report: &mut Report, runs: usize) {
+    let lab = start_nodes();
+    let testbed = Testbed::new(&lab);
+    let (mut from_cut, mut from_renewal) = (Samples::default(), Samples::default());
+    for first in (0..runs).step_by(BATCH) {
+        let hosts = testbed.hosts();
+        let count = BATCH.min(runs - first);
+        let holders = start_holders(&testbed, hosts.holder, &format!("lost-{first}"), count);
+        let wait = |holder: &Client| testbed.lock(holder.tool, hosts.waiter, &holder.lock, STAMP);
+        let waiters: Vec<Client> = holders.iter().map(wait).collect();
+        sleep(Duration::from_secs(2));
+
+        lab.link(hosts.holder, false);
+        let cut = now();
+        for (waiter, expiry) in waiters.iter().zip(expiries(&testbed, hosts, &holders)) {
+            let started = waiter.time_of("start");
+            from_cut.push(waiter.tool, started - cut);
+            from_renewal.push(waiter.tool, started - (expiry - TTL.as_secs_f64()));
+        }
+        sleep_until(cut + AWAY.as_secs_f64());
+        lab.link(hosts.holder, true);
+        // The returning etcd member forces an election.
+        sleep(Duration::from_secs(3));
+    }
+    from_cut.report(report, "take over from a lost machine, from the cut", "s");
+    from_renewal.report(report, "take over from a lost machine, from the last renewal", "s");
+}
+
+/// Asks the leaders when the locks of holders that are cut off will expire.
+fn expiries(testbed: &Testbed, hosts: Hosts, holders: &[Client]) -> Vec<f64> {
+    let (grants, asked) = (testbed.grants(hosts.leader), now());
+    // etcd rounds down to whole seconds, so this watches for the moment at which the value drops.
+    let mut previous = vec![None; holders.len()];
+    let mut expiries = vec![None; holders.len()];
+    let give_up = now() + TTL.as_secs_f64();
+    while expiries.contains(&None) {
+        assert!(now() < give_up, "a lock has no expiry: {expiries:?}");
+        for (index, holder) in holders.iter().enumerate() {
+            expiries[index] = expiries[index].or_else(|| match holder.tool {
+                Tool::Ringrift => {
+                    let grant = grants.locks.iter().find(|grant| grant.lock == holder.lock)?;
+                    Some(asked + grant.seconds_left)
+                }
+                Tool::Etcd => {
+                    let left =
+                        testbed.etcd.as_ref()?.lease_ttl(hosts.leader, holder.etcd_lease())?;
+                    let (before, seen) = previous[index].replace((left, now()))?;
+                    (left < before).then(|| f64::midpoint(seen, now()) + f64::from(before))
+                }
+            });
+        }
+    }
+    expiries.into_iter().flatten().collect()
+}
+
+/// Counts the holders that survive an outage of their machine's link, for outages of several lengths.
+///
+/// `etcdctl` does not stop its command when it loses the lock, so a holder survives if it keeps the lock. `lock` also warns its
+/// command with SIGTERM one grace period before the expiry, so the holders that were not even warned are counted separately.
+pub fn survival(report: &mut Report, runs: usize) {
+    // Each outage has its own clusters. They run concurrently, but start their processes in turn.
+    let turn = Mutex::new(());
+    let results = thread::scope(|scope| {
+        let turn = &turn;
+        let threads = OUTAGES.map(|outage| scope.spawn(move || survivors(outage, runs, turn)));
+        threads.map(|thread| thread.join().expect("an outage completes"))
+    });
+    for (outage, rows) in OUTAGES.into_iter().zip(results) {
+        for (what, count) in rows {
+            let what = format!("outage of {outage} s, {what}");
+            report.line(json!({ "what": what, "unit": "holders", "count": runs, "value": count }));
+            let [count, runs] = [count, runs].map(|number| number.to_string());
+            report.row([what, "holders".to_owned(), String::new(), count, String::new(), runs]);
+        }
+    }
+}
+
+fn survivors(outage: f64, runs: usize, turn: &Mutex<()>) -> Vec<(String, usize)> {
+    let lab = start_nodes();
+    let testbed = Testbed::new(&lab);
+    let turn = turn.lock().expect("no other outage has failed");
+    let hosts = testbed.hosts();
+    let mut holders = start_holders(&testbed, hosts.holder, "outage", runs);
+    drop(turn);
+
+    lab.link(hosts.holder, false);
+    sleep(Duration::from_secs_f64(outage));
+    lab.link(hosts.holder, true);
+    // An election gives every lock a new TTL, even one whose holder has given up.
+    sleep(TTL + Duration::from_secs(5));
+
+    let leader = lab.wait_followed(|_| true);
+    let grants = testbed.grants(leader);
+    holders.retain_mut(|holder| match &testbed.etcd {
+        Some(etcd) if holder.tool == Tool::Etcd => {
+            wait_for("a lease", || etcd.lease_ttl(leader, holder.etcd_lease())) > 0
+        }
+        _ => holder.is_running() && grants.locks.iter().any(|grant| grant.lock == holder.lock),
+    });
+    let kept = |tool| holders.iter().filter(move |holder| holder.tool == tool);
+    let unwarned = kept(Tool::Ringrift).filter(|holder| holder.read("term").is_none()).count();
+    let rows = testbed.tools().map(|tool| (tool.label("lock kept"), kept(tool).count()));
+    [("lock kept without SIGTERM".to_owned(), unwarned)].into_iter().chain(rows).collect()
+}
+
+/// Measures the time from the loss of the leader's machine until a command starts under a free lock.
+pub fn failover(report: &mut Report, runs: usize) {
+    let lab = start_nodes();
+    let testbed = Testbed::new(&lab);
+    let mut samples = Samples::default();
+    for run in 0..runs.min(MAX_FAILOVERS) {
+        // The lease settles after a start, and a returning etcd member forces an election.
+        sleep(Duration::from_secs(3));
+        let hosts = testbed.hosts();
+        lab.link(hosts.leader, false);
+        let cut = now();
+        let lock = format!("failover-{run}");
+        let start = |tool| testbed.lock(tool, hosts.holder, &lock, STAMP);
+        for client in testbed.tools().map(start).collect::<Vec<_>>() {
+            samples.push(client.tool, client.time_of("start") - cut);
+        }
+        sleep_until(cut + AWAY.as_secs_f64());
+        lab.link(hosts.leader, true);
+    }
+    samples.report(report, "acquire a free lock as the leader's machine is lost", "s");
+}

@@ -1,0 +1,183 @@
+//! The two clusters, and clients that report when their commands run.
+
+use core::time::Duration;
+use ringrift_client::api::LocksResponse;
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::processes::etcd::Etcd;
+use crate::processes::lab::Lab;
+use crate::processes::support::wait_for;
+use crate::processes::{add, program};
+use crate::report::Report;
+
+/// The default of `etcdctl lock`.
+pub const TTL: Duration = Duration::from_secs(10);
+
+/// A script that records when it starts.
+pub const STAMP: &str = r#"date +%s%N >"$0.start""#;
+
+/// A script that also records its lock's key and any SIGTERM, and runs until it is killed.
+pub const HOLD: &str = r#"echo "$ETCD_LOCK_KEY" >"$0.key"; trap 'echo >"$0.term"' TERM
+date +%s%N >"$0.start"; while :; do sleep 600 & wait; done"#;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tool {
+    Ringrift,
+    Etcd,
+}
+
+impl Tool {
+    pub fn renewal_interval(self) -> Duration {
+        match self {
+            Self::Ringrift => TTL / 20,
+            Self::Etcd => TTL / 3,
+        }
+    }
+
+    pub fn label(self, what: &str) -> String {
+        match self {
+            Self::Ringrift => what.to_owned(),
+            Self::Etcd => format!("{what}: etcdctl"),
+        }
+    }
+}
+
+/// Samples of one measurement.
+#[derive(Default)]
+pub struct Samples(Vec<(Tool, f64)>);
+
+impl Samples {
+    pub fn push(&mut self, tool: Tool, value: f64) {
+        self.0.push((tool, value));
+    }
+
+    pub fn report(&self, report: &mut Report, what: &str, unit: &str) {
+        for tool in [Tool::Ringrift, Tool::Etcd] {
+            let values = self.0.iter().filter(|sample| sample.0 == tool).map(|sample| sample.1);
+            add(report, &tool.label(what), unit, values.collect());
+        }
+    }
+}
+
+/// Returns the time in seconds, on the clock that the scripts read.
+pub fn now() -> f64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs_f64()
+}
+
+/// A running `lock` or `etcdctl lock`, which is killed when dropped.
+pub struct Client {
+    pub tool: Tool,
+    pub lock: String,
+    child: Child,
+    /// The prefix of the files that its script writes.
+    files: PathBuf,
+}
+
+impl Client {
+    pub fn read(&self, extension: &str) -> Option<String> {
+        let text = fs::read_to_string(self.files.with_extension(extension)).ok()?;
+        text.strip_suffix('\n').map(str::to_owned)
+    }
+
+    /// Waits for the script to record a time, and returns it.
+    pub fn time_of(&self, event: &str) -> f64 {
+        let what = self.tool.label(&format!("the {event} of {}", self.files.display()));
+        wait_for(&what, || self.read(event)?.parse::<f64>().ok()) / 1e9
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.child.try_wait().expect("poll a child").is_none()
+    }
+
+    /// Returns the ID of the lease of an etcd client that runs [`HOLD`].
+    pub fn etcd_lease(&self) -> u64 {
+        let key = self.read("key").expect("the holder has started");
+        let id = key.rsplit('/').next().and_then(|hex| u64::from_str_radix(hex, 16).ok());
+        id.expect("the key ends with the lease ID")
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
+/// The hosts, by their role in a measurement.
+#[derive(Clone, Copy)]
+pub struct Hosts {
+    pub leader: usize,
+    pub holder: usize,
+    pub waiter: usize,
+}
+
+pub struct Testbed<'a> {
+    pub lab: &'a Lab,
+    pub etcd: Option<Etcd<'a>>,
+}
+
+/// Starts three nodes, which stop with the calling thread.
+pub fn start_nodes() -> Lab {
+    let mut lab = Lab::on_links(None, 3).expect("network namespaces");
+    (0..lab.len()).for_each(|node| lab.start(node));
+    lab.wait_followed(|_| true);
+    lab
+}
+
+impl<'a> Testbed<'a> {
+    /// Starts etcd if it is installed, and warms both clusters up.
+    pub fn new(lab: &'a Lab) -> Self {
+        let testbed = Self { lab, etcd: Etcd::is_installed().then(|| Etcd::start(lab)) };
+        let hosts = testbed.hosts();
+        for tool in testbed.tools() {
+            for host in [hosts.holder, hosts.waiter] {
+                testbed.lock(tool, host, &format!("warm-up-{host}"), STAMP).time_of("start");
+            }
+        }
+        testbed
+    }
+
+    pub fn tools(&self) -> impl Iterator<Item = Tool> {
+        [Tool::Ringrift].into_iter().chain(self.etcd.as_ref().map(|_| Tool::Etcd))
+    }
+
+    /// Waits for a leader, and moves etcd's to the same host.
+    pub fn hosts(&self) -> Hosts {
+        let leader = self.lab.wait_followed(|_| true);
+        if let Some(etcd) = &self.etcd {
+            etcd.make_lead(leader);
+        }
+        Hosts { leader, holder: (leader + 1) % 3, waiter: (leader + 2) % 3 }
+    }
+
+    /// Runs `script` under a lock on `host`. Each lock can be used once per tool and host.
+    pub fn lock(&self, tool: Tool, host: usize, lock: &str, script: &str) -> Client {
+        let net = self.lab.net(host).expect("network namespaces");
+        let mut command =
+            net.command(if tool == Tool::Etcd { "etcdctl".to_owned() } else { program() });
+        if tool == Tool::Etcd {
+            // Given the other hosts' endpoints too, it can hang when one of them is lost.
+            let endpoint = format!("http://{}:2379", self.lab.http(host).ip());
+            command.env("ETCDCTL_API", "3").args(["--endpoints", &endpoint]);
+        }
+        let files = self.lab.directory(&format!("{tool:?}-{lock}-{host}"));
+        command.args(["lock", "--ttl", &TTL.as_secs().to_string(), lock, "--", "sh", "-c", script]);
+        command.arg(&files).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Client {
+            tool,
+            lock: lock.to_owned(),
+            child: command.spawn().expect("spawn a client"),
+            files,
+        }
+    }
+
+    /// Returns the locks that the ringrift-p2p leader has granted.
+    pub fn grants(&self, leader: usize) -> LocksResponse {
+        wait_for("the list of locks", || {
+            serde_json::from_str(&self.lab.ask(leader, "/locks")?.body).ok()
+        })
+    }
+}
