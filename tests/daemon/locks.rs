@@ -307,7 +307,7 @@ fn a_lock_moves_if_an_operator_wants_it_or_drains_its_machine() {
         let said = shop.cluster.asking(3, &["locks", "move", "x", to]).output().expect("it starts");
         String::from_utf8_lossy(&[said.stdout, said.stderr].concat()).into_owned()
     };
-    assert!(moves(NAMES[4]).contains("does not wait for x"));
+    assert!(moves(NAMES[4]).contains("is not waiting for x"));
     assert_eq!(moves(NAMES[2]), format!("{} holds x\n", NAMES[2]));
     let (code, said) = end(first);
     assert!(code == Some(75) && said.contains("the lock x is moving"), "{said}");
