@@ -23,7 +23,7 @@ fn a_full_disk_costs_no_vote_and_no_restart_and_only_a_new_store_needs_room() {
     let data = cluster.dir.path().join("data");
     let place = data.display();
     let mounts =
-        Mounts::after(&format!("mkdir {place}; mount -t tmpfs -o size=1m,mode=700 none {place}"));
+        Mounts::after(&format!("mkdir {place}; mount -t tmpfs -o size=8m,mode=700 none {place}"));
     for node in ALL {
         let command = mounts.node(&cluster, node);
         cluster.start_as(node, command);
@@ -53,6 +53,10 @@ fn a_full_disk_costs_no_vote_and_no_restart_and_only_a_new_store_needs_room() {
     for (node, name) in NAMES.iter().enumerate().take(4) {
         assert_eq!(super::store_of(&cluster, node)["works"], true, "{name}");
     }
+    // The lock table has its space already, too.
+    crate::support::wait_for("a grant", || {
+        cluster.ask(leader, "POST", "/locks/x").filter(|answer| answer.status == 200)
+    });
     let log = refused(&mut cluster, &mounts, 4);
     assert!(log.contains("No space left on device") && log.contains("make room there"), "{log}");
 }

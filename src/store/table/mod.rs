@@ -198,3 +198,6 @@ fn write_zeros(file: &File, start: usize, end: usize) -> io::Result<()> {
         file.write_all_at(&zeros[..zeros.len().min(end - offset)], offset as u64)
     })
 }
+
+#[cfg(test)]
+mod tests;
