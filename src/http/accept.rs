@@ -8,17 +8,18 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 use hyper::StatusCode;
-use std::io::Write;
 use std::sync::Arc;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use super::connections::ConnectionSlot;
+use super::connections::{ConnectionSlot, Connections};
+use super::peer::{LocalUser, Peer};
 use super::response::HttpResponse;
 use super::route::begins_short;
 use super::server::{Server, serve};
+use super::socket::Socket;
 use super::{CONNECT, STREAM};
 
 /// The pause after a failure to accept, for want of descriptors or memory.
@@ -40,17 +41,16 @@ impl Acceptor {
     pub(super) async fn run(self, listener: TcpListener) {
         loop {
             match listener.accept().await {
-                Ok((stream, peer)) => match self.server.connections.admit(peer.ip()).await {
-                    Some(slot) => {
-                        let number = slot.number();
-                        let task = tokio::spawn(self.clone().dispatch(stream, peer, slot));
-                        self.server.connections.set_task(number, task.abort_handle());
+                Ok((stream, peer)) => {
+                    match self.server.connections.admit(Peer::Tcp(peer).into()).await {
+                        Some(slot) => {
+                            let number = slot.number();
+                            let task = tokio::spawn(self.clone().dispatch(stream, peer, slot));
+                            self.server.connections.set_task(number, task.abort_handle());
+                        }
+                        None => refuse(&self.server, &Socket::Tcp(Arc::new(stream))),
                     }
-                    None => {
-                        self.server.shared.metrics.totals.connections_refused.add(1);
-                        refuse(stream);
-                    }
-                },
+                }
                 Err(error) => {
                     debug!(%error, "connection not accepted");
                     sleep(ACCEPT_PAUSE).await;
@@ -80,24 +80,52 @@ impl Acceptor {
             return;
         }
         if first.get(..length).is_some_and(begins_short) {
-            return serve(stream, peer, slot, self.server, true).await;
+            return serve(Socket::Tcp(Arc::new(stream)), Peer::Tcp(peer), slot, self.server, true)
+                .await;
         }
         let Ok(stream) = stream.into_std() else { return };
         let (number, server) = (slot.number(), Arc::clone(&self.server));
         let task = self.pages.spawn(async move {
             if let Ok(stream) = TcpStream::from_std(stream) {
-                serve(stream, peer, slot, server, false).await;
+                serve(Socket::Tcp(Arc::new(stream)), Peer::Tcp(peer), slot, server, false).await;
             }
         });
         self.server.connections.set_task(number, task.abort_handle());
     }
 }
 
-/// Answers 503 to a connection beyond the limit, as far as that is possible without waiting, and closes it.
-fn refuse(stream: TcpStream) {
-    if let Ok(mut stream) = stream.into_std() {
-        let _ = stream.write(too_many().as_bytes());
+/// Accepts and serves the connections of a Unix socket, on the current thread. They have slots of their own.
+pub(super) async fn accept_unix(
+    listener: UnixListener,
+    slots: Arc<Connections>,
+    server: Arc<Server>,
+) {
+    loop {
+        let accepted = listener.accept().await;
+        match accepted.and_then(|(stream, _)| Ok((stream.peer_cred()?.uid(), stream))) {
+            Ok((uid, stream)) => {
+                let (socket, peer) =
+                    (Socket::Unix(Arc::new(stream)), Peer::Unix(LocalUser { uid }));
+                let Some(slot) = slots.admit(peer.into()).await else {
+                    refuse(&server, &socket);
+                    continue;
+                };
+                let number = slot.number();
+                let task = tokio::spawn(serve(socket, peer, slot, Arc::clone(&server), false));
+                slots.set_task(number, task.abort_handle());
+            }
+            Err(error) => {
+                debug!(%error, "connection not accepted");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
     }
+}
+
+/// Answers 503 to a connection beyond the limit, as far as that is possible without waiting.
+fn refuse(server: &Server, socket: &Socket) {
+    server.shared.metrics.totals.connections_refused.add(1);
+    let _ = socket.options().send(too_many().as_bytes());
 }
 
 fn too_many() -> String {

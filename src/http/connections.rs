@@ -8,6 +8,8 @@
 //! 3. The client with the most connections loses its first, those that have been idle longest: a client that takes all it
 //!    can get keeps no other out.
 //! 4. A connection that has been idle for less than [`GRACE`] is not closed: the new one waits instead.
+//! 5. A local user gets at most three quarters of the slots that others have left, because its requests can wait for a
+//!    lock and are then not closed.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -16,6 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{Instant, timeout};
+
+use super::peer::{LocalUser, Peer};
 
 /// How long every client has at least to complete its request.
 pub(super) const GRACE: Duration = Duration::from_millis(20);
@@ -38,16 +42,20 @@ pub(super) struct Connections {
 struct Table {
     next: u64,
     open: BTreeMap<u64, Open>,
-    by_client: BTreeMap<ClientNet, usize>,
+    by_client: BTreeMap<ClientId, usize>,
 }
 
-/// Who a connection is from: an IPv4 address, or the /64 network of an IPv6 one, since one host can use all of it.
+/// The client that a connection counts towards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ClientNet(IpAddr);
+pub(super) enum ClientId {
+    /// An IPv4 address, or the /64 network of an IPv6 one, since one host can use all of it.
+    Net(IpAddr),
+    User(LocalUser),
+}
 
 #[derive(Debug)]
 struct Open {
-    client: ClientNet,
+    client: ClientId,
     /// Since when it waits for a request; `None` while one is answered.
     idle_since: Option<Instant>,
     task: Option<AbortHandle>,
@@ -60,20 +68,32 @@ pub(super) struct ConnectionSlot {
     number: u64,
 }
 
-impl ClientNet {
+impl ClientId {
     pub(super) fn of(ip: IpAddr) -> Self {
         match ip.to_canonical() {
             IpAddr::V6(v6) if !v6.is_loopback() => {
                 let [a, b, c, d, ..] = v6.segments();
-                Self(IpAddr::from([a, b, c, d, 0, 0, 0, 0]))
+                Self::Net(IpAddr::from([a, b, c, d, 0, 0, 0, 0]))
             }
-            ip => Self(ip),
+            ip => Self::Net(ip),
         }
     }
 
     /// Whether it is this machine itself.
     pub(super) const fn is_local(self) -> bool {
-        self.0.is_loopback()
+        match self {
+            Self::Net(ip) => ip.is_loopback(),
+            Self::User(_) => true,
+        }
+    }
+}
+
+impl From<Peer> for ClientId {
+    fn from(peer: Peer) -> Self {
+        match peer {
+            Peer::Tcp(address) => Self::of(address.ip()),
+            Peer::Unix(user) => Self::User(user),
+        }
     }
 }
 
@@ -84,8 +104,7 @@ impl Connections {
     }
 
     /// A slot for a new connection, if need be that of an idle one; `None` if all of them are being answered.
-    pub(super) async fn admit(self: &Arc<Self>, ip: IpAddr) -> Option<ConnectionSlot> {
-        let client = ClientNet::of(ip);
+    pub(super) async fn admit(self: &Arc<Self>, client: ClientId) -> Option<ConnectionSlot> {
         if let Some(slot) = self.take_free(client) {
             return Some(slot);
         }
@@ -96,7 +115,12 @@ impl Connections {
             if let Some(slot) = self.take_free(client) {
                 return Some(slot);
             }
-            let wait = match self.table().close_idle(Instant::now(), at_once) {
+            let closing = {
+                let mut table = self.table();
+                let only = table.has_used_share(client, self.most).then_some(client);
+                table.close_idle(Instant::now(), at_once, only)
+            };
+            let wait = match closing {
                 Closing::Closed => continue,
                 Closing::NotBefore(wait) => wait,
                 Closing::NoneIdle => return None,
@@ -123,9 +147,9 @@ impl Connections {
         }
     }
 
-    fn take_free(self: &Arc<Self>, client: ClientNet) -> Option<ConnectionSlot> {
+    fn take_free(self: &Arc<Self>, client: ClientId) -> Option<ConnectionSlot> {
         let mut table = self.table();
-        if table.open.len() >= self.most {
+        if table.open.len() >= self.most || table.has_used_share(client, self.most) {
             return None;
         }
         let number = table.next;
@@ -152,9 +176,17 @@ enum Closing {
 }
 
 impl Table {
-    /// Closes up to `at_once` idle connections of the client that has the most.
-    fn close_idle(&mut self, now: Instant, at_once: usize) -> Closing {
-        let idle = self.open.iter().filter_map(|(number, open)| {
+    /// Returns whether a local user may not take another of the `most` slots (rule 5).
+    fn has_used_share(&self, client: ClientId, most: usize) -> bool {
+        let free = most.saturating_sub(self.open.len());
+        matches!(client, ClientId::User(_))
+            && self.by_client.get(&client).is_some_and(|&own| own >= 3 * free)
+    }
+
+    /// Closes up to `at_once` idle connections of the client that has the most, or `only` of this one.
+    fn close_idle(&mut self, now: Instant, at_once: usize, only: Option<ClientId>) -> Closing {
+        let open = self.open.iter().filter(|(_, open)| only.is_none_or(|only| open.client == only));
+        let idle = open.filter_map(|(number, open)| {
             let of_client = self.by_client.get(&open.client).copied().unwrap_or(0);
             let idle = now.saturating_duration_since(open.idle_since?);
             open.task.as_ref()?;
@@ -189,6 +221,11 @@ impl Table {
 }
 
 impl ConnectionSlot {
+    /// Returns the connections that this slot is one of.
+    pub(super) fn pool(&self) -> &Connections {
+        &self.connections
+    }
+
     /// The number for [`Connections::set_task`].
     pub(super) const fn number(&self) -> u64 {
         self.number
@@ -225,8 +262,8 @@ mod tests {
     use tokio::task::JoinHandle;
     use tokio::time::advance;
 
-    fn ip(text: &str) -> IpAddr {
-        text.parse().unwrap()
+    fn ip(text: &str) -> ClientId {
+        ClientId::of(text.parse().unwrap())
     }
 
     /// A connection that stays idle.
@@ -256,6 +293,21 @@ mod tests {
         let (_slot, _task) = open(&all, "10.0.0.1").await;
         yield_now().await;
         assert_eq!([0, 1, 2].map(|at: usize| tasks[at].1.is_finished()), [false, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_user_cannot_take_or_evict_the_slots_of_others() {
+        let all = Arc::new(Connections::new(17));
+        let [greedy, other] = [1_000, 1_001].map(|uid| ClientId::User(LocalUser { uid }));
+        let (_idle, task) = open(&all, "127.0.0.1").await;
+        advance(GRACE).await;
+        let mut waiting = Vec::new();
+        while let Some(slot) = all.admit(greedy).await {
+            slot.set_busy();
+            waiting.push(slot);
+        }
+        assert_eq!(waiting.len(), 12);
+        assert!(all.admit(other).await.is_some() && !task.is_finished());
     }
 
     #[tokio::test(start_paused = true)]
@@ -301,9 +353,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slot_that_is_dropped_is_free_and_its_client_is_forgotten() {
         let all = Arc::new(Connections::new(4));
-        let taken: Vec<_> = (0..4).map(|_| all.take_free(ClientNet(ip("10.0.0.1")))).collect();
+        let taken: Vec<_> = (0..4).map(|_| all.take_free(ip("10.0.0.1"))).collect();
         assert!(taken.iter().all(Option::is_some) && all.are_scarce());
-        assert!(all.take_free(ClientNet(ip("10.0.0.1"))).is_none());
+        assert!(all.take_free(ip("10.0.0.1")).is_none());
         drop(taken);
         assert!(all.table().by_client.is_empty() && !all.are_scarce());
     }

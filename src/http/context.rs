@@ -24,6 +24,11 @@ pub(super) struct RequestContext<'a> {
 }
 
 impl Shared {
+    /// Calls `make` with the current context, without the machine's usage.
+    pub(super) fn with_context<T>(&self, make: impl FnOnce(&RequestContext<'_>) -> T) -> T {
+        self.with_usage(HostUsage::default(), make)
+    }
+
     /// Makes something from what is known now, where this much of the machine is in use.
     pub(super) fn with_usage<T>(
         &self,

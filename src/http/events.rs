@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use super::connections::ClientNet;
+use super::connections::ClientId;
 use super::context::{RequestContext, name, seconds};
 use super::event_log::{self, EventLog, EventsForgotten};
 use super::feed::{EventReceiver, FeedProgress, NumberedEvent};
@@ -63,12 +63,12 @@ pub(super) struct Hub {
 #[derive(Debug)]
 pub(super) struct ReaderPermit {
     server: Arc<Server>,
-    client: ClientNet,
+    client: ClientId,
 }
 
 impl ReaderPermit {
     /// `None` if there are too many.
-    pub(super) fn take(server: &Arc<Server>, client: ClientNet) -> Option<Self> {
+    pub(super) fn take(server: &Arc<Server>, client: ClientId) -> Option<Self> {
         let readers = server.hub.quota.take(client)?;
         server.shared.metrics.totals.event_readers.set(readers as u64);
         Some(Self { server: Arc::clone(server), client })

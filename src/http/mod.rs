@@ -15,8 +15,10 @@
 //! | `GET /members` | the member table |
 //! | `GET /voters`, `POST /voters` | who votes; adds, removes and replaces voters |
 //! | `POST /join` | lets a machine with a token into the cluster |
-//! | `GET /locks` | the locks that the leader has lent |
-//! | `POST /locks/NAME` | takes a lock, holds it on, or ends it |
+//! | `GET /locks`, `POST /locks` | the locks that are held; ends a quarantine |
+//! | `POST /locks/NAME` | acquires, renews or releases a lock |
+//! | `GET /locks/NAME/leader` | 200 on the node that holds the lock, else 503 |
+//! | `GET /jobs`, `GET /jobs/NAME` | the recorded runs of jobs |
 //! | `GET /sd` | every node, as targets of Prometheus |
 //! | `GET /events` | what happens, as it happens: server-sent events, resumable |
 //! | `GET /metrics`, `GET /metrics/prometheus` | the numbers, for Prometheus |
@@ -30,6 +32,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `server`, `accept`, `connections` | threads, connections and their limits |
+//! | `socket`, `peer` | TCP and the Unix socket, and who is connected |
 //! | `route`, `guard` | what a request asks for, and whether it is admitted |
 //! | `context`, `response` | what responses are made from, and what they are |
 //! | `status`, `nodes`, `members`, `election`, `probes`, `page` | the pages |
@@ -82,6 +85,7 @@ mod old_clients;
 mod old_fields;
 mod operator;
 mod page;
+mod peer;
 mod probes;
 mod problems;
 mod reader_quota;
@@ -89,6 +93,7 @@ mod response;
 mod route;
 mod server;
 mod shadow;
+mod socket;
 mod status;
 mod voters;
 mod work;
@@ -117,12 +122,16 @@ pub use problems::problem_codes;
 pub use route::routes;
 pub use server::{Handle, spawn};
 pub use shadow::{Field, Shadow};
+pub use socket::Listeners;
 
 /// The largest body that a request may have, in bytes.
 pub const MAX_BODY: usize = 64 * 1024;
 
 /// The most connections at once, unless told otherwise.
 pub const CONNECTIONS: usize = 2_048;
+
+/// The most connections to the Unix socket. One user gets three quarters, which covers every lock and waiter.
+pub const UNIX_CONNECTIONS: usize = 12_288;
 
 /// A command for the node, and where its reply goes.
 pub type Request = (Command, oneshot::Sender<Reply>);
@@ -180,6 +189,8 @@ pub struct Limits {
     /// Connections at once, [`CONNECTIONS`] by default. One more takes the place of an idle one; when all are being
     /// answered it gets 503.
     pub connections: usize,
+    /// The same for the Unix socket, [`UNIX_CONNECTIONS`] by default.
+    pub unix_connections: usize,
     /// From the opening of a connection or the last response to the next complete head, 10 s.
     pub head: Duration,
     /// For a whole body, 10 s.
@@ -209,6 +220,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connections: CONNECTIONS,
+            unix_connections: UNIX_CONNECTIONS,
             head: Duration::from_secs(10),
             body: Duration::from_secs(10),
             command: Duration::from_secs(10),

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use super::connections::ClientNet;
+use super::connections::ClientId;
 
 /// One place in so many is for localhost.
 const LOCAL_SHARE: usize = 8;
@@ -19,7 +19,7 @@ const LOCAL_SHARE: usize = 8;
 #[derive(Debug)]
 pub(super) struct ReaderQuota {
     most: usize,
-    taken: Mutex<BTreeMap<ClientNet, usize>>,
+    taken: Mutex<BTreeMap<ClientId, usize>>,
 }
 
 impl ReaderQuota {
@@ -29,7 +29,7 @@ impl ReaderQuota {
     }
 
     /// Takes a place for a reader from there; returns how many are taken then, `None` if there is none for it.
-    pub(super) fn take(&self, client: ClientNet) -> Option<usize> {
+    pub(super) fn take(&self, client: ClientId) -> Option<usize> {
         self.change(|taken| {
             let all: usize = taken.values().sum();
             let free = self.most.saturating_sub(all);
@@ -47,7 +47,7 @@ impl ReaderQuota {
     }
 
     /// A reader from there is gone; returns how many are left.
-    pub(super) fn free(&self, client: ClientNet) -> usize {
+    pub(super) fn free(&self, client: ClientId) -> usize {
         self.change(|taken| {
             if let Some(own) = taken.get_mut(&client) {
                 *own -= 1;
@@ -58,7 +58,7 @@ impl ReaderQuota {
     }
 
     /// Only tasks of the HTTP threads lock it, and none across a wait.
-    fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<ClientNet, usize>) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<ClientId, usize>) -> T) -> T {
         change(&mut self.taken.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -67,8 +67,8 @@ impl ReaderQuota {
 mod tests {
     use super::*;
 
-    fn from(ip: &str) -> ClientNet {
-        ClientNet::of(ip.parse().unwrap())
+    fn from(ip: &str) -> ClientId {
+        ClientId::of(ip.parse().unwrap())
     }
 
     /// How many places a client gets that asks for all.

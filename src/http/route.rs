@@ -28,6 +28,8 @@ pub(super) enum Route {
     Locks,
     /// Who holds one of them.
     LockHolder,
+    /// The history of all jobs, or of one.
+    Jobs,
     Post(Action),
 }
 
@@ -58,6 +60,7 @@ pub(super) enum Action {
     ReloadKeys,
     /// What a process wants of the lock that the path names.
     Lock,
+    EndQuarantine,
     /// A command that another node passes on.
     Forwarded,
     /// A machine wants to join.
@@ -65,7 +68,7 @@ pub(super) enum Action {
 }
 
 /// Every path, and what is there.
-const ROUTES: [(&str, Route); 26] = [
+const ROUTES: [(&str, Route); 29] = [
     (
         "/",
         long(|it| {
@@ -96,8 +99,11 @@ const ROUTES: [(&str, Route); 26] = [
     ("/keys/reload", Route::Post(Action::ReloadKeys)),
     ("/voters", Route::Post(Action::Command(voters::command))),
     ("/locks", Route::Locks),
+    ("/locks", Route::Post(Action::EndQuarantine)),
     ("/locks/NAME", Route::Post(Action::Lock)),
     ("/locks/NAME/leader", Route::LockHolder),
+    ("/jobs", Route::Jobs),
+    ("/jobs/NAME", Route::Jobs),
     (errands::PATH, Route::Post(Action::Forwarded)),
     (invitation::PATH, Route::Post(Action::Join)),
 ];
@@ -117,7 +123,9 @@ fn json(body: &impl Serialize) -> HttpResponse {
 /// Every route: method and path.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
     ROUTES.iter().map(|(path, route)| match route {
-        Route::Get(_) | Route::Events | Route::Locks | Route::LockHolder => ("GET", *path),
+        Route::Get(_) | Route::Events | Route::Locks | Route::LockHolder | Route::Jobs => {
+            ("GET", *path)
+        }
         Route::Post(_) => ("POST", *path),
     })
 }
@@ -165,7 +173,7 @@ pub(super) fn resolve(
         // What it must show is in its body.
         Route::Post(Action::Forwarded | Action::Join) => {}
         Route::Post(_) => guard::admit_post(parts, addrs, info)?,
-        Route::Get(_) | Route::Events | Route::Locks | Route::LockHolder => {
+        Route::Get(_) | Route::Events | Route::Locks | Route::LockHolder | Route::Jobs => {
             guard::admit_get(parts, info)?;
         }
     }

@@ -1,7 +1,7 @@
 //! Serves connections within the limits, on two threads, and passes commands to the node.
 
 use core::convert::Infallible;
-use core::net::SocketAddr;
+use core::net::{Ipv4Addr, SocketAddr};
 use core::pin::pin;
 use core::time::Duration;
 use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
@@ -15,15 +15,15 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use ringrift_wire::NodeId;
 use std::sync::Arc;
 use std::{io, net, thread};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::accept::Acceptor;
-use super::connections::{ClientNet, ConnectionSlot, Connections};
+use super::accept::{Acceptor, accept_unix};
+use super::connections::{ClientId, ConnectionSlot, Connections};
 use super::context::RequestContext;
 use super::events::{Hub, Stream};
 use super::feed::EventReceiver;
@@ -31,8 +31,10 @@ use super::guard::{ConnAddrs, rests_on_localhost};
 use super::host_metrics::HostMetrics;
 use super::leader_wait::LeaderWait;
 use super::old_fields::beside;
+use super::peer::Peer;
 use super::response::HttpResponse;
 use super::route::{self, Action, PageRequest, Route};
+use super::socket::{Listeners, Socket};
 use super::{Limits, MAX_BODY, Shared, operator};
 use ringrift_proto::node::{Command, Reply};
 
@@ -97,11 +99,12 @@ impl Drop for RuntimeThread {
 /// # Errors
 /// A runtime or a thread cannot be started, or a listener is unusable.
 pub fn spawn(
-    listeners: Vec<net::TcpListener>,
+    listeners: impl Into<Listeners>,
     shared: Shared,
     events: EventReceiver,
     limits: Limits,
 ) -> io::Result<Handle> {
+    let Listeners { tcp: listeners, unix } = listeners.into();
     let runtime = || Builder::new_current_thread().enable_all().global_queue_interval(1).build();
     // `global_queue_interval(1)`: an event from the protocol loop is seen before a request that arrived after it.
     let (accept, pages) = (runtime()?, runtime()?);
@@ -126,6 +129,14 @@ pub fn spawn(
         accept.spawn(acceptor.run(listener));
     }
     drop(context);
+    let context = pages.enter();
+    let unix_slots = Arc::new(Connections::new(limits.unix_connections));
+    for listener in unix {
+        listener.set_nonblocking(true)?;
+        let listener = UnixListener::from_std(listener)?;
+        pages.spawn(accept_unix(listener, Arc::clone(&unix_slots), Arc::clone(&server)));
+    }
+    drop(context);
     // The one that accepts ends first.
     let threads =
         vec![RuntimeThread::start("http-accept", accept)?, RuntimeThread::start("http", pages)?];
@@ -145,21 +156,26 @@ pub(super) struct Server {
 
 /// Serves one connection until it ends; `accepts` tells whether this is the thread that accepts.
 pub(super) async fn serve(
-    stream: TcpStream,
-    peer: SocketAddr,
+    socket: Socket,
+    peer: Peer,
     slot: ConnectionSlot,
     server: Arc<Server>,
     accepts: bool,
 ) {
-    let Ok(local) = stream.local_addr() else { return };
-    // Without it responses are only a little later.
-    let _ = stream.set_nodelay(true);
+    // The guards treat the Unix socket like loopback.
+    let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let mut addrs = ConnAddrs { peer: loopback, local: loopback, shares_localhost: false };
+    if let (Socket::Tcp(stream), Peer::Tcp(address)) = (&socket, peer) {
+        let Ok(local) = stream.local_addr() else { return };
+        (addrs.peer, addrs.local) = (address, local);
+        // Without it responses are only a little later.
+        let _ = stream.set_nodelay(true);
+    }
     // Without it a client that does not read costs more memory.
-    let _ = socket2::SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER);
+    let _ = socket.options().set_send_buffer_size(SEND_BUFFER);
     let limits = server.limits;
-    let addrs = ConnAddrs { peer, local, shares_localhost: false };
     let (progress, mut progresses) = watch::channel(Duration::ZERO);
-    let client = Arc::new(Client { addrs, slot, progress, accepts });
+    let client = Arc::new(Client { peer, addrs, socket: socket.clone(), slot, progress, accepts });
     let service = service_fn(move |request| {
         client.made_progress();
         let (server, client) = (Arc::clone(&server), Arc::clone(&client));
@@ -172,7 +188,7 @@ pub(super) async fn serve(
         .header_read_timeout(limits.head)
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEAD)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection);
     loop {
         let limit = limits.exchange + *progresses.borrow_and_update();
@@ -196,7 +212,9 @@ pub(super) async fn serve(
 /// One connection, as its requests see it.
 #[derive(Debug)]
 pub(super) struct Client {
+    peer: Peer,
     addrs: ConnAddrs,
+    socket: Socket,
     slot: ConnectionSlot,
     /// How long the current request may take beyond [`Limits::exchange`].
     progress: watch::Sender<Duration>,
@@ -204,8 +222,22 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn net(&self) -> ClientNet {
-        ClientNet::of(self.addrs.peer.ip())
+    pub(super) fn net(&self) -> ClientId {
+        self.peer.into()
+    }
+
+    pub(super) const fn peer(&self) -> Peer {
+        self.peer
+    }
+
+    /// Completes when the client closes the connection.
+    pub(super) async fn closed(&self) {
+        self.socket.closed().await;
+    }
+
+    /// Allows the connection to be closed if its slot is needed.
+    pub(super) fn set_idle(&self) {
+        self.slot.set_idle();
     }
 
     /// Begins the time anew within which it must take something or ask again.
@@ -229,7 +261,10 @@ impl Server {
         // A client that sends many requests at once takes turns with the others.
         yield_now().await;
         let (parts, body) = request.into_parts();
-        let addrs = self.check_localhost(&parts, client.addrs).await;
+        let addrs = match client.peer {
+            Peer::Tcp(_) => self.check_localhost(&parts, client.addrs).await,
+            Peer::Unix(_) => client.addrs,
+        };
         let (leader_wait, route) = match LeaderWait::read(&parts.uri) {
             Ok(wait) => (wait, route::resolve(&parts, addrs, &self.shared.info)),
             Err(response) => (None, Err(response)),
@@ -262,14 +297,17 @@ impl Server {
                 if stays { response } else { response.closing() }
             }
             Ok(Route::Locks) => self.locks(&parts.uri).await,
-            Ok(Route::LockHolder) => self.holder(&parts.uri).await.unwrap_or_else(|it| it),
+            Ok(Route::LockHolder) => {
+                self.holder(&parts.uri, &client).await.unwrap_or_else(|error| error)
+            }
+            Ok(Route::Jobs) => self.jobs(&parts.uri).await.unwrap_or_else(|error| error),
             Ok(Route::Post(action)) => {
                 self.post(action, &parts, body, &client).await.unwrap_or_else(|it| it)
             }
             Err(response) => response,
         };
         client.slot.set_idle();
-        if self.connections.are_scarce() { response.closing().into() } else { response.into() }
+        if client.slot.pool().are_scarce() { response.closing().into() } else { response.into() }
     }
 
     /// Adds whether other hosts can connect from localhost, where that matters. One request at a time finds out, and the
@@ -333,7 +371,7 @@ impl Server {
             Action::Lock => return self.lock(path, &body, client).await,
             Action::Forwarded => return Ok(self.take_forwarded(&body).await),
             Action::Join => return self.admit(&body, client.addrs.peer.ip()).await,
-            Action::Trigger | Action::Command(_) | Action::ReloadKeys => {}
+            Action::Trigger | Action::Command(_) | Action::ReloadKeys | Action::EndQuarantine => {}
         }
         let named = route::node_named(parts)?;
         if let Some(node) = named.filter(|it| *it != self.shared.info.node) {
@@ -356,6 +394,7 @@ impl Server {
             Action::Command(read) => read(body)?,
             Action::Trigger => return Ok((self.trigger(body).await?, None)),
             Action::ReloadKeys => return Ok((self.reload_keys().await, None)),
+            Action::EndQuarantine => return Ok((self.end_quarantine(body).await?, None)),
             // The holder of a lock asks its own node, and nothing is passed on twice.
             Action::Lock | Action::Forwarded | Action::Join => {
                 return Err(HttpResponse::bad_request("no node passes this on"));

@@ -115,7 +115,7 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         admits_others: info.config.membership.open || info.config.gossip.key_file.is_some(),
         shadow: info.shadow.as_ref().map(|shadow| shadow.load().to_api(context)),
         problems: problems::problems(context),
-        locks: locks::held_locks(context).map(|it| it.locks).unwrap_or_default(),
+        locks: locks::held_locks(context),
         old: OldStatusFields::default(),
     }
 }

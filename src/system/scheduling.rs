@@ -11,7 +11,7 @@ use std::io;
 use crate::config::Scheduling;
 
 /// How many files a node wants to have open; most of them are connections.
-const OPEN_FILES: u64 = 4_096;
+const OPEN_FILES: u64 = 20_480;
 
 /// Asks for what is configured, for the calling thread and those that it starts. Returns a sentence
 /// for each refusal.

@@ -2,16 +2,20 @@
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
-use ringrift_wire::{Boot, Eligibility, Grant, NodeId, Priority, Ttl, Voter, VoterSet, VoterSetId};
+use ringrift_wire::{
+    Boot, Change, Eligibility, Grant, Invocation, NodeId, Outcome, Priority, Run, Ttl, UserName,
+    Voter, VoterSet, VoterSetId,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::config::{self, Config, node_params};
 use ringrift_proto::election::ElectionCause;
 use ringrift_proto::election::record::{Restored, RestoredPromise, VoteRecord};
+use ringrift_proto::locks::Table;
 use ringrift_proto::node::status::{
-    ElectionCounters, ElectionStatus, Health, LeaderHint, Lease, LockStatus, MemberStatus,
-    PastElection, Promise, Role, VoteOutcome, VoterStatus,
+    ElectionCounters, ElectionStatus, Health, LeaderHint, Lease, LockStatus, LockTableStatus,
+    MemberStatus, PastElection, Promise, Role, VoteOutcome, VoterStatus,
 };
 use ringrift_proto::node::{Node, Status};
 use ringrift_proto::time::Instant;
@@ -101,6 +105,8 @@ fn status(node: &str) -> Status {
         reports_leader: voted_for,
         ..it
     };
+    let mut table = Table::default();
+    table.apply(&Change::Run { lock: "backup".parse().unwrap(), run: run() });
     Status {
         incarnation: 1,
         election: ElectionStatus {
@@ -143,7 +149,23 @@ fn status(node: &str) -> Status {
             is_done: false,
             waiting: Vec::new(),
         }],
+        lock_table: Some(LockTableStatus { jobs: table.jobs().clone(), ..Default::default() }),
         ..started
+    }
+}
+
+/// A successful run of a job.
+pub(crate) fn run() -> Run {
+    let (user, due_ms) = (UserName::ROOT, 1_765_000_000_000);
+    Run {
+        token: 4,
+        node: id(VOTERS[1]),
+        attempt: 1,
+        invocation: Invocation { user, due_ms, within_ms: 30_000, force: false, retry: true },
+        started_ms: due_ms,
+        outcome: Outcome::Finished,
+        exit_status: Some(0),
+        duration_ms: Some(1_500),
     }
 }
 

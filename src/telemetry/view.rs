@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{
-    Health, LeaderHint, MemberStatus, Role, VoteProblem, VoterStatus,
+    Health, LeaderHint, LockTableStatus, MemberStatus, Role, VoteProblem, VoterStatus,
 };
 use ringrift_proto::time::Instant;
 
@@ -96,6 +96,12 @@ pub struct Agreement {
 }
 
 impl<'a> View<'a> {
+    /// Returns the lock table if this node leads and has recovered it.
+    #[must_use]
+    pub fn lock_table(&self) -> Option<&'a LockTableStatus> {
+        self.status.lock_table.as_ref().filter(|_| self.is_leader)
+    }
+
     /// What `status` means at `now`.
     #[must_use]
     pub fn new(status: &'a Status, now: Instant) -> Self {

@@ -183,3 +183,51 @@ pub struct ExtendedLockResponse {
     #[serde(skip_serializing_if = "is_false")]
     pub repeated: bool,
 }
+
+/// The response to `GET /locks`: a [`LocksResponse`] with the fields added after 0.2.0.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedLocksResponse {
+    /// The leader that answered.
+    pub leader_id: String,
+    /// The leader's term.
+    pub term: u64,
+    /// The locks that are held, sorted by name.
+    pub locks: Vec<ExtendedLockInfo>,
+    /// For this long no lock is granted, and `locks` may be incomplete, because a 0.2.0 leader may have left grants that
+    /// are not recorded.
+    pub settling_seconds: Option<f64>,
+    /// The same after `voters rescue`, or when too many copies of the table were lost. See [`LocksRequest`].
+    pub quarantine_seconds: Option<f64>,
+    /// A voter that runs 0.2.0, which limits every TTL to the leader's lease plus 3 s.
+    pub limited_by: Option<String>,
+    /// When the last grant expires that a 0.2.0 leader would not wait for, unless it is renewed. Such grants are not
+    /// renewed while `limited_by` is set, so a rollback waits until this is `None`.
+    pub long_grants_seconds: Option<f64>,
+}
+
+/// A lock that is held: a [`LockInfo`] with the fields added after 0.2.0.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedLockInfo {
+    /// The fields that every release sends.
+    #[serde(flatten)]
+    pub base: LockInfo,
+    /// How long the lock outlives its last renewal. `None` if a 0.2.0 voter limits it to the leader's lease plus 3 s.
+    pub ttl_seconds: Option<f64>,
+}
+
+impl From<LockInfo> for ExtendedLockInfo {
+    fn from(base: LockInfo) -> Self {
+        Self { base, ttl_seconds: None }
+    }
+}
+
+/// The body of `POST /locks`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LocksRequest {
+    /// Grant locks again before the quarantine is over. Safe only if all earlier lock holders have stopped.
+    pub end_quarantine: bool,
+}

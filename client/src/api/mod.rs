@@ -13,8 +13,10 @@
 //! | `POST /election/step_down`, `drain`, `resume` | [`OperatorResponse`] |
 //! | `GET /voters` | [`VotersResponse`] |
 //! | `POST /voters` | [`VoterChangeRequest`], [`OperatorResponse`] |
-//! | `GET /locks` | [`LocksResponse`] |
-//! | `POST /locks/NAME` | [`LockRequest`], [`LockResponse`] |
+//! | `GET /locks` | [`ExtendedLocksResponse`], which extends [`LocksResponse`] |
+//! | `POST /locks` | [`LocksRequest`], [`OperatorResponse`] |
+//! | `POST /locks/NAME` | [`ExtendedLockRequest`] and [`ExtendedLockResponse`], which extend [`LockRequest`] and [`LockResponse`] |
+//! | `GET /jobs`, `GET /jobs/NAME` | [`JobsResponse`] |
 //! | `POST /keys/reload` | [`GossipKeys`] |
 //! | a refusal of any of these | [`RefusalResponse`]; of any other route [`ErrorResponse`] |
 //!
@@ -42,7 +44,8 @@ pub use election::{
 };
 pub use jobs::{JobInfo, JobRun, JobsResponse};
 pub use locks::{
-    ExtendedLockRequest, ExtendedLockResponse, LockInfo, LockRequest, LockResponse, LocksResponse,
+    ExtendedLockInfo, ExtendedLockRequest, ExtendedLockResponse, ExtendedLocksResponse, LockInfo,
+    LockRequest, LockResponse, LocksRequest, LocksResponse,
 };
 pub use members::{
     Accusation, LinkInfo, MemberInfo, MembersResponse, ProbeCounts, RefutationInfo, SuspicionInfo,

@@ -1,79 +1,89 @@
-//! `GET /locks/NAME/leader`.
+//! `GET /locks/NAME/leader`: like `GET /leader`, with the lock's holder as the leader and its token as the term.
 
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
-use ringrift_client::api::{LeaderResponse, LockInfo, LocksResponse};
+use ringrift_client::api::LeaderResponse;
 use ringrift_wire::LockName;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::PATH;
-use crate::http::context::RequestContext;
+use super::watch::{Holder, HolderResult, token};
+use super::{PATH, parse_name};
+use crate::http::context::{RequestContext, seconds};
 use crate::http::leader_wait::LeaderWait;
 use crate::http::probes;
 use crate::http::response::HttpResponse;
-use crate::http::server::Server;
+use crate::http::server::{Client, Server};
 
-/// What stands behind it in a question for the holder.
-const HOLDER: &str = "/leader";
+/// The interval between polls if this node already watches too many locks.
+const OVERFLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Between two looks for another holder.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(250);
-
-/// The longest wait for a lock in one request.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
-
-impl RequestContext<'_> {
-    /// 200 where the lock is held.
-    fn holder(
+impl Server {
+    pub(in crate::http) async fn holder(
         &self,
-        lock: LockName,
-        table: &Result<LocksResponse, (&'static str, String)>,
-        held: Option<&LockInfo>,
-    ) -> HttpResponse {
-        let here = held.is_some_and(|it| it.holder == self.node_id());
-        let refusal = match (table, held) {
-            _ if here => None,
-            (Err((code, why)), _) => Some((*code, why.clone())),
-            (Ok(_), Some(it)) => Some(("NOT_HOLDER", format!("{} holds {lock}", it.holder))),
-            (Ok(_), None) => Some(("NO_HOLDER", format!("no machine holds {lock}"))),
-        };
-        let (error_code, error) = refusal.map(|(code, why)| (code.to_owned(), why)).unzip();
-        let holder = held.and_then(|it| it.holder.parse().ok());
-        let body = LeaderResponse {
-            leader_id: held.map(|it| it.holder.clone()),
-            address: holder.map(|holder| self.http_address(holder)),
-            term: held.map_or(0, |it| it.token),
-            lease_ttl: held.filter(|_| here).map_or(0.0, |it| it.seconds_left),
-            error,
-            error_code,
-        };
-        let status = if here { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        probes::with_headers(status, &body)
+        uri: &Uri,
+        client: &Client,
+    ) -> Result<HttpResponse, HttpResponse> {
+        let name = uri.path().strip_prefix(PATH).and_then(|rest| rest.strip_suffix("/leader"));
+        let lock = parse_name(name)?;
+        let wait = LeaderWait::read(uri)?;
+        let mut holder = self.current_holder(lock).await;
+        if let Some(LeaderWait { longest, after }) = wait {
+            client.allow(longest);
+            // Anyone can wait here, so these connections are the first to be closed when slots run out.
+            client.set_idle();
+            let (known, deadline) = (after.unwrap_or(token(&holder)), Instant::now() + longest);
+            let mut changes = None;
+            while token(&holder) == known && Instant::now() < deadline {
+                changes = changes.or_else(|| {
+                    let mut changes = self.shared.watch_holder(lock)?;
+                    // It may have changed since this request looked.
+                    changes.mark_changed();
+                    Some(changes)
+                });
+                // A local grant can expire without word from the leader.
+                let local = self.shared.locks.held((self.shared.now)(), lock);
+                let until = local.map_or(deadline, |(_, left)| deadline.min(Instant::now() + left));
+                let changed = async {
+                    let Some(changes) = &mut changes else {
+                        return sleep(OVERFLOW_POLL_INTERVAL).await;
+                    };
+                    while changes.changed().await.is_ok()
+                        && changes.borrow().as_ref().is_none_or(|latest| token(latest) == known)
+                    {
+                    }
+                };
+                let _ = timeout_at(until, changed).await;
+                // The shared watch may lag behind what this request has seen.
+                holder = self.current_holder(lock).await;
+            }
+        }
+        Ok(self.with_context(|context| response(context, lock, holder)))
+    }
+
+    /// The holder's own node needs no leader for this, so a load balancer keeps using it through an election.
+    async fn current_holder(&self, lock: LockName) -> HolderResult {
+        match self.shared.locks.held((self.shared.now)(), lock) {
+            Some((token, left)) => Ok(Holder { node: self.shared.info.node, token, left }),
+            None => self.shared.poll_holder(lock).await,
+        }
     }
 }
 
-impl Server {
-    /// `GET /locks/NAME/leader`: as `GET /leader`, of who holds the lock. Its token takes the place of the term.
-    pub(in crate::http) async fn holder(&self, uri: &Uri) -> Result<HttpResponse, HttpResponse> {
-        let name = uri.path().strip_prefix(PATH).and_then(|it| it.strip_suffix(HOLDER));
-        let lock: LockName = name
-            .unwrap_or_default()
-            .parse()
-            .map_err(|error| HttpResponse::bad_request(format!("{error}")))?;
-        let wait = LeaderWait::read(uri)?;
-        let end = Instant::now() + wait.map_or(Duration::ZERO, |it| it.longest.min(LONGEST_WAIT));
-        let mut known = wait.and_then(|it| it.after);
-        loop {
-            let table = self.shared.lent(false).await;
-            let held = table
-                .as_ref()
-                .ok()
-                .and_then(|it| it.locks.iter().find(|it| it.lock == lock.as_str()));
-            let token = held.map_or(0, |it| it.token);
-            if *known.get_or_insert(token) != token || Instant::now() >= end {
-                return Ok(self.with_context(|it| it.holder(lock, &table, held)));
+fn response(context: &RequestContext<'_>, lock: LockName, holder: HolderResult) -> HttpResponse {
+    let mut body = LeaderResponse::default();
+    let error = match holder {
+        Ok(Holder { node, token, left }) => {
+            body.leader_id = Some(node.to_string());
+            body.address = Some(context.http_address(node));
+            body.term = token;
+            if node == context.info.node {
+                body.lease_ttl = seconds(left);
+                return probes::with_headers(StatusCode::OK, &body);
             }
-            sleep(BETWEEN_LOOKS).await;
+            ("NOT_HOLDER", format!("{node} holds {lock}"))
         }
-    }
+        Err(why) => (why.code, why.reason),
+    };
+    (body.error_code, body.error) = (Some(error.0.to_owned()), Some(error.1));
+    probes::with_headers(StatusCode::SERVICE_UNAVAILABLE, &body)
 }

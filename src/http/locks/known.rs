@@ -1,55 +1,54 @@
-//! Who holds which lock, for connections that lead to the holder: `forward` asks for each of them, and cannot ask the leader
-//! as often.
+//! What this node knows about locks from the requests that pass through it.
 
 use core::time::Duration;
-use ringrift_client::api::LockInfo;
-use ringrift_wire::{LockName, NodeId};
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
-use tokio::time::{Instant, timeout};
-
-use crate::http::Shared;
 use ringrift_client::attempt::Attempt;
 use ringrift_proto::locks::{LockCommand, MAX_LOCKS};
-use ringrift_proto::time::Instant as Time;
+use ringrift_proto::time::Instant;
+use ringrift_wire::LockName;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How long the leader may take for the table, and for how long all connections use it.
-const PATIENCE: Duration = Duration::from_secs(1);
-const FRESH: Duration = Duration::from_millis(250);
+use super::watch::Watches;
+use crate::http::Shared;
 
-/// What this node has heard of locks.
+/// The locks of this node's clients, and the holders that it watches.
 #[derive(Debug, Default)]
 pub struct KnownLocks {
-    /// The last process of this machine that has held each, and its token.
-    here: Mutex<BTreeMap<LockName, (u64, Attempt)>>,
-    table: tokio::sync::Mutex<Table>,
+    clients: Mutex<Clients>,
+    pub(super) watches: Watches,
 }
 
-/// The last table of a leader.
 #[derive(Debug, Default)]
-struct Table {
-    asked: Option<Instant>,
-    locks: Vec<LockInfo>,
-    /// Why there is no later one.
-    problem: Option<String>,
+struct Clients {
+    /// The latest grant of each lock that was passed on to a client, with its token.
+    grants: BTreeMap<LockName, (u64, Attempt)>,
+    /// The number of open requests to acquire, by lock and attempt.
+    acquiring: BTreeMap<(LockName, u64), usize>,
+}
+
+/// Marks a request to acquire as open until it is dropped.
+#[derive(Debug)]
+pub(super) struct Acquiring<'a> {
+    locks: &'a KnownLocks,
+    key: (LockName, u64),
 }
 
 impl KnownLocks {
     /// Records a grant that is `valid` from when its command was `received`, and is being passed on to the client.
     pub(super) fn granted(
         &self,
-        now: Time,
-        received: Time,
+        now: Instant,
+        received: Instant,
         command: &LockCommand,
         token: u64,
         valid: Duration,
     ) {
-        let mut here = self.here.lock().unwrap_or_else(PoisonError::into_inner);
-        if here.len() >= 2 * MAX_LOCKS && !here.contains_key(&command.lock) {
-            here.retain(|_, (_, attempt)| attempt.held(boot_time(now)).is_some());
+        let grants = &mut self.clients().grants;
+        if grants.len() >= 2 * MAX_LOCKS && !grants.contains_key(&command.lock) {
+            grants.retain(|_, (_, attempt)| attempt.held(boot_time(now)).is_some());
         }
         let grant = (token, Attempt::new(command.attempt));
-        let latest = here.entry(command.lock).or_insert(grant);
+        let latest = grants.entry(command.lock).or_insert(grant);
         if latest.0 < token {
             *latest = grant;
         }
@@ -58,52 +57,128 @@ impl KnownLocks {
         }
     }
 
-    /// An attempt does not hold that lock, or not any more.
+    /// Records that an attempt no longer holds a lock.
     pub(super) fn ended(&self, lock: LockName, attempt: u64) {
-        let mut here = self.here.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, held)) = here.get_mut(&lock).filter(|(_, it)| it.id() == attempt) {
-            held.end();
+        if let Some((_, holder)) = self.clients().grants.get_mut(&lock)
+            && holder.id() == attempt
+        {
+            holder.end();
         }
     }
 
-    fn token(&self, now: Time, lock: LockName) -> Option<u64> {
-        let mut here = self.here.lock().unwrap_or_else(PoisonError::into_inner);
-        here.get_mut(&lock)?.1.held(boot_time(now)).map(|(token, _)| token)
+    /// Returns the token and the remaining time if a client of this node holds the lock.
+    pub(super) fn held(&self, now: Instant, lock: LockName) -> Option<(u64, Duration)> {
+        let (token, deadline) = self.clients().grants.get_mut(&lock)?.1.held(boot_time(now))?;
+        Some((token, deadline.saturating_sub(boot_time(now))))
+    }
+
+    pub(super) fn acquiring(&self, lock: LockName, attempt: u64) -> Acquiring<'_> {
+        let key = (lock, attempt);
+        *self.clients().acquiring.entry(key).or_default() += 1;
+        Acquiring { locks: self, key }
+    }
+
+    /// Calls `action` if the attempt has no open request, and no client has been given the `grant` with this token or a
+    /// later one. Any request that follows is ordered after `action`.
+    pub(super) fn if_abandoned(
+        &self,
+        lock: LockName,
+        attempt: u64,
+        grant: Option<u64>,
+        action: impl FnOnce(),
+    ) {
+        let clients = self.clients();
+        let latest = clients.grants.get(&lock).map(|&(token, _)| token);
+        let was_delivered = grant.is_some() && latest >= grant;
+        if !was_delivered && !clients.acquiring.contains_key(&(lock, attempt)) {
+            action();
+        }
+    }
+
+    fn clients(&self) -> MutexGuard<'_, Clients> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Acquiring<'_> {
+    fn drop(&mut self) {
+        let acquiring = &mut self.locks.clients().acquiring;
+        if let Some(count @ 2..) = acquiring.remove(&self.key) {
+            acquiring.insert(self.key, count - 1);
+        }
     }
 }
 
 impl Shared {
-    /// The token with which a process of this machine holds a lock.
+    /// Returns the token with which a client of this node holds a lock.
     #[must_use]
     pub fn token_of(&self, lock: LockName) -> Option<u64> {
-        self.locks.token((self.now)(), lock)
-    }
-
-    /// Which node holds a lock, as far as is known; that one knows better.
-    ///
-    /// # Errors
-    /// Why none is known, in words.
-    pub async fn holder_of(&self, lock: LockName) -> Result<NodeId, String> {
-        if self.token_of(lock).is_some() {
-            return Ok(self.info.node);
-        }
-        let mut table = self.locks.table.lock().await;
-        if table.asked.is_none_or(|at| at.elapsed() >= FRESH) {
-            match timeout(PATIENCE, self.lent(false)).await {
-                Ok(Ok(new)) => (table.locks, table.problem) = (new.locks, None),
-                // While there is no leader, most locks are where they were.
-                Ok(Err((_, why))) => table.problem = Some(why),
-                Err(_) => table.problem = Some("the leader does not answer".to_owned()),
-            }
-            table.asked = Some(Instant::now());
-        }
-        let held = table.locks.iter().find(|it| it.lock == lock.as_str());
-        let problem =
-            || table.problem.clone().unwrap_or_else(|| format!("no machine holds {lock}"));
-        held.and_then(|it| it.holder.parse().ok()).ok_or_else(problem)
+        self.locks.held((self.now)(), lock).map(|(token, _)| token)
     }
 }
 
-fn boot_time(moment: Time) -> Duration {
-    moment.since(Time::ZERO)
+fn boot_time(moment: Instant) -> Duration {
+    moment.since(Instant::ZERO)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringrift_wire::LockOp;
+
+    const LOCK: LockName = LockName::ANY;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(100 + seconds)
+    }
+
+    /// Grants a lock for 4 s from `received`.
+    fn grant(known: &KnownLocks, lock: LockName, received: u64, token: u64, attempt: u64) {
+        let (op, timeout) = (LockOp::Withdraw, Duration::ZERO);
+        let command = LockCommand { lock, attempt, term: None, op, timeout };
+        known.granted(at(received), at(received), &command, token, Duration::from_secs(4));
+    }
+
+    #[test]
+    fn grant_is_known_until_it_expires_or_ends() {
+        let known = KnownLocks::default();
+        let token = |now| known.held(at(now), LOCK).map(|(token, _)| token);
+        grant(&known, LOCK, 0, 7, 1);
+        assert_eq!((token(3), token(4)), (Some(7), None));
+        grant(&known, LOCK, 5, 8, 2);
+        grant(&known, LOCK, 6, 7, 1);
+        known.ended(LOCK, 1);
+        assert_eq!(token(6), Some(8), "the previous holder's messages are ignored");
+        known.ended(LOCK, 2);
+        grant(&known, LOCK, 6, 8, 2);
+        assert_eq!(token(7), None, "a late renewal does not revive it");
+    }
+
+    #[test]
+    fn ended_grants_are_forgotten() {
+        let known = KnownLocks::default();
+        for attempt in 0..3 * MAX_LOCKS as u64 {
+            let lock = format!("job-{attempt}").parse().unwrap();
+            grant(&known, lock, 0, 9, attempt);
+            known.ended(lock, attempt);
+        }
+        assert!(known.clients().grants.len() <= 2 * MAX_LOCKS);
+    }
+
+    #[test]
+    fn attempt_that_asks_again_or_holds_is_not_abandoned() {
+        let known = KnownLocks::default();
+        let is_abandoned = || {
+            let mut was_called = false;
+            known.if_abandoned(LOCK, 1, Some(7), || was_called = true);
+            was_called
+        };
+        let (first, second) = (known.acquiring(LOCK, 1), known.acquiring(LOCK, 1));
+        drop(first);
+        assert!(!is_abandoned());
+        drop(second);
+        assert!(is_abandoned());
+        grant(&known, LOCK, 0, 7, 1);
+        assert!(!is_abandoned());
+    }
 }

@@ -1,100 +1,204 @@
-//! `GET /locks`: the leader's table, served by any node.
+//! `GET /locks` and `GET /jobs`: views of the leader's table, which any node serves.
 
 use core::time::Duration;
-use hyper::body::Bytes;
 use hyper::{Request, StatusCode, Uri};
-use ringrift_client::api::{LockInfo, LocksResponse};
+use ringrift_client::api::{
+    ExtendedLockInfo, ExtendedLocksResponse, JobInfo, JobsResponse, LockInfo,
+};
+use ringrift_proto::locks::{Job, LockCommand};
 use ringrift_proto::node::Refused;
-use ringrift_proto::node::status::LockStatus;
-use std::net::SocketAddr;
+use ringrift_proto::node::status::{LockStatus, LockTableStatus};
+use ringrift_wire::{JobKey, LockName, LockOp, Outcome, Run};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::response::{job_run, seconds};
+use super::{LockCall, Unavailable, parse_name};
+use crate::http::Shared;
 use crate::http::context::{RequestContext, names};
 use crate::http::exchange::exchange;
-use crate::http::host_metrics::HostUsage;
 use crate::http::response::HttpResponse;
 use crate::http::server::Server;
-use crate::http::{MAX_BODY, Shared};
 
-/// How long another node may take for the table.
-const TABLE_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a new leader may take to recover the table.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The query with which a node asks the leader for the table: that one does not pass it on.
-const ASKED_BY_NODE: &str = "here";
+/// How long to wait for a status that includes the latest changes.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What this node has lent, if it leads.
-pub(in crate::http) fn held_locks(context: &RequestContext<'_>) -> Option<LocksResponse> {
-    let view = &context.view;
-    let leader = view.leader.filter(|_| view.is_leader && view.status.lock_table.is_some())?;
-    let lent = view.status.locks.iter().filter(|it| view.now < it.expires);
-    let info = |it: &LockStatus| LockInfo {
-        lock: it.lock.to_string(),
-        holder: it.grant.node.to_string(),
-        token: it.grant.token,
-        since_seconds: context.seconds_since(it.since),
-        seconds_left: context.seconds_until(it.expires),
-        done: it.is_done,
-        waiting: names(it.waiting.iter().copied()),
-    };
-    let (leader_id, term) = (leader.to_string(), view.leader_term.unwrap_or_default());
-    Some(LocksResponse { leader_id, term, locks: lent.map(info).collect() })
+/// How long the leader may take to send a view to another node.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The largest view, in bytes. A full job history with the longest names takes under 4 MB.
+const MAX_VIEW: usize = 8 << 20;
+
+/// The query that marks a request from another node, which is not passed on again.
+const FORWARDED: &str = "here";
+
+impl Server {
+    /// Serves `GET /locks`.
+    pub(in crate::http) async fn locks(&self, uri: &Uri) -> HttpResponse {
+        respond(self.shared.lock_table(uri.query() == Some(FORWARDED)).await)
+    }
+
+    /// Serves `GET /jobs` and `GET /jobs/NAME`.
+    pub(in crate::http) async fn jobs(&self, uri: &Uri) -> Result<HttpResponse, HttpResponse> {
+        let name = uri.path().strip_prefix("/jobs/").map(Some).map(parse_name).transpose()?;
+        let is_forwarded = uri.query() == Some(FORWARDED);
+        let view = |context: &RequestContext<'_>| jobs_view(context, name);
+        Ok(respond(self.shared.leader_view(uri.path(), is_forwarded, view).await))
+    }
+}
+
+fn respond(view: Result<impl Serialize, Unavailable>) -> HttpResponse {
+    match view {
+        Ok(view) => HttpResponse::json(StatusCode::OK, &view),
+        Err(Unavailable { code, reason }) => {
+            HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, code, reason)
+        }
+    }
 }
 
 impl Shared {
-    fn with_context<T>(&self, make: impl FnOnce(&RequestContext<'_>) -> T) -> T {
-        self.with_usage(HostUsage::default(), make)
-    }
-
-    /// What the leader has lent, wherever that is asked for; or a code, and why that is not known.
-    pub(super) async fn lent(
+    pub(super) async fn lock_table(
         &self,
-        is_asked_by_node: bool,
-    ) -> Result<LocksResponse, (&'static str, String)> {
-        if let Some(table) = self.with_context(held_locks) {
-            return Ok(table);
-        }
-        let leader = self.with_context(|it| {
-            let leader = it.view.leader?;
-            Some((leader, it.gossip_address(leader)?))
-        });
-        let Some((leader, at)) = leader.filter(|_| !is_asked_by_node) else {
-            let why = self.with_context(|it| it.no_leader_reason());
-            return Err((
-                "NO_LEADER",
-                why.unwrap_or_else(|| "the leader has just changed".to_owned()),
-            ));
-        };
-        let answer = timeout(TABLE_PATIENCE, self.table_of(at)).await;
-        let why = match answer {
-            Ok(Ok((StatusCode::OK, table))) => match serde_json::from_slice(&table) {
-                Ok(table) => return Ok(table),
-                Err(error) => format!("answers what cannot be read: {error}"),
-            },
-            Ok(Ok((StatusCode::NOT_FOUND, _))) => {
-                let why = Refused::OldLeader { leader };
-                return Err((why.code(), why.to_string()));
-            }
-            Ok(Ok((status, _))) => format!("answers {status}"),
-            Ok(Err(error)) => format!("cannot be asked: {error}"),
-            Err(_) => "does not answer".to_owned(),
-        };
-        Err(("NO_ANSWER", format!("{leader} leads and {why}")))
+        is_forwarded: bool,
+    ) -> Result<ExtendedLocksResponse, Unavailable> {
+        self.leader_view("/locks", is_forwarded, locks_view).await
     }
 
-    async fn table_of(&self, at: SocketAddr) -> Result<(StatusCode, Bytes), String> {
-        let stream = (self.dial.0)(at).await.map_err(|error| error.to_string())?;
-        let path = format!("/locks?{ASKED_BY_NODE}");
-        let request = Request::get(path).header("host", at.to_string());
-        exchange(stream, request, String::new(), 128 * MAX_BODY).await
+    /// Builds a view if this node leads, and otherwise fetches it from `path` at the leader.
+    async fn leader_view<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        is_forwarded: bool,
+        view: impl Fn(&RequestContext<'_>) -> Option<T>,
+    ) -> Result<T, Unavailable> {
+        if self.with_context(|context| context.view.is_leader) {
+            self.wait_for_table().await;
+            return self.with_context(view).ok_or_else(|| Unavailable {
+                code: "NO_ANSWER",
+                reason:
+                    "the leader has not recovered the lock table from a majority of the voters yet"
+                        .to_owned(),
+            });
+        }
+        let (leader, address) = self.with_context(|context| {
+            let leader = context.view.leader.filter(|_| !is_forwarded);
+            leader.and_then(|leader| Some((leader, context.gossip_address(leader)?))).ok_or_else(
+                || {
+                    let changed = || "the leader has just changed".to_owned();
+                    Unavailable {
+                        code: "NO_LEADER",
+                        reason: context.no_leader_reason().unwrap_or_else(changed),
+                    }
+                },
+            )
+        })?;
+        let fetch = async {
+            let stream = (self.dial.0)(address).await.map_err(|error| error.to_string())?;
+            let request = Request::get(format!("{path}?{FORWARDED}"));
+            exchange(stream, request.header("host", address.to_string()), String::new(), MAX_VIEW)
+                .await
+        };
+        let problem = match timeout(FETCH_TIMEOUT, fetch).await {
+            Ok(Ok((StatusCode::OK, body))) => match serde_json::from_slice(&body) {
+                Ok(view) => return Ok(view),
+                Err(error) => format!("sent an invalid response: {error}"),
+            },
+            Ok(Ok((StatusCode::NOT_FOUND, _))) => return Err(Refused::OldLeader { leader }.into()),
+            Ok(Ok((status, _))) => format!("responded with {status}"),
+            Ok(Err(error)) => format!("is unreachable: {error}"),
+            Err(_) => "did not respond".to_owned(),
+        };
+        Err(Unavailable { code: "NO_ANSWER", reason: format!("the leader, {leader}, {problem}") })
+    }
+
+    /// Waits briefly until the published status has the table, including every change that a client has been told of.
+    async fn wait_for_table(&self) {
+        if self.status.load().lock_table.is_none() {
+            // The leader answers this as soon as it has recovered the table.
+            let (lock, op) = (LockName::ANY, LockOp::Watch { token: 0, wait_ms: 0 });
+            let command =
+                LockCommand { lock, attempt: 0, term: None, op, timeout: RECOVERY_TIMEOUT };
+            let _ = self.lock_command(command).await;
+        }
+        let (done, refreshed) = oneshot::channel();
+        let refresh = async {
+            let _ = self.lock_calls.send(LockCall::Refresh(done)).await;
+            refreshed.await
+        };
+        let _ = timeout(REFRESH_TIMEOUT, refresh).await;
     }
 }
 
-impl Server {
-    /// `GET /locks`.
-    pub(in crate::http) async fn locks(&self, uri: &Uri) -> HttpResponse {
-        match self.shared.lent(uri.query() == Some(ASKED_BY_NODE)).await {
-            Ok(table) => HttpResponse::json(StatusCode::OK, &table),
-            Err((code, why)) => HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, code, why),
-        }
+/// Returns the locks that are held, if this node leads.
+pub(in crate::http) fn held_locks(context: &RequestContext<'_>) -> Vec<LockInfo> {
+    unexpired(context).map(|held| lock_info(context, held)).collect()
+}
+
+fn unexpired<'a>(context: &RequestContext<'a>) -> impl Iterator<Item = &'a LockStatus> + use<'a> {
+    let view = context.view;
+    view.status.locks.iter().filter(move |held| view.is_leader && view.now < held.expires)
+}
+
+fn lock_info(context: &RequestContext<'_>, held: &LockStatus) -> LockInfo {
+    LockInfo {
+        lock: held.lock.to_string(),
+        holder: held.grant.node.to_string(),
+        token: held.grant.token,
+        since_seconds: context.seconds_since(held.since),
+        seconds_left: context.seconds_until(held.expires),
+        done: held.is_done,
+        waiting: names(held.waiting.iter().copied()),
     }
+}
+
+fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
+    let LockTableStatus { settling_until, quarantined_until, legacy_voter, .. } =
+        *context.view.lock_table()?;
+    let info = |held: &LockStatus| {
+        let mut info = ExtendedLockInfo::from(lock_info(context, held));
+        // The bound of a short grant is not its length, which follows the leader's lease.
+        info.ttl_seconds = (!held.grant.is_short).then(|| seconds(held.grant.bound_ms.into()));
+        info
+    };
+    let long_grants = unexpired(context).filter(|held| !held.grant.is_short);
+    let left = |until| context.seconds_until(until);
+    let mut view = ExtendedLocksResponse::default();
+    (view.leader_id, view.term) = (context.node_id(), context.view.leader_term?);
+    view.locks = unexpired(context).map(info).collect();
+    view.settling_seconds = settling_until.map(left);
+    view.quarantine_seconds = quarantined_until.map(left);
+    view.limited_by = legacy_voter.map(|voter| voter.to_string());
+    view.long_grants_seconds = long_grants.map(|held| held.expires).max().map(left);
+    Some(view)
+}
+
+fn jobs_view(context: &RequestContext<'_>, name: Option<LockName>) -> Option<JobsResponse> {
+    let held = &context.view.status.locks;
+    let run_info = |lock: LockName, run: &Run| {
+        let mut info = job_run(run);
+        if run.outcome == Outcome::Running
+            && let Ok(index) = held.binary_search_by_key(&lock, |held| held.lock)
+        {
+            info.duration_seconds = Some(context.seconds_since(held[index].since));
+        }
+        info
+    };
+    let job_info = |(key, job): (JobKey, &Job)| {
+        let mut info = JobInfo::default();
+        (info.job, info.user) = (key.lock.to_string(), key.user.to_string());
+        info.last_success_unix = job.last_success_ms.map(seconds);
+        info.runs = job.runs.iter().rev().map(|run| run_info(key.lock, run)).collect();
+        info
+    };
+    let jobs = context.view.lock_table()?.jobs.iter();
+    let mut view = JobsResponse::default();
+    (view.leader_id, view.term) = (context.node_id(), context.view.leader_term?);
+    view.jobs =
+        jobs.filter(|(key, _)| name.is_none_or(|name| key.lock == name)).map(job_info).collect();
+    Some(view)
 }

@@ -23,6 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn unlimited() -> Limits {
     Limits {
         connections: 8,
+        unix_connections: 8,
         head: FOREVER,
         body: FOREVER,
         command: FOREVER,

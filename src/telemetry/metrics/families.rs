@@ -7,7 +7,7 @@ use prometheus::proto::MetricType;
 use ringrift_wire::NodeId;
 
 use super::numbers::{Count, Measured, Number, Sample, each};
-use super::{Metrics, process};
+use super::{Metrics, jobs, process};
 use crate::telemetry::{Partition, View};
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{Health, MemberStatus};
@@ -246,9 +246,23 @@ families! {
     // Named locks.
     GAUGE ringrift_p2p_lock_held{lock} =
         |it| each(it.status.locks.iter().map(|lent| (lent.lock, true))),
-        "1 for each lock that this leader has lent.";
+        "1 for each lock that is held. Only the leader exports it.";
     COUNTER ringrift_p2p_lock_changes_total = |it| &it.totals.locks_lent,
-        "Locks that this node has lent as leader.";
+        "Locks that this node has granted as leader.";
+    // Jobs, which only the leader exports.
+    GAUGE ringrift_p2p_job_failed{name, user} =
+        |it| jobs::samples(it.view, |job| Some(jobs::has_failed(job))),
+        "1 if the job's last exit status is not 0, or its latest run was interrupted, lost or could \
+         not start.";
+    GAUGE ringrift_p2p_job_last_success_timestamp_seconds{name, user} =
+        |it| jobs::samples(it.view, |job| Some(job.last_success_ms.unwrap_or(0) as f64 / 1e3)),
+        "When the job last exited with status 0, in Unix seconds; 0 if it never has.";
+    GAUGE ringrift_p2p_job_last_exit_status{name, user} =
+        |it| jobs::samples(it.view, |job| jobs::last_finished(job)?.exit_status.map(u64::from)),
+        "The exit status of the job's latest finished run.";
+    GAUGE ringrift_p2p_job_last_outcome{name, user, outcome} = |it| jobs::outcomes(it.view),
+        "1 for the outcome of the job's latest run: running, finished, interrupted, not_started or \
+         lost.";
     // Gossip traffic.
     COUNTER ringrift_gossip_messages_sent = |it| it.metrics.sent.datagrams.total(),
         "Datagrams sent, of every kind.";

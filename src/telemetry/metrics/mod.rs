@@ -15,6 +15,7 @@
 //! 2. Labels are words of closed sets or configured names, and every child exists from the start.
 
 mod families;
+mod jobs;
 mod numbers;
 mod old_names;
 mod process;

@@ -1,0 +1,53 @@
+//! Withdraws a waiting request whose client has closed its connection.
+//!
+//! The leader may have granted the lock in the meantime, which would block it for a whole TTL. Such a grant is released,
+//! but only if no client can be relying on it.
+
+use core::time::Duration;
+use ringrift_proto::locks::LockCommand;
+use ringrift_proto::time::Instant;
+use ringrift_wire::{LockOp, LockResult};
+use tokio::sync::oneshot;
+
+use super::LockCall;
+use crate::http::Shared;
+
+/// Long enough to reach the next leader after a failover.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// When a request arrived.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) at: Instant,
+    /// The term of the leader at that time.
+    pub(super) term: Option<u64>,
+}
+
+impl Shared {
+    pub(super) async fn withdraw(self, acquire: LockCommand, arrival: Arrival) {
+        let command = |op| LockCommand { op, timeout: TIMEOUT, ..acquire };
+        if !self.submit_if_abandoned(command(LockOp::Withdraw), None).await {
+            return;
+        }
+        let holder = self.lock_command(command(LockOp::Watch { token: 0, wait_ms: 0 })).await;
+        // An older grant may have reached the client through an earlier process of this node. Only the leader that made a
+        // grant knows its age.
+        if let Ok((term, Some(LockResult::Held { by, token, since_ms, .. }))) = holder
+            && (by, Some(term)) == (self.info.node, arrival.term)
+            && Duration::from_millis(since_ms) <= (self.now)().since(arrival.at)
+        {
+            // This has no effect if another attempt on this node is the holder.
+            self.submit_if_abandoned(command(LockOp::Release { report: None }), Some(token)).await;
+        }
+    }
+
+    /// Submits a command unless its attempt has asked again, or the `grant` with this token has reached a client. Returns
+    /// whether a leader answered it.
+    async fn submit_if_abandoned(&self, command: LockCommand, grant: Option<u64>) -> bool {
+        let Ok(permit) = self.lock_calls.reserve().await else { return false };
+        let (reply, replied) = oneshot::channel();
+        let send = || permit.send(LockCall::Command(Box::new(command), reply));
+        self.locks.if_abandoned(command.lock, command.attempt, grant, send);
+        super::lock_reply(replied.await.ok()).is_ok()
+    }
+}

@@ -1,0 +1,62 @@
+//! The samples that describe jobs. Only the leader has any.
+
+use ringrift_proto::locks::Job;
+use ringrift_wire::{Outcome, Run};
+
+use super::numbers::{Number, Sample};
+use crate::telemetry::View;
+
+/// Returns a sample for each job that has a value, labelled with its name and user.
+pub(super) fn samples<N: Number>(
+    view: &View<'_>,
+    value: impl Fn(&Job) -> Option<N>,
+) -> Vec<Sample> {
+    let jobs = view.lock_table().into_iter().flat_map(|table| table.jobs.iter());
+    jobs.filter_map(|(key, job)| {
+        Some(Sample::new(&[key.lock.as_str(), key.user.as_str()], value(job)?))
+    })
+    .collect()
+}
+
+pub(super) fn outcomes(view: &View<'_>) -> Vec<Sample> {
+    let jobs = view.lock_table().into_iter().flat_map(|table| table.jobs.iter());
+    jobs.filter_map(|(key, job)| {
+        let outcome = job.runs.last()?.outcome.as_str();
+        Some(Sample::new(&[key.lock.as_str(), key.user.as_str(), outcome], true))
+    })
+    .collect()
+}
+
+/// Returns the latest run whose command exited by itself.
+pub(super) fn last_finished(job: &Job) -> Option<&Run> {
+    job.runs.iter().rfind(|run| run.outcome == Outcome::Finished)
+}
+
+/// Returns whether the latest run has failed. While a run is in progress, a non-zero exit status before it still counts,
+/// but an interruption does not: that run is its retry.
+pub(super) fn has_failed(job: &Job) -> bool {
+    match job.runs.last().map(|run| run.outcome) {
+        Some(Outcome::Interrupted | Outcome::NotStarted | Outcome::Lost) => true,
+        _ => last_finished(job).and_then(|run| run.exit_status).is_some_and(|status| status != 0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::telemetry::fixtures;
+    use Outcome::{Finished, Interrupted, Running};
+
+    #[test]
+    fn failure_lasts_until_a_success_or_a_retry() {
+        let has_failed = |runs: &[(Outcome, Option<u8>)]| {
+            let run = |&(outcome, exit_status)| Run { outcome, exit_status, ..fixtures::run() };
+            has_failed(&Job { runs: runs.iter().map(run).collect(), last_success_ms: None })
+        };
+        assert!(has_failed(&[(Finished, Some(0)), (Interrupted, Some(143))]));
+        assert!(!has_failed(&[(Interrupted, Some(143)), (Running, None)]));
+        assert!(has_failed(&[(Finished, Some(1)), (Running, None)]));
+        assert!(!has_failed(&[(Finished, Some(1)), (Finished, Some(0))]));
+        assert!(!has_failed(&[(Finished, None)]), "a 0.2.0 client reports no status");
+    }
+}
