@@ -1,9 +1,12 @@
 //! `locks`: who holds which lock, and who waits for it.
 
 use clap::{Args, Subcommand};
-use core::fmt;
+use core::fmt::{self, Write as _};
 use core::time::Duration;
-use ringrift_client::api::{ErrorResponse, LockInfo, LockRequest, LockResponse, LocksResponse};
+use ringrift_client::api::{
+    ErrorResponse, ExtendedLockInfo, ExtendedLocksResponse, LockRequest, LockResponse,
+    LocksRequest, OperatorResponse,
+};
 use ringrift_wire::{LockName, NodeId};
 use std::thread::sleep;
 use std::time::Instant;
@@ -13,7 +16,7 @@ use super::get::parse;
 use super::operator::post;
 use super::target::{ShowArgs, TargetArgs};
 use super::terminal::{Paint, table, with_headings};
-use super::text::seconds;
+use super::text::{or_dash, seconds, wrapped};
 
 /// The arguments of `locks`.
 #[derive(Debug, Args)]
@@ -30,9 +33,9 @@ pub struct LocksArgs {
 /// What can be done with a lock that another process holds.
 #[derive(Debug, Subcommand)]
 pub enum LockAction {
-    /// Let a machine that waits for a lock hold it
+    /// Hand a lock over to a machine that is waiting for it
     ///
-    /// The command of the holder gets SIGTERM, and SIGKILL after 15 s.
+    /// The holder's command gets SIGTERM, and SIGKILL after its --grace, or after 15 s if it has none.
     Move {
         /// The lock
         lock: LockName,
@@ -42,56 +45,120 @@ pub enum LockAction {
         #[command(flatten)]
         node: TargetArgs,
     },
+    /// Grant locks again after `voters rescue`, without waiting for the hour to pass
+    ///
+    /// A rescued cluster may not know every lock holder, so it grants no lock until the longest possible TTL has expired.
+    /// Run this only when all earlier holders have stopped; otherwise a lock can have two holders.
+    EndQuarantine {
+        /// The node to ask.
+        #[command(flatten)]
+        node: TargetArgs,
+    },
 }
 
-/// How long a lock may take to move.
-const PATIENCE: Duration = Duration::from_secs(25);
+/// How long a move may take in addition to the lock's TTL, which bounds the holder's grace period.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 
 fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Failure> {
     let request = LockRequest { move_to: Some(to.to_string()), ..LockRequest::default() };
     post(node, false, &format!("/locks/{lock}"), &request, |_: LockResponse| String::new())?;
-    let (node, end) = (node.find()?, Instant::now() + PATIENCE);
-    while Instant::now() < end {
-        let (_, table) = node.read::<LocksResponse>("/locks")?;
-        if table.locks.iter().any(|it| it.lock == lock.as_str() && it.holder == to.as_str()) {
-            return Ok(format!("{to} holds {lock}\n"));
+    let (node, start, mut timeout) = (node.find()?, Instant::now(), MOVE_TIMEOUT);
+    while start.elapsed() < timeout {
+        let (_, table) = node.read::<ExtendedLocksResponse>("/locks")?;
+        if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
+            if held.base.holder == to.as_str() {
+                return Ok(format!("{to} holds {lock}\n"));
+            }
+            // The wait for a long grace period ends if the target gives up.
+            let is_waiting = held.base.waiting.iter().any(|waiter| waiter == to.as_str());
+            let ttl = held.ttl_seconds.filter(|_| is_waiting).unwrap_or(0.0);
+            let ttl = Duration::try_from_secs_f64(ttl).unwrap_or_default();
+            timeout = timeout.max(MOVE_TIMEOUT + ttl.min(start.elapsed()));
         }
         sleep(Duration::from_millis(100));
     }
     Err(Failure::unavailable(format!("{to} does not hold {lock} yet: see `ringrift-p2p locks`")))
 }
 
-/// The text to print.
+fn end_quarantine(node: &TargetArgs) -> Result<String, Failure> {
+    let mut request = LocksRequest::default();
+    request.end_quarantine = true;
+    post(node, false, "/locks", &request, |_: OperatorResponse| {
+        "locks are not quarantined now\n".to_owned()
+    })
+}
+
+/// Returns the text to print.
 ///
 /// # Errors
-/// 64: the URL cannot be used. 69: the node cannot be reached, or has no answer of the leader.
+/// Exit status 64 for an invalid URL, and 69 if the node or the leader is unavailable.
 pub fn run(args: &LocksArgs) -> Result<String, Failure> {
-    if let Some(LockAction::Move { lock, to, node }) = &args.action {
-        return move_to(*lock, *to, node);
+    match &args.action {
+        Some(LockAction::Move { lock, to, node }) => return move_to(*lock, *to, node),
+        Some(LockAction::EndQuarantine { node }) => return end_quarantine(node),
+        None => {}
     }
     let node = args.show.node.target().find()?;
-    let (answer, lent) = node.read_or::<LocksResponse>("/locks", |_, body| {
+    let (json, table) = node.read_or::<ExtendedLocksResponse>("/locks", |_, body| {
         let refused: ErrorResponse = parse(body).unwrap_or_default();
         Failure::unavailable(format!("the locks are not known now: {}", refused.error))
     })?;
     if args.show.json {
-        return Ok(answer);
-    }
-    if lent.locks.is_empty() {
-        return Ok("no lock is held\n".to_owned());
+        return Ok(json);
     }
     let mut out = String::new();
-    render(&mut out, &lent.locks, args.show.color.paint())?;
+    if !table.locks.is_empty() {
+        render(&mut out, &table.locks, args.show.color.paint())?;
+    } else if table.settling_seconds.or(table.quarantine_seconds).is_some() {
+        writeln!(out, "no lock is known to be held")?;
+    } else {
+        writeln!(out, "no lock is held")?;
+    }
+    for note in notes(&table) {
+        writeln!(out, "\n{}", wrapped(&note, 0))?;
+    }
     Ok(out)
 }
 
-/// A table of who holds what, and who waits.
-pub(super) fn render(out: &mut String, locks: &[LockInfo], paint: Paint) -> fmt::Result {
-    let row = |it: &LockInfo| {
-        let since = if it.done { "has run".to_owned() } else { seconds(it.since_seconds) };
-        let waiting = it.waiting.join(", ");
-        [it.lock.clone(), it.holder.clone(), since, it.token.to_string(), waiting]
+/// Writes a table of holders and waiters.
+pub(super) fn render(out: &mut String, locks: &[ExtendedLockInfo], paint: Paint) -> fmt::Result {
+    let row = |info: &ExtendedLockInfo| {
+        let (held, ttl) = (&info.base, or_dash(info.ttl_seconds.map(seconds)));
+        let since = if held.done { "has run".to_owned() } else { seconds(held.since_seconds) };
+        let (token, waiting) = (held.token.to_string(), held.waiting.join(", "));
+        [held.lock.clone(), held.holder.clone(), since, token, ttl, waiting]
     };
-    let headings = ["LOCK", "HOLDER", "SINCE", "TOKEN", "WAITING"];
+    let headings = ["LOCK", "HOLDER", "SINCE", "TOKEN", "TTL", "WAITING"];
     table(out, &with_headings(headings, locks.iter().map(row)), paint, |_, _| None)
+}
+
+pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
+    let left = seconds(table.quarantine_seconds?);
+    Some(format!(
+        "Locks are quarantined for another {left}, because the record of earlier grants may be incomplete. If all \
+         earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`."
+    ))
+}
+
+/// Returns what keeps the leader from granting locks as requested.
+fn notes(table: &ExtendedLocksResponse) -> impl Iterator<Item = String> {
+    let settling = table.settling_seconds.map(seconds).map(|left| {
+        format!(
+            "No lock is granted for another {left}: an earlier leader may have run 0.2.0, which does not record its \
+             grants."
+        )
+    });
+    let limited = table.limited_by.as_ref().map(|voter| {
+        let long_grants = match table.long_grants_seconds.map(seconds) {
+            Some(left) => format!(
+                "Longer grants may be outstanding for another {left}: wait for that before you roll back another voter."
+            ),
+            None => "All longer grants have expired.".to_owned(),
+        };
+        format!(
+            "The voter {voter} runs an earlier release, which limits every TTL to the leader's lease plus 3 s. \
+             {long_grants}"
+        )
+    });
+    [quarantine_note(table), settling, limited].into_iter().flatten()
 }

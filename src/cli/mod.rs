@@ -13,6 +13,7 @@ pub mod exit;
 mod get;
 pub mod history;
 pub mod invite;
+pub mod jobs;
 pub mod join;
 pub mod keygen;
 pub mod lock;
@@ -155,6 +156,8 @@ pub enum CliCommand {
     Once(lock::OnceArgs),
     /// Show who holds which lock
     Locks(locks::LocksArgs),
+    /// Show when and where each `once` job ran, and how it ended
+    Jobs(jobs::JobsArgs),
     /// Print a new key for the encryption of gossip (`gossip.key_file`)
     Keygen,
     /// Make a node read its key ring again
@@ -206,6 +209,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         CliCommand::Lock(args) => return ended(lock::lock(args)),
         CliCommand::Once(args) => return ended(lock::once(args)),
         CliCommand::Locks(args) => locks::run(&args),
+        CliCommand::Jobs(args) => jobs::run(&args),
         CliCommand::Version => {
             Ok(concat!("ringrift-p2p ", env!("CARGO_PKG_VERSION"), "\n").to_owned())
         }

@@ -8,7 +8,7 @@ use core::fmt;
 use core::fmt::Write as _;
 use core::time::Duration;
 use ringrift_client::api::{
-    ElectionStatusResponse, LockInfo, LocksResponse, Problem, StatusResponse, VoterInfo,
+    ElectionStatusResponse, ExtendedLocksResponse, Problem, StatusResponse, VoterInfo,
 };
 use std::io::{self, IsTerminal as _};
 use std::thread;
@@ -109,10 +109,14 @@ fn text(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
     let mut text = String::new();
     let paint = args.show.color.paint();
     render(&mut text, &status, paint)?;
-    let lent = lent(node, &status);
-    if !lent.is_empty() {
+    let table = lock_table(node, &status);
+    if !table.locks.is_empty() {
         text.push('\n');
-        locks::render(&mut text, &lent, paint)?;
+        locks::render(&mut text, &table.locks, paint)?;
+    }
+    // The leader lists it among its problems.
+    if let Some(note) = locks::quarantine_note(&table).filter(|_| !status.is_leader) {
+        text += &format!("\n{}\n", wrapped(&note, 0));
     }
     if args.why {
         let (_, election) = node.read::<ElectionStatusResponse>("/election/status")?;
@@ -122,11 +126,15 @@ fn text(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
 }
 
 /// The locks, which only the leader knows. A node that cannot ask it now has more important things to say.
-fn lent(node: &NodeUrl, status: &StatusResponse) -> Vec<LockInfo> {
-    if status.is_leader || status.leader_id.is_none() || status.leader_lost.is_some() {
-        return status.locks.clone();
-    }
-    node.read::<LocksResponse>("/locks").map(|(_, table)| table.locks).unwrap_or_default()
+fn lock_table(node: &NodeUrl, status: &StatusResponse) -> ExtendedLocksResponse {
+    let has_leader = status.leader_id.is_some() && status.leader_lost.is_none();
+    let is_needed = has_leader && !(status.is_leader && status.locks.is_empty());
+    let table = is_needed.then(|| node.read("/locks").ok()).flatten();
+    table.map(|(_, table)| table).unwrap_or_else(|| {
+        let mut table = ExtendedLocksResponse::default();
+        table.locks = status.locks.iter().cloned().map(Into::into).collect();
+        table
+    })
 }
 
 fn render(out: &mut String, status: &StatusResponse, paint: Paint) -> fmt::Result {

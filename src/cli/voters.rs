@@ -87,6 +87,8 @@ pub enum VotersCommand {
     /// Run it on a machine that is left. It leads alone at first, and then takes in the others. It
     /// refuses while a majority can still be reached, or while a machine that you name answers. If a
     /// lost machine runs somewhere all the same, there are two leaders until the two meet.
+    ///
+    /// If the cluster has used locks, none is granted for an hour afterwards: see `locks end-quarantine`.
     Rescue {
         /// The machines that are lost, separated by commas
         #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
@@ -146,7 +148,12 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
     if args.json {
         return Ok(answer);
     }
-    Ok(done.note.unwrap_or_else(|| "done".to_owned()) + "\n")
+    let mut text = done.note.unwrap_or_else(|| "done".to_owned()) + "\n";
+    if asked.rescue_without.is_some() {
+        text += "If this cluster has used locks, they will be quarantined for an hour. Once all\n\
+                 earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`.\n";
+    }
+    Ok(text)
 }
 
 /// A node, and its address where it was given.

@@ -1,0 +1,171 @@
+//! `jobs`: when and where each `once` job ran, and how it ended.
+
+use clap::Args;
+use core::fmt::{self, Write as _};
+use core::time::Duration;
+use hyper::StatusCode;
+use ringrift_client::api::{ErrorResponse, JobInfo, JobRun, JobsResponse};
+use ringrift_wire::LockName;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::exit::Failure;
+use super::get::parse;
+use super::target::TargetArgs;
+use super::terminal::{Colour, Hue, Paint, columns, with_headings};
+use super::text::{or_dash, seconds};
+
+/// The arguments of `jobs`.
+#[derive(Debug, Args)]
+pub struct JobsArgs {
+    /// Show the last ten runs of this job
+    #[arg(value_name = "NAME")]
+    pub job: Option<LockName>,
+    /// The node to ask.
+    #[command(flatten)]
+    pub target: TargetArgs,
+    /// Print the node's response as JSON
+    #[arg(long)]
+    pub json: bool,
+    /// When to write in colour
+    #[arg(long, value_enum, value_name = "WHEN", default_value_t)]
+    pub color: Colour,
+}
+
+/// Returns the text to print.
+///
+/// # Errors
+/// Exit status 64 for an invalid URL, and 69 if the node or the leader is unavailable.
+pub fn run(args: &JobsArgs) -> Result<String, Failure> {
+    let path = args.job.map_or_else(|| "/jobs".to_owned(), |job| format!("/jobs/{job}"));
+    let (json, response) = args.target.find()?.read_or::<JobsResponse>(&path, |status, body| {
+        let reason = match status {
+            StatusCode::NOT_FOUND => "the node runs an earlier release: upgrade it".to_owned(),
+            _ => {
+                parse::<ErrorResponse>(body).map_or_else(|_| status.to_string(), |body| body.error)
+            }
+        };
+        Failure::unavailable(format!("the job history is unavailable: {reason}"))
+    })?;
+    if args.json {
+        return Ok(json);
+    }
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    let (mut out, paint) = (String::new(), args.color.paint());
+    match args.job {
+        None if response.jobs.is_empty() => writeln!(out, "no job has run yet")?,
+        Some(job) if response.jobs.is_empty() => writeln!(out, "no run of {job} is recorded")?,
+        None => overview(&mut out, &response.jobs, now, paint)?,
+        Some(_) => history(&mut out, &response.jobs, now, paint)?,
+    }
+    Ok(out)
+}
+
+/// Writes the latest run of each job.
+fn overview(out: &mut String, jobs: &[JobInfo], now: f64, paint: Paint) -> fmt::Result {
+    let row = |job: &JobInfo| {
+        let run = job.runs.first()?;
+        let [started, node, user, duration, result] = cells(run);
+        [job.job.clone(), started, node, user, duration, result, last_success(job, now)].into()
+    };
+    let headings = ["JOB", "STARTED (UTC)", "NODE", "USER", "DURATION", "RESULT", "LAST SUCCESS"];
+    let rows = with_headings(headings, jobs.iter().filter_map(row));
+    let lines = columns(&rows, paint, |column, row| hue(&row[column]).filter(|_| column == 5));
+    lines.iter().try_for_each(|line| writeln!(out, "{line}"))
+}
+
+/// Writes the runs of one job by all users, newest first.
+fn history(out: &mut String, jobs: &[JobInfo], now: f64, paint: Paint) -> fmt::Result {
+    let mut runs: Vec<&JobRun> = jobs.iter().flat_map(|job| &job.runs).collect();
+    runs.sort_by_key(|run| core::cmp::Reverse(run.token));
+    let headings = ["STARTED (UTC)", "NODE", "USER", "DURATION", "RESULT"];
+    let rows = with_headings(headings, runs.into_iter().map(cells));
+    for line in columns(&rows, paint, |column, row| hue(&row[column]).filter(|_| column == 4)) {
+        writeln!(out, "{line}")?;
+    }
+    writeln!(out)?;
+    for job in jobs {
+        writeln!(out, "Last success as {}: {}", job.user, last_success(job, now))?;
+    }
+    Ok(())
+}
+
+fn cells(run: &JobRun) -> [String; 5] {
+    let result = match (run.outcome.as_str(), run.exit_status) {
+        ("finished", Some(0)) => "success".to_owned(),
+        ("finished", Some(status)) => format!("failed (exit {status})"),
+        (outcome, _) => outcome.replace('_', " "),
+    };
+    let duration = or_dash(run.duration_seconds.map(seconds));
+    [timestamp(run.started_unix), run.node.clone(), run.user.clone(), duration, result]
+}
+
+fn hue(result: &str) -> Option<Hue> {
+    match result {
+        "success" => Some(Hue::Good),
+        "running" | "finished" => None,
+        _ => Some(Hue::Bad),
+    }
+}
+
+fn last_success(job: &JobInfo, now: f64) -> String {
+    let ago = |at: f64| format!("{} ago", seconds(now - at));
+    job.last_success_unix.map_or_else(|| "never".to_owned(), ago)
+}
+
+/// Formats Unix seconds as `2026-01-02 03:04:05`.
+fn timestamp(unix: f64) -> String {
+    /// The end of the year 9999. A client can report any time, but RFC 3339 cannot express a later one.
+    const LATEST: f64 = 253_402_300_799.0;
+    let time = UNIX_EPOCH + Duration::from_secs(unix.clamp(0.0, LATEST) as u64);
+    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    const NOW: f64 = 1_767_330_000.0;
+
+    fn jobs() -> Vec<JobInfo> {
+        let run =
+            |token: u64, user, ago: f64, duration: Option<f64>, outcome, status: Option<u8>| {
+                json!({ "node": "b", "user": user, "token": token, "started_unix": NOW - ago,
+                    "duration_seconds": duration, "outcome": outcome, "exit_status": status })
+            };
+        let jobs = json!([
+            { "job": "backup", "user": "ann", "runs": [run(2, "ann", 7_300.0, None, "lost", None)] },
+            { "job": "backup", "user": "root", "last_success_unix": NOW - 93_000.0, "runs": [
+                run(3, "root", 7_200.0, Some(4.0), "finished", Some(2)),
+                run(1, "root", 93_600.0, Some(600.0), "finished", Some(0)),
+            ] },
+        ]);
+        serde_json::from_value(jobs).unwrap()
+    }
+
+    #[test]
+    fn overview_shows_the_latest_run() {
+        let mut out = String::new();
+        overview(&mut out, &jobs(), NOW, Paint::default()).unwrap();
+        let expected = "\
+JOB     STARTED (UTC)        NODE  USER  DURATION  RESULT           LAST SUCCESS
+backup  2026-01-02 02:58:20  b     ann   -         lost             never
+backup  2026-01-02 03:00:00  b     root  4.0 s     failed (exit 2)  1 d 1 h ago
+";
+        assert_eq!(out, expected);
+    }
+
+    #[test]
+    fn history_merges_users_in_order() {
+        let mut out = String::new();
+        history(&mut out, &jobs(), NOW, Paint::default()).unwrap();
+        let users: Vec<_> =
+            out.lines().skip(1).take(3).filter_map(|line| line.split_whitespace().nth(3)).collect();
+        assert_eq!(users, ["root", "ann", "root"]);
+    }
+
+    #[test]
+    fn absurd_time_is_clamped() {
+        assert_eq!(timestamp(1e19), "9999-12-31 23:59:59");
+    }
+}
