@@ -559,3 +559,52 @@ tests:
       - expr: 'ALERTS{alertname="RingriftShadowAlone",alertstate="firing"}'
         eval_time: 9m
         exp_samples: []
+  - name: RingriftJobFailed fires
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="backup",user="root"}', values: '0 1x30'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
+        eval_time: 4m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing",job="ringrift",name="backup",user="root",severity="warning"}', value: 1}]
+  - name: RingriftJobFailed fires through a change of leader
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="backup",user="root"}', values: '1x19 stale'}
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="b",name="backup",user="root"}', values: '_x22 1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing",job="ringrift",name="backup",user="root",severity="warning"}', value: 1}]
+  - name: RingriftJobFailed is quiet when a retry starts
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="backup",user="root"}', values: '0 1x5 0x30'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
+        eval_time: 4m
+        exp_samples: []
+  - name: RingriftJobFailed is quiet after a success
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_job_failed{job="ringrift",instance="a",name="backup",user="root"}', values: '1x20 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: []
+  - name: RingriftLocksQuarantined fires
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="locks_quarantined"}', values: '1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLocksQuarantined",alertstate="firing"}'
+        eval_time: 2m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftLocksQuarantined",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+  - name: RingriftLocksQuarantined is quiet once it has been ended
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="locks_quarantined"}', values: '1x6 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLocksQuarantined",alertstate="firing"}'
+        eval_time: 2m
+        exp_samples: []

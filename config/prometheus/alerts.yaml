@@ -239,13 +239,21 @@ groups:
       - alert: RingriftProblem
         # Those that are left out have an alert of their own, or last for as long as an operator wants it.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|drained|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|drained|file_changed|configuration"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: 'A node of {{ $labels.job }} reports the problem {{ $labels.problem }}'
           description: '`ringrift-p2p status` says what it is, and what to do about it.'
           runbook: docs/runbook.md#a-node-is-down
+      - alert: RingriftLocksQuarantined
+        expr: max by (job) (ringrift_p2p_problem{problem="locks_quarantined"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'No lock is granted and no job starts in {{ $labels.job }}'
+          description: If all earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`.
+          runbook: docs/runbook.md#locks-are-quarantined
       - alert: RingriftDrained
         expr: ringrift_p2p_drained == 1
         for: 4h
@@ -254,6 +262,17 @@ groups:
           summary: '{{ $labels.instance }} has been drained for four hours'
           description: Run `ringrift-p2p resume` on that machine to let it lead again.
           runbook: docs/runbook.md#change-the-leader
+
+      # Jobs of `ringrift-p2p once`. Only the leader exports them, so the rules drop `instance`.
+      - alert: RingriftJobFailed
+        # The range bridges a change of leader, and `for` gives another machine time to retry an interrupted run.
+        expr: min by (job, name, user) (min_over_time(ringrift_p2p_job_failed[1m])) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The job {{ $labels.name }} of {{ $labels.user }} has failed'
+          description: '`ringrift-p2p jobs {{ $labels.name }}` shows where it ran and how it ended.'
+          runbook: docs/runbook.md#a-job-failed
 
       # During a migration: run --shadow.
       - alert: RingriftShadowDisagrees
