@@ -17,6 +17,7 @@ mod garbage;
 mod health;
 mod hooks;
 mod judge;
+mod lock_api;
 mod lock_command;
 mod locks;
 mod operators;

@@ -99,7 +99,15 @@ fn the_page_follows_the_leader_and_says_when_the_node_does_not_answer() {
     wait_for("a lock", || {
         cluster.ask(reader, "GET", "/locks")?.body.contains("nightly").then_some(())
     });
+    for script in ["exit 0", "exit 3"] {
+        let mut job = cluster.asking(reader, &["once", "--force", "backup"]);
+        job.args(["--", "sh", "-c", script]).status().expect("it runs");
+    }
     open(&cluster, &browser, reader);
+    browser.wait(
+        "/^backup.*failed \\(exit 3\\)/s.test(document.getElementById('jobs').innerText.trim())",
+    );
+    browser.wait("document.getElementById('runs').textContent.includes('success')");
     let held = format!("nightly {}", NAMES[reader]);
     let row = "document.getElementById('locks').innerText.replace(/\\s+/g, ' ')";
     browser.wait(&format!("{row}.startsWith('{held}')"));
@@ -119,8 +127,9 @@ fn the_page_follows_the_leader_and_says_when_the_node_does_not_answer() {
     );
     browser.wait(&told);
     let mut errors = browser.errors();
-    // The leader that was killed could not tell the locks.
-    errors.retain(|it| !it.contains("/locks"));
+    // The leader that was killed could not tell the locks and jobs.
+    let is_leader_view = |error: &str| error.contains("/locks") || error.contains("/jobs");
+    errors.retain(|error| !is_leader_view(error));
     assert!(errors.is_empty(), "the console tells of {errors:#?}");
     can_be_read(&browser, "replaced");
 
@@ -137,7 +146,7 @@ fn the_page_follows_the_leader_and_says_when_the_node_does_not_answer() {
     let wrong = browser
         .errors()
         .into_iter()
-        .filter(|it| !it.contains("net::ERR_") && !it.contains("/locks"));
+        .filter(|error| !error.contains("net::ERR_") && !is_leader_view(error));
     assert_eq!(wrong.collect::<Vec<_>>(), [""; 0]);
     cluster.start(reader);
     browser.wait("document.getElementById('state').innerText === 'Live' && document.getElementById('lost').hidden");

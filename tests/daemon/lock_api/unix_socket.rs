@@ -1,0 +1,138 @@
+//! The Unix socket: who the caller is, the guards, and many clients at once.
+
+use ringrift_proto::locks::{MAX_LOCKS, MAX_WAITERS};
+use rustix::process::{Resource, Rlimit, Uid, getrlimit, setrlimit};
+use serde_json::json;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+
+use super::{Connection, TIMING, get, has_problem, running, tcp, wait_for_waiters};
+use crate::support::PATIENCE;
+use crate::support::cluster::{Cluster, PORT, on_loopback};
+use crate::support::harness::{lacks, needs_root};
+
+fn address(cluster: &Cluster, node: usize) -> SocketAddr {
+    let name = match cluster.address(node).octets() {
+        [127, 0, 0, 1] => format!("ringrift-p2p/{PORT}"),
+        _ => format!("ringrift-p2p/{}", cluster.http(node)),
+    };
+    SocketAddr::from_abstract_name(name).expect("a short name")
+}
+
+/// Connects from within the node's network namespace.
+fn connect(address: &SocketAddr) -> Connection<UnixStream> {
+    let stream = UnixStream::connect_addr(address).expect("the node has its socket");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    Connection::new(stream)
+}
+
+fn unix(cluster: &Cluster, node: usize) -> Connection<UnixStream> {
+    let address = address(cluster, node);
+    cluster.net(node).within(|| connect(&address))
+}
+
+#[test]
+fn runs_count_per_user_and_roots_for_everyone() {
+    needs_root();
+    let (cluster, [_, node, _]) = running();
+    let (net, address) = (cluster.net(node), address(&cluster, node));
+    let as_user = |uid| {
+        let connect = || {
+            net.enter();
+            if rustix::thread::set_thread_uid(Uid::from_raw(uid)).is_err() {
+                return None;
+            }
+            Some(connect(&address))
+        };
+        let connected = std::thread::scope(|scope| scope.spawn(connect).join().expect("no panic"));
+        connected.unwrap_or_else(|| lacks("other users"))
+    };
+    let job = || json!({ "once_within_seconds": 600 });
+    as_user(1).run_job("backup", 0);
+    as_user(54_321).run_job("backup", 0);
+    assert_eq!(as_user(1).lock("backup", job()).1["state"], "done");
+    let mut root = tcp(&cluster, node);
+    let grant = root.acquire("backup", job());
+    root.release(&grant, json!({ "outcome": "finished" }));
+    assert_eq!(as_user(54_322).lock("backup", job()).1["run"]["user"], "root");
+
+    let jobs = get(&cluster, node, "/jobs");
+    let users: Vec<_> =
+        jobs["jobs"].as_array().expect("a list").iter().map(|job| &job["user"]).collect();
+    let login =
+        std::process::Command::new("id").args(["-nu", "1"]).output().expect("it runs").stdout;
+    let login = String::from_utf8_lossy(&login);
+    let login = if login.trim().is_empty() { "uid-1" } else { login.trim() };
+    assert_eq!(users.len(), 3);
+    assert!(
+        [login, "root", "uid-54321"].iter().all(|name| users.contains(&&json!(name))),
+        "{users:?}"
+    );
+}
+
+#[test]
+fn admin_token_is_required() {
+    const TOKEN: &str = "a-token-for-this-test";
+    let mut cluster = on_loopback(TIMING);
+    let mut command = cluster.command(0);
+    command.env("RINGRIFT_CLUSTER_AUTH_TOKEN", TOKEN);
+    cluster.start_as(0, command);
+    cluster.status(0);
+    let mut client = unix(&cluster, 0);
+    client.send("POST", "/locks/x", "", "");
+    assert_eq!(client.receive().0, 401);
+    client.send("POST", "/locks/x", &format!("Authorization: Bearer {TOKEN}\r\n"), "");
+    assert_eq!(client.receive().1["error_code"], "NO_LEADER");
+}
+
+#[test]
+fn taken_name_is_only_a_warning() {
+    let mut cluster = on_loopback(TIMING);
+    let address = address(&cluster, 0);
+    let _taken = cluster.net(0).within(|| UnixListener::bind_addr(&address).expect("a free name"));
+    cluster.start(0);
+    assert!(has_problem(&cluster, 0, "configuration"));
+    assert!(cluster.process(0).log().contains("cannot bind the Unix socket"));
+}
+
+#[test]
+fn one_node_serves_clients_up_to_the_limits() {
+    const HOLDERS: usize = 1_024;
+    let limit = getrlimit(Resource::Nofile);
+    if limit.maximum.is_some_and(|maximum| maximum < 16_384) {
+        lacks("a limit of 16,384 open files");
+    }
+    setrlimit(Resource::Nofile, Rlimit { current: Some(16_384), ..limit }).expect("a higher limit");
+    let (cluster, [_, node, other]) = running();
+    let address = address(&cluster, node);
+    let open = |count| -> Vec<_> {
+        cluster.net(node).within(|| (0..count).map(|_| connect(&address)).collect())
+    };
+    let mut holders = open(HOLDERS);
+    for round in 0..MAX_LOCKS / HOLDERS {
+        for (index, holder) in holders.iter_mut().enumerate() {
+            let body = json!({ "attempt": 1, "ttl_seconds": 600 });
+            holder.send_lock(&format!("lock-{:058}", round * HOLDERS + index), body);
+        }
+        holders.iter_mut().for_each(|holder| assert_eq!(holder.receive().1["state"], "yours"));
+    }
+    let expect_refusal = |lock: &str| {
+        let (status, refusal) = unix(&cluster, node).lock(lock, json!({ "wait_seconds": 60 }));
+        assert_eq!((status, &refusal["error_code"]), (409, &json!("TOO_MANY")), "{refusal}");
+    };
+    expect_refusal("one-more");
+    let table = get(&cluster, other, "/locks");
+    assert_eq!(table["locks"].as_array().map(Vec::len), Some(MAX_LOCKS));
+
+    let first = format!("lock-{:058}", 0);
+    let mut waiters = open(MAX_WAITERS);
+    waiters.iter_mut().for_each(|waiter| waiter.send_lock(&first, json!({ "wait_seconds": 60 })));
+    wait_for_waiters(&cluster, other, MAX_WAITERS);
+    expect_refusal(&first);
+    assert_eq!(
+        cluster.ask(node, "POST", "/election/resume").map(|answer| answer.status),
+        Some(200)
+    );
+    drop(waiters);
+    wait_for_waiters(&cluster, other, 0);
+}
