@@ -170,3 +170,30 @@ fn the_dashboard_asks_for_metrics_that_exist_in_queries_that_parse() {
     std::fs::write(&path, rules).expect("a file");
     said(promtool.args(["check", "rules", "--lint=none"]).arg(path));
 }
+
+#[test]
+fn example_rule_fires_for_overdue_and_missing_jobs() {
+    let mut promtool = tool("promtool");
+    let page = text("docs/metrics.md");
+    let rules = page.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next());
+    let rules = rules.expect("an example");
+    assert!(metrics_of(rules).is_subset(&known()));
+    let series = r#"ringrift_p2p_job_last_success_timestamp_seconds{name="backup",user="root"}"#;
+    let tests = format!(
+        "rule_files: [rules.yaml]
+evaluation_interval: 5m
+tests:
+  - interval: 1m
+    input_series: [{{series: '{series}', values: '3600x1700'}}]
+    alert_rule_test:
+      - {{alertname: BackupOverdue, eval_time: 26h30m, exp_alerts: []}}
+      - {{alertname: BackupOverdue, eval_time: 27h30m, exp_alerts: [{{exp_labels: {{}}}}]}}
+  - alert_rule_test:
+      - {{alertname: BackupOverdue, eval_time: 15m, exp_alerts: [{{exp_labels: {{name: backup, user: root}}}}]}}
+"
+    );
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join("rules.yaml"), rules).expect("a file");
+    std::fs::write(dir.path().join("tests.yaml"), tests).expect("a file");
+    said(promtool.args(["test", "rules"]).arg(dir.path().join("tests.yaml")));
+}

@@ -431,6 +431,31 @@ fn commands_beyond_the_bound_are_refused_and_forgotten_ones_make_room() {
 }
 
 #[test]
+fn lock_commands_neither_use_admin_capacity_nor_publish() {
+    use ringrift_wire::{LockName, LockOp};
+    let mut bench = bench(1);
+    let (lock, op, timeout) = (LockName::ANY, LockOp::Withdraw, Duration::ZERO);
+    let command = ringrift_proto::locks::LockCommand { lock, attempt: 1, term: None, op, timeout };
+    let mut replies = Vec::new();
+    for _ in 0..2 * MAX_COMMANDS {
+        let (sender, reply) = oneshot::channel();
+        bench.engine.on_lock_call(http::LockCall::Command(Box::new(command), sender));
+        replies.push(reply);
+    }
+    let before = bench.seen();
+    bench.script([Output::Reply { number: 0, reply: Reply::Refused(Refused::NoLeader) }]);
+    bench.engine.on_command(Command::Trigger, Some(oneshot::channel().0));
+    assert_eq!(bench.engine.node.inputs.len(), 2 * MAX_COMMANDS + 1);
+    assert!(replies[0].try_recv().is_ok() && Arc::ptr_eq(&before, &bench.seen()));
+
+    let (sender, mut refreshed) = oneshot::channel();
+    bench.engine.on_lock_call(http::LockCall::Refresh(sender));
+    assert!(refreshed.try_recv().is_err());
+    bench.engine.tick();
+    assert!(refreshed.try_recv().is_ok() && !Arc::ptr_eq(&before, &bench.seen()));
+}
+
+#[test]
 fn a_stop_waits_for_the_disk_but_not_for_ever() {
     let mut bench = bench(1);
     assert!(!bench.engine.is_finished());

@@ -23,7 +23,6 @@ fn expect_quarantine_and_end_it(cluster: &Cluster, node: usize) {
         assert!(cli(cluster, node, &[command]).contains("locks end-quarantine"), "{command}");
     }
     cli(cluster, node, &["locks", "end-quarantine"]);
-    tcp(cluster, node).acquire("new", json!({}));
     assert!(get(cluster, node, "/locks")["quarantine_seconds"].is_null());
 }
 
@@ -63,6 +62,8 @@ fn rescue_quarantines_locks() {
     assert!(String::from_utf8_lossy(&output.stdout).contains("locks end-quarantine"));
     cluster.wait_agreed(&[leader]);
     expect_quarantine_and_end_it(&cluster, leader);
+    // The settling period for 0.2.0 leaders is not cut short.
+    tcp(&cluster, leader).acquire("new", json!({ "wait_seconds": 20 }));
 }
 
 #[test]
