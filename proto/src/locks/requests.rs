@@ -13,6 +13,10 @@ use crate::time::Instant;
 /// The retransmission interval while a client is waiting. It bounds how long a holder needs to recover from an outage.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
+/// Each this many unacknowledged requests add [`RETRANSMIT`] to the interval of all but renewals. Otherwise a burst of
+/// requests is retransmitted faster than a busy leader can answer it.
+const BACKOFF_STEP: usize = 128;
+
 /// The retransmission interval of a release whose client has given up.
 const RETRANSMIT_DETACHED: Duration = Duration::from_secs(1);
 
@@ -136,7 +140,7 @@ impl Requests {
         let term = self.target.map_or(0, |target| target.term);
         self.pending.retain(|&number, earlier| {
             let is_same =
-                (earlier.command.lock, earlier.command.attempt) == (command.lock, command.attempt);
+                earlier.command.attempt == command.attempt && earlier.command.lock == command.lock;
             let is_obsolete = is_same
                 && match (earlier.command.op, command.op) {
                     (LockOp::Acquire { .. }, LockOp::Release { .. } | LockOp::Withdraw) => true,
@@ -190,6 +194,8 @@ impl Requests {
         if !resend && now < self.deadline {
             return;
         }
+        let in_flight = self.pending.values().filter(|pending| pending.send_at < Instant::NEVER);
+        let backoff = RETRANSMIT * (in_flight.count() / BACKOFF_STEP) as u32;
         let (first_id, actions) = (self.first_id, &mut self.actions);
         let mut deadline = Instant::NEVER;
         self.pending.retain(|&number, pending| {
@@ -202,8 +208,12 @@ impl Requests {
                 return false;
             }
             if resend || pending.send_at <= now {
-                pending.send_at =
-                    now + if pending.reply_by.is_some() { RETRANSMIT } else { RETRANSMIT_DETACHED };
+                let interval = match (pending.command.op, pending.reply_by) {
+                    (LockOp::Renew { .. }, _) => RETRANSMIT,
+                    (_, Some(_)) => RETRANSMIT + backoff,
+                    (_, None) => RETRANSMIT_DETACHED + backoff,
+                };
+                pending.send_at = now + interval;
                 let action =
                     target.and_then(|target| pending.transmit(now, number, first_id, target));
                 let is_final =

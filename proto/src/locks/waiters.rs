@@ -65,7 +65,7 @@ impl Request {
     }
 
     pub(super) fn is_from(&self, node: NodeId, attempt: u64) -> bool {
-        (self.from.node, self.attempt) == (node, attempt)
+        self.attempt == attempt && self.from.node == node
     }
 
     /// Returns whether the same node process sent this request before the one numbered `id`.
