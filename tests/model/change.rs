@@ -517,7 +517,7 @@ impl Change {
                 });
             }
             Action::Wipe(me) => {
-                self.start(state, me, WIPED_STORE, None, RestoredPromise::Exact(None))
+                self.start(state, me, WIPED_STORE, None, RestoredPromise::Exact(None));
             }
             Action::Reboot(me) => {
                 let Process { disk, store, .. } = state.processes[usize::from(me)].clone();

@@ -735,7 +735,7 @@ impl System for Locks {
             Step::ToggleLegacyVoter => state.has_legacy_voter = !state.has_legacy_voter,
             Step::SetLease(seconds) => state.lease = Duration::from_secs(seconds),
             Step::Move(to) => {
-                self.operate(state, LockOp::Move { to: id(self.clients[to].node) })?
+                self.operate(state, LockOp::Move { to: id(self.clients[to].node) })?;
             }
             Step::Watch => {
                 let token = state.table.grant(LOCK).map_or(0, |grant| grant.token);

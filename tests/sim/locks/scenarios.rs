@@ -122,7 +122,7 @@ impl Cluster {
             Outage::Node => self.stop_for([HOLDER], Ending::Killed, length),
             Outage::Link => self.isolate(HOLDER),
             Outage::Followers => {
-                self.stop_for((0..3).filter(|&host| host != leader), Ending::Killed, length)
+                self.stop_for((0..3).filter(|&host| host != leader), Ending::Killed, length);
             }
             Outage::Network => self.world.network.shape(&Shape::Split((0..5).collect())),
             Outage::AllNodes => self.stop_for(0..5, Ending::Killed, length),
@@ -317,7 +317,7 @@ fn mutation_tables_are_forgotten_in_a_restart() {
             cluster.stop_for([host], Ending::Killed, FOREVER);
             cluster.stop_for(0..3, Ending::Killed, 0);
             (0..3).for_each(|voter| {
-                cluster.world.hosts[voter].disk.table.stored = StoredTable::default()
+                cluster.world.hosts[voter].disk.table.stored = StoredTable::default();
             });
         }
         let violation = cluster.world.violation.expect("a violation");
