@@ -130,8 +130,9 @@ pub struct JobArgs {
     /// How long the lock outlives its last renewal, from 2s to 1h [default: 15s]
     ///
     /// The command survives an outage of its node, its link or the quorum that is shorter than the TTL less the grace
-    /// period and about a second. If this machine is lost, another takes over after the TTL. The default is 13s plus the
-    /// grace period, or more in a cluster with a long lease. While any voter runs 0.2.0, the TTL is about 4s.
+    /// period, about a second, and 2% for clock drift. If this machine is lost, another takes over after the TTL. The
+    /// default is 13s plus the grace period, or more in a cluster with a long lease. While any voter runs 0.2.0, the TTL is
+    /// about 4s.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub ttl: Option<Duration>,
     /// Time between SIGTERM and SIGKILL when the command must stop [default: 2s]

@@ -1,12 +1,15 @@
 //! Where `lock` deliberately differs from `flock(1)`: signals, leftovers, deadlines, the token, and `sudo`.
 
 use core::time::Duration;
-use rustix::process::{Signal, kill_process_group};
+use rustix::process::{Signal, Uid, kill_process_group};
 use std::fs::{self, Permissions};
+use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Instant;
 
 use super::{IDLE, Machine, finish, is_running, kill, parent};
+use crate::support::cluster::PORT;
 use crate::support::harness::{needs, needs_root};
 use crate::support::wait_for;
 
@@ -158,7 +161,24 @@ fn admin_token_is_found_but_withheld() {
     assert_eq!(machine.run(nested).1, "ran\n");
 }
 
-/// Makes `$P` and the working directory usable by `nobody`, lets that user run sudo, and becomes that user.
+/// Any user can bind the node's abstract socket while the node is down.
+#[test]
+fn admin_token_is_not_sent_to_another_users_socket() {
+    needs_root();
+    let machine = Machine::without_node();
+    let listener = machine.cluster.net(0).within(|| {
+        // This changes only the calling thread, which ends here.
+        rustix::thread::set_thread_uid(Uid::from_raw(12_345)).expect("root may");
+        let name = SocketAddr::from_abstract_name(format!("ringrift-p2p/{PORT}"));
+        UnixListener::bind_addr(&name.expect("a short name")).expect("it is free")
+    });
+    assert_eq!(machine.run("RINGRIFT_CLUSTER_AUTH_TOKEN=secret $P lock -n x -- true").0, 69);
+    listener.set_nonblocking(true).expect("a socket");
+    let (stream, _) = listener.accept().expect("`lock` tried the socket");
+    assert_eq!(std::io::read_to_string(stream).expect("it was closed"), "");
+}
+
+/// Makes the program usable by `nobody`, lets that user run sudo, and becomes that user.
 const AS_NOBODY: &str = "mount -t tmpfs none /run && touch /run/p && mount --bind $P /run/p && \
     mount --bind sudoers /etc/sudoers && echo \"127.0.0.1 $HOSTNAME\" >>/etc/hosts && unset RINGRIFT_CONFIG && \
     exec setpriv --reuid 65534 --regid 65534 --clear-groups /run/p";
