@@ -65,6 +65,9 @@ const BACKGROUND: [Kind; 2] = [Kind::FreezeClient, Kind::PacketLoss];
 /// The limits for the duration of a condition. The longest exceeds the default TTL.
 const DURATIONS: [u64; 6] = [2, 4, 6, 8, 10, 20];
 
+/// How long a client may take to send its first request, in seconds.
+const STARTUP: f64 = 1.5;
+
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The faults that are in effect together, and what it takes to repair them.
@@ -218,7 +221,10 @@ impl Soak {
         let victims = self.run_until("a command to run", |soak| {
             let mut clients: Vec<_> = soak.workload.running().collect();
             clients.retain(|(id, _)| {
-                soak.history.clients[*id].killed.is_none() && !round.frozen_clients.contains(id)
+                let client = &soak.history.clients[*id];
+                // A `once` that is suspended before it reads the clock belongs to a later occasion.
+                let has_started = client.start.is_some() || now() > client.invoked + STARTUP;
+                has_started && client.killed.is_none() && !round.frozen_clients.contains(id)
             });
             soak.rng.shuffle(&mut clients);
             let find = |is_running: bool, is_job: bool| {
