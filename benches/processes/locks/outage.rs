@@ -19,7 +19,7 @@ const AWAY: Duration = Duration::from_secs(15);
 const BATCH: usize = 10;
 
 /// The lengths of the outages that holders are exposed to, in seconds.
-const OUTAGES: [f64; 7] = [4.0, 5.0, 6.0, 7.0, 8.0, 9.0, 10.0];
+const OUTAGES: [f64; 8] = [2.0, 4.0, 5.0, 6.0, 7.0, 8.0, 9.0, 10.0];
 
 /// Each failover needs a cut of its own.
 const MAX_FAILOVERS: usize = 3;
