@@ -104,7 +104,7 @@ impl History {
         history
     }
 
-    /// Appends a line to the journal, for whoever investigates a failure.
+    /// Appends a line to the journal, to help investigate a failure.
     pub fn note(&self, text: impl fmt::Display) {
         let mut writer = &self.journal.as_ref().expect("a journal").writer;
         writer.write_all(format!("{:.2} {text}\n", now()).as_bytes()).expect("write journal");
