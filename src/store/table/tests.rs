@@ -105,7 +105,7 @@ fn missing_or_foreign_file_is_lost() {
     let mut node = Node::new();
     node.append([grant(1)]);
     let other = TableOptions { node: "b".parse().unwrap(), ..options(2, Some(1)) };
-    assert_eq!(open(node.dir.path(), other).unwrap().1, lost());
+    assert_eq!(open(node.dir.path(), other).unwrap().1, StoredTable::damaged());
     fs::remove_file(&node.file.path).unwrap();
     assert_eq!(node.restart(2, Some(1)), &lost());
     assert_eq!(node.restart(3, Some(2)), &lost());
@@ -202,8 +202,14 @@ fn removed_file_is_written_again() {
 /// Every later release has to read these bytes. Never regenerate them: add a format version instead.
 #[test]
 fn format_1_is_frozen() {
-    const HEADER: &str = "@HEADER@";
-    const RECORDS: &str = "@RECORDS@";
+    const HEADER: &str = "\
+        52524c4f434b53000100000050b452dd8cec01864cdc63af2e10000000000000c310000000000000248aaed4";
+    const RECORDS: &str = "\
+        93389c0226000000010000000000000000000000000000000000000000000000000000000000000000010000\
+        00002742b2f48d00000001000000000000000500000000000000030000000000000006000000000000000300\
+        0001000101066c6f636b2d3101624d0101fb2823fb28230002076e696768746c7905076e696768746c790361\
+        6e6e03076e696768746c790401624d03616e6efd00000000000100001e0001fd000000000002000002018f01\
+        fbdc0504076e696768746c7903616e6efbe803";
     let (lock, user) = ("nightly".parse().unwrap(), "ann".parse().unwrap());
     let invocation = Invocation { user, due_ms: 1 << 40, within_ms: 30, force: false, retry: true };
     let run = Run {

@@ -90,7 +90,7 @@ fn closing_the_connection_withdraws_a_waiter() {
 
 #[test]
 fn grant_that_crosses_a_withdrawal_is_released() {
-    let (cluster, [leader, a, _]) = running();
+    let (mut cluster, [leader, a, _]) = running();
     let mut holder = tcp(&cluster, leader);
     let grant = holder.acquire("x", json!({ "ttl_seconds": 600 }));
     let mut waiter = tcp(&cluster, a);
@@ -98,9 +98,7 @@ fn grant_that_crosses_a_withdrawal_is_released() {
     wait_for_waiters(&cluster, leader, 1);
     // Without a majority the grant cannot be committed, so it is not delivered.
     let others: Vec<_> = (0..5).filter(|node| ![leader, a].contains(node)).collect();
-    let mut cluster = cluster;
-    let mut signal = |signal| others.iter().for_each(|&node| cluster.signal(node, signal));
-    signal(Signal::STOP);
+    others.iter().for_each(|&node| cluster.signal(node, Signal::STOP));
     holder.send_lock("x", json!({ "attempt": grant["attempt"], "ended": true }));
     let holder_is = |cluster: &Cluster, node: Value| {
         wait_for("the holder", || {

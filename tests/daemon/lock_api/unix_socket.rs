@@ -1,15 +1,15 @@
 //! The Unix socket: who the caller is, the guards, and many clients at once.
 
-use ringrift_proto::locks::{MAX_LOCKS, MAX_WAITERS};
+use ringrift_proto::locks::MAX_LOCKS;
 use rustix::process::{Resource, Rlimit, Uid, getrlimit, setrlimit};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
-use super::{Connection, TIMING, get, has_problem, running, tcp, wait_for_waiters};
-use crate::support::PATIENCE;
+use super::{Connection, TIMING, get, has_problem, running, tcp};
 use crate::support::cluster::{Cluster, PORT, on_loopback};
 use crate::support::harness::{lacks, needs_root};
+use crate::support::{PATIENCE, wait_for};
 
 fn address(cluster: &Cluster, node: usize) -> SocketAddr {
     let name = match cluster.address(node).octets() {
@@ -96,43 +96,47 @@ fn taken_name_is_only_a_warning() {
 }
 
 #[test]
-fn one_node_serves_clients_up_to_the_limits() {
-    const HOLDERS: usize = 1_024;
+fn one_node_serves_a_thousand_holders_and_waiters_up_to_the_lock_limit() {
+    const CLIENTS: usize = 1_024;
+    const OPEN_FILES: u64 = 8_192;
     let limit = getrlimit(Resource::Nofile);
-    if limit.maximum.is_some_and(|maximum| maximum < 16_384) {
-        lacks("a limit of 16,384 open files");
+    if setrlimit(Resource::Nofile, Rlimit { current: Some(OPEN_FILES), ..limit }).is_err() {
+        lacks("a limit of 8,192 open files");
     }
-    setrlimit(Resource::Nofile, Rlimit { current: Some(16_384), ..limit }).expect("a higher limit");
     let (cluster, [_, node, other]) = running();
     let address = address(&cluster, node);
-    let open = |count| -> Vec<_> {
-        cluster.net(node).within(|| (0..count).map(|_| connect(&address)).collect())
+    let name = |index: usize| format!("lock-{index:058}");
+    // Sends a request for each of the next locks, on a connection of its own.
+    let send_all = |first: usize, body: Value| -> Vec<_> {
+        let send = |index| {
+            let mut client = connect(&address);
+            client.send_lock(&name(index), body.clone());
+            client
+        };
+        cluster.net(node).within(|| (first..first + CLIENTS).map(send).collect())
     };
-    let mut holders = open(HOLDERS);
-    for round in 0..MAX_LOCKS / HOLDERS {
-        for (index, holder) in holders.iter_mut().enumerate() {
-            let body = json!({ "attempt": 1, "ttl_seconds": 600 });
-            holder.send_lock(&format!("lock-{:058}", round * HOLDERS + index), body);
-        }
-        holders.iter_mut().for_each(|holder| assert_eq!(holder.receive().1["state"], "yours"));
-    }
-    let expect_refusal = |lock: &str| {
-        let (status, refusal) = unix(&cluster, node).lock(lock, json!({ "wait_seconds": 60 }));
-        assert_eq!((status, &refusal["error_code"]), (409, &json!("TOO_MANY")), "{refusal}");
+    let expect_all = |clients: &mut Vec<Connection<UnixStream>>, state: &str| {
+        clients.iter_mut().for_each(|client| assert_eq!(client.receive().1["state"], state));
     };
-    expect_refusal("one-more");
-    let table = get(&cluster, other, "/locks");
-    assert_eq!(table["locks"].as_array().map(Vec::len), Some(MAX_LOCKS));
-
-    let first = format!("lock-{:058}", 0);
-    let mut waiters = open(MAX_WAITERS);
-    waiters.iter_mut().for_each(|waiter| waiter.send_lock(&first, json!({ "wait_seconds": 60 })));
-    wait_for_waiters(&cluster, other, MAX_WAITERS);
-    expect_refusal(&first);
+    let mut holders = send_all(0, json!({ "attempt": 1, "ttl_seconds": 600 }));
+    expect_all(&mut holders, "yours");
+    let mut waiters = send_all(0, json!({ "attempt": 2, "ttl_seconds": 600, "wait_seconds": 60 }));
+    wait_for("a waiter for each lock", || {
+        let table = get(&cluster, other, "/locks");
+        table["locks"].as_array()?.iter().all(|lock| lock["waiting"] != json!([])).then_some(())
+    });
     assert_eq!(
         cluster.ask(node, "POST", "/election/resume").map(|answer| answer.status),
         Some(200)
     );
-    drop(waiters);
-    wait_for_waiters(&cluster, other, 0);
+    expect_all(&mut send_all(0, json!({ "attempt": 1, "ended": true })), "free");
+    expect_all(&mut waiters, "yours");
+    drop((holders, waiters));
+
+    for first in (CLIENTS..MAX_LOCKS).step_by(CLIENTS) {
+        expect_all(&mut send_all(first, json!({ "ttl_seconds": 600 })), "yours");
+    }
+    let (status, refusal) = unix(&cluster, node).lock("one-more", json!({ "wait_seconds": 60 }));
+    assert_eq!((status, &refusal["error_code"]), (409, &json!("TOO_MANY")), "{refusal}");
+    assert_eq!(get(&cluster, other, "/locks")["locks"].as_array().map(Vec::len), Some(MAX_LOCKS));
 }
