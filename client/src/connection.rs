@@ -75,6 +75,10 @@ impl Connection {
         Ok(Self(sender))
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+
     /// Sends a GET and waits for the head of its answer. `host` is the `Host` header.
     pub(crate) async fn get(
         &mut self,

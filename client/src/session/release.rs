@@ -5,6 +5,7 @@ use tokio::time::timeout;
 
 use super::{LEADER_TIMEOUT, RETRY_INTERVAL, Session, Status, elapsed, pace};
 use crate::api::ExtendedLockRequest;
+use crate::connection::Connection;
 use crate::leadership::boot_clock;
 
 /// How long a release is worth retrying. The node keeps retransmitting it, and at worst the lock expires.
@@ -58,8 +59,10 @@ impl Session {
         if let Some(report) = report {
             report.add_to(&mut request);
             let is_legacy = self.grant.as_ref().is_some_and(|grant| grant.limited_by.is_some());
-            if is_legacy && report.outcome == Outcome::Finished {
-                is_recorded = self.report_in_renewal(report).await;
+            // A new connection may reach a node that has been rolled back, which would drop the outcome of a release.
+            let must_reconnect = self.connection.as_ref().is_none_or(Connection::is_closed);
+            if (is_legacy || must_reconnect) && report.outcome == Outcome::Finished {
+                is_recorded = self.report_in_renewal(report).await || !is_legacy;
             }
         }
         self.attempt.end();
