@@ -129,10 +129,10 @@ impl Sources {
         let variable = |name| {
             let assignments = text::lines(text).filter_map(|(_, line)| line.split_once('='));
             let (_, value) = assignments.filter(|(key, _)| key.trim() == name).last()?;
-            Some(bare(value)).filter(|value| !value.is_empty())
+            Some(unquote(value)).filter(|value| !value.is_empty())
         };
         Self {
-            value: variable(VARIABLE).map(str::to_owned),
+            value: variable(VARIABLE),
             file: variable(FILE_VARIABLE).map(PathBuf::from),
             home: None,
         }
@@ -158,6 +158,22 @@ fn find_in_environment_file(path: &Path) -> Result<Option<Token>, TokenError> {
     })
 }
 
+/// Removes quotes and backslash escapes as systemd does, so that a client sends what the node was given.
+fn unquote(value: &str) -> String {
+    let quote = value.trim_start().chars().next();
+    let is_escaped = |next: &char| match quote {
+        Some('\'') => false,
+        Some('"') => matches!(next, '"' | '\\' | '`' | '$'),
+        _ => true,
+    };
+    let mut chars = bare(value).chars().peekable();
+    let mut text = String::new();
+    while let Some(c) = chars.next() {
+        text.push(chars.next_if(|next| c == '\\' && is_escaped(next)).unwrap_or(c));
+    }
+    text
+}
+
 fn parse(origin: String, text: &str) -> Result<Token, TokenError> {
     Token::new(text).ok_or_else(|| TokenError {
         origin,
@@ -171,6 +187,12 @@ fn parse(origin: String, text: &str) -> Result<Token, TokenError> {
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn unescapes_like_systemd() {
+        let values = [r"a\\b", r"'a\b'", r#""a\b""#, r#""a\\b""#];
+        assert_eq!(values.map(unquote), [r"a\b"; 4]);
+    }
 
     #[test]
     fn reads_the_service_environment_file() {
