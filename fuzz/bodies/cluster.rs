@@ -326,7 +326,7 @@ impl Cluster {
                 Output::Persist { number, write } => {
                     match write {
                         Write::Record { record, store } => {
-                            (state.record, state.store) = (Some(record), store)
+                            (state.record, state.store) = (Some(record), store);
                         }
                         Write::Promise(promise) => state.promise = promise,
                     }

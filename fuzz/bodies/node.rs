@@ -574,7 +574,7 @@ impl Account {
                 Some(Output::Persist { number, write }) => self.on_persist(number, write),
                 Some(Output::Send { to, message }) => self.on_send(to, message),
                 Some(Output::StoreTable(_)) => {
-                    self.table_inputs.push_back(Input::TableStored { succeeded: true })
+                    self.table_inputs.push_back(Input::TableStored { succeeded: true });
                 }
                 Some(Output::Notify(event)) => self.on_event(event),
                 Some(Output::EndWork { by, .. }) => {

@@ -30,7 +30,7 @@ impl Node {
         };
         let server = node.clone();
         thread::spawn(move || {
-            listener.incoming().for_each(|stream| _ = server.serve(stream.unwrap()))
+            listener.incoming().for_each(|stream| _ = server.serve(stream.unwrap()));
         });
         node
     }

@@ -324,7 +324,7 @@ impl LockManager {
             Decision::Wait(_) if at.now < request.deadline() => self.enqueue(request),
             Decision::Wait(result) | Decision::Reply(result) => self.answer(&request, result),
             Decision::Commit(result) => {
-                self.after_commit(at, replica.version().index, request, result)
+                self.after_commit(at, replica.version().index, request, result);
             }
             Decision::Holder(token) => self.extend(at, replica, request, token),
         }

@@ -10,6 +10,7 @@ use ringrift_wire::{
     PreVoteReply, PreVoteResult, ReplicaHealth, TableSync, Verdict,
 };
 use std::borrow::Cow;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::status::LockTableStatus;
@@ -102,6 +103,13 @@ impl Locks {
                 manager.on_restart(member.id);
             }
             manager.set_reachable(member.id, member.health == membership::Health::Alive);
+        }
+    }
+
+    /// Notes that a 0.2.0 leader may issue grants that the table does not record.
+    fn on_legacy_leader(&mut self) {
+        if self.replica.health() == ReplicaHealth::Intact {
+            self.replica.set_health(ReplicaHealth::Stale);
         }
     }
 
@@ -226,7 +234,7 @@ impl Node {
                 leadership.replication.on_status(sender.id, sender.boot.nonce, *status);
             }
             (TableSync::Transfer(transfer), Some(leadership)) => {
-                leadership.replication.on_transfer(now, transfer, replica)
+                leadership.replication.on_transfer(now, transfer, replica);
             }
             (TableSync::Transfer(transfer), None) if transfer.term == own_term => {
                 *upstream = Some((sender.from, transfer.term));
@@ -280,9 +288,7 @@ impl Node {
             Message::Heartbeat(_) | Message::VoteRequest(_)
                 if capability == Some(Capability::InMemory) =>
             {
-                if self.locks.replica.health() == ReplicaHealth::Intact {
-                    self.locks.replica.set_health(ReplicaHealth::Stale);
-                }
+                self.locks.on_legacy_leader();
             }
             Message::Heartbeat(_) => self.locks.long_grants_at = now,
             Message::HeartbeatReply(reply) if reply.verdict == Verdict::Granted => {
@@ -301,8 +307,8 @@ impl Node {
 
     fn probe_release(&mut self, now: Instant, voter: NodeId) {
         self.locks.probed.retain(|_, at| now < *at + PROBE_INTERVAL);
-        if !self.locks.probed.contains_key(&voter) {
-            self.locks.probed.insert(voter, now);
+        if let Entry::Vacant(entry) = self.locks.probed.entry(voter) {
+            entry.insert(now);
             let probe = compat::probe(self.boot.nonce.wrapping_add(PROBE_NUMBER));
             self.send_to_member(voter, Message::LockClaim(probe));
         }
@@ -384,12 +390,12 @@ impl Node {
                     self.send_to_member(target.leader, Message::LockRequest(Box::new(request)));
                 }
                 (Action::SendLegacy(claim), Some(target)) => {
-                    self.send_to_member(target.leader, Message::LockClaim(claim))
+                    self.send_to_member(target.leader, Message::LockClaim(claim));
                 }
                 (Action::Probe, Some(target)) => self.probe_release(now, target.leader),
                 (Action::Send(_) | Action::SendLegacy(_) | Action::Probe, None) => {}
                 (Action::Reply { number, term, result }, _) => {
-                    self.reply(number, Reply::Lock { term, result })
+                    self.reply(number, Reply::Lock { term, result });
                 }
                 (Action::Unsupported { number, leader }, _) => {
                     self.reply(number, Reply::Refused(Refused::OldLeader { leader }));
