@@ -117,7 +117,7 @@ refusals! {
     CannotRescue = "STORE", "this node cannot write its vote store; nothing has changed";
 
     // Locks.
-    NoLeader = "NO_LEADER", "the cluster has no leader to grant locks";
+    NoLeader = "NO_LEADER", "this node knows of no leader: it is partitioned, or an election is under way";
     LeaderUnresponsive { leader: NodeId } =
         "NO_ANSWER", "the leader, {leader}, did not respond: it is unreachable, or a majority of the voters cannot write \
                       the lock table";
@@ -131,7 +131,7 @@ refusals! {
     NotWaiting { lock: LockName, by: NodeId, to: NodeId } =
         "NOT_WAITING", "{to} is not waiting for {lock}, which {by} holds";
     Unsettled { lock: LockName, seconds: u32 } =
-        "UNSETTLED", "an earlier leader may have run 0.2.0, which does not record its grants: whether {lock} is held \
+        "UNSETTLED", "an earlier leader may have left grants that are not recorded: whether {lock} is held \
                       will be known within {seconds} s";
     Quarantined { lock: LockName, minutes: u32 } =
         "QUARANTINED", "the lock table may have lost grants, so {lock} is not granted for another {minutes} min; if all \

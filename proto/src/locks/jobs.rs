@@ -172,6 +172,9 @@ impl JobTracker {
             let job = table.jobs().get(JobKey::of(lock, &invocation))?;
             return predates_history(job, candidate).then_some(LockResult::TooOld);
         };
+        if run.invocation.user != invocation.user {
+            return Some(LockResult::Done { run: Some(Box::new(*run)), repeated: false });
+        }
         let first = match run.node == node {
             true => run.attempt,
             false => *self.observe(run.token).skipped.entry(node).or_insert(attempt),

@@ -396,11 +396,14 @@ impl LockManager {
         let state = self.describe(at, replica.table(), request.lock);
         match request.op {
             LockOp::Acquire { ttl, job, .. } => self.acquire(at, replica, request, ttl, job, state),
-            LockOp::Watch { token, .. }
-                if token == replica.table().grant(request.lock).map_or(0, |grant| grant.token) =>
-            {
-                Decision::Wait(state)
-            }
+            LockOp::Watch { token, .. } => match state {
+                LockResult::Held { token: current, .. } if current != token => {
+                    Decision::Reply(state)
+                }
+                LockResult::Free if token != 0 => Decision::Reply(state),
+                // Also while the holder is unknown: it may be the same, and not have renewed yet.
+                _ => Decision::Wait(state),
+            },
             _ => Decision::Reply(state),
         }
     }
@@ -485,8 +488,9 @@ impl LockManager {
             is_short,
         };
         let index = replica.append(at.term, Change::Grant { lock: request.lock, grant });
-        self.leases.insert(request.lock, Lease::new(at.now, at.now + length, index, true));
-        self.deadline = self.deadline.min(at.now + length);
+        let expires = at.now + request.grant_length(length);
+        self.leases.insert(request.lock, Lease::new(at.now, expires, index, true));
+        self.deadline = self.deadline.min(expires);
     }
 
     #[expect(clippy::too_many_arguments, reason = "the fields of the operation")]
@@ -561,7 +565,8 @@ impl LockManager {
             // Every longer deadline has passed. The old record covers this answer too, so it need not wait.
             replica.append(at.term, Change::Grant { lock, grant: wanted });
         }
-        lease.expires = lease.expires.max(at.now + length);
+        let deadline = at.now + request.grant_length(length);
+        lease.expires = lease.expires.max(deadline);
         if lease.last_request.is_none_or(|id| !request.precedes(id)) {
             lease.last_request = Some(request.id);
         }
@@ -573,7 +578,7 @@ impl LockManager {
             |waiter: &Request| waiter.rank() < Some(LAST) && waiter.from.node != grant.node;
         let result = LockResult::Granted {
             token,
-            valid_ms: millis(under_drift(request.sent.until(at.now + length), self.drift_ppm)),
+            valid_ms: millis(under_drift(request.sent.until(deadline), self.drift_ppm)),
             ttl_ms: millis(length),
             yields: moves_to.is_some()
                 || (is_drained && self.waiters.acquirers(lock).any(can_take_over)),

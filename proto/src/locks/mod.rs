@@ -80,6 +80,10 @@ pub const MAX_TTL: Duration = Duration::from_secs(3_600);
 /// The grace period that the default TTL allows for, unless the client names another.
 pub const DEFAULT_GRACE: Duration = Duration::from_secs(2);
 
+/// The longest first deadline for a request that has waited. Its machine may have been lost meanwhile, and must not block
+/// the lock for a long TTL. The holder gets the full TTL with its next request.
+pub const UNCONFIRMED_TTL: Duration = Duration::from_secs(15);
+
 /// The longest that a request may wait at the leader.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);
 

@@ -254,6 +254,34 @@ fn waiter_on_an_unreachable_node_is_passed_over_until_it_returns() {
 }
 
 #[test]
+fn waiter_gets_a_long_ttl_only_once_it_has_confirmed_the_grant() {
+    let hour = Ttl::Fixed { ms: 3_600_000 };
+    let mut leader = Leader::new();
+    leader.ask("a", 1, acquire(hour, 0));
+    leader.ask("lost", 2, acquire(hour, 60_000));
+    leader.ask("c", 3, acquire(hour, 60_000));
+    leader.send("a", 1, release(None));
+    let (node, result) = leader.wait(UNCONFIRMED_TTL).remove(0);
+    assert!(
+        node == "c" && matches!(result, LockResult::Granted { valid_ms: 30_000, .. }),
+        "{result:?}"
+    );
+    leader.ask("c", 3, acquire(hour, 0));
+    leader.wait(SECOND * 3_599);
+    assert_eq!(leader.holder().as_deref(), Some("c"));
+}
+
+#[test]
+fn watcher_keeps_waiting_while_the_holder_is_unknown() {
+    let mut leader = Leader::new();
+    let flags = ringrift_wire::TableFlags { settling: true, ..Default::default() };
+    leader.replica.append(1, ringrift_wire::Change::Flags(flags));
+    leader.reelect();
+    assert_eq!(leader.ask("w", 0, LockOp::Watch { token: 7, wait_ms: 60_000 }), LockResult::Queued);
+    assert_eq!(leader.wait(SETTLING), [("w".to_owned(), LockResult::Free)]);
+}
+
+#[test]
 fn delayed_acquire_does_not_outlive_its_release() {
     let mut leader = Leader::new();
     leader.next_id = 10;

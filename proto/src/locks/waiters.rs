@@ -1,10 +1,11 @@
 //! The requests that wait at the leader, for a lock or for a change of its holder.
 
+use core::time::Duration;
 use ringrift_wire::{LockName, LockOp, LockRequest, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::io::Requester;
-use super::{MAX_WAIT, MAX_WAITERS, clock_ms, from_millis};
+use super::{MAX_WAIT, MAX_WAITERS, UNCONFIRMED_TTL, clock_ms, from_millis};
 use crate::latest::remember;
 use crate::time::Instant;
 
@@ -52,6 +53,11 @@ impl Request {
             }
             _ => self.sent,
         }
+    }
+
+    /// Returns how long a grant with this TTL lasts from the answer to this request.
+    pub(super) fn grant_length(&self, ttl: Duration) -> Duration {
+        if self.was_queued { ttl.min(UNCONFIRMED_TTL) } else { ttl }
     }
 
     /// The rank of a request to acquire; `None` for any other.

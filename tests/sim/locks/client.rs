@@ -4,6 +4,7 @@ use core::time::Duration;
 use ringrift_client::attempt::Attempt;
 use ringrift_proto::election::Reply;
 use ringrift_proto::locks::LockCommand;
+use ringrift_proto::locks::UNCONFIRMED_TTL;
 use ringrift_proto::node::Command;
 use ringrift_wire::{Invocation, LockName, LockOp, LockResult, Outcome, Report, Ttl};
 
@@ -148,6 +149,14 @@ impl Client {
             (_, Some(LockResult::Granted { token, valid_ms, ttl_ms, .. })) => {
                 let (now, length) =
                     (clock(world, self.host), Duration::from_millis(valid_ms.into()));
+                // Like the real clients, it asks again for the full TTL before it starts its work.
+                let is_unconfirmed = Duration::from_millis(ttl_ms.into())
+                    > UNCONFIRMED_TTL + Duration::from_secs(2)
+                    && request.sent_at + length <= now + UNCONFIRMED_TTL;
+                if is_unconfirmed && self.phase == Phase::Waiting {
+                    self.send_at = world.now;
+                    return;
+                }
                 let holds = self.attempt.grant(now, request.sent_at, token, length);
                 if holds && self.phase == Phase::Waiting {
                     self.phase =
