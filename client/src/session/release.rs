@@ -62,7 +62,8 @@ impl Session {
             // A new connection may reach a node that has been rolled back, which would drop the outcome of a release.
             let must_reconnect = self.connection.as_ref().is_none_or(Connection::is_closed);
             if (is_legacy || must_reconnect) && report.outcome == Outcome::Finished {
-                is_recorded = self.report_in_renewal(report).await || !is_legacy;
+                is_recorded =
+                    self.report_in_renewal(report, request.base.worked_seconds).await || !is_legacy;
             }
         }
         self.attempt.end();
@@ -90,11 +91,12 @@ impl Session {
     /// Reports a finished job the way 0.2.0 expects. Returns whether the leader received it.
     ///
     /// A 0.2.0 leader may mistake such a renewal for a live holder, so it is never sent after the lock has lapsed.
-    async fn report_in_renewal(&mut self, report: Report) -> bool {
+    async fn report_in_renewal(&mut self, report: Report, worked_seconds: Option<f64>) -> bool {
         loop {
             let sent_at = boot_clock();
             let mark_done = |request: &mut ExtendedLockRequest| {
                 request.base.done = true;
+                request.base.worked_seconds = worked_seconds;
                 report.add_to(request);
             };
             match self.renew(mark_done).await {

@@ -32,12 +32,16 @@ use self::supervision::Supervision;
 use super::descendants::{self, REAPER};
 use crate::system::json_lines::{LineReader, to_line};
 use crate::telemetry::log_queue::write_last;
+use ringrift_proto::time::in_words;
 
 /// The argument that makes a process named [`REAPER`] a watchdog.
 pub const ARGUMENT: &str = "--watchdog";
 
-/// How long the report of a finished job is retried. If it is lost, another machine runs the job again.
+/// How long a release is retried if it matters: without it, a finished job runs again, or a lock stays blocked for long.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A lock that expires within this time is not worth waiting for a node that is down.
+const EXPIRES_SOON: Duration = Duration::from_secs(20);
 
 /// How long to wait for `lock` to pass on the signals that it has received.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -166,7 +170,10 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     if has_survivors {
         return Ok(());
     }
-    if config.job.is_none() || report.outcome != Outcome::Finished {
+    let has_finished = config.job.is_some() && report.outcome == Outcome::Finished;
+    let deadline = session.held().map_or(Duration::ZERO, |grant| grant.deadline);
+    let remaining = || deadline.saturating_sub(supervision::now());
+    if !has_finished && remaining() <= EXPIRES_SOON {
         let _ = timeout(RELEASE_TIMEOUT, session.release(Some(report))).await;
         return Ok(());
     }
@@ -181,10 +188,15 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         result = timeout(REPORT_TIMEOUT, session.release(Some(report))) => result.unwrap_or(false),
         () = shutdown => false,
     };
-    if !is_recorded {
-        let name = &config.name;
+    let name = &config.name;
+    if !is_recorded && has_finished {
         warnings.print(format!(
             "job {name} finished, but the leader has not confirmed the report; another machine may run it again"
+        ));
+    } else if !is_recorded && !remaining().is_zero() {
+        warnings.print(format!(
+            "the leader has not confirmed the release of {name}; the lock may stay held for another {}",
+            in_words(remaining())
         ));
     }
     Ok(())

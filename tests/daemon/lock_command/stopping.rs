@@ -69,6 +69,29 @@ fn leftovers_get_the_grace_period() {
 }
 
 #[test]
+fn long_lock_is_released_after_its_node_has_restarted() {
+    let mut machine = Machine::new();
+    let lock = machine.hold("lock --ttl 1h x", &format!("trap \"exit 0\" USR1; {IDLE}"));
+    machine.cluster.kill(0);
+    kill(machine.command_pid(), Signal::USR1);
+    // Longer than an ordinary release is retried.
+    std::thread::sleep(ringrift_client::session::RELEASE_TIMEOUT + Duration::from_millis(500));
+    machine.cluster.start(0);
+    assert_eq!(finish(lock), (0, String::new(), String::new()));
+    assert_eq!(machine.run("$P lock -n x -- true").0, 0);
+}
+
+#[test]
+fn unconfirmed_release_of_a_long_lock_is_reported() {
+    let mut machine = Machine::new();
+    let lock = machine.hold("lock --ttl 1h x", IDLE);
+    machine.cluster.kill(0);
+    lock.signal(Signal::TERM);
+    let (status, _, stderr) = finish(lock);
+    assert!(status == 143 && stderr.contains("may stay held"), "{status}: {stderr}");
+}
+
+#[test]
 fn lost_lock_gives_the_grace_period_then_kills() {
     let mut machine = Machine::new();
     let lock =
