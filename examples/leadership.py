@@ -181,7 +181,9 @@ class _Connection(http.client.HTTPConnection):
             if body is None:
                 self.request("GET", path, headers=headers)
             else:
-                self.request("POST", path, json.dumps(body), headers)
+                # A node that refuses the headers replies and closes without reading the body.
+                with contextlib.suppress(BrokenPipeError):
+                    self.request("POST", path, json.dumps(body), headers)
             response = self.getresponse()
             content = json.loads(response.read())
             if not isinstance(content, dict):
