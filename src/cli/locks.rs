@@ -15,7 +15,7 @@ use super::exit::Failure;
 use super::get::parse;
 use super::operator::post;
 use super::target::{ShowArgs, TargetArgs};
-use super::terminal::{Paint, table, with_headings};
+use super::terminal::{Paint, Progress, table, with_headings};
 use super::text::{or_dash, seconds, wrapped};
 
 /// The arguments of `locks`.
@@ -35,11 +35,12 @@ pub struct LocksArgs {
 pub enum LockAction {
     /// Hand a lock over to a machine that is waiting for it
     ///
-    /// The holder's command gets SIGTERM, and SIGKILL after its --grace, or after 15 s if it has none.
+    /// The holder's command gets SIGTERM, and SIGKILL after its --grace, or after 15 s if it has none. A running `once`
+    /// job is not moved, and a holder whose machine is lost keeps the lock until its TTL expires.
     Move {
         /// The lock
         lock: LockName,
-        /// The machine that is to hold it
+        /// The node to move the lock to
         to: NodeId,
         /// The node to ask.
         #[command(flatten)]
@@ -62,6 +63,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Failure> {
     let request = LockRequest { move_to: Some(to.to_string()), ..LockRequest::default() };
     post(node, false, &format!("/locks/{lock}"), &request, |_: LockResponse| String::new())?;
+    let _progress = Progress::of(format!("waiting for the holder of {lock} to stop"));
     let (node, start, mut timeout) = (node.find()?, Instant::now(), MOVE_TIMEOUT);
     while start.elapsed() < timeout {
         let (_, table) = node.read::<ExtendedLocksResponse>("/locks")?;
@@ -77,7 +79,10 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
         }
         sleep(Duration::from_millis(100));
     }
-    Err(Failure::unavailable(format!("{to} does not hold {lock} yet: see `ringrift-p2p locks`")))
+    Err(Failure::unavailable(format!(
+        "{to} does not hold {lock} yet: the holder may be a `once` job, which is not moved, or unreachable, in which \
+         case the lock has to expire; see `ringrift-p2p locks`"
+    )))
 }
 
 fn end_quarantine(node: &TargetArgs) -> Result<String, Failure> {
@@ -101,7 +106,7 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
     let node = args.show.node.target().find()?;
     let (json, table) = node.read_or::<ExtendedLocksResponse>("/locks", |_, body| {
         let refused: ErrorResponse = parse(body).unwrap_or_default();
-        Failure::unavailable(format!("the locks are not known now: {}", refused.error))
+        Failure::unavailable(format!("the lock table is unavailable: {}", refused.error))
     })?;
     if args.show.json {
         return Ok(json);
@@ -142,11 +147,9 @@ pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
 
 /// Returns what keeps the leader from granting locks as requested.
 fn notes(table: &ExtendedLocksResponse) -> impl Iterator<Item = String> {
-    let settling = table.settling_seconds.map(seconds).map(|left| {
-        format!(
-            "No lock is granted for another {left}: an earlier leader may have run 0.2.0, which does not record its \
-             grants."
-        )
+    let settling = table.settling_seconds.filter(|_| table.quarantine_seconds.is_none());
+    let settling = settling.map(seconds).map(|left| {
+        format!("No lock is granted for another {left}, because an earlier leader may have left grants that are not recorded.")
     });
     let limited = table.limited_by.as_ref().map(|voter| {
         let long_grants = match table.long_grants_seconds.map(seconds) {

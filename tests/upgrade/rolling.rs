@@ -302,8 +302,9 @@ fn locks_wait_until_all_voters_know_them() {
     let name = NAMES[4];
     wait_for("a word about the old voter", || {
         let (code, said) = lock(&cluster);
-        (code == Some(75) && said.contains(&format!("{name} votes and is of an earlier release")))
-            .then_some(())
+        (code == Some(75)
+            && said.contains(&format!("{name} runs an earlier release without locks")))
+        .then_some(())
     });
     cluster.make_lead(4);
     let (code, said) = lock(&cluster);

@@ -28,7 +28,7 @@ pub struct BadLockName;
 impl fmt::Display for BadLockName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "the name of a lock is 1 to 63 letters, digits, '.', '_' and '-', and begins with a letter or digit",
+            "a lock name must be 1 to 63 letters, digits, '.', '_' or '-', and begin with a letter or digit",
         )
     }
 }

@@ -124,7 +124,7 @@ pub struct OnceArgs {
 /// A command and its lock.
 #[derive(Debug, Args)]
 pub struct JobArgs {
-    /// Name of the lock: up to 63 letters, digits, `.`, `_` and `-`
+    /// Name of the lock or job: up to 63 letters, digits, `.`, `_` and `-`, starting with a letter or digit
     #[arg(value_name = "NAME")]
     pub name: LockName,
     /// How long the lock outlives its last renewal, from 2s to 1h [default: 15s]

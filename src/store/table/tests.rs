@@ -1,3 +1,5 @@
+//! The lock table's file under crashes, damage and other releases.
+
 use super::*;
 use ringrift_proto::locks::Table;
 use ringrift_wire::{Grant, Invocation, JobKey, Outcome, Run, TableFlags, TableVersion, Ttl};

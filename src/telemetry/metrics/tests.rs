@@ -30,7 +30,10 @@ fn value(text: &str, series: &str) -> f64 {
 fn the_table_and_the_text_name_the_same_families() {
     for status in fixtures::all() {
         let text = text(&metrics(&status), &status, NOW);
-        for family in FAMILIES {
+        // Only the leader knows the jobs.
+        let is_exported =
+            |name: &str| status.is_leader(NOW) || !name.starts_with("ringrift_p2p_job_");
+        for family in FAMILIES.iter().filter(|family| is_exported(family.name)) {
             let (name, kind) = (family.name, format!("{:?}", family.kind).to_lowercase());
             assert!(text.contains(&format!("# HELP {name} {}\n", family.help)), "{name}");
             assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name}");
@@ -41,6 +44,7 @@ fn the_table_and_the_text_name_the_same_families() {
             .collect();
         let mut known: BTreeSet<&str> = FAMILIES.iter().map(|family| family.name).collect();
         assert_eq!(known.len(), FAMILIES.len(), "a family stands twice in the table");
+        known.retain(|name| is_exported(name));
         known.extend(crate::old_names::METRICS.map(|(before, _)| before));
         assert_eq!(shown, known);
     }
