@@ -487,18 +487,17 @@ impl Context {
         let record = self.safety.record();
         if record.drained || record.removed {
             Some(Ineligible::Drained)
-        } else if self
-            .params
-            .static_ranks
-            .get(&self.setup.id)
-            .is_some_and(|configured| configured.never_leads)
-        {
+        } else if self.never_leads() {
             Some(Ineligible::NeverLeads)
         } else if now < until {
             Some(Ineligible::WorkFailed { until })
         } else {
             None
         }
+    }
+
+    pub(super) fn never_leads(&self) -> bool {
+        self.params.static_ranks.get(&self.setup.id).is_some_and(|rank| rank.never_leads)
     }
 
     /// Returns how long a round trip proves reachability: two heartbeat intervals or two membership

@@ -46,6 +46,8 @@ pub(super) struct LeaderState {
     /// When a forced election last failed to find a ready successor.
     pub(super) no_target_at: Option<Instant>,
     pub(super) voter_changer: VoterChanger,
+    /// The voters that have not caught up with the lock table, or cannot write it.
+    pub(super) lagging: BTreeSet<NodeId>,
 }
 
 /// A pending or running re-election, needed because a voter's term exceeds the leader's.

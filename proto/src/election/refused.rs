@@ -8,7 +8,7 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{LockName, MAX_VOTERS, NodeId};
 
-use crate::locks::{MAX_JOBS, MAX_LOCKS, MAX_RUNS, MAX_WAITERS};
+use crate::locks::{MAX_JOBS, MAX_JOBS_PER_USER, MAX_LOCKS, MAX_RUNS, MAX_WAITERS};
 
 /// A duration, displayed to a tenth of a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +115,8 @@ refusals! {
     NotLost { id: NodeId } = "NOT_LOST", "{id} is responding, so it is not lost; nothing has changed";
     OthersUnresponsive { names: String } =
         "SILENT_NODE", "more nodes are unresponsive; if they are also lost, add {names}; nothing has changed";
+    WitnessCannotRescue { candidates: String } =
+        "WITNESS", "this node is a witness and never leads, so nothing has changed; run the rescue on {candidates}";
     CannotRescue = "STORE", "this node cannot write its vote store; nothing has changed";
 
     // Locks.
@@ -128,6 +130,14 @@ refusals! {
     LegacyVoter { voter: NodeId } =
         "OLD_VOTER", "the voter {voter} runs an earlier release without locks, and would lose them if it led: upgrade it";
     Held { lock: LockName, by: NodeId } = "HELD", "{by} holds {lock}";
+    JobRunning { lock: LockName, by: NodeId } =
+        "HELD", "the job {lock} is running on {by}; nothing has changed. Try again once it has finished";
+    HolderAlive { lock: LockName, by: NodeId } =
+        "HOLDER_ALIVE", "{by} holds {lock} and is still reachable; nothing has changed. Stop the holder there, or run \
+                         `ringrift-p2p locks move {lock} NODE`";
+    RecentlyRenewed { lock: LockName, by: NodeId, ago: Seconds } =
+        "HOLDER_ALIVE", "{by} may have renewed {lock} as recently as {ago} ago, so its holder may still be running; \
+                         nothing has changed. If {by} is powered off, try again in a few seconds";
     NotHeld { lock: LockName } = "NOT_HELD", "no machine holds {lock}";
     NotWaiting { lock: LockName, by: NodeId, to: NodeId } =
         "NOT_WAITING", "{to} is not waiting for {lock}, which {by} holds";
@@ -135,13 +145,16 @@ refusals! {
         "UNSETTLED", "an earlier leader may have left grants that are not recorded: whether {lock} is held \
                       will be known within {seconds} s";
     Quarantined { lock: LockName, minutes: u32 } =
-        "QUARANTINED", "the lock table may have lost grants, so {lock} is not granted for another {minutes} min; if all \
-                        earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`";
+        "QUARANTINED", "the lock table may have lost grants, so {lock} is not granted for another {minutes} min; \
+                        `ringrift-p2p locks` shows the cause. If all earlier lock holders have stopped, run \
+                        `ringrift-p2p locks end-quarantine`";
     TooOld { lock: LockName } =
         "TOO_OLD", "this invocation of {lock} is older than its last {MAX_RUNS} runs, so it may have run already";
     TooManyLocks = "TOO_MANY", "too many locks are held: the limit is {MAX_LOCKS}";
     TooManyWaiters = "TOO_MANY", "too many clients are waiting for locks: the limit is {MAX_WAITERS}";
-    TooManyJobs = "TOO_MANY", "too many jobs are running or within their window: the limit is {MAX_JOBS}";
+    TooManyJobs =
+        "TOO_MANY", "the job history has no room for a new name: it holds at most {MAX_JOBS} jobs, and \
+                     {MAX_JOBS_PER_USER} of any one user. Remove obsolete jobs with `ringrift-p2p jobs forget NAME`";
 
     TooBusy = "TIMEOUT", "too many commands are queued on this node";
 }

@@ -53,9 +53,9 @@ const FORWARD_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// For this long after a failed search, the leader rejects forwarded triggers without searching
 /// again. Such triggers are retries that were already in flight.
 const NO_TARGET_TTL: Duration = Duration::from_secs(1);
-/// How far the terms of the lost voters may be ahead of the last term known to a rescuing node. A
-/// term that begins after a reboot is that machine's Unix time, so this margin also lets the node's
-/// own clock lag by about twelve days.
+/// How far the terms of the lost voters may be ahead of both the clock of a rescuing node and the
+/// last term known to it. A term that begins after a reboot is that machine's Unix time, so this
+/// allows for a clock error of about twelve days.
 const RESCUE_TERM_MARGIN: u64 = 1 << 20;
 
 /// The election state machine of one node. A voter takes part in elections; an observer only tracks
@@ -392,6 +392,17 @@ impl Election {
         }
     }
 
+    /// Sets the voters that have not caught up with this leader's lock table, or cannot write it.
+    /// Does nothing on a non-leader.
+    pub fn set_lagging(&mut self, now: Instant, voters: BTreeSet<NodeId>) {
+        if let Role::Leader(leader) = &mut self.role
+            && leader.lagging != voters
+        {
+            leader.lagging = voters;
+            self.handle(now, Input::Timeout);
+        }
+    }
+
     /// Records that a majority of the other voters can reach the voter that has just been added.
     pub fn confirm_new_voter(&mut self, now: Instant) {
         if let Role::Leader(leader) = &mut self.role
@@ -549,6 +560,18 @@ impl Election {
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.cx.lease()
+    }
+
+    /// Returns the time allowed for a request to another voter and its reply.
+    #[must_use]
+    pub fn round_trip_budget(&self) -> Duration {
+        self.cx.peers.rtt_budget()
+    }
+
+    /// Returns whether this node is a witness: it is configured to vote, but never to lead.
+    #[must_use]
+    pub fn never_leads(&self) -> bool {
+        self.cx.never_leads()
     }
 
     /// Returns all voters with their priorities, best first.
@@ -1489,14 +1512,13 @@ impl Election {
     }
 
     /// Installs a voter set that supersedes all others, to recover from quorum loss. See
-    /// `node::rescue`.
-    pub(crate) fn force_voter_set(&mut self, now: Instant, voters: VoterSet) {
+    /// `node::rescue`. `min_term` is the highest term that the caller knows to have been used.
+    pub(crate) fn force_voter_set(&mut self, now: Instant, voters: VoterSet, min_term: u64) {
         // Terms start at the Unix time and rise more slowly than it, so the current time exceeds
-        // them all. If a higher term is known, some clock was wrong and the time cannot be trusted.
-        let (unix_now, term) = (self.cx.unix_now(now), self.cx.term());
-        let above_term =
-            if term < unix_now { unix_now } else { term.saturating_add(RESCUE_TERM_MARGIN) };
-        self.cx.safety.force_voter_set(above_term, voters);
+        // them all unless some clock was wrong. That may have been the clock of a lost voter, while
+        // this node was down, so the margin is needed even if every known term is plausible.
+        let highest = self.cx.unix_now(now).max(self.cx.term()).max(min_term);
+        self.cx.safety.force_voter_set(highest.saturating_add(RESCUE_TERM_MARGIN), voters);
         self.cx.journal.skip_to_term(self.cx.safety.record().term);
         self.tick(now);
     }

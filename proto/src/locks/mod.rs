@@ -109,6 +109,8 @@ pub const MAX_WAITERS: usize = 4_096;
 
 /// The maximum number of jobs whose history is kept.
 pub const MAX_JOBS: usize = 1_024;
+/// The maximum number of jobs in the history of any one user, including root.
+pub const MAX_JOBS_PER_USER: usize = 768;
 
 /// The number of runs that are kept for each job.
 pub const MAX_RUNS: usize = 10;
