@@ -33,7 +33,7 @@
 //! terms, where 0 means unbounded.
 //!
 //! These models have a fixed voter set. [`change`] covers voter changes and lost disks, and
-//! [`locks`] and [`replication`] cover named locks.
+//! [`locks`], [`replication`] and [`recovery`] cover named locks.
 
 #![cfg(test)]
 
@@ -44,6 +44,7 @@ mod local;
 mod locks;
 mod mutations;
 mod packet;
+mod recovery;
 mod replication;
 mod search;
 mod seen;

@@ -51,6 +51,13 @@ impl<S: System> Search<'_, S> {
         }
     }
 
+    /// Asserts that the invariants hold in every history of a system with finitely many states.
+    pub fn assert_safe_at_any_depth(&self) {
+        if let Err((violation, steps)) = self.exhaust(usize::MAX) {
+            panic!("{}: {violation} after {steps:?}", self.name);
+        }
+    }
+
     /// Asserts that the invariants hold along random histories, which are far longer than
     /// exhaustive search can reach.
     pub fn assert_safe_on_walks(&self) {
@@ -91,20 +98,22 @@ impl<S: System> Search<'_, S> {
         let started_at = std::time::Instant::now();
         let mut seen = Seen::default();
         let mut frontier = vec![(self.start()?, Vec::new())];
-        for remaining in (0..depth).rev() {
+        let mut reached = 0;
+        while reached < depth && !frontier.is_empty() {
+            reached += 1;
             for (state, path) in core::mem::take(&mut frontier) {
                 for step in self.system.steps(&state) {
                     let mut next = state.clone();
                     let path = || [&path[..], &[step]].concat();
                     self.system.apply(&mut next, step).map_err(|violation| (violation, path()))?;
-                    if seen.insert(fingerprint(&next)) && remaining > 0 {
+                    if seen.insert(fingerprint(&next)) && reached < depth {
                         frontier.push((next, path()));
                     }
                 }
             }
         }
         println!(
-            "{}: {} states to depth {depth}, {:?}",
+            "{}: {} states to depth {reached}, {:?}",
             self.name,
             seen.len(),
             started_at.elapsed()
