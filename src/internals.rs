@@ -17,10 +17,9 @@ pub mod config {
 }
 
 pub mod http {
-    pub use crate::http::{
-        Handle, Limits, NodeInfo, ReloadRequest, Request, Shared, feed, problem_codes, routes,
-        spawn,
-    };
+    pub use crate::diagnosis::problem_codes;
+    pub use crate::http::{Handle, Limits, ReloadRequest, Request, Shared, feed, routes, spawn};
+    pub use crate::state::NodeInfo;
 }
 
 pub mod net {

@@ -15,6 +15,8 @@
 //! | `store` | the vote store and the lock table on disk |
 //! | `peer` | authenticated, encrypted TCP connections between nodes |
 //! | `net` | gossip transport, encryption and address resolution |
+//! | `state` | the state that the threads of the process share |
+//! | `diagnosis` | the problems that `status`, the web page and the metrics report |
 //! | `http` | the HTTP API and the web page |
 //! | `work` | hooks, `exec` and lock commands, and the supervisor that stops them |
 //! | `forward` | local ports that proxy to the leader |
@@ -26,6 +28,7 @@
 mod cli;
 mod compat;
 mod config;
+mod diagnosis;
 mod driver;
 mod forward;
 mod http;
@@ -33,6 +36,7 @@ mod http;
 pub mod internals;
 mod net;
 mod peer;
+mod state;
 mod store;
 mod system;
 mod telemetry;

@@ -23,6 +23,8 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["system"],
     &["peer", "store"],
     &["net"],
+    &["state"],
+    &["diagnosis"],
     &["http"],
     &["forward", "shadow", "work"],
     &["driver"],

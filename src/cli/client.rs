@@ -17,7 +17,8 @@ use super::terminal::Progress;
 use super::text::sanitize_json;
 use crate::config::scalar::node_url;
 use crate::config::token::{self, READ_VARIABLE, Token};
-use crate::http::{READ_RESTRICTED, start_command};
+use crate::diagnosis::start_command;
+use crate::http::READ_RESTRICTED;
 use crate::peer::client::exchange;
 use crate::peer::dial::Proxy;
 

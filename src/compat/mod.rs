@@ -11,6 +11,7 @@
 //! | [`telemetry`] | exports legacy metrics and labels |
 //! | [`store`] | decodes the vote store of the first 0.1.0 release |
 //! | [`peer`] | tracks which processes cannot encrypt their connections |
+//! | [`state`] | the latest comparison with the orchestrator |
 //! | [`http`] | legacy routes and JSON fields |
 //! | [`shadow`] | compares this node with a running orchestrator |
 //! | [`cli`] | legacy command lines, and `run --shadow` |
@@ -24,5 +25,6 @@ pub mod http;
 pub mod names;
 pub mod peer;
 pub mod shadow;
+pub mod state;
 pub mod store;
 pub mod telemetry;

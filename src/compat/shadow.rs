@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::http::shadow::{Shadow, ShadowField};
+use super::state::{Shadow, ShadowField};
 use crate::peer::endpoint::Endpoint;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::metrics::SHADOW_FIELDS;

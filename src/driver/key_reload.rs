@@ -11,10 +11,11 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::config::{self, Config, GossipConfig};
-use crate::http::{NodeInfo, ReloadRequest};
+use crate::http::ReloadRequest;
 use crate::net::encryption::PlaintextPolicy;
 use crate::net::encryption::keyring::{Keyring, KeyringError};
 use crate::peer::Peers;
+use crate::state::NodeInfo;
 
 /// Reads the key ring that the configuration names, if any.
 ///

@@ -43,9 +43,10 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use tracing::{debug, warn};
 
 use crate::config::{Forward, Service};
-use crate::http::{ForwardLimit, Shared};
+use crate::http::Shared;
 use crate::net::ports::{self, BindError};
 use crate::peer::Incoming;
+use crate::state::ForwardLimit;
 use ringrift_proto::node::status::{Health, MemberStatus};
 use ringrift_proto::time::Instant;
 

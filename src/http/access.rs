@@ -24,12 +24,12 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::guard::is_proxied;
-use super::node_info::NodeInfo;
 use super::peer::{ANONYMOUS, Peer, Privilege};
 use super::response::HttpResponse;
 use super::shared::Shared;
 use crate::config::Readers;
 use crate::config::token::{READ_VARIABLE, Token, VARIABLE};
+use crate::state::NodeInfo;
 
 /// The error code of a read that `http.readers` does not allow.
 pub const READ_RESTRICTED: &str = "READ_RESTRICTED";

@@ -5,23 +5,15 @@ use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::host_metrics::HostUsage;
-use super::node_info::NodeInfo;
 use super::shared::Shared;
 use crate::config::Address;
+use crate::state::{HostUsage, Snapshot};
 use crate::telemetry::View;
 use ringrift_proto::node::status::VoterStatus;
 use ringrift_proto::time::Instant;
 
-/// A snapshot from which one response is built.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RequestContext<'a> {
-    pub(crate) view: View<'a>,
-    /// The wall-clock time, used only for display.
-    pub(crate) wall: SystemTime,
-    pub(crate) info: &'a NodeInfo,
-    pub(crate) usage: HostUsage,
-}
+/// The snapshot from which one response is built.
+pub(crate) type RequestContext<'a> = Snapshot<'a>;
 
 impl Shared {
     /// Calls `build` with the current context, leaving the host's resource usage empty.
@@ -53,14 +45,6 @@ impl<'a> RequestContext<'a> {
         let configured = config.voters.iter().filter_map(move |&id| view.voter(id));
         let others = view.status.voters.iter().filter(|voter| !config.voters.contains(&voter.id));
         configured.chain(others)
-    }
-
-    /// Returns a node's gossip address, or `None` until its host name is resolved.
-    pub(crate) fn gossip_address(&self, id: NodeId) -> Option<SocketAddr> {
-        if id == self.view.status.node {
-            return Some(self.info.address);
-        }
-        self.view.status.member(id).and_then(|member| member.address)
     }
 
     /// Returns the IP address of a voter that has moved away from its configured address and

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::context::RequestContext;
-use super::host_metrics::HostUsage;
-use super::node_info::NodeInfo;
+use crate::state::{HostUsage, NodeInfo};
 use crate::telemetry::View;
 use crate::telemetry::fixtures::{NOW, config};
 use ringrift_proto::node::Status;

@@ -28,8 +28,8 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 
-use super::node_info::NodeInfo;
 use super::response::HttpResponse;
+use crate::state::NodeInfo;
 
 /// Headers that a proxy adds.
 const PROXY_HEADERS: [&str; 5] =

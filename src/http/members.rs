@@ -7,9 +7,7 @@ use ringrift_client::api::{
 };
 
 use super::context::{RequestContext, millis, name, names};
-use crate::telemetry::events;
-use ringrift_proto::membership::Event as MemberEvent;
-use ringrift_proto::node::Event;
+use crate::diagnosis::members::{address_refused, conflict};
 use ringrift_proto::node::status::{Health, LinkQuality, MemberStatus, ReachabilityRow};
 
 /// Builds the response. This node is listed first.
@@ -87,21 +85,6 @@ fn suspicion(context: &RequestContext<'_>, member: &MemberStatus) -> Option<Susp
     });
     let Accusation { by, since_seconds } = accusers.next()?;
     Some(SuspicionInfo { by, since_seconds, confirmed_by: accusers.collect() })
-}
-
-/// Describes a second live process that uses the member's name, in the words of the corresponding
-/// event.
-pub(super) fn conflict(member: &MemberStatus) -> Option<String> {
-    let second = member.duplicate?;
-    let (member, address) = (member.id, member.address.unwrap_or(second));
-    Some(events::sentence(&Event::Member(MemberEvent::NameInConflict { member, address, second })))
-}
-
-/// Describes an advertised address that this node rejected, in the words of the corresponding
-/// event.
-pub(super) fn address_refused(member: &MemberStatus) -> Option<String> {
-    let ((address, why), member) = (member.unroutable_address?, member.id);
-    Some(events::sentence(&Event::Member(MemberEvent::AddressRefused { member, address, why })))
 }
 
 fn reachability(context: &RequestContext<'_>, row: &ReachabilityRow) -> VoterReachability {

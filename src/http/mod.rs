@@ -36,9 +36,9 @@
 //! |---|---|
 //! | threads and listeners | `server`, `accept` |
 //! | dispatch and routing | `dispatch`, `forwarded`, `route` |
-//! | handlers | `status`, `nodes`, `work`, `election`, `members`, `voters`, `probes`, `discovery`, `page`, `problems`, `advice`, `operator`, `locks`, `admission`, `leader_wait`, `events` |
-//! | server state | `state`, `client`, `access`, `guard`, `context`, `connections`, `event_log`, `reader_quota`, `join_conflicts`, `join_limiter`, `host_metrics` |
-//! | shared with the driver | `shared`, `node_info`, `known_locks`, `feed`, `limits` |
+//! | handlers | `status`, `nodes`, `work`, `election`, `members`, `voters`, `probes`, `discovery`, `page`, `operator`, `locks`, `admission`, `leader_wait`, `events` |
+//! | server state | `state`, `client`, `access`, `guard`, `context`, `connections`, `event_log`, `reader_quota`, `join_conflicts`, `join_limiter` |
+//! | shared with the driver | `shared`, `known_locks`, `feed`, `limits` |
 //! | basic types | `socket`, `peer`, `response` |
 //!
 //! Invariants:
@@ -54,7 +54,6 @@
 mod accept;
 mod access;
 mod admission;
-mod advice;
 mod client;
 mod connections;
 pub(crate) mod context;
@@ -68,7 +67,6 @@ mod feed;
 pub(crate) mod fixtures;
 mod forwarded;
 mod guard;
-mod host_metrics;
 mod join_conflicts;
 mod join_limiter;
 mod known_locks;
@@ -76,13 +74,11 @@ mod leader_wait;
 mod limits;
 mod locks;
 mod members;
-mod node_info;
 mod nodes;
 mod operator;
 mod page;
 mod peer;
 mod probes;
-mod problems;
 mod reader_quota;
 pub(crate) mod response;
 mod route;
@@ -95,11 +91,8 @@ mod voters;
 mod work;
 
 pub use access::{NOT_ADMIN, READ_RESTRICTED, UNIDENTIFIED};
-pub use advice::{DEMO_VARIABLE, start_command};
 pub use feed::{Feed, feed};
 pub use limits::{Limits, MAX_CONNECTIONS, MAX_UNIX_CONNECTIONS};
-pub use node_info::{ForwardLimit, NodeInfo, UnreadablePeers, plaintext_warning};
-pub use problems::problem_codes;
 pub use route::routes;
 pub use server::{Handle, spawn};
 pub use shared::{LocalhostCheck, LockCall, ReloadRequest, Request, Shared};

@@ -6,8 +6,8 @@ use ringrift_client::api::{
 use ringrift_wire::NodeId;
 
 use super::context::{RequestContext, millis, name, names};
-use super::members::{address_refused, conflict};
 use crate::compat::http::orchestrator;
+use crate::diagnosis::members::{address_refused, conflict};
 use ringrift_proto::node::status::{MemberStatus, VoterStatus};
 
 /// Builds the `self` object.

@@ -10,11 +10,12 @@ use super::access::Access::{self, Admin, Local, Public, Read};
 use super::access::Caller;
 use super::context::RequestContext;
 use super::guard::{self, ConnAddrs};
-use super::node_info::NodeInfo;
 use super::response::HttpResponse;
-use super::{discovery, election, members, operator, page, probes, problems, status, voters};
+use super::{discovery, election, members, operator, page, probes, status, voters};
 use crate::compat::http::{fields, orchestrator};
+use crate::diagnosis;
 use crate::peer::{COMMAND_PATH, invitation};
+use crate::state::NodeInfo;
 use crate::telemetry::{Metrics, metrics};
 use ringrift_proto::node::Command;
 
@@ -274,7 +275,7 @@ fn status_page(request: &PageRequest<'_>) -> HttpResponse {
 
 fn render_metrics(request: &PageRequest<'_>) -> HttpResponse {
     let context = request.context;
-    let text = request.metrics.render(&context.view, &problems::codes(context));
+    let text = request.metrics.render(&context.view, &diagnosis::codes(context));
     HttpResponse::text(StatusCode::OK, metrics::CONTENT_TYPE, text)
 }
 

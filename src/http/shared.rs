@@ -12,9 +12,9 @@ use std::time::SystemTime;
 use tokio::sync::{mpsc, oneshot};
 
 use super::known_locks::KnownLocks;
-use super::node_info::NodeInfo;
 use crate::peer::sealed_json::Random;
 use crate::peer::{Incoming, Peers};
+use crate::state::NodeInfo;
 use crate::telemetry::Metrics;
 
 /// A command for the node, with the channel for its reply.

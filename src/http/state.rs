@@ -18,13 +18,13 @@ use super::connections::Connections;
 use super::context::RequestContext;
 use super::events::Hub;
 use super::feed::EventReceiver;
-use super::host_metrics::HostMetrics;
 use super::join_conflicts::Reservations;
 use super::join_limiter::JoinLimiter;
 use super::limits::{Limits, MAX_BODY};
 use super::operator;
 use super::response::HttpResponse;
 use super::shared::Shared;
+use crate::state::HostMetrics;
 
 /// The state that all request handlers share.
 #[derive(Debug)]

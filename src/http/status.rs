@@ -10,8 +10,9 @@ use serde_json::{Map, Value};
 
 use super::context::{RequestContext, name, names, seconds};
 use super::response::HttpResponse;
-use super::{locks, nodes, problems, work};
+use super::{locks, nodes, work};
 use crate::compat::http::fields::{self, LegacyStatusFields};
+use crate::diagnosis;
 use ringrift_proto::election::auto_lease::LeaseCause;
 use ringrift_proto::election::names_hash;
 use ringrift_proto::node::status::{Health, PastElection};
@@ -164,7 +165,7 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
             .shadow
             .as_ref()
             .map(|shadow| shadow.load().to_api(|at| context.seconds_since(at))),
-        problems: problems::problems(context),
+        problems: diagnosis::problems(context),
         locks: locks::held_locks(context),
         old: OldStatusFields::default(),
     }

@@ -64,6 +64,7 @@ use crate::net::encryption::{Encryption, PlaintextPolicy, is_from_legacy_release
 use crate::net::peer_names::PeerNames;
 pub use crate::net::transport::DatagramSink;
 use crate::net::udp::{ErrorClass, classify};
+use crate::state::NodeInfo;
 use crate::store::disk_probe::DiskProbeResult;
 use crate::store::removals;
 use crate::store::worker::{WriteRequest, WriteResult};
@@ -117,7 +118,7 @@ pub struct Handles {
     pub status: Arc<ArcSwap<Status>>,
     pub metrics: Arc<Metrics>,
     /// Other information about this node for the HTTP API.
-    pub info: Arc<http::NodeInfo>,
+    pub info: Arc<NodeInfo>,
     /// The queue of the storage thread.
     pub storage: SyncSender<WriteRequest>,
     /// The queue of the thread that writes the lock table.

@@ -9,7 +9,7 @@ use core::time::Duration;
 use ringrift_wire::{DecodeError, Kind};
 use std::sync::Arc;
 
-use crate::http::{NodeInfo, UnreadablePeers};
+use crate::state::{NodeInfo, UnreadablePeers};
 use ringrift_proto::time::Instant;
 
 /// The minimum interval between updates.

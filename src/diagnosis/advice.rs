@@ -3,13 +3,13 @@
 use ringrift_wire::NodeId;
 use std::path::Path;
 
-use super::context::{RequestContext, names};
 use crate::config::SEARCH_PATHS;
+use crate::state::Snapshot;
 use ringrift_proto::node::format_list;
 
 /// Returns how to run `command` against `node`. Nodes forward commands only if they share a gossip
 /// key or an admin token.
-pub(super) fn command(context: &RequestContext<'_>, node: NodeId, command: &str) -> String {
+pub(super) fn command(context: &Snapshot<'_>, node: NodeId, command: &str) -> String {
     if node == context.view.status.node {
         format!("`ringrift-p2p {command}`")
     } else if context.info.token.is_none() && context.info.keys.load().keys.is_empty() {
@@ -20,15 +20,16 @@ pub(super) fn command(context: &RequestContext<'_>, node: NodeId, command: &str)
 }
 
 /// Returns the command that recovers from permanent quorum loss, if there is no quorum.
-pub(super) fn rescue(context: &RequestContext<'_>) -> Option<String> {
+pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     let (run_on, lost) = context.view.rescue()?;
     let prefix =
         if run_on == context.view.status.node { String::new() } else { format!("On {run_on}: ") };
-    Some(format!("{prefix}`ringrift-p2p voters rescue --lost {}`", names(lost).join(",")))
+    let lost: Vec<&str> = lost.iter().map(NodeId::as_str).collect();
+    Some(format!("{prefix}`ringrift-p2p voters rescue --lost {}`", lost.join(",")))
 }
 
 /// Capitalizes `text`, unless it starts with a node name or a configuration key.
-pub(super) fn sentence(context: &RequestContext<'_>, text: &str) -> String {
+pub(super) fn sentence(context: &Snapshot<'_>, text: &str) -> String {
     let first_word = text.split(' ').next().unwrap_or_default();
     let is_word = first_word.bytes().all(|byte| byte.is_ascii_lowercase());
     let hosts = &context.info.config.hosts;
@@ -44,7 +45,7 @@ pub(super) fn sentence(context: &RequestContext<'_>, text: &str) -> String {
 pub const DEMO_VARIABLE: &str = "RINGRIFT_IN_CLUSTER_COMMAND";
 
 /// Returns the remedy for unreachable nodes.
-pub(super) fn unreachable_remedy(context: &RequestContext<'_>, ids: &[NodeId]) -> String {
+pub(super) fn unreachable_remedy(context: &Snapshot<'_>, ids: &[NodeId]) -> String {
     if std::env::var_os(DEMO_VARIABLE).is_some() {
         let commands: Vec<String> = ids.iter().map(|id| format!("`restart {id}`")).collect();
         return format!("Type {} at the `ringrift-p2p cluster` prompt", commands.join(" and "));

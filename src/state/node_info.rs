@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::compat::http::shadow::Shadow;
+use crate::compat::state::Shadow;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
 use crate::telemetry::tailscale::TailscaleHealth;
@@ -89,13 +89,13 @@ pub fn plaintext_warning(keys: &GossipKeys) -> Option<String> {
 
 impl NodeInfo {
     /// Returns the configured IP address or host name of a node.
-    pub(super) fn host(&self, id: NodeId) -> Option<String> {
+    pub(crate) fn host(&self, id: NodeId) -> Option<String> {
         self.config.hosts.get(&id).map(|host| host.address.to_string())
     }
 
     /// Returns a node's HTTP port. For an unconfigured node this is its gossip port, since the two
     /// are equal by default.
-    pub(super) fn http_port_of(&self, id: NodeId, gossip_address: SocketAddr) -> u16 {
+    pub(crate) fn http_port_of(&self, id: NodeId, gossip_address: SocketAddr) -> u16 {
         if id == self.node {
             return self.http_port;
         }
@@ -103,26 +103,26 @@ impl NodeInfo {
     }
 
     /// Returns the address of a node's HTTP server as `host:port`.
-    pub(super) fn http_address(&self, id: NodeId, gossip_address: SocketAddr) -> String {
+    pub(crate) fn http_address(&self, id: NodeId, gossip_address: SocketAddr) -> String {
         let port = self.http_port_of(id, gossip_address);
         let configured = self.config.hosts.get(&id).map(|host| host.address.with_port(port));
         configured.unwrap_or_else(|| SocketAddr::new(gossip_address.ip(), port).to_string())
     }
 
     /// Returns whether `address` is this node's advertised or configured address.
-    pub(super) fn is_own_address(&self, address: IpAddr) -> bool {
+    pub(crate) fn is_own_address(&self, address: IpAddr) -> bool {
         let configured = self.config.hosts.get(&self.node).map(|host| &host.address);
         address == self.address.ip().to_canonical()
             || matches!(configured, Some(Address::Ip(own)) if own.to_canonical() == address)
     }
 
     /// Returns whether `name` is this node's name or its configured host name.
-    pub(super) fn is_own_name(&self, name: &str) -> bool {
+    pub(crate) fn is_own_name(&self, name: &str) -> bool {
         self.is_name_of(self.node, name)
     }
 
     /// Returns whether `name` is the node name or host name of any configured node.
-    pub(super) fn is_configured_name(&self, name: &str) -> bool {
+    pub(crate) fn is_configured_name(&self, name: &str) -> bool {
         self.is_own_name(name) || self.config.hosts.keys().any(|&id| self.is_name_of(id, name))
     }
 

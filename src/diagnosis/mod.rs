@@ -10,6 +10,8 @@
 //! 2. Each fault yields one entry, and the most severe comes first.
 //! 3. Messages name actual nodes, and every command in them can be copied as is.
 
+pub(crate) mod advice;
+pub(crate) mod members;
 mod settings;
 mod tailscale;
 mod unreadable;
@@ -19,11 +21,11 @@ use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::advice::{command, is_service, rescue, sentence, unreachable_remedy};
-use super::context::{RequestContext, names};
-use super::members;
-use super::node_info::plaintext_warning;
+pub use advice::{DEMO_VARIABLE, start_command};
+
+use self::advice::{command, is_service, rescue, sentence, unreachable_remedy};
 use crate::config::FileState;
+use crate::state::{Snapshot, plaintext_warning};
 use crate::telemetry::work::HEALTH_PENDING;
 use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
 use ringrift_proto::node::{describe_unresponsive, format_list};
@@ -122,7 +124,7 @@ const DISK_FULL_PERCENT: f64 = 98.0;
 const PERSISTENCE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Returns every code and whether it is active, for the metrics.
-pub(super) fn codes(context: &RequestContext<'_>) -> Vec<(&'static str, bool)> {
+pub(crate) fn codes(context: &Snapshot<'_>) -> Vec<(&'static str, bool)> {
     let active = problems(context);
     problem_codes()
         .map(|(code, _)| (code, active.iter().any(|problem| problem.code == code)))
@@ -132,12 +134,12 @@ pub(super) fn codes(context: &RequestContext<'_>) -> Vec<(&'static str, bool)> {
 /// Collects the problems found in one status. Each `check_*` method adds an entry if its condition
 /// holds.
 struct Problems<'a> {
-    context: &'a RequestContext<'a>,
+    context: &'a Snapshot<'a>,
     entries: Vec<(Severity, Problem)>,
 }
 
 /// Returns the current problems, most severe first.
-pub(super) fn problems(context: &RequestContext<'_>) -> Vec<Problem> {
+pub(crate) fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
     let mut problems = Problems { context, entries: Vec::new() };
     problems.check_leadership();
     problems.check_tailscale();
@@ -207,8 +209,8 @@ impl Problems<'_> {
         let is_persistent = last_change_at
             .is_none_or(|changed_at| view.now.since(changed_at) >= PERSISTENCE_THRESHOLD);
         if reported_leaders.len() > 1 && is_persistent {
-            let text =
-                format!("Voters report different leaders: {}", names(reported_leaders).join(", "));
+            let leaders: Vec<&str> = reported_leaders.iter().map(NodeId::as_str).collect();
+            let text = format!("Voters report different leaders: {}", leaders.join(", "));
             self.add(Kind::LeadersDiffer, text, None);
         }
         self.check_legacy_leaders();
@@ -611,7 +613,7 @@ impl Problems<'_> {
     }
 
     fn check_locks(&mut self) {
-        let RequestContext { view, info, .. } = *self.context;
+        let Snapshot { view, info, .. } = *self.context;
         if let Some(error) = info.lock_table_error.load().as_deref() {
             let text = format!(
                 "This node cannot write the lock table: {error}. Locks are granted only while a majority of the \

@@ -29,7 +29,7 @@ pub(crate) struct HostUsage {
 
 /// A handle to the sampling thread. Dropping it stops the thread.
 #[derive(Debug)]
-pub(super) struct HostMetrics {
+pub(crate) struct HostMetrics {
     latest: Arc<ArcSwap<HostUsage>>,
     _stop: Sender<()>,
 }
@@ -39,7 +39,7 @@ impl HostMetrics {
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub(super) fn watch(info: Arc<NodeInfo>) -> io::Result<Self> {
+    pub(crate) fn watch(info: Arc<NodeInfo>) -> io::Result<Self> {
         let mut file = FileWatch::new(Arc::clone(&info.config));
         let latest = Arc::new(ArcSwap::from_pointee(HostUsage::default()));
         let (stop, stopped) = channel();
@@ -70,7 +70,7 @@ impl HostMetrics {
         Ok(Self { latest, _stop: stop })
     }
 
-    pub(super) fn usage(&self) -> HostUsage {
+    pub(crate) fn usage(&self) -> HostUsage {
         **self.latest.load()
     }
 }

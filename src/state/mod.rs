@@ -1,0 +1,12 @@
+//! The state that the threads of the process share, apart from the protocol's own status.
+//!
+//! The driver and its tasks publish to [`NodeInfo`]. Readers combine it with the protocol's status
+//! in a [`Snapshot`], and never wait for a writer.
+
+mod host_metrics;
+mod node_info;
+mod snapshot;
+
+pub(crate) use host_metrics::{HostMetrics, HostUsage};
+pub use node_info::{ForwardLimit, NodeInfo, UnreadablePeers, plaintext_warning};
+pub(crate) use snapshot::Snapshot;

@@ -1,0 +1,28 @@
+//! The state of the node at one instant.
+
+use core::net::SocketAddr;
+use ringrift_wire::NodeId;
+use std::time::SystemTime;
+
+use super::{HostUsage, NodeInfo};
+use crate::telemetry::View;
+
+/// The protocol's status, the process's state and the host's usage at one instant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Snapshot<'a> {
+    pub(crate) view: View<'a>,
+    /// The wall-clock time, used only for display.
+    pub(crate) wall: SystemTime,
+    pub(crate) info: &'a NodeInfo,
+    pub(crate) usage: HostUsage,
+}
+
+impl Snapshot<'_> {
+    /// Returns a node's gossip address, or `None` until its host name is resolved.
+    pub(crate) fn gossip_address(&self, id: NodeId) -> Option<SocketAddr> {
+        if id == self.view.status.node {
+            return Some(self.info.address);
+        }
+        self.view.status.member(id).and_then(|member| member.address)
+    }
+}
