@@ -8,6 +8,8 @@
 set -euo pipefail
 mount --make-rprivate /
 up=$(mktemp -d)
+# That directory does not exist in the new root.
+unset TMPDIR
 mount -t tmpfs tmpfs "$up"
 mkdir "$up"/{upper,work,root}
 root=$up/root

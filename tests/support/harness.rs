@@ -17,7 +17,8 @@ use std::panic::{catch_unwind, resume_unwind};
 use std::process::Command;
 use std::thread;
 
-use super::{admission, net, scratch, skipped};
+use super::scratch::{self, Scratch};
+use super::{admission, net, skipped};
 use ringrift_proto::hash::fnv1a;
 
 /// The optional programs that tests run, each with its Debian package. `.ci/run` reads this file
@@ -132,9 +133,11 @@ enum Verdict {
 /// files of all tests is slower, and the code in `src/work` kills every child of its process.
 fn run_in_child(name: &str) -> Result<Completion, Failed> {
     let _permit = admission::admit();
-    let report = tempfile::NamedTempFile::new()?;
+    let scratch = Scratch::new()?;
+    let report = tempfile::NamedTempFile::new_in(scratch.path())?;
     // Refers to the running binary even if Cargo has since replaced it.
     let mut command = Command::new("/proc/self/exe");
+    command.env("TMPDIR", scratch.temp_dir());
     let status = command.args([ONE_TEST, name]).arg(report.path()).status()?;
     match serde_json::from_reader(report.as_file()) {
         Ok(Verdict::Passed) => Ok(Completion::Completed),
@@ -158,9 +161,10 @@ fn run_test_if_requested() {
     let test = inventory::iter::<Test>()
         .find(|test| name == test.name)
         .expect("the test should be registered");
-    let verdict = match scratch::with_temp_dir(|| {
-        catch_unwind(|| run_on_thread(test.name, test.function))
-    }) {
+    // A user who cannot mount cannot create namespaces either, so the tests that start nodes are
+    // skipped.
+    let _may_be_denied = scratch::mount_in_memory();
+    let verdict = match catch_unwind(|| run_on_thread(test.name, test.function)) {
         Ok(Ok(())) => Verdict::Passed,
         Ok(Err(reason)) => Verdict::Ignored(reason),
         Err(panic) => {
