@@ -1,5 +1,7 @@
-//! Tests that run real processes. They mostly wait, so they share one binary that runs many of them
-//! concurrently.
+//! Tests that run real processes, and that every `cargo test` waits for. They mostly wait, so they
+//! share one binary that runs many of them concurrently.
+//!
+//! A test that takes more than about ten seconds belongs in a module of `slow.rs`.
 
 #![cfg(test)]
 
@@ -7,19 +9,18 @@
 extern crate ringrift_test;
 
 mod addressing;
-mod clients;
 mod compatibility;
 mod daemon;
-mod disk;
-mod installed;
-mod netns;
+mod netns {
+    #[expect(dead_code, reason = "slow.rs uses the rest")]
+    pub mod network;
+}
 mod observers;
-mod page;
-mod recipes;
-#[expect(dead_code, reason = "tests/flood and the benches use the rest")]
+#[path = "installed/runbook.rs"]
+mod runbook;
+#[expect(dead_code, reason = "other tests and the benches use the rest")]
 mod support;
 mod terminal;
-mod upgrade;
 mod work;
 
 fn main() {

@@ -105,7 +105,7 @@ fn configure_prometheus() -> String {
 }
 
 #[test]
-#[ignore = "requires a package, and root: dist/build && cargo test --test processes -- --ignored hosts"]
+#[ignore = "requires a package, and root: dist/build && cargo test --test slow -- --ignored hosts"]
 fn installed_hosts_form_monitored_cluster() {
     let (hub, hosts) = bridged_hosts(5);
     let config = yaml_block("voters: [a, b, c]") + "\nmembership: {open: true}";

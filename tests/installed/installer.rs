@@ -182,7 +182,7 @@ fn installs_package_on_debian_and_files_elsewhere() {
 }
 
 #[test]
-#[ignore = "requires the output of dist/build, and root: cargo test --test processes installer -- --ignored"]
+#[ignore = "requires the output of dist/build, and root: cargo test --test slow installer -- --ignored"]
 fn installs_built_artifacts() {
     assert_installs(&Machine::with_built_files());
 }

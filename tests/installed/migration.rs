@@ -123,7 +123,7 @@ fn script(name: &str, yaml: &str, steps: &str) -> String {
 }
 
 #[test]
-#[ignore = "requires the package of dist/build, and root: cargo test --test processes -- --ignored migration"]
+#[ignore = "requires the package of dist/build, and root: cargo test --test slow -- --ignored migration"]
 fn documented_migration_and_rollback_work() {
     let yaml = "voters: [a]\nhosts: {a: {address: 10.88.0.1}}";
     let add_address = "ip addr add 10.88.0.1/32 dev lo\n";
@@ -174,7 +174,7 @@ fn wait_single_leader(systems: &[Option<System>], hosts: &[Net], excluded: Optio
 }
 
 #[test]
-#[ignore = "requires the package of dist/build, and root: cargo test --test processes -- --ignored migration"]
+#[ignore = "requires the package of dist/build, and root: cargo test --test slow -- --ignored migration"]
 fn legacy_program_follows_leadership() {
     let (_hub, hosts) = bridged_hosts(3);
     let page = read_repo_file(PAGE);

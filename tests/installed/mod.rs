@@ -10,7 +10,6 @@ mod notify;
 mod package;
 mod pages;
 mod prometheus;
-mod runbook;
 mod scraped;
 mod setup;
 mod unit;

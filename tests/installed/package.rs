@@ -74,7 +74,7 @@ impl DpkgRoot {
 }
 
 #[test]
-#[ignore = "requires a package: dist/build && cargo test --test processes -- --ignored package"]
+#[ignore = "requires a package: dist/build && cargo test --test slow -- --ignored package"]
 fn package_keeps_local_changes_and_purges_cleanly() {
     let package = super::package();
     let package = package.to_str().unwrap();

@@ -1,7 +1,9 @@
 //! Runs every command in `docs/runbook.md` in bash, on the leader's host.
+//!
+//! Unlike its neighbours, this module is part of `processes.rs`.
 
-use super::read_repo_file;
 use crate::support::cluster::{Timing, on_loopback};
+use crate::support::documents;
 use crate::support::harness::needs;
 use crate::support::net::Net;
 
@@ -13,7 +15,7 @@ const PKILL: &str = "pkill -f p2p_orchestrator";
 
 /// Returns the bash blocks of a page.
 fn bash_blocks(page: &str) -> Vec<String> {
-    let page = read_repo_file(page);
+    let page = documents::text(page);
     let blocks = page.split("```bash\n").skip(1);
     blocks.filter_map(|rest| Some(rest.split_once("\n```")?.0.to_owned())).collect()
 }
@@ -66,7 +68,7 @@ fn pkill_by_legacy_name_stops_node_cleanly() {
          kill -0 $node; sleep 0.05; done\n\
          {PKILL}\nwait $node\n",
         dir.path().display(),
-        super::repo_path("config/loopback.yaml").display(),
+        documents::file("config/loopback.yaml").display(),
         env!("CARGO_BIN_EXE_ringrift-p2p"),
     );
     let file = dir.path().join("script");

@@ -189,7 +189,7 @@ impl Prometheus {
 }
 
 #[test]
-#[ignore = "takes minutes: cargo test --test processes -- --ignored scraped"]
+#[ignore = "takes minutes: cargo test --test slow -- --ignored scraped"]
 fn alerts_fire_only_on_faults() {
     needs(&["curl", "prometheus", "strace"]);
     let mut cluster = on_loopback(COMPRESSED_TIMING);
@@ -302,7 +302,7 @@ fn alerts_fire_only_on_faults() {
 
 /// Every voter has a shadow. The first shadow compares itself with a legacy process.
 #[test]
-#[ignore = "takes minutes: cargo test --test processes -- --ignored scraped"]
+#[ignore = "takes minutes: cargo test --test slow -- --ignored scraped"]
 fn shadows_raise_only_shadow_alerts() {
     needs(&["curl", "nft", "prometheus"]);
     let mut cluster = on_loopback(COMPRESSED_TIMING);

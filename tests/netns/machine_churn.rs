@@ -5,7 +5,7 @@
 //! and the cluster must regain its tolerance for the loss of any machine. There must never be two
 //! leaders. If a majority has moved at once, the test runs the command that `status` suggests.
 //!
-//! `SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --release --test processes machine_churn --
+//! `SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --release --test slow machine_churn --
 //! --nocapture`
 
 use core::time::Duration;

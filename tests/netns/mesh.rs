@@ -131,7 +131,7 @@ impl LoopbackCluster {
 }
 
 #[test]
-#[ignore = "200 nodes: cargo test --release --test processes netns::mesh -- --ignored --test-threads 1"]
+#[ignore = "200 nodes: cargo test --release --test slow netns::mesh -- --ignored --test-threads 1"]
 fn staggered_start_and_outage_leave_no_mesh() {
     let cluster = LoopbackCluster::start(200, 200);
     cluster.assert_no_mesh("a staggered start");
@@ -140,7 +140,7 @@ fn staggered_start_and_outage_leave_no_mesh() {
 }
 
 #[test]
-#[ignore = "60 nodes: cargo test --release --test processes netns::mesh -- --ignored --test-threads 1"]
+#[ignore = "60 nodes: cargo test --release --test slow netns::mesh -- --ignored --test-threads 1"]
 fn many_hosts_without_udp_join_and_recover() {
     let cluster = LoopbackCluster::start(60, 20);
     let all_connected = || (0..60).all(|node| cluster.is_connected(node)).then_some(());

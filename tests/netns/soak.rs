@@ -5,7 +5,7 @@
 //! must agree on a leader within a bounded time. Two voters are never restarted, and their resident
 //! memory and open files must not grow.
 //!
-//! `SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --release --test processes netns::soak -- --ignored
+//! `SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --release --test slow netns::soak -- --ignored
 //! --nocapture`
 
 use core::fmt;

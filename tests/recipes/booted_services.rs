@@ -97,7 +97,7 @@ fn assert_dies_with_unit(machine: &Machine, unit: &str) {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn lock_unit_runs_a_program_with_its_user_and_priorities() {
     const UNIT: &str = "ringrift-lock@myapp";
     let pair = boot();
@@ -140,7 +140,7 @@ fn lock_unit_runs_a_program_with_its_user_and_priorities() {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn existing_unit_runs_on_one_machine() {
     const UNIT: &str = "cat >/etc/systemd/system/myapp.service <<'EOF'
 [Service]
@@ -170,7 +170,7 @@ EOF
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn podman_container_runs_on_one_machine() {
     const UNIT: &str = "ringrift-lock@web";
     needs(&["podman", "runc"]);
@@ -184,7 +184,7 @@ fn podman_container_runs_on_one_machine() {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn lock_inside_a_container_runs_on_one_machine() {
     needs(&["podman", "runc"]);
     let pair = boot();
@@ -194,7 +194,7 @@ fn lock_inside_a_container_runs_on_one_machine() {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn hooks_run_units_on_the_leader_and_stop_them_before_it_resigns() {
     let pair = boot();
     let [a, b] = &pair.machines;
@@ -220,7 +220,7 @@ fn hooks_run_units_on_the_leader_and_stop_them_before_it_resigns() {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn redis_recipe_keeps_existing_data() {
     needs(&["redis-server"]);
     let pair = Pair::boot();

@@ -74,7 +74,7 @@ fn wait_works_on(cluster: &Cluster, nodes: &[usize]) -> usize {
 }
 
 #[test]
-#[ignore = "requires Ray and root: pip install ray; cargo test --test processes -- --ignored ray"]
+#[ignore = "requires Ray and root: pip install ray; cargo test --test slow -- --ignored ray"]
 fn ray_workers_follow_head() {
     let has_ray = |directory: &Path| directory.join("ray").exists();
     let path = std::env::var_os("PATH").unwrap_or_default();

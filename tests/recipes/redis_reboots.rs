@@ -255,14 +255,14 @@ fn confirmed_writes_survive_a_cycle_of_reboots() {
 }
 
 #[test]
-#[ignore = "takes half an hour: cargo test --test processes redis_reboots -- --ignored"]
+#[ignore = "takes half an hour: cargo test --test slow redis_reboots -- --ignored"]
 fn confirmed_writes_survive_many_reboots() {
     assert_eq!(long_run(Manager::Recipe), 0);
 }
 
 /// A measurement for comparison: it fails only if Sentinel does not recover.
 #[test]
-#[ignore = "takes half an hour: cargo test --test processes redis_reboots -- --ignored"]
+#[ignore = "takes half an hour: cargo test --test slow redis_reboots -- --ignored"]
 fn sentinel_recovers_from_the_same_reboots() {
     long_run(Manager::Sentinel);
 }

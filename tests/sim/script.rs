@@ -270,7 +270,7 @@ fn transcript(script: &str) -> String {
 }
 
 fn files() -> Vec<PathBuf> {
-    let directory = FilePath::new(env!("CARGO_MANIFEST_DIR")).join("tests/sim/scenarios");
+    let directory = FilePath::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let entries = std::fs::read_dir(&directory).expect("failed to list the scenarios");
     let mut files: Vec<PathBuf> = entries
         .map(|entry| entry.expect("failed to list the scenarios").path())

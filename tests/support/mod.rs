@@ -4,8 +4,8 @@
 //! the host is left untouched. The unmodified binary runs inside them ([`process`]). A [`watch`]
 //! polls every node for leadership claims and checks that there is at most one leader.
 //!
-//! Tests wait for conditions rather than for fixed durations, so a slow machine makes them slower
-//! but does not make them fail.
+//! Tests wait for conditions rather than for fixed durations, so a slow machine usually only makes
+//! them slower. On saturated CPUs the nodes' own timeouts expire, which [`admission`] prevents.
 
 pub mod admission;
 pub mod clients;

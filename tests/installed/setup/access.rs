@@ -79,7 +79,7 @@ fn user_config_overrides_system_config() {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn booted_service_identifies_users_from_its_sandbox() {
     require_tools();
     let (binaries, (_hub, nets)) = (tempfile::tempdir().unwrap(), bridged_hosts(1));

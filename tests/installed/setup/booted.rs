@@ -27,7 +27,7 @@ fn assert_fails(machine: &Machine, script: &str, expected: &str) {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn hardened_0_2_0_machine_is_repaired_and_purged() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
@@ -81,7 +81,7 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn setup_upgrades_what_install_sh_has_installed() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
@@ -100,7 +100,7 @@ fn setup_upgrades_what_install_sh_has_installed() {
 }
 
 #[test]
-#[ignore = "boots systemd as root: cargo test --test processes booted -- --ignored"]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn one_command_replaces_a_leader_renames_a_voter_or_adds_a_clone() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(4));
     let [a, b, c, d] = [0, 1, 2, 3]

@@ -159,7 +159,7 @@ sleep infinity
 "#;
 
 #[test]
-#[ignore = "requires root and target/dist: cargo test --test processes -- --ignored setup"]
+#[ignore = "requires root and target/dist: cargo test --test slow -- --ignored setup"]
 fn three_booted_machines_run_services() {
     let (hub, nets) = bridged_hosts(3);
     let systems: Vec<System> = ["a", "b", "c"]

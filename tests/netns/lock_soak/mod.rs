@@ -1,7 +1,7 @@
 //! A soak test of `lock` and `once`: real processes on five machines under random faults.
 //!
 //! ```sh
-//! SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --test netns lock_soak -- --ignored --nocapture
+//! SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --test slow lock_soak -- --ignored --nocapture
 //! ```
 //!
 //! The run consists of cycles. Each injects every kind of fault once, in random order and often two
