@@ -12,14 +12,12 @@ use super::context::Context;
 use super::preemption::{Challengers, Preemption, Tenure};
 use super::retry::Backoff;
 use super::safety::ReplyOutcome;
-use super::transfer::{SHUTDOWN_WORK_TIMEOUT, Stage, Step, Transfer, send_request};
+use super::transfer::{SHUTDOWN_WORK_TIMEOUT, Stage, Step, Timeouts, Transfer, send_request};
 use super::voter_change::VoterChanger;
 use super::{Event, LossCause, Output, Refused, Reply, Targets, TransferOutcome, VoterChange};
 use crate::sender::Sender;
 use crate::time::Instant;
 
-/// How long one target has to report that it is ready.
-const READY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay before a failed automatic transfer is retried, or one heartbeat interval if that is
 /// longer.
 const SEARCH_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -266,7 +264,7 @@ impl LeaderState {
                 Stage::StoppingWork { .. } | Stage::Overdue { .. } => {}
                 // Do not restart the search of a process that is shutting down.
                 Stage::Requesting { .. } if current.cause == LossCause::Stopped => {}
-                Stage::Requesting { .. } => {
+                Stage::CatchingUp { .. } | Stage::Requesting { .. } => {
                     let why = Refused::OtherCause { cause: cause.as_str() };
                     current.reply(cx, Reply::Refused(why));
                     self.transfer = None;
@@ -276,31 +274,41 @@ impl LeaderState {
         if self.transfer.is_some() {
             return Step::Continue;
         }
-        self.transfer = Some(Transfer::new(now, cause, self.term, named, reply_to));
+        self.transfer = Some(Transfer::new(now, cx, cause, self.term, named, reply_to));
         self.request_next(now, cx)
     }
 
-    /// Sends a transfer request to the best target that has not been tried.
+    /// Sends a transfer request to the best target that has not been tried, or waits for one to
+    /// catch up.
     fn request_next(&mut self, now: Instant, cx: &mut Context) -> Step {
         let Some(transfer) = &self.transfer else { return Step::Continue };
-        let targets = match transfer.cause.consequences().targets {
+        let mut targets = match transfer.cause.consequences().targets {
             Targets::Better => self.challengers.ready(now, cx, self.tenure()),
             Targets::Healthy => cx.healthy_targets(now),
             Targets::Any => cx.transfer_targets(now),
         };
         let Some(transfer) = &mut self.transfer else { return Step::Continue };
-        let is_untried_target = |id: &NodeId| {
+        targets.retain(|id| {
             !transfer.attempted.contains_key(id)
                 && transfer.named_target.is_none_or(|named| named == *id)
+        });
+        let best = targets.into_iter().min_by_key(|id| self.lagging.contains(id));
+        let Some(to) = best.filter(|_| now < transfer.search_deadline) else {
+            return self.end_search(now, cx);
         };
-        let next =
-            targets.into_iter().find(is_untried_target).filter(|_| now < transfer.search_deadline);
-        let Some(to) = next else { return self.end_search(now, cx) };
+        if transfer.is_held_back(cx, &self.lagging, to) {
+            let Some(until) = transfer.catch_up_deadline(cx).filter(|until| now < *until) else {
+                return self.end_search(now, cx);
+            };
+            transfer.stage = Stage::CatchingUp { until };
+            return Step::Continue;
+        }
         transfer.attempted.insert(to, None);
         let request_id = cx.out.next_request_id();
-        let mut retry = Backoff::new(now, cx.peers.rtt_budget(), READY_TIMEOUT);
+        let timeout = Timeouts::of(cx).ready();
+        let mut retry = Backoff::new(now, cx.peers.rtt_budget(), timeout);
         retry.record_attempt(now);
-        let until = (now + READY_TIMEOUT).min(transfer.search_deadline);
+        let until = (now + timeout).min(transfer.search_deadline);
         transfer.stage = Stage::Requesting { to, request_id, retry, until };
         send_request(cx, to, request_id, transfer.term);
         Step::Continue
@@ -321,7 +329,7 @@ impl LeaderState {
         }
         self.no_transfer_before = now + SEARCH_RETRY_DELAY.max(cx.params.heartbeat_interval);
         transfer.report(cx, TransferOutcome::NoTarget);
-        let reasons = transfer.why_not_ready(now, cx);
+        let reasons = transfer.why_not_ready(now, cx, &self.lagging);
         let reply = if transfer.cause == LossCause::Drained {
             let note = format!(
                 "drained, but still leading because no other voter is ready: {reasons}; leadership will be \
@@ -350,6 +358,11 @@ impl LeaderState {
             (Stage::Requesting { to, request_id, .. }, rejection)
                 if (to, request_id) == (from, reply.request_id) =>
             {
+                if rejection.is_none() && transfer.is_held_back(cx, &self.lagging, to) {
+                    // The target has fallen behind since it was asked.
+                    transfer.attempted.remove(&to);
+                    return self.request_next(now, cx);
+                }
                 if rejection.is_none() {
                     // A quorum of a different voter set proves nothing. The request will be
                     // retried.
@@ -391,9 +404,8 @@ impl LeaderState {
     /// Returns the next step now that the leader work of `term` has stopped.
     pub(super) fn work_ended(&self, term: u64) -> Step {
         match &self.transfer {
-            Some(Transfer { stage: Stage::Requesting { .. }, .. }) | None => Step::Continue,
-            Some(transfer) if transfer.term == term => Step::Resign,
-            Some(_) => Step::Continue,
+            Some(transfer) if !transfer.is_searching() && transfer.term == term => Step::Resign,
+            Some(_) | None => Step::Continue,
         }
     }
 
@@ -413,13 +425,15 @@ impl LeaderState {
     pub(super) fn tick_transfer(&mut self, now: Instant, cx: &mut Context, is_busy: bool) -> Step {
         let mut step = Step::Continue;
         if let Some(transfer) = &mut self.transfer {
-            if let Stage::Requesting { to, request_id, retry, until } = &mut transfer.stage {
-                if transfer.term != self.term {
-                    // The targets were polled about the previous term.
-                    transfer.term = self.term;
-                    transfer.attempted.clear();
-                    step = self.request_next(now, cx);
-                } else if now >= *until || cx.peers.is_gone(*to) {
+            if transfer.is_searching() && transfer.term != self.term {
+                // The targets were polled about the previous term.
+                transfer.term = self.term;
+                transfer.attempted.clear();
+                step = self.request_next(now, cx);
+            } else if let Stage::CatchingUp { .. } = transfer.stage {
+                step = self.request_next(now, cx);
+            } else if let Stage::Requesting { to, request_id, retry, until } = &mut transfer.stage {
+                if now >= *until || cx.peers.is_gone(*to) {
                     step = self.request_next(now, cx);
                 } else if retry.take_if_due(now) {
                     send_request(cx, *to, *request_id, transfer.term);
@@ -432,6 +446,7 @@ impl LeaderState {
             Some(Stage::Requesting { retry, until, .. }) => {
                 cx.out.wake_at(retry.next_at().min(until), "transfer");
             }
+            Some(Stage::CatchingUp { until }) => cx.out.wake_at(until, "transfer"),
             Some(Stage::StoppingWork { by, .. }) => cx.out.wake_at(by, "transfer"),
             // The lease is left to expire.
             Some(Stage::Overdue { .. }) => {}
@@ -474,7 +489,7 @@ impl LeaderState {
     pub(super) fn cancel_drain(&mut self, cx: &mut Context) {
         if let Some(transfer) = &mut self.transfer
             && transfer.reply_resumed(cx)
-            && let Stage::Requesting { .. } = transfer.stage
+            && transfer.is_searching()
         {
             transfer.report(cx, TransferOutcome::NoTarget);
             self.transfer = None;

@@ -9,6 +9,8 @@ use crate::time::Instant;
 
 pub(super) const MIN_RTT_BUDGET: Duration = Duration::from_millis(5);
 const MAX_RTT_BUDGET: Duration = Duration::from_secs(1);
+/// The longest round trip that timeouts allow for.
+pub(super) const MAX_RTT: Duration = Duration::from_secs(1);
 const INITIAL_RTT_BUDGET: Duration = Duration::from_millis(50);
 /// Caps a round-trip sample at this multiple of the smoothed value. A paused process replies late
 /// to everything that it received meanwhile, which says nothing about the network and must not slow
@@ -160,6 +162,15 @@ impl Peers {
                 && peer.store.is_none_or(|store| voters.contains_store(**id, store))
         };
         1 + self.by_id.iter().filter(can_vote).count()
+    }
+
+    /// Returns the slowest smoothed round trip, up to [`MAX_RTT`], or zero before any is known.
+    ///
+    /// Timeouts are derived from this, and retry delays from [`Peers::rtt_budget`]. The budget is
+    /// capped so that retries fit into the lease, and may be less than one round trip.
+    pub(super) fn slowest_rtt(&self) -> Duration {
+        let slowest = self.by_id.values().filter_map(|peer| peer.smoothed_rtt).max();
+        slowest.unwrap_or_default().min(MAX_RTT)
     }
 
     /// Returns the time allowed for a request and its reply: twice the slowest smoothed round trip,

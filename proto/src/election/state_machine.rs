@@ -38,16 +38,13 @@ use super::safety::{Core, CoreConfig, ReplyOutcome, micros, millis};
 use super::status::ElectionStatus;
 use super::store_health::StoreHealth;
 use super::transfer::target::ReadinessCheck;
-use super::transfer::{AwaitedSuccessor, Step, head_start, send_timeout_now};
+use super::transfer::{AwaitedSuccessor, Step, Timeouts, head_start, send_timeout_now};
 use crate::sender::Sender;
 use crate::setup::Setup;
 use crate::time::{Deadline, Instant};
 
 /// The minimum interval between successful forced elections.
 const TRIGGER_COOLDOWN: Duration = Duration::from_secs(10);
-/// How long a follower waits for the leader to carry out a forced election. The leader's search can
-/// take four seconds, and HTTP clients time out after ten.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(9);
 /// The retry interval for a forwarded trigger.
 const FORWARD_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// For this long after a failed search, the leader rejects forwarded triggers without searching
@@ -562,10 +559,11 @@ impl Election {
         self.cx.lease()
     }
 
-    /// Returns the time allowed for a request to another voter and its reply.
+    /// Returns the time allowed for a request to another voter and its reply: twice the slowest
+    /// round trip, between 5 ms and 2 s.
     #[must_use]
     pub fn round_trip_budget(&self) -> Duration {
-        self.cx.peers.rtt_budget()
+        self.cx.peers.rtt_budget().max(self.cx.peers.slowest_rtt() * 2)
     }
 
     /// Returns whether this node is a witness: it is configured to vote, but never to lead.
@@ -829,7 +827,7 @@ impl Election {
         let Some(mut transfer) = leader.transfer.take() else { return };
         let Some(term) = self.cx.safety.resign() else { return };
         transfer.term = term;
-        transfer.replace_ineligible_successor(now, &self.cx);
+        transfer.replace_ineligible_successor(now, &self.cx, &leader.lagging);
         let (cause, to) = (transfer.cause, transfer.successor());
         let preempted = cause == LossCause::Preempted;
         if let Some(successor) = to {
@@ -1228,7 +1226,7 @@ impl Election {
                     return;
                 }
                 None => {
-                    let (next_at, until) = (now, now + FORWARD_TIMEOUT);
+                    let (next_at, until) = (now, now + Timeouts::of(&self.cx).forwarded());
                     self.forwarded = Some(ForwardedElection { request_id, leader, next_at, until });
                     return;
                 }

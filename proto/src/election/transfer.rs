@@ -4,7 +4,6 @@
 //! move leadership with the same exchange:
 //!
 //! ```text
-//! ```text
 //! leader                                  target               other voters
 //!   |-- TransferRequest ------------------->|-- PreVote ------------->|
 //!   |<------------------ TransferReply -----|<------------------------|
@@ -12,33 +11,93 @@
 //!   |-- TimeoutNow ------------------------>|-- VoteRequest --------->|
 //! ```
 //!
-//! `TimeoutNow` comes from Raft's leadership transfer. There is no log for the target to catch up on, so the leader instead asks it to verify that it could win. Unlike in Raft, the leader resigns *before* sending `TimeoutNow`, and sends it to every voter. The message frees no more promises than a `Release` does, so a transfer cannot undermine [`super::safety`].
+//! `TimeoutNow` comes from Raft's leadership transfer. As in Raft, the leader waits for the target
+//! to catch up, here with the lock table. It also asks the target to verify that it could win.
+//! Unlike in Raft, the leader resigns *before* sending `TimeoutNow`, and sends it to every voter.
+//! The message frees no more promises than a `Release` does, so a transfer cannot undermine
+//! [`super::safety`].
 //!
 //! # Invariants
 //!
-//! 1. Nothing changes until a successor is ready: the leader remains leader and renews its lease. It resigns without a successor only if it has to anyway (on shutdown, or when its work has failed).
-//! 2. Leader work is asked to stop before the term is released. Its deadline lies within the current lease, unless the transfer is planned and the lease is renewed meanwhile.
-//! 3. A leader that has asked its work to stop never outlives its lease. It releases the term once the work has stopped, and stops renewing the lease once the work is overdue.
+//! 1. Nothing changes until a successor is ready: the leader remains leader and renews its lease.
+//!    It resigns without a successor only if it has to anyway (on shutdown, or when its work has
+//!    failed).
+//! 2. Leader work is asked to stop before the term is released. Its deadline lies within the
+//!    current lease, unless the transfer is planned and the lease is renewed meanwhile.
+//! 3. A leader that has asked its work to stop never outlives its lease. It releases the term once
+//!    the work has stopped, and stops renewing the lease once the work is overdue.
+//! 4. A leader that can stay does not hand over to a *lagging* voter, one that has not caught up
+//!    with the lock table or cannot write it, nor to anyone while a majority is lagging. The new
+//!    leader would renew no lock until it had fetched the table and committed a change. A leader
+//!    that is stopping or has a fault of its own merely prefers the other voters.
 
 use core::time::Duration;
 use ringrift_wire::{Eligibility, Message, NodeId, TimeoutNow, TransferRejection, TransferRequest};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) mod target;
 
 use super::context::Context;
+use super::peers::MAX_RTT;
 use super::retry::Backoff;
 use super::{Event, LossCause, PeerHealth, Refused, Reply, TransferOutcome};
 use crate::time::Instant;
 
-/// Bounds the whole search for a successor, and also the wait for the successor's election.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
+/// The longest time from a command that moves leadership to its reply, not counting the time that
+/// leader work takes to stop.
+pub const MAX_TRANSFER_DURATION: Duration = Timeouts { rtt: MAX_RTT }.forwarded();
 /// Bounds the search for a successor during shutdown.
 const SHUTDOWN_SEARCH_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long leader work has to stop during shutdown.
 pub(super) const SHUTDOWN_WORK_TIMEOUT: Duration = Duration::from_millis(700);
 /// The part of a successor's head start that covers its disk writes. See [`head_start`].
 const HEAD_START: Duration = Duration::from_millis(100);
+
+/// The timeouts of a transfer. Each is a fixed allowance for disks and scheduling, plus the round
+/// trips of its step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    rtt: Duration,
+}
+
+impl Timeouts {
+    pub(super) fn of(cx: &Context) -> Self {
+        Self { rtt: cx.peers.slowest_rtt() }
+    }
+
+    const fn with_round_trips(self, fixed_ms: u64, count: u32) -> Duration {
+        Duration::from_millis(fixed_ms).saturating_add(self.rtt.saturating_mul(count))
+    }
+
+    /// How long the target polls for a quorum: a pre-vote and one retry. This ends before
+    /// [`Timeouts::ready`], so that the leader receives the reason for a failure.
+    const fn quorum(self) -> Duration {
+        self.with_round_trips(450, 2)
+    }
+
+    /// How long one target has to report that it is ready.
+    pub(super) const fn ready(self) -> Duration {
+        self.with_round_trips(500, 3)
+    }
+
+    /// Bounds the whole search for a successor. Even at [`MAX_RTT`], a second target can be tried
+    /// if the first does not respond.
+    const fn search(self) -> Duration {
+        self.with_round_trips(4_000, 3)
+    }
+
+    /// How long the former leader waits for the successor's election and first heartbeat.
+    const fn election(self) -> Duration {
+        self.with_round_trips(4_000, 2)
+    }
+
+    /// How long a follower waits for the leader to carry out a forced election.
+    pub(super) const fn forwarded(self) -> Duration {
+        self.search()
+            .saturating_add(self.election())
+            .saturating_add(self.with_round_trips(1_000, 1))
+    }
+}
 
 /// A leadership transfer in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +118,8 @@ pub(super) struct Transfer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
+    /// Waiting for a lagging target to catch up.
+    CatchingUp { until: Instant },
     /// Waiting for a target to report that it is ready.
     Requesting { to: NodeId, request_id: u64, retry: Backoff, until: Instant },
     /// Waiting for leader work to stop by the deadline `by`. `to` is the successor, if there is
@@ -81,13 +142,17 @@ impl Transfer {
     /// Creates a transfer that has not tried any target yet.
     pub(super) fn new(
         now: Instant,
+        cx: &Context,
         cause: LossCause,
         term: u64,
         named: Option<NodeId>,
         reply_to: Option<u64>,
     ) -> Self {
-        let search_timeout =
-            if cause == LossCause::Stopped { SHUTDOWN_SEARCH_TIMEOUT } else { SEARCH_TIMEOUT };
+        let search_timeout = if cause == LossCause::Stopped {
+            SHUTDOWN_SEARCH_TIMEOUT
+        } else {
+            Timeouts::of(cx).search()
+        };
         Self {
             cause,
             term,
@@ -105,25 +170,57 @@ impl Transfer {
         matches!(self.stage, Stage::Overdue { .. })
     }
 
+    /// Returns whether no successor has been chosen yet, so that nothing has changed.
+    pub(super) const fn is_searching(&self) -> bool {
+        matches!(self.stage, Stage::CatchingUp { .. } | Stage::Requesting { .. })
+    }
+
+    /// Returns whether `target` may not take over while the voters in `lagging` are (invariant 4).
+    pub(super) fn is_held_back(
+        &self,
+        cx: &Context,
+        lagging: &BTreeSet<NodeId>,
+        target: NodeId,
+    ) -> bool {
+        let consequences = self.cause.consequences();
+        let leader_can_stay = consequences.is_planned && !consequences.is_abnormal;
+        let current_count = cx.voters().ids().filter(|id| !lagging.contains(id)).count();
+        leader_can_stay && (lagging.contains(&target) || current_count < cx.voters().quorum())
+    }
+
+    /// Returns until when to wait for a lagging target, which then still has time to get ready.
+    ///
+    /// Only a command waits. An automatic transfer is retried anyway, and would meanwhile block the
+    /// voter change that replaces a voter with a failed disk.
+    pub(super) fn catch_up_deadline(&self, cx: &Context) -> Option<Instant> {
+        let is_requested = self.reply_to.is_some() || self.cause == LossCause::Triggered;
+        is_requested.then(|| self.search_deadline - Timeouts::of(cx).ready())
+    }
+
     /// Returns the chosen successor, if any.
     pub(super) const fn successor(&self) -> Option<NodeId> {
         match self.stage {
-            Stage::Requesting { .. } => None,
+            Stage::CatchingUp { .. } | Stage::Requesting { .. } => None,
             Stage::StoppingWork { to, .. } | Stage::Overdue { to } => to,
         }
     }
 
     /// Replaces a successor that failed or became unhealthy while leader work was stopping. The
-    /// highest-ranked remaining voter takes its place without a readiness check. A successor named
-    /// by the operator is never replaced.
-    pub(super) fn replace_ineligible_successor(&mut self, now: Instant, cx: &Context) {
+    /// highest-ranked remaining voter takes its place without a readiness check, preferably one
+    /// that is not lagging. A successor named by the operator is never replaced.
+    pub(super) fn replace_ineligible_successor(
+        &mut self,
+        now: Instant,
+        cx: &Context,
+        lagging: &BTreeSet<NodeId>,
+    ) {
         if let Stage::StoppingWork { to: Some(to), .. } | Stage::Overdue { to: Some(to) } =
             &mut self.stage
             && self.named_target.is_none()
         {
             let healthy = cx.healthy_targets(now);
             let eligible = if healthy.is_empty() { cx.transfer_targets(now) } else { healthy };
-            if let Some(&best) = eligible.first()
+            if let Some(&best) = eligible.iter().min_by_key(|id| lagging.contains(id))
                 && !eligible.contains(to)
             {
                 *to = best;
@@ -155,7 +252,12 @@ impl Transfer {
     }
 
     /// Explains, for each possible target, why it did not take over.
-    pub(super) fn why_not_ready(&self, now: Instant, cx: &Context) -> String {
+    pub(super) fn why_not_ready(
+        &self,
+        now: Instant,
+        cx: &Context,
+        lagging: &BTreeSet<NodeId>,
+    ) -> String {
         let others =
             cx.peers.iter().filter(|(id, _)| self.named_target.is_none_or(|named| named == *id));
         let reasons = others.map(|(id, peer)| {
@@ -167,6 +269,14 @@ impl Transfer {
                     Eligibility::Drained => "drained; run `ringrift-p2p resume` on it",
                     Eligibility::NeverLeads => "configured never to lead",
                     Eligibility::WorkFailed => "its leader work failed",
+                    Eligibility::Eligible | Eligibility::Unhealthy if lagging.contains(&id) => {
+                        "it has not caught up with the lock table, or cannot write it"
+                    }
+                    Eligibility::Eligible | Eligibility::Unhealthy
+                        if self.is_held_back(cx, lagging, id) =>
+                    {
+                        "a majority of the voters has not stored the lock table"
+                    }
                     Eligibility::Unhealthy => "also unhealthy",
                     Eligibility::Eligible => "not tried",
                 },
@@ -190,9 +300,10 @@ pub(super) struct AwaitedSuccessor {
 impl AwaitedSuccessor {
     /// Starts waiting after `transfer` has ended this node's leadership.
     pub(super) fn new(now: Instant, cx: &Context, transfer: Transfer) -> Self {
-        let mut retry = Backoff::new(now, cx.peers.rtt_budget(), SEARCH_TIMEOUT);
+        let timeout = Timeouts::of(cx).election();
+        let mut retry = Backoff::new(now, cx.peers.rtt_budget(), timeout);
         retry.record_attempt(now);
-        Self { transfer, retry, until: now + SEARCH_TIMEOUT }
+        Self { transfer, retry, until: now + timeout }
     }
 
     pub(super) fn cancel_drain(&mut self, cx: &mut Context) {

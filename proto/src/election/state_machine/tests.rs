@@ -135,7 +135,8 @@ fn forwarded_trigger_times_out() {
     let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
     net.drop_if = |_, _, message| matches!(message, Message::StepDown(_));
     let sent_at = net.now;
+    let timeout = Timeouts::of(&net.nodes[&id("c")].cx).forwarded();
     assert_eq!(refusal_code(&trigger(&mut net, "c")), "TIMEOUT");
-    assert_eq!(net.now.since(sent_at), FORWARD_TIMEOUT);
+    assert_eq!(net.now.since(sent_at), timeout);
     assert_eq!(net.leader(), Some(id("a")));
 }

@@ -10,21 +10,17 @@
 //! 2. The pre-vote is skipped only if this voter reported ready to the same leader process in the
 //!    same term. That report does not expire, because leader work may take a long time to stop.
 
-use core::time::Duration;
 use ringrift_wire::{
     Message, NodeId, PreVoteReply, PreVoteResult, Refusal, TransferRejection, TransferReply,
     TransferRequest,
 };
 use std::collections::BTreeSet;
 
+use super::Timeouts;
 use crate::election::context::Context;
 use crate::election::pre_vote::PreVotePoll;
 use crate::election::ranking::Ineligible;
 use crate::time::Instant;
-
-/// How long the target polls for a quorum. Slightly below the leader's timeout, so that the leader
-/// receives the reason for a failure.
-const QUORUM_TIMEOUT: Duration = Duration::from_millis(450);
 
 /// A transfer request being evaluated by its target, with the pre-vote results so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +64,7 @@ impl ReadinessCheck {
                 from,
                 nonce,
                 request: *request,
-                until: now + QUORUM_TIMEOUT,
+                until: now + Timeouts::of(cx).quorum(),
                 poll: PreVotePoll::default(),
                 willing: BTreeSet::from([cx.setup.id, from]),
                 highest_term: request.term,

@@ -201,6 +201,79 @@ fn target_without_quorum_declines_before_timeout() {
     assert_eq!(net.leader(), Some(id("a")));
 }
 
+fn set_lagging(net: &mut TestNetwork, names: &[&str]) {
+    let voters = names.iter().map(|name| id(name)).collect();
+    net.with(id("a"), |node, now| node.set_lagging(now, voters));
+}
+
+#[test]
+fn lagging_voter_is_passed_over() {
+    let fail_work =
+        |node: &mut Election, now| node.report(now, Fact::GiveUp { cause: LossCause::WorkFailed });
+    let commands: [fn(&mut Election, Instant); 4] = [
+        |node, now| node.command(now, 1, Command::StepDown),
+        |node, now| node.command(now, 1, Command::Drain),
+        |node, now| node.command(now, 1, Command::Stop),
+        fail_work,
+    ];
+    for command in commands {
+        let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
+        set_lagging(&mut net, &["b"]);
+        net.with(id("a"), command);
+        net.wait_for_new_leader("a");
+        assert_eq!(net.leader(), Some(id("c")));
+    }
+}
+
+#[test]
+fn transfer_waits_for_target_to_catch_up() {
+    let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
+    set_lagging(&mut net, &["b"]);
+    net.with(id("a"), |node, now| node.command(now, 1, Command::Transfer { to: id("b") }));
+    net.run(INTERVAL * 3);
+    assert_eq!(net.leader(), Some(id("a")));
+    set_lagging(&mut net, &[]);
+    net.run(INTERVAL);
+    assert!(matches!(net.reply(1), Reply::Done { leader, .. } if *leader == Some(id("b"))));
+}
+
+#[test]
+fn transfer_is_refused_while_target_or_majority_lags() {
+    for (lagging, reason) in [(&["b"][..], "has not caught up"), (&["c", "d", "e"], "a majority")] {
+        let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
+        net.with(id("a"), |node, now| node.command(now, 1, Command::Transfer { to: id("b") }));
+        // The request is already on its way.
+        set_lagging(&mut net, lagging);
+        net.run(INTERVAL * 4);
+        let Reply::Refused(Refused::TargetNotReady { why }) = net.reply(1) else {
+            panic!("{:?}", net.reply(1))
+        };
+        assert!(why.contains(reason), "{why}");
+        assert_eq!(net.leader(), Some(id("a")));
+    }
+}
+
+#[test]
+fn drained_leader_stays_until_a_voter_catches_up() {
+    let mut net = TestNetwork::with_leader(&["a", "b", "c"], |_| {});
+    set_lagging(&mut net, &["b", "c"]);
+    net.with(id("a"), |node, now| node.command(now, 1, Command::Drain));
+    net.run(LEASE * 4);
+    assert_eq!(net.leader(), Some(id("a")));
+    set_lagging(&mut net, &["b"]);
+    net.run(INTERVAL * 2);
+    assert_eq!(net.leader(), Some(id("c")));
+}
+
+#[test]
+fn unhealthy_leader_hands_over_although_all_voters_lag() {
+    let mut net = TestNetwork::with_leader(&["a", "b", "c"], |_| {});
+    set_lagging(&mut net, &["b", "c"]);
+    set_health(&mut net, "a", false);
+    net.run(INTERVAL);
+    assert_eq!(net.leader(), Some(id("b")));
+}
+
 #[test]
 fn follower_redirects_transfer_to_leader() {
     let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
