@@ -109,9 +109,9 @@ pub enum CliCommand {
     StepDown(operator::NodeArgs),
     /// Transfer leadership to a specific voter
     Transfer(operator::TransferArgs),
-    /// Move leadership and locks off a node until `resume`
+    /// Move leadership, locks and new jobs off a node until `resume`
     Drain(operator::NodeArgs),
-    /// Allow a drained node to become leader again
+    /// Undo a drain
     Resume(operator::NodeArgs),
     /// Force an election; another voter takes over if one is ready
     ///

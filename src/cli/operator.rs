@@ -80,7 +80,7 @@ pub fn transfer(args: &TransferArgs) -> Result<String, Failure> {
     })
 }
 
-/// `drain`: keeps the node from leading until it is resumed.
+/// `drain`: moves leadership, locks and new jobs away from the node until it is resumed.
 ///
 /// # Errors
 /// See [`step_down`].
@@ -91,15 +91,18 @@ pub fn drain(args: &NodeArgs) -> Result<String, Failure> {
     post(&args.node.target(), args.json, "/election/drain", &(), text)
 }
 
-/// `resume`: allows a drained node to lead again.
+/// `resume`: undoes a drain.
 ///
 /// # Errors
 /// See [`step_down`].
 pub fn resume(args: &NodeArgs) -> Result<String, Failure> {
-    let text = |response: OperatorResponse| {
-        format!("{} may lead again; {}", response.node_id, describe_leader(&response))
-    };
-    post(&args.node.target(), args.json, "/election/resume", &(), text)
+    post(&args.node.target(), args.json, "/election/resume", &(), describe_resume)
+}
+
+fn describe_resume(response: OperatorResponse) -> String {
+    // The node adds a note if something other than the drain keeps it from leading.
+    let outcome = if response.note.is_some() { "is not drained" } else { "may lead again" };
+    format!("{} {outcome}; {}", response.node_id, describe_leader(&response))
 }
 
 /// `trigger`: moves leadership to another voter, or starts an election if there is no leader.

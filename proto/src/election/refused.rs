@@ -70,7 +70,7 @@ refusals! {
     TransferInProgress = "IN_PROGRESS", "a leadership transfer is already in progress; see /election/status";
     OtherCause { cause: &'static str } = "IN_PROGRESS", "this node is giving up leadership for another reason: {cause}";
     DrainInProgress = "IN_PROGRESS", "another drain or resume is in progress";
-    Resumed = "RESUMED", "this voter was resumed before the drain completed";
+    Resumed = "RESUMED", "this node was resumed before the drain completed";
     DrainNotWritten =
         "STORE", "cannot write the vote store: the change is in effect until this process exits, and will be \
                   persisted once the store recovers; see the log";

@@ -6,10 +6,10 @@
 use core::mem;
 use core::time::Duration;
 use ringrift_wire::{
-    Beacon, Heartbeat, HeartbeatReply, LeaderNotice, Message, NodeId, PreVote, PreVoteReply,
-    PreVoteResult, Priority, Refusal, Release, StepDown, TimeoutNow, TransferRejection,
-    TransferReply, TransferRequest, Verdict, VoteReply, VoteRequest, VoterNotice, VoterSet,
-    VoterSetId,
+    Beacon, Eligibility, Heartbeat, HeartbeatReply, LeaderNotice, Message, NodeId, PreVote,
+    PreVoteReply, PreVoteResult, Priority, Refusal, Release, StepDown, TimeoutNow,
+    TransferRejection, TransferReply, TransferRequest, Verdict, VoteReply, VoteRequest,
+    VoterNotice, VoterSet, VoterSetId,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -486,8 +486,8 @@ impl Election {
         matches!(&self.role, Role::Candidate(campaign) if campaign.is_past_initial_wait())
     }
 
-    /// Returns the notice (a summary of election state) that this voter advertises to the nodes
-    /// that ping it; `None` on an observer.
+    /// Returns the notice (a summary of election state) that this node advertises to the nodes that
+    /// ping it. A non-voter has one only while it is drained or removed, so that it is not promoted.
     #[must_use]
     pub fn notice(&self, now: Instant) -> Option<VoterNotice> {
         let seconds_until =
@@ -498,7 +498,9 @@ impl Election {
             let successor = next.map(|next| (next.id, next.at.map(seconds_until)));
             LeaderNotice { tenure_ms: u64::try_from(for_ms).unwrap_or(u64::MAX), successor }
         });
-        self.cx.is_voter().then(|| VoterNotice { leadership: leads, ..self.cx.own_notice(now) })
+        let notice = VoterNotice { leadership: leads, ..self.cx.own_notice(now) };
+        (self.cx.is_voter() || notice.priority.eligibility == Eligibility::Drained)
+            .then_some(notice)
     }
 
     /// Returns the voter that this leader's current change has just added.
@@ -1388,29 +1390,42 @@ impl Election {
     // ---- Drain, resume ----------------------------------------------------------------------
 
     /// Handles a drain or resume command. A drained voter is ineligible and transfers leadership if
-    /// it has it. Resuming makes it eligible immediately.
+    /// it has it. Resuming makes it eligible immediately. Any other node only stores the flag,
+    /// which the lock service and the promotion of standbys consult.
     fn set_drained(&mut self, now: Instant, request_id: u64, drained: bool) {
         let cx = &mut self.cx;
-        let reply = if !cx.is_voter() {
-            Reply::Refused(Refused::Observer)
-        } else if self.drain.is_some() {
-            Reply::Refused(Refused::DrainInProgress)
-        } else {
-            cx.safety.set_drained(drained);
-            self.drain = Some(PendingDrain { request_id, drained });
-            if drained {
-                self.end_campaign(now, ElectionLoss::Yielded);
-                return;
-            }
-            cx.rank.clear_penalties(&cx.params);
-            if let Role::Leader(leader) = &mut self.role {
-                leader.cancel_drain(cx);
-            } else if let Some(successor) = &mut self.successor {
-                successor.cancel_drain(cx);
-            }
+        if self.drain.is_some() {
+            return cx.out.reply(request_id, Reply::Refused(Refused::DrainInProgress));
+        }
+        cx.safety.set_drained(drained);
+        self.drain = Some(PendingDrain { request_id, drained });
+        if drained {
+            self.end_campaign(now, ElectionLoss::Yielded);
             return;
-        };
-        cx.out.reply(request_id, reply);
+        }
+        cx.rank.clear_penalties(&cx.params);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.cancel_drain(cx);
+        } else if let Some(successor) = &mut self.successor {
+            successor.cancel_drain(cx);
+        }
+    }
+
+    /// Explains why this node does not lead although it has been resumed.
+    fn resume_note(&self) -> Option<String> {
+        let me = self.cx.setup.id;
+        if self.cx.safety.record().removed {
+            Some(format!(
+                "{me} was removed from the voters, so it does not lead and still queues last for locks and jobs; \
+                 `ringrift-p2p voters add {me}` readmits it"
+            ))
+        } else if self.cx.never_leads() {
+            Some(format!("{me} is configured never to lead"))
+        } else if !self.cx.is_voter() && !self.cx.voters().is_empty() {
+            Some(format!("{me} is not a voter, so it does not lead"))
+        } else {
+            None
+        }
     }
 
     /// Completes a drain or resume once it is durable. A drained leader starts a transfer instead,
@@ -1434,7 +1449,8 @@ impl Election {
         } else {
             let leader = self.cx.leader_and_term(now);
             let term = leader.map_or(self.cx.term(), |(_, term)| term);
-            Reply::Done { leader: leader.map(|(id, _)| id), term, note: None }
+            let note = if drained { None } else { self.resume_note() };
+            Reply::Done { leader: leader.map(|(id, _)| id), term, note }
         };
         self.cx.out.reply(request_id, reply);
         true

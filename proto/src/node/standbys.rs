@@ -22,8 +22,8 @@
 //! 6. If a voter's votes count from an address other than the one in the voter set, the set is
 //!    updated.
 //! 7. A node that an operator has removed or drained becomes a voter only on an operator's command.
-//!    The node stores this itself, and reports it to a leader that invites it. Since it may have
-//!    been down at the time, the cluster records it too: see [`super::removals`].
+//!    The node stores this itself, and reports it when it is probed or invited. Since it may have
+//!    been down when it was removed, the cluster records that too: see [`super::removals`].
 //! 8. A cluster below its target size adds available nodes immediately. From an odd size it grows
 //!    only if it can reach the next odd size, because two voters are less available than one.
 //!
@@ -31,7 +31,7 @@
 //! violate that.
 
 use core::time::Duration;
-use ringrift_wire::{NodeId, Voter, VoterSet};
+use ringrift_wire::{Eligibility, NodeId, Voter, VoterNotice, VoterSet};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::removals::Removals;
@@ -82,7 +82,8 @@ pub(super) struct Standbys {
     leads_since: Option<Instant>,
     /// When each node was last invited to join or rejoin.
     invited_at: BTreeMap<NodeId, Instant>,
-    last_replaced_at: Option<Instant>,
+    /// When the last replacement started, and the standby that it invited.
+    last_replacement: Option<(Instant, NodeId)>,
     /// Voters that were replaced and have not come back.
     replaced: BTreeSet<NodeId>,
     /// Number of replaced voters that have come back (rule 3).
@@ -109,9 +110,23 @@ impl Standbys {
         }
     }
 
-    /// Excludes a node from automatic changes (rule 7).
+    /// Excludes a node that has declined its invitation from automatic changes (rule 7).
     pub(super) fn retire(&mut self, id: NodeId) {
         self.retired.insert(id);
+        // No voter was replaced, so the next standby need not wait for the cooldown.
+        self.last_replacement.take_if(|(_, invited)| *invited == id);
+    }
+
+    /// Records whether a probed node is drained or removed (rule 7).
+    ///
+    /// Non-voters of 0.3.0 and earlier send no notice. They decline each invitation instead, and
+    /// the other standbys get their turn during [`INVITE_RETRY_DELAY`].
+    pub(super) fn on_ack(&mut self, from: NodeId, notice: Option<&VoterNotice>) {
+        if notice.is_some_and(|notice| notice.priority.eligibility == Eligibility::Drained) {
+            self.retired.insert(from);
+        } else {
+            self.retired.remove(&from);
+        }
     }
 
     /// Returns the standbys, regardless of their health.
@@ -145,7 +160,7 @@ impl Standbys {
             return None;
         }
         self.leads_since.get_or_insert(now);
-        self.retired.retain(|id| !voters.contains(*id));
+        self.retired.retain(|id| !voters.contains(*id) && membership.member(*id).is_some());
         let is_alive = |id: &NodeId| {
             membership.member(*id).is_some_and(|member| member.health == Health::Alive)
         };
@@ -214,7 +229,7 @@ impl Standbys {
         if let VoterChange::Replace { old, .. } = change
             && old != new
         {
-            self.last_replaced_at = Some(now);
+            self.last_replacement = Some((now, new));
             self.replaced.insert(old);
         }
     }
@@ -241,7 +256,7 @@ impl Standbys {
         } else {
             let cooldown = replace_after.saturating_mul(2_u32.saturating_pow(self.return_count));
             let cooldown = cooldown.min(MAX_COOLDOWN.max(replace_after));
-            let cooldown_end = self.last_replaced_at.map_or(now, |last| last + cooldown);
+            let cooldown_end = self.last_replacement.map_or(now, |(at, _)| at + cooldown);
             let replaceable_at = old.since.max(leads_since) + replace_after;
             let new = self.best_standby(now, Some(old.id), voters, membership);
             new.map(|(new, eligible_at)| (new, eligible_at.max(cooldown_end).max(replaceable_at)))

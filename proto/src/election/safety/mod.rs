@@ -357,7 +357,7 @@ impl Core {
         self.is_writing = true;
     }
 
-    /// Persists whether this voter is drained.
+    /// Persists whether this node is drained.
     pub fn set_drained(&mut self, drained: bool) {
         if self.record.drained != drained {
             self.record.drained = drained;
