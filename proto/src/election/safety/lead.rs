@@ -83,6 +83,11 @@ impl Core {
         let candidacy = self.candidacy_mut().filter(|candidacy| candidacy.is_durable)?;
         candidacy.tally.grant(me, grant);
         let term = candidacy.tally.term();
+        debug_assert_eq!(
+            (self.record.term, self.record.voted_for),
+            (term, Some(me)),
+            "I1: a candidate's own vote must be the recorded vote of its term"
+        );
         let request_id = self.next_request_id();
         self.in_flight.record(now, request_id, term, grant);
         self.renew_own_promise(now, term);
@@ -181,6 +186,7 @@ impl Core {
 
     fn record_grant(&mut self, from: NodeId, grant: LeaseGrant) {
         if let Role::Leader(leading) = &mut self.role {
+            debug_assert!(self.record.voters.contains(from), "rule 6: only voters renew a lease");
             let latest = leading.acknowledged.entry(from).or_insert(grant);
             *latest = grant.max(*latest);
         }
@@ -196,6 +202,10 @@ impl Core {
     fn lead(&mut self, proof: QuorumProof) -> bool {
         let term = proof.term();
         assert!(term == self.record.term, "a leader must have voted for itself in its term");
+        debug_assert!(
+            self.leading_term().is_none_or(|previous| previous < term),
+            "I4: a re-election must raise the term"
+        );
         let mut acknowledged = proof.into_grants();
         let mut previous_lease = None;
         if let Role::Leader(previous) = &self.role {
@@ -240,6 +250,10 @@ impl Core {
         self.in_flight.record(now, request_id, term, grant);
         self.record_grant(self.config.me, grant);
         self.renew_own_promise(now, self.record.term);
+        debug_assert!(
+            self.lease().map(|lease| lease.ends_at) <= self.promise.map(|promise| promise.until),
+            "I3: a leader's promise to itself must cover its lease"
+        );
         let Role::Leader(leading) = &self.role else { return None };
         let (set, lease_ms) = (self.record.voters.id, millis(lease));
         for &to in recipients {
@@ -298,6 +312,10 @@ impl Core {
             self.promise = None;
         }
         for &term in terms {
+            debug_assert!(
+                term <= self.record.term,
+                "I5: the next campaign must be in a higher term than any released one"
+            );
             self.send_release(nonce, term, false);
         }
     }

@@ -7,7 +7,9 @@
 //!
 //! # Invariants
 //!
-//! The labels match the properties of the model checker.
+//! The labels match the properties of the model checker. Debug builds assert each node's share of
+//! an invariant where it is established. The assertions hold for any input, including forged
+//! messages.
 //!
 //! - I1, I4: A voter grants at most one vote per term, and only sends it once it is durable. Its
 //!   term never decreases.
@@ -380,6 +382,10 @@ impl Core {
     }
 
     fn hold(&mut self, to: NodeId, message: Message, promise_write: u64) {
+        debug_assert!(
+            self.promise.is_some_and(|promise| promise.to == to),
+            "I2: a vote or an acknowledgement must be backed by a promise"
+        );
         if self.held.len() == MAX_HELD {
             self.held.pop_front();
         }

@@ -60,6 +60,11 @@ impl Core {
         }
         self.abandon_candidacy();
         let promise_write = self.make_promise(now, promise_request, None);
+        debug_assert_eq!(
+            (self.record.term, self.record.voted_for, self.record.nonce),
+            (request.term, Some(from), nonce),
+            "I1: a granted vote must be the recorded vote of its term"
+        );
         let reply = VoteReply {
             set: self.record.voters.id,
             term: request.term,
@@ -166,7 +171,12 @@ impl Core {
         let PromiseRequest { to, nonce, term, lease } = request;
         let longest_lease = self.record.longest_lease.max(lease);
         let is_new_term = term > self.record.term;
-        assert!(term >= self.record.term, "the term must never decrease");
+        assert!(term >= self.record.term, "I4: the term must never decrease");
+        debug_assert!(
+            self.promise(now).is_none_or(|promise| promise.is_to(to, nonce)),
+            "I2: a promise to another process is still in effect"
+        );
+        debug_assert!(matches!(self.role, Role::Follower), "I3: only a follower makes promises");
         let own_set = &self.record.voters;
         let voters = voters.filter(|new| new.id > own_set.id && new.is_same_cluster(own_set));
         if is_new_term || longest_lease > self.record.longest_lease || voters.is_some() {
@@ -191,6 +201,10 @@ impl Core {
         let existing_until = existing_until.max(abstains_until);
         let until = existing_until.unwrap_or(Instant::ZERO).max(now + lease);
         let promise = Promise { to, nonce, term, until };
+        debug_assert!(
+            self.promise(now).is_none_or(|previous| previous.until <= until),
+            "I2: renewing a promise must not shorten it"
+        );
         self.promise = Some(promise);
         self.write(Write::Promise(Some(promise)))
     }
