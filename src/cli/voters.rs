@@ -8,9 +8,10 @@ use core::fmt::Write as _;
 use core::time::Duration;
 use hyper::{Method, StatusCode};
 use ringrift_client::api::{
-    MemberInfo, MembersResponse, OperatorResponse, RefusalResponse, StandbyEntry,
-    VoterChangeRequest, VoterEntry, VotersResponse,
+    ElectionStatusResponse, MemberInfo, MembersResponse, OperatorResponse, RefusalResponse,
+    StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
 };
+use ringrift_proto::election::MAX_TRANSFER_DURATION;
 use std::io::{self, BufRead as _, Write as _};
 use std::time::Instant;
 
@@ -25,6 +26,9 @@ use crate::config::{Address, DEFAULT_PORT, token};
 
 /// How long a change waits for a leader, and for the previous change to complete.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a leader may take to transfer leadership and be removed by its successor.
+const LEADER_REMOVAL_TIMEOUT: Duration = CHANGE_TIMEOUT.saturating_add(MAX_TRANSFER_DURATION);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -57,9 +61,9 @@ pub enum VotersCommand {
         #[arg(value_name = "NAME[=ADDRESS]")]
         node: String,
     },
-    /// Remove a voter; its node keeps running
+    /// Remove a voter or a standby; its node keeps running
     Remove {
-        /// The voter to remove
+        /// The node to remove
         name: String,
         /// Proceed even if the cluster could no longer tolerate a voter failure
         #[arg(long)]
@@ -83,13 +87,12 @@ pub enum VotersCommand {
     Export,
     /// Recover from the permanent loss of quorum
     ///
-    /// Run this on a surviving machine. That node becomes the only voter and the leader, and then
-    /// admits the other survivors. The command is refused while a quorum is reachable, or while any
-    /// machine named as lost responds. If a lost machine is in fact still running, there can be two
-    /// leaders until the two sides can reach each other again.
+    /// Run this on a surviving machine other than a witness. That node becomes the only voter and
+    /// the leader, and then admits the other survivors. The command is refused while a quorum is
+    /// reachable, or while any machine named as lost responds. If a lost machine is in fact still
+    /// running, there can be two leaders until the two sides can reach each other again.
     ///
-    /// If the cluster has used locks, no lock is granted for an hour afterwards: see
-    /// `locks end-quarantine`.
+    /// No lock is granted and no job runs for an hour afterwards: see `locks end-quarantine`.
     Rescue {
         /// The lost machines, separated by commas
         #[arg(long, value_name = "NAMES", value_delimiter = ',', required = true)]
@@ -108,10 +111,14 @@ pub enum VotersCommand {
 pub fn run(args: &VotersArgs) -> Result<String, Failure> {
     let node = args.url.as_deref().map_or_else(|| local(None), NodeUrl::from_arg)?;
     let defaults = VoterChangeRequest::default();
+    let mut text = String::new();
     let change = match &args.command {
         None => {
             let (json, voters) = node.read::<VotersResponse>("/voters")?;
-            return if args.json { Ok(json) } else { render(&voters, args.color.painter()) };
+            if args.json {
+                return Ok(json);
+            }
+            return render(&voters, &witnesses(&node), args.color.painter());
         }
         Some(VotersCommand::Export) => {
             let (json, voters) = node.read::<VotersResponse>("/voters")?;
@@ -131,6 +138,10 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
             let (_, voters) = node.read_as_admin::<VotersResponse>("/voters")?;
             if !yes {
                 check_removal(&voters, name)?;
+            }
+            if voters.voters.iter().all(|voter| voter.node_id != *name) {
+                let (_, members) = node.read_as_admin::<MembersResponse>("/members")?;
+                text = describe_non_voter_removal(&voters, &members, name);
             }
             let if_version = Some(voters.version);
             VoterChangeRequest { remove: Some(name.clone()), if_version, ..defaults }
@@ -156,15 +167,42 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
     if args.json {
         return Ok(json);
     }
-    let mut text = response.note.unwrap_or_else(|| "done".to_owned()) + "\n";
+    writeln!(text, "{}", response.note.as_deref().unwrap_or("done"))?;
     if !is_complete {
         text += "The change is still in progress. Check `ringrift-p2p voters` before you stop the node.\n";
     }
     if change.rescue_without.is_some() {
-        text += "If this cluster has used locks, they will be quarantined for an hour. Once all\n\
-                 earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`.\n";
+        text += "No lock will be granted and no job will run for an hour, because the lost machines\n\
+                 may have granted locks that this node does not know of. Once all earlier lock\n\
+                 holders have stopped, or if there were none, run `ringrift-p2p locks end-quarantine`.\n";
     }
     Ok(text)
+}
+
+/// Returns the voters that never lead. They are only marked in the table, so a failure is ignored.
+fn witnesses(node: &NodeUrl) -> Vec<String> {
+    let Ok((_, election)) = node.read::<ElectionStatusResponse>("/election/status") else {
+        return Vec::new();
+    };
+    let voters = election.priority.into_iter();
+    let witnesses = voters.filter(|voter| voter.ineligible.as_deref() == Some("never_leads"));
+    witnesses.map(|voter| voter.node_id).collect()
+}
+
+/// Describes the effect of `voters remove` on a node that is not a voter.
+fn describe_non_voter_removal(
+    voters: &VotersResponse,
+    members: &MembersResponse,
+    name: &str,
+) -> String {
+    if members.members.iter().all(|member| member.node_id != name) {
+        return format!("{name} is not a member of this cluster\n");
+    }
+    let is_standby = voters.standbys.iter().any(|standby| standby.node_id == name);
+    let role = if is_standby { "a standby" } else { "not a voter" };
+    format!(
+        "removed {name}, which was {role}; only `ringrift-p2p voters add {name}` can promote it now\n"
+    )
 }
 
 /// Waits until `node` no longer lists `name` as a voter, and returns whether that happened in time.
@@ -172,7 +210,7 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
 /// A leader responds as soon as it accepts its own removal, which its successor then carries out.
 /// Stopping its node before that could cost the cluster its quorum.
 fn wait_until_removed(node: &NodeUrl, name: &str) -> bool {
-    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let deadline = Instant::now() + LEADER_REMOVAL_TIMEOUT;
     while let Ok((_, current)) = node.read_as_admin::<VotersResponse>("/voters") {
         if current.voters.iter().all(|voter| voter.node_id != name) {
             return true;
@@ -348,7 +386,11 @@ fn confirm(lost: &[String], confirmed: &[String]) -> Result<(), Failure> {
 }
 
 /// Formats the voter table with its summary line and notes.
-fn render(voters: &VotersResponse, painter: Painter) -> Result<String, Failure> {
+fn render(
+    voters: &VotersResponse,
+    witnesses: &[String],
+    painter: Painter,
+) -> Result<String, Failure> {
     if let Some(waiting) = &voters.waiting {
         return Ok(wrap(waiting, 0) + "\n");
     }
@@ -382,6 +424,11 @@ fn render(voters: &VotersResponse, painter: Painter) -> Result<String, Failure> 
                 None => String::new(),
             },
         };
+        let note = match (witnesses.contains(&voter.node_id), note.is_empty()) {
+            (true, true) => "witness".to_owned(),
+            (true, false) => format!("witness; {note}"),
+            (false, _) => note,
+        };
         [voter.node_id.clone(), voter.state.clone(), voter.address.clone(), note]
     });
     let rows = with_header(["VOTER", "STATE", "ADDRESS", "NOTE"], rows);
@@ -390,7 +437,7 @@ fn render(voters: &VotersResponse, painter: Painter) -> Result<String, Failure> 
     table(&mut out, &rows, painter, |column, row| match column {
         1 => painter.state_style(&row[1]),
         3 if row[3] == "leader" => Some(Style::Good),
-        3 => Some(Style::Warn),
+        3 if row[3] != "witness" => Some(Style::Warn),
         _ => None,
     })?;
     render_notes(&mut out, voters)?;
@@ -490,7 +537,7 @@ mod tests {
 
     #[test]
     fn summary_states_fault_tolerance() {
-        let text = render(&cluster(["alive", "alive", "dead"]), Painter::default()).unwrap();
+        let text = render(&cluster(["alive", "alive", "dead"]), &[], Painter::default()).unwrap();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "3 voters, version 7; survives 1 more failure");
         assert_eq!(lines[2], "a      alive  10.0.0.1:8770  leader");
@@ -500,10 +547,10 @@ mod tests {
     #[test]
     fn standbys_are_explained() {
         let mut cluster = cluster(["alive"; 3]);
-        assert!(!render(&cluster, Painter::default()).unwrap().contains("standby"));
+        assert!(!render(&cluster, &[], Painter::default()).unwrap().contains("standby"));
         let (node_id, state) = ("d".to_owned(), "alive".to_owned());
         cluster.standbys.push(StandbyEntry { node_id, state, since_seconds: 1.0 });
-        let text = render(&cluster, Painter::default()).unwrap();
+        let text = render(&cluster, &[], Painter::default()).unwrap();
         assert!(text.contains("standbys: d\nA standby does not vote"), "{text}");
     }
 
