@@ -415,6 +415,9 @@ fn render(
             (Some("undialled"), _) => {
                 "behind NAT without UDP: cannot vote without a gossip key".to_owned()
             }
+            (Some("unacknowledged"), _) => {
+                "does not acknowledge the leader; see `ringrift-p2p status`".to_owned()
+            }
             (Some(_), Some(leader)) => {
                 format!("has lost its vote store; {leader} is readmitting it")
             }
