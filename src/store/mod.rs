@@ -13,12 +13,14 @@
 //! | `worker.rs` | the writer thread |
 //! | `table/` | the lock table, which has its own file and thread |
 //! | `removals.rs` | the nodes that operators have removed |
+//! | `text_file.rs` | reads and writes that list |
 //! | `disk_probe.rs` | periodic test writes that detect a broken disk early |
 //! | `fields.rs`, `error.rs` | fixed-layout encoding, and errors |
 //!
-//! The data directory contains `votes`, `locks`, `removals`, `check` (written by the disk probe)
-//! and `lock`. The `lock` file is locked while the process runs, and contains its process ID until
-//! it exits cleanly. The promise file is in a runtime directory, which need not survive a reboot.
+//! The data directory contains `votes`, `locks`, `removals`, `check` (written by
+//! the disk probe) and `lock`. The `lock` file is locked while the process runs, and contains its
+//! process ID until it exits cleanly. The promise file is in a runtime directory, which need not
+//! survive a reboot.
 //!
 //! # Invariants
 //!
@@ -42,6 +44,7 @@ mod promise;
 pub mod removals;
 pub(crate) mod slot;
 pub mod table;
+pub mod text_file;
 pub mod worker;
 
 use core::fmt;

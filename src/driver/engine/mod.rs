@@ -66,8 +66,8 @@ pub use crate::net::transport::DatagramSink;
 use crate::net::udp::{ErrorClass, classify};
 use crate::state::NodeInfo;
 use crate::store::disk_probe::DiskProbeResult;
-use crate::store::removals;
 use crate::store::worker::{WriteRequest, WriteResult};
+use crate::store::{removals, text_file};
 use crate::system::clock::Clock;
 use crate::telemetry::Metrics;
 use crate::telemetry::events::{is_published, log_event};
@@ -166,7 +166,7 @@ pub struct Engine<M, S, C> {
     leaderless: Leaderless,
     version_skew: VersionSkew,
     unreadable: UnreadableTracker,
-    removals: removals::Writer,
+    removals: text_file::Writer,
 }
 
 impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
@@ -181,7 +181,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         supervisor: SupervisorLink,
     ) -> Self {
         Self {
-            removals: removals::Writer::new(handles.info.data_dir.clone()),
+            removals: text_file::Writer::new(handles.info.data_dir.clone(), removals::FILE),
             node,
             socket,
             clock,
@@ -534,7 +534,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 self.pending_writes +=
                     usize::from(self.handles.table_storage.try_send(write).is_ok());
             }
-            Output::StoreRemovals(removals) => self.removals.store(removals),
+            Output::StoreRemovals(list) => self.removals.store(removals::format(&list)),
             Output::Send { to, message } => self.send(to, message),
             Output::Notify(event) => {
                 self.handles.metrics.record(&event, now);

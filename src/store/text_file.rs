@@ -1,0 +1,72 @@
+//! Small text files in the data directory, which are replaced atomically in the background.
+//!
+//! Other nodes can supply their contents again, so a failed read or write is only logged.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use tracing::warn;
+
+/// Returns the contents of a file, or an empty string if it cannot be read.
+pub(super) fn read(data_dir: &Path, file: &str) -> String {
+    fs::read_to_string(data_dir.join(file)).unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            warn!(file, %error, "cannot read a file in the data directory");
+        }
+        String::new()
+    })
+}
+
+fn write(data_dir: &Path, file: &str, text: &str) -> io::Result<()> {
+    let temporary = data_dir.join(file).with_extension("new");
+    let mut output = File::create(&temporary)?;
+    output.write_all(text.as_bytes())?;
+    output.sync_all()?;
+    fs::rename(temporary, data_dir.join(file))?;
+    File::open(data_dir)?.sync_all()
+}
+
+/// Writes one file on a thread that starts with the first write, which most nodes never make.
+#[derive(Debug)]
+pub struct Writer {
+    data_dir: PathBuf,
+    file: &'static str,
+    queue: Option<Sender<String>>,
+}
+
+impl Writer {
+    #[must_use]
+    pub const fn new(data_dir: PathBuf, file: &'static str) -> Self {
+        Self { data_dir, file, queue: None }
+    }
+
+    /// Queues a write without waiting for it.
+    pub fn store(&mut self, text: String) {
+        let queued = match &self.queue {
+            Some(queue) => Ok(queue.clone()),
+            None => self.spawn(),
+        };
+        match queued {
+            Ok(queue) => self.queue = queue.send(text).is_ok().then_some(queue),
+            Err(error) => {
+                warn!(file = self.file, %error, "cannot write a file in the data directory")
+            }
+        }
+    }
+
+    fn spawn(&self) -> io::Result<Sender<String>> {
+        let (queue, writes) = mpsc::channel::<String>();
+        let (data_dir, file) = (self.data_dir.clone(), self.file);
+        thread::Builder::new().name(file.to_owned()).spawn(move || {
+            while let Ok(first) = writes.recv() {
+                let latest = writes.try_iter().last().unwrap_or(first);
+                if let Err(error) = write(&data_dir, file, &latest) {
+                    warn!(file, %error, "cannot write a file in the data directory");
+                }
+            }
+        })?;
+        Ok(queue)
+    }
+}
