@@ -354,7 +354,7 @@ impl Cluster {
                     let nonce = state.boot.nonce;
                     self.arrive(self.now + LATENCY, Arrival::Written { voter, nonce, number });
                 }
-                Output::StoreRemovals(_) => {}
+                Output::StoreRemovals(_) | Output::StoreLegacyVoters(_) => {}
                 Output::StoreTable(write) => {
                     state.table = write.state;
                     let nonce = state.boot.nonce;

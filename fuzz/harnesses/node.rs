@@ -602,7 +602,7 @@ impl Oracle {
                 None => break,
                 Some(Output::Persist { number, write }) => self.on_persist(number, write),
                 Some(Output::Send { to, message }) => self.on_send(to, message),
-                Some(Output::StoreRemovals(_)) => {}
+                Some(Output::StoreRemovals(_) | Output::StoreLegacyVoters(_)) => {}
                 Some(Output::StoreTable(_)) => {
                     self.table_inputs.push_back(Input::TableStored { succeeded: true });
                 }

@@ -78,6 +78,15 @@ pub fn under_drift(duration: Duration, drift_ppm: u32) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
+/// Returns the duration that [`under_drift`] shortens to `duration`.
+#[must_use]
+pub fn before_drift(duration: Duration, drift_ppm: u32) -> Duration {
+    const MILLION: u128 = 1_000_000;
+    let rho = u128::from(drift_ppm).min(MILLION - 1);
+    let nanos = (duration.as_nanos() * (MILLION + rho)).div_ceil(MILLION - rho);
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+}
+
 /// The time at which a state machine next needs a timeout input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {

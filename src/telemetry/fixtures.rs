@@ -148,9 +148,14 @@ fn status(node: &str) -> Status {
             },
             since: ago(9),
             expires: ago(0),
+            renewed_at: NOW,
+            holder_removed: false,
             job_finished: false,
             waiting: Vec::new(),
         }],
+        commit_stall: None,
+        lagging_voters: Vec::new(),
+        legacy_candidates_barred_until: None,
         lock_table: Some(LockTableStatus { jobs: table.jobs().clone(), ..Default::default() }),
         ..started
     }

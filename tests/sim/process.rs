@@ -136,6 +136,7 @@ impl World {
                 Output::Persist { .. }
                 | Output::StoreTable(_)
                 | Output::StoreRemovals(_)
+                | Output::StoreLegacyVoters(_)
                 | Output::Send { .. }
                 | Output::StopWork { .. } => {}
             }
@@ -212,6 +213,8 @@ impl World {
                     self.begin_write(host);
                 }
                 Some(Output::StoreTable(write)) => self.begin_table_write(host, write),
+                // The simulator has no nodes of earlier releases.
+                Some(Output::StoreLegacyVoters(_)) => {}
                 Some(Output::StoreRemovals(removals)) => self.hosts[host].disk.removals = removals,
                 Some(Output::Send { to, message }) => self.send(host, to, message),
                 Some(Output::Reply { number, reply }) => {

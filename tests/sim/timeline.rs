@@ -95,6 +95,7 @@ pub(crate) fn describe(message: &Message) -> Option<String> {
         | Message::LockClaim(_)
         | Message::LockReply(_) => None,
         Message::LockRequest(_)
+        | Message::JobRequest(_)
         | Message::LockResponse(_)
         | Message::TableSync(_)
         | Message::Bulletin(_) => Some(format!("{message:?}")),

@@ -149,6 +149,7 @@ impl Message {
             | Self::LockClaim(_)
             | Self::LockReply(_)
             | Self::LockRequest(_)
+            | Self::JobRequest(_)
             | Self::LockResponse(_)
             | Self::TableSync(_)
             | Self::Bulletin(_) => &[],

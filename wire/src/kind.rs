@@ -135,6 +135,7 @@ kinds! {
      26 LockResponse    "lock_response"     Locks      OneWay
      27 TableSync       "table_sync"        Locks      OneWay
      28 Bulletin        "bulletin"          Membership OneWay
+    29 JobRequest      "job_request"       Locks      OneWay
 }
 
 #[cfg(test)]

@@ -124,8 +124,8 @@ pub use error::{DecodeError, EncodeError};
 pub use id::{Boot, NodeId, NodeIdError};
 pub use kind::Kind;
 pub use lock::{
-    BadLockName, Invocation, LAST_RANK, Limit, LockName, LockOp, LockRequest, LockResponse,
-    LockResult, Outcome, Report, Run, Ttl, UserName,
+    BadLockName, Caller, Invocation, JobRequest, LAST_RANK, LOCK_REVISION, Limit, LockName, LockOp,
+    LockRequest, LockResponse, LockResult, Outcome, Report, Run, Ttl, UserName,
 };
 pub use lock_table::{
     Batch, Change, Entry, Grant, JobKey, Payload, Position, ReplicaHealth, ReplicaStatus,

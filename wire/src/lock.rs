@@ -17,6 +17,12 @@ use core::str::FromStr;
 
 use crate::{NodeId, NodeIdError};
 
+/// The revision of the lock protocol. Release 0.3.0 has revision 0. A request that needs a later
+/// one is sent only to a leader that has announced it in [`TableSync::Revision`].
+///
+/// [`TableSync::Revision`]: crate::TableSync::Revision
+pub const LOCK_REVISION: u8 = 1;
+
 /// The name of a lock, such as `nightly`. It has the same character set and length limit as a
 /// [`NodeId`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -70,6 +76,16 @@ impl UserName {
     /// The superuser. Also used for callers that cannot be identified.
     pub const ROOT: Self = Self(NodeId::from_literal("root"));
 
+    /// A caller that is neither identified nor an admin.
+    pub const ANONYMOUS: Self = Self(NodeId::from_literal("anonymous"));
+
+    /// Returns `uid-N`, the name of a user whose login is unknown.
+    #[must_use]
+    pub fn from_uid(uid: u32) -> Self {
+        // Cannot fail: the name is short, and has only letters, digits and a hyphen.
+        format!("uid-{uid}").parse().unwrap_or(Self::ANONYMOUS)
+    }
+
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.as_str()
@@ -89,7 +105,15 @@ impl fmt::Display for UserName {
     }
 }
 
-/// The rank of waiters on drained nodes.
+/// The local user who sent a request, as identified by that user's node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Caller {
+    pub user: UserName,
+    /// The user ID, if the kernel reported it.
+    pub uid: Option<u32>,
+}
+
+/// The rank of waiters on drained and removed nodes.
 pub const LAST_RANK: u8 = u8::MAX;
 
 /// How long a lock outlives its last renewal.
@@ -208,9 +232,12 @@ pub enum LockOp {
     /// Returns the holder as soon as its token differs from `token` (0 for none), or after
     /// `wait_ms`.
     Watch { token: u64, wait_ms: u32 },
-    /// Ends the quarantine that follows a rescue. It applies to all locks, whichever one the
-    /// request names.
+    /// Ends the quarantine. It applies to all locks, whichever one the request names.
     EndQuarantine,
+    /// Expires the grant with this token, because its machine is gone. Requires revision 1.
+    Break { token: u64 },
+    /// Removes the job's history for one user, or for all. Requires revision 1.
+    ForgetJob { user: Option<UserName> },
 }
 
 /// A request from a client's node to the leader. It is retransmitted until it is answered.
@@ -227,6 +254,13 @@ pub struct LockRequest {
     /// A random number that identifies one acquisition by one client.
     pub attempt: u64,
     pub op: LockOp,
+}
+
+/// A request that starts a job or reports its outcome. Requires revision 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct JobRequest {
+    pub caller: Caller,
+    pub request: LockRequest,
 }
 
 /// A limit of the lock service.
@@ -287,6 +321,18 @@ pub enum LockResult {
     TooMany(Limit),
     /// The named voter runs a version without locks.
     LegacyVoter(NodeId),
+    /// The grant was expired by [`LockOp::Break`].
+    Broken,
+    /// The lock was not broken, because the node `by` is still a reachable member.
+    HolderAlive {
+        by: NodeId,
+    },
+    /// The lock was not broken, because it was renewed, or the leader was elected, only `ago_ms`
+    /// ago.
+    RecentlyRenewed {
+        by: NodeId,
+        ago_ms: u32,
+    },
 }
 
 /// The response to a [`LockRequest`].

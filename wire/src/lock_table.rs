@@ -254,6 +254,8 @@ pub enum TableSync {
         position: Position,
     },
     Transfer(Transfer),
+    /// Replaces `Hello` if the probe asked for the [revision](crate::LOCK_REVISION).
+    Revision(u8),
 }
 
 #[cfg(test)]

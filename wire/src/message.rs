@@ -12,8 +12,8 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::{
-    Boot, Bulletin, LockClaim, LockReply, LockRequest, LockResponse, NodeId, Priority, TableSync,
-    Updates, VoterNotice, VoterSet, VoterSetId,
+    Boot, Bulletin, JobRequest, LockClaim, LockReply, LockRequest, LockResponse, NodeId, Priority,
+    TableSync, Updates, VoterNotice, VoterSet, VoterSetId,
 };
 
 /// A message from one node to another.
@@ -76,6 +76,8 @@ pub enum Message {
     TableSync(TableSync),
     /// The sender's settings, and the nodes that operators have removed.
     Bulletin(Box<Bulletin>),
+    /// A [`LockRequest`] for a job, with the user who sent it.
+    JobRequest(Box<JobRequest>),
 }
 
 /// SWIM's ping [SWIM §3.1].

@@ -259,6 +259,7 @@ impl Election {
             | Message::LockClaim(_)
             | Message::LockReply(_)
             | Message::LockRequest(_)
+            | Message::JobRequest(_)
             | Message::LockResponse(_)
             | Message::TableSync(_)
             | Message::Bulletin(_) => {}

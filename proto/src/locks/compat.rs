@@ -5,8 +5,8 @@
 
 use core::time::Duration;
 use ringrift_wire::{
-    Invocation, LegacyLockOp, Limit, LockClaim, LockName, LockOp, LockRequest, LockResult,
-    LockState, NodeId, Outcome, Report, Ttl, UserName, VoterSet,
+    Invocation, LOCK_REVISION, LegacyLockOp, Limit, LockClaim, LockName, LockOp, LockRequest,
+    LockResult, LockState, NodeId, Outcome, Report, TableSync, Ttl, UserName, VoterSet,
 };
 use std::collections::BTreeMap;
 
@@ -102,11 +102,12 @@ impl Releases {
 }
 
 /// Returns a claim that reveals the recipient's release: 0.2.0 responds with a `LockReply`, and
-/// later releases with `Hello`.
+/// later releases with [`probe_reply`].
 #[must_use]
 pub const fn probe(id: u64) -> LockClaim {
     LockClaim {
-        term: 0,
+        // Earlier releases ignore the term of a probe, so it can carry the sender's revision.
+        term: LOCK_REVISION as u64,
         request_id: id,
         lock: LockName::ANY,
         attempt: PROBE_ATTEMPT,
@@ -117,6 +118,12 @@ pub const fn probe(id: u64) -> LockClaim {
 #[must_use]
 pub fn is_probe(claim: &LockClaim) -> bool {
     claim.op == LegacyLockOp::Settle && claim.attempt == PROBE_ATTEMPT
+}
+
+/// Returns the reply to a probe, in a form that its sender understands.
+#[must_use]
+pub const fn probe_reply(probe: &LockClaim) -> TableSync {
+    if probe.term == 0 { TableSync::Hello } else { TableSync::Revision(LOCK_REVISION) }
 }
 
 /// Returns the reply to a new 0.2.0 leader that asks how long earlier leases may run. The reply
@@ -169,7 +176,7 @@ pub fn request_from_claim(claim: &LockClaim, unix_ms: u64) -> Option<LockRequest
 }
 
 /// Translates a result for a 0.2.0 node. `Queued` is dropped, because such a node expects exactly
-/// one reply.
+/// one reply, and so are the results of operations that it lacks.
 #[must_use]
 pub fn state_from_result(result: &LockResult) -> Option<LockState> {
     Some(match *result {
@@ -179,7 +186,10 @@ pub fn state_from_result(result: &LockResult) -> Option<LockState> {
         LockResult::Granted { token, valid_ms: for_ms, yields: true, .. } => {
             LockState::Yields { token, for_ms }
         }
-        LockResult::Queued => return None,
+        LockResult::Queued
+        | LockResult::Broken
+        | LockResult::HolderAlive { .. }
+        | LockResult::RecentlyRenewed { .. } => return None,
         LockResult::Held { by, token, since_ms, .. } => LockState::Held { by, token, since_ms },
         LockResult::Unsettled { for_ms } | LockResult::Quarantined { for_ms } => {
             LockState::Unsettled { for_ms }
@@ -214,7 +224,11 @@ pub fn claim_from_request(request: &LockRequest) -> Option<LockClaim> {
         }
         LockOp::Release { .. } => LegacyLockOp::Release,
         LockOp::Move { to } => LegacyLockOp::Move { to },
-        LockOp::Withdraw | LockOp::Watch { .. } | LockOp::EndQuarantine => return None,
+        LockOp::Withdraw
+        | LockOp::Watch { .. }
+        | LockOp::EndQuarantine
+        | LockOp::Break { .. }
+        | LockOp::ForgetJob { .. } => return None,
     };
     Some(LockClaim {
         term: request.term,

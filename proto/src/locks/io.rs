@@ -1,9 +1,10 @@
-//! The inputs and outputs of the [`LockManager`](super::LockManager).
+//! The inputs and outputs of the [`LockManager`](super::LockManager), and the status of locks.
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_wire::{Grant, JobKey, LockName, LockResult, NodeId, Outcome};
+use ringrift_wire::{Caller, Grant, JobKey, LockName, LockResult, NodeId, Outcome};
 
+use super::{Jobs, QuarantineCause};
 use crate::time::Instant;
 
 /// The leader's state at the time of a call.
@@ -18,6 +19,8 @@ pub struct LeaderContext {
     pub lease_end: Instant,
     /// The lease duration that the leader currently requests.
     pub lease: Duration,
+    /// The longest round-trip time to another voter.
+    pub round_trip: Duration,
     /// The commit index of the table.
     pub commit_index: u64,
     /// A voter that runs an earlier release, if there is one. Grants must then be short enough for
@@ -33,6 +36,18 @@ pub struct Requester {
     pub address: Option<SocketAddr>,
     /// Whether the requester expects a 0.2.0 reply.
     pub is_legacy: bool,
+    /// The user behind a request for a job. Releases before 0.4.0 do not send it.
+    pub caller: Option<Caller>,
+    /// The round-trip time between the leader and the node.
+    pub round_trip: Duration,
+}
+
+impl Requester {
+    /// Returns an unidentified client on `node`, whose responses are not sent over the network.
+    #[must_use]
+    pub const fn local(node: NodeId) -> Self {
+        Self { node, address: None, is_legacy: false, caller: None, round_trip: Duration::ZERO }
+    }
 }
 
 /// A response that is ready to be sent.
@@ -42,8 +57,8 @@ pub struct Response {
     /// The ID of the request.
     pub id: u64,
     pub result: LockResult,
-    /// Whether the request had been queued. Its node no longer retransmits it then, so the leader
-    /// repeats the response in case it is lost.
+    /// Whether the request had been queued. Its node then retransmits it rarely (0.3.0: never), so
+    /// the leader repeats the response in case it is lost.
     pub was_queued: bool,
 }
 
@@ -89,11 +104,39 @@ pub struct LockStatus {
     pub grant: Grant,
     /// When the holder's work began.
     pub since: Instant,
+    /// When the holder last sent this leader a request. Until it has, the time of the grant or of
+    /// the election.
+    pub renewed_at: Instant,
     /// When the grant expires unless it is renewed.
     pub expires: Instant,
     /// Whether the job has finished although the lock is still held. Only 0.2.0 clients report a
     /// result before they release the lock.
     pub job_finished: bool,
-    /// The waiting nodes, in queue order.
+    /// Whether an operator has removed the holder's node.
+    pub holder_removed: bool,
+    /// The reachable nodes that are waiting, in queue order.
     pub waiting: Vec<NodeId>,
+}
+
+/// The lock table, as the leader knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LockTableStatus {
+    pub jobs: Jobs,
+    /// No lock is granted before this, because a 0.2.0 leader may have left grants that are not
+    /// recorded.
+    pub settling_until: Option<Instant>,
+    /// No lock is granted before this, because recorded grants may have been lost.
+    pub quarantined_until: Option<Instant>,
+    pub quarantine_cause: Option<QuarantineCause>,
+    /// A voter that runs an earlier release, and so limits all TTLs.
+    pub legacy_voter: Option<NodeId>,
+}
+
+/// A change to the table, or its recovery, that is waiting for a majority. This is also the case
+/// during every ordinary commit, so it is a fault only once it has lasted a while.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommitStall {
+    pub since: Instant,
+    /// The voters that it is waiting for.
+    pub voters: Vec<NodeId>,
 }

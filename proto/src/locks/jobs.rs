@@ -6,9 +6,13 @@
 //! other than a clock starts, invocations also match if they happened within the window by the
 //! leader's clock. Both windows are symmetric, so that a machine whose clock is a year ahead cannot
 //! suppress later runs.
+//!
+//! Each user has a separate history. A node that cannot look up a login calls the user `uid-N`, and
+//! the leader treats that as the login that other nodes have reported for the same job and UID.
 
 use ringrift_wire::{
-    Change, Invocation, JobKey, LockName, LockResult, NodeId, Outcome, Report, Run, UserName,
+    Caller, Change, Invocation, JobKey, LockName, LockResult, NodeId, Outcome, Report, Run,
+    UserName,
 };
 use std::collections::BTreeMap;
 
@@ -16,7 +20,7 @@ use super::io::{LeaderContext, LockEvent};
 use super::replica::Replica;
 use super::table::{Job, Table};
 use super::waiters::Request;
-use super::{MAX_JOBS, MAX_RUNS, clock_ms, millis_u64};
+use super::{MAX_JOBS, MAX_JOBS_PER_USER, MAX_RUNS, clock_ms, millis_u64};
 
 /// An invocation as the leader sees it.
 #[derive(Clone, Copy, Debug)]
@@ -25,6 +29,8 @@ pub(super) struct PendingInvocation {
     pub(super) node: NodeId,
     pub(super) attempt: u64,
     pub(super) invocation: Invocation,
+    /// The caller's user ID, if known.
+    pub(super) uid: Option<u32>,
     /// When the job was invoked, in milliseconds on the leader's clock.
     pub(super) invoked_ms: i64,
     /// The time since the job was invoked.
@@ -46,9 +52,42 @@ struct RunDetails {
 pub(super) struct JobTracker {
     /// The most recent runs, by token.
     run_details: BTreeMap<u64, RunDetails>,
+    /// The login that last invoked each job under each user ID.
+    logins: BTreeMap<(LockName, u32), UserName>,
 }
 
 impl JobTracker {
+    /// Remembers the login of a caller, and moves the history of its `uid-N` to that login.
+    pub(super) fn learn_login(
+        &mut self,
+        cx: LeaderContext,
+        replica: &mut Replica,
+        lock: LockName,
+        caller: Caller,
+    ) {
+        let Caller { user, uid: Some(uid) } = caller else { return };
+        let unnamed = JobKey { lock, user: UserName::from_uid(uid) };
+        if [unnamed.user, UserName::ROOT, UserName::ANONYMOUS].contains(&user) {
+            return;
+        }
+        if self.logins.len() >= MAX_JOBS && !self.logins.contains_key(&(lock, uid)) {
+            self.logins.pop_first();
+        }
+        self.logins.insert((lock, uid), user);
+        move_history(cx, replica, unnamed, user);
+    }
+
+    /// Returns the user whose history an invocation by `user` belongs to.
+    pub(super) fn resolve_user(
+        &self,
+        lock: LockName,
+        user: UserName,
+        uid: Option<u32>,
+    ) -> UserName {
+        let login = uid.and_then(|uid| Some((uid, *self.logins.get(&(lock, uid))?)));
+        login.filter(|&(uid, _)| user == UserName::from_uid(uid)).map_or(user, |(_, login)| login)
+    }
+
     /// Records that a run has started under the grant `token`, unless that is recorded already.
     pub(super) fn start(
         &mut self,
@@ -57,7 +96,7 @@ impl JobTracker {
         job: &PendingInvocation,
         token: u64,
     ) -> Option<LockEvent> {
-        let PendingInvocation { lock, node, attempt, invocation, invoked_ms, waited_ms } = *job;
+        let PendingInvocation { lock, node, attempt, invocation, invoked_ms, waited_ms, .. } = *job;
         if replica
             .table()
             .jobs()
@@ -82,14 +121,14 @@ impl JobTracker {
         Some(LockEvent::JobStarted { job: JobKey::new(lock, &invocation), node, token })
     }
 
-    /// Records how the requester's run ended, unless that is recorded already. `token` is the
-    /// fencing token of the requester's grant, if known.
+    /// Records how the requester's run ended, unless that is recorded already. `unrecorded_token`
+    /// is the token of the requester's grant, if its run may be missing from the table.
     pub(super) fn report(
         &mut self,
         cx: LeaderContext,
         replica: &mut Replica,
         request: &Request,
-        token: Option<u64>,
+        unrecorded_token: Option<u64>,
         report: Report,
     ) -> Option<LockEvent> {
         let lock = request.lock;
@@ -99,8 +138,12 @@ impl JobTracker {
         let own_runs =
             replica.table().jobs().runs(lock).filter(|run| request.is_from(run.node, run.attempt));
         let recorded_run = own_runs.max_by_key(|run| run.token).copied();
-        let run = match (recorded_run, token) {
+        let caller = request.from.caller;
+        let run = match (recorded_run, unrecorded_token) {
             _ if matches!(outcome, Outcome::Running | Outcome::Lost) => return None,
+            (Some(run), _) if caller.is_some_and(|caller| !may_report(caller, &run)) => {
+                return None;
+            }
             (Some(run), _) if matches!(run.outcome, Outcome::Running | Outcome::Lost) => run,
             // A 0.2.0 node reports the outcome in a final renewal. Its release can overtake that
             // renewal, in which case the run was wrongly recorded as interrupted.
@@ -109,13 +152,15 @@ impl JobTracker {
             {
                 run
             }
-            // The run is not recorded because a 0.2.0 leader started it. Record it now, so that the
+            // A 0.2.0 leader started the run, or its record was lost. Record it now, so that the
             // waiters learn that it has finished.
             (None, Some(token)) if outcome == Outcome::Finished => {
                 let ago_ms = duration_ms.saturating_add(millis_u64(cx.now.since(request.sent_at)));
                 let due_ms = cx.unix_ms.saturating_sub(ago_ms);
                 let invocation = Invocation {
-                    user: UserName::ROOT,
+                    user: caller.map_or(UserName::ROOT, |caller| {
+                        self.resolve_user(lock, caller.user, caller.uid)
+                    }),
                     due_ms,
                     within_ms: 0,
                     force: false,
@@ -164,12 +209,15 @@ impl JobTracker {
         candidate: &PendingInvocation,
         ignore_users: bool,
     ) -> Option<LockResult> {
-        let PendingInvocation { lock, node, attempt, invocation, .. } = *candidate;
+        let PendingInvocation { lock, node, attempt, invocation, uid, .. } = *candidate;
         if invocation.force {
             return None;
         }
+        // The history of `uid-N` remains separate if the table had no room to move it.
+        let unnamed = uid.map_or(invocation.user, UserName::from_uid);
         let applies_to_user = |run: &&Run| {
-            ignore_users || [UserName::ROOT, invocation.user].contains(&run.invocation.user)
+            ignore_users
+                || [UserName::ROOT, invocation.user, unnamed].contains(&run.invocation.user)
         };
         let is_final = |run: &&Run| match run.outcome {
             Outcome::Running => false,
@@ -237,30 +285,119 @@ fn predates_history(job: &Job, candidate: &PendingInvocation) -> bool {
     job.runs.len() >= MAX_RUNS && candidate.waited_ms > window_ms && job.runs.iter().all(is_later)
 }
 
-/// Ensures that the table can hold the history of this job, evicting another if necessary. Returns
-/// `false` if the table is full.
+/// Returns whether `caller` may report the outcome of `run`, whose attempt ID it knows.
+fn may_report(caller: Caller, run: &Run) -> bool {
+    let owner = run.invocation.user;
+    let unnamed = caller.uid.map(UserName::from_uid);
+    // A login lookup can fail while the job runs, and then only root can be ruled out.
+    let may_be_owner = unnamed == Some(caller.user) && owner != UserName::ROOT;
+    [UserName::ROOT, owner].contains(&caller.user)
+        || [Some(UserName::ANONYMOUS), unnamed].contains(&Some(owner))
+        || may_be_owner
+}
+
+/// Moves the history `from` to the user `to`, if the table has room for both meanwhile.
+fn move_history(cx: LeaderContext, replica: &mut Replica, from: JobKey, to: UserName) {
+    let jobs = replica.table().jobs();
+    let Some(job) = jobs.get(from).cloned() else { return };
+    let key = JobKey { user: to, ..from };
+    let known = jobs.get(key).cloned();
+    if known.is_none() && jobs.is_full() {
+        return;
+    }
+    let known = known.unwrap_or_default();
+    // Copy before forgetting, because a new leader may recover only some of these changes.
+    if let Some(at_ms) = job.last_success_ms.filter(|&at_ms| Some(at_ms) > known.last_success_ms) {
+        replica.append(cx.term, Change::LastSuccess { job: key, at_ms });
+    }
+    for run in job.runs {
+        if known.runs.iter().all(|other| other.token != run.token) {
+            let run = Run { invocation: Invocation { user: to, ..run.invocation }, ..run };
+            replica.append(cx.term, Change::Run { lock: from.lock, run });
+        }
+    }
+    replica.append(cx.term, Change::ForgetJob { job: from });
+}
+
+/// Adds a run from the table of a late voter, unless more is already known about how it ended.
+pub(super) fn merge_run(cx: LeaderContext, replica: &mut Replica, lock: LockName, run: Run) {
+    let certainty = |run: &Run| match run.outcome {
+        Outcome::Running => 0,
+        Outcome::Lost => 1,
+        Outcome::Interrupted | Outcome::NotStarted => 2,
+        Outcome::Finished => 3,
+    };
+    let table = replica.table();
+    let is_granted = table.grant(lock).is_some_and(|grant| grant.token == run.token);
+    let run = match run.outcome {
+        Outcome::Running if !is_granted => Run { outcome: Outcome::Lost, ..run },
+        _ => run,
+    };
+    let known = table.jobs().runs(lock).find(|known| known.token == run.token);
+    if known.is_none_or(|known| certainty(known) < certainty(&run)) {
+        replica.append(cx.term, Change::Run { lock, run });
+    }
+}
+
+/// Removes the history of a job, for one user or for all. Returns `false`, and changes nothing, if
+/// one of those runs is in progress.
+pub(super) fn forget(
+    cx: LeaderContext,
+    replica: &mut Replica,
+    lock: LockName,
+    user: Option<UserName>,
+) -> bool {
+    let table = replica.table();
+    let token = table.grant(lock).map(|grant| grant.token);
+    let mut keys = Vec::new();
+    for (key, job) in table.jobs().named(lock) {
+        if user.is_some_and(|user| user != key.user) {
+            continue;
+        }
+        if job.runs.iter().any(|run| run.outcome == Outcome::Running && Some(run.token) == token) {
+            return false;
+        }
+        keys.push(key);
+    }
+    for job in keys {
+        replica.append(cx.term, Change::ForgetJob { job });
+    }
+    true
+}
+
+/// Ensures that the table can hold the history of this job, evicting one of the same user's one-off
+/// jobs if necessary. Returns `false` if there is no room.
 pub(super) fn make_room(
     cx: LeaderContext,
     replica: &mut Replica,
     lock: LockName,
     invocation: &Invocation,
 ) -> bool {
-    let table = replica.table();
-    if !table.jobs().is_full() || table.jobs().get(JobKey::new(lock, invocation)).is_some() {
+    let jobs = replica.table().jobs();
+    if jobs.get(JobKey::new(lock, invocation)).is_some()
+        || (!jobs.is_full() && jobs.count_for(invocation.user) < MAX_JOBS_PER_USER)
+    {
         return true;
     }
-    let Some(job) = evictable(table, invocation.due_ms) else { return false };
+    let Some(job) = evictable(replica.table(), invocation) else { return false };
     replica.append(cx.term, Change::ForgetJob { job });
     true
 }
 
-/// Chooses the job to forget when the table is full: the one that ran least recently, unless it is
-/// still running or its window is still open at `unix_ms`.
-fn evictable(table: &Table, unix_ms: u64) -> Option<JobKey> {
-    let is_over = |run: &Run| {
+/// Chooses the job that gives way to a new name: the same user's oldest job that has run only once,
+/// has succeeded, and is outside its window. Forgetting any other would stop a recurring job, hide
+/// a failure, or repeat a run.
+fn evictable(table: &Table, invocation: &Invocation) -> Option<JobKey> {
+    let is_disposable = |run: &Run| {
         let window_end = run.invocation.due_ms.saturating_add(run.invocation.within_ms.into());
-        run.outcome != Outcome::Running && window_end < unix_ms
+        run.outcome == Outcome::Finished
+            && run.exit_status.unwrap_or(0) == 0
+            && window_end < invocation.due_ms
     };
-    let idle_jobs = table.jobs().iter().filter(|(_, job)| job.runs.last().is_none_or(is_over));
-    idle_jobs.min_by_key(|(_, job)| job.runs.last().map(|run| run.token)).map(|(key, _)| key)
+    let own_jobs = table.jobs().iter().filter(|(key, _)| key.user == invocation.user);
+    let one_off_jobs = own_jobs.filter_map(|(key, job)| match job.runs[..] {
+        [run] if is_disposable(&run) => Some((run.token, key)),
+        _ => None,
+    });
+    one_off_jobs.min().map(|(_, key)| key)
 }

@@ -13,13 +13,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::io::{LeaderContext, LockEvent, LockStatus, Requester, Response};
 use super::jobs::{self, JobTracker, PendingInvocation};
+use super::quarantine::MissedChanges;
 use super::replica::Replica;
 use super::table::Table;
 use super::ttl::GrantDuration;
-use super::waiters::{Request, Waiters};
+use super::waiters::{Request, RequestKey, Waiters};
 use super::{
-    DEFAULT_GRACE, MAX_LOCKS, MAX_PENDING, MAX_TTL, SETTLING, clock_ms, from_millis, millis,
-    millis_u64,
+    DEFAULT_GRACE, MAX_LOCKS, MAX_PENDING, MAX_TTL, SETTLING, STALE_AFTER, UNCONFIRMED_TTL,
+    clock_ms, from_millis, millis, millis_u64,
 };
 use crate::time::{Instant, under_drift};
 
@@ -31,6 +32,8 @@ const TOKEN_BITS: u32 = 19;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Lease {
     since: Instant,
+    /// When the holder last sent a request, or else when this leader began to track the grant.
+    renewed_at: Instant,
     expires: Instant,
     /// The response to the holder waits until this index is committed.
     index: u64,
@@ -50,6 +53,7 @@ impl Lease {
     const fn new(since: Instant, expires: Instant, index: u64, accepts_retry: bool) -> Self {
         Self {
             since,
+            renewed_at: since,
             expires,
             index,
             last_request: None,
@@ -88,9 +92,11 @@ pub struct LockManager {
     jobs: JobTracker,
     /// The latest term in which tokens were issued, and the number issued in that term.
     tokens_issued: (u64, u64),
-    /// Decisions that wait for a commit, each with the index that it waits for.
-    uncommitted: Vec<(u64, Request, Decision)>,
-    /// A lower bound on the next expiry.
+    /// Decisions that wait for a commit, keyed by the index that they wait for.
+    uncommitted: BTreeMap<(u64, RequestKey), (Request, Decision)>,
+    /// The requests in `uncommitted`.
+    deferred: BTreeSet<RequestKey>,
+    /// A lower bound on the next expiry of a grant, the settling period or the quarantine.
     deadline: Instant,
     responses: VecDeque<Response>,
     events: VecDeque<LockEvent>,
@@ -124,7 +130,8 @@ impl LockManager {
             waiters: Waiters::default(),
             jobs: JobTracker::default(),
             tokens_issued: (first_term, 0),
-            uncommitted: Vec::new(),
+            uncommitted: BTreeMap::new(),
+            deferred: BTreeSet::new(),
             deadline: since,
             responses: VecDeque::new(),
             events: VecDeque::new(),
@@ -142,7 +149,8 @@ impl LockManager {
     /// Returns when [`LockManager::tick`] is due, unless the commit index advances first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        Some(self.deadline).filter(|&deadline| deadline < Instant::NEVER)
+        let expiry = Some(self.deadline).filter(|&deadline| deadline < Instant::NEVER);
+        expiry.into_iter().chain(self.waiters.next_deadline()).min()
     }
 
     /// Returns whether half of this term's tokens are used, so that the leader should raise its
@@ -164,12 +172,22 @@ impl LockManager {
         table.flags().quarantined.then_some(self.quarantined_until)
     }
 
-    /// Returns the locks that are held, sorted by name.
+    /// Returns the locks that are held, sorted by name. The caller fills in `holder_removed`.
     pub fn held<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = LockStatus> + 'a {
         table.grants().filter_map(|(lock, &grant)| {
-            let Lease { since, expires, is_done, .. } = *self.leases.get(&lock)?;
+            let Lease { since, renewed_at, expires, is_done: job_finished, .. } =
+                *self.leases.get(&lock)?;
             let waiting = self.waiters.acquirers(lock).map(|waiter| waiter.from.node).collect();
-            Some(LockStatus { lock, grant, since, expires, job_finished: is_done, waiting })
+            Some(LockStatus {
+                lock,
+                grant,
+                since,
+                renewed_at,
+                expires,
+                job_finished,
+                holder_removed: false,
+                waiting,
+            })
         })
     }
 
@@ -200,6 +218,9 @@ impl LockManager {
         let decision = match op {
             LockOp::Acquire { .. } | LockOp::Watch { .. } => {
                 self.waiters.remove(&request);
+                if let Some(caller) = from.caller {
+                    self.jobs.learn_login(cx, replica, lock, caller);
+                }
                 self.evaluate(cx, replica, &request)
             }
             LockOp::Renew { token, ttl, worked_ms, report, .. } => {
@@ -216,11 +237,14 @@ impl LockManager {
             }
             LockOp::Move { to } => self.start_handoff(cx, replica.table(), lock, to),
             LockOp::EndQuarantine => {
-                self.quarantined_until = cx.now;
-                self.deadline = cx.now;
-                self.tick(cx, replica);
+                self.end_quarantine(cx, replica);
                 Decision::Commit(LockResult::Free)
             }
+            LockOp::Break { token } => self.break_grant(cx, replica, lock, token),
+            LockOp::ForgetJob { user } => match jobs::forget(cx, replica, lock, user) {
+                true => Decision::Commit(LockResult::Free),
+                false => Decision::Reply(self.lock_state(cx, replica.table(), lock)),
+            },
         };
         self.apply_decision(cx, replica, request, decision);
         if replica.version() != version_before {
@@ -234,17 +258,87 @@ impl LockManager {
         if cx.now >= self.deadline {
             self.expire(cx, replica);
         }
-        let committed: Vec<_> =
-            self.uncommitted.extract_if(.., |(index, ..)| *index <= cx.commit_index).collect();
-        for (_, request, decision) in committed {
+        while let Some(waiter) = self.waiters.take_overdue(cx.now) {
+            let decision = match self.waiters.is_reachable(waiter.from.node) {
+                true => self.evaluate(cx, replica, &waiter),
+                false => Decision::Reply(self.lock_state(cx, replica.table(), waiter.lock)),
+            };
+            self.apply_decision(cx, replica, waiter, decision);
+        }
+        while let Some(first) =
+            self.uncommitted.first_entry().filter(|first| first.key().0 <= cx.commit_index)
+        {
+            let (request, decision) = first.remove();
+            self.deferred.remove(&request.key());
             self.apply_decision(cx, replica, request, decision);
         }
+    }
+
+    /// Adds the grants and runs that only late voters had recorded, and ends the quarantine if
+    /// nothing else can be missing (rule 4).
+    pub fn merge(&mut self, cx: LeaderContext, replica: &mut Replica, missed: &MissedChanges) {
+        let mut is_complete = missed.is_complete;
+        for &(lock, grant) in &missed.grants {
+            is_complete &= self.merge_grant(cx, replica, lock, grant, missed.is_complete);
+        }
+        for &(lock, run) in &missed.runs {
+            jobs::merge_run(cx, replica, lock, run);
+        }
+        if is_complete {
+            self.end_quarantine(cx, replica);
+        }
+    }
+
+    /// Records a grant from a late voter's table, with a full TTL. Returns `false` if there is no
+    /// room for it.
+    fn merge_grant(
+        &mut self,
+        cx: LeaderContext,
+        replica: &mut Replica,
+        lock: LockName,
+        mut grant: Grant,
+        is_authoritative: bool,
+    ) -> bool {
+        match replica.table().grant(lock).zip(self.leases.get(&lock)) {
+            None if self.leases.len() >= MAX_LOCKS => return false,
+            None => {}
+            // The missed change may have raised the TTL.
+            Some((own, _)) if own.token == grant.token => {
+                grant.bound_ms = grant.bound_ms.max(own.bound_ms);
+                grant.is_short &= own.is_short;
+            }
+            // The late table may itself be outdated, and must not displace a live holder.
+            Some(_) if !is_authoritative => return true,
+            Some((own, lease)) if own.token > grant.token && lease.last_request.is_some() => {
+                return true;
+            }
+            // Even a higher token gives way otherwise, because it may never have been committed.
+            Some(_) => self.expire_grant(cx, replica, lock),
+        }
+        let index = replica.append(cx.term, Change::Grant { lock, grant });
+        let expires = cx.now + from_millis(grant.bound_ms).min(MAX_TTL);
+        let lease = self.leases.entry(lock).or_insert(Lease::new(cx.now, expires, index, false));
+        (lease.expires, lease.index) = (lease.expires.max(expires), index);
+        self.deadline = self.deadline.min(lease.expires);
+        true
+    }
+
+    fn end_quarantine(&mut self, cx: LeaderContext, replica: &mut Replica) {
+        self.quarantined_until = cx.now;
+        self.deadline = cx.now;
+        self.tick(cx, replica);
     }
 
     /// Records whether membership considers a node alive.
     pub fn set_reachable(&mut self, node: NodeId, is_reachable: bool) {
         if self.waiters.set_reachable(node, is_reachable) {
             self.deadline = Instant::ZERO;
+        }
+        if !is_reachable {
+            // Cancel moves to that node, so that they do not take effect whenever it returns.
+            for lease in self.leases.values_mut() {
+                lease.successor.take_if(|successor| *successor == node);
+            }
         }
     }
 
@@ -253,8 +347,8 @@ impl LockManager {
         self.waiters.remove_node(node);
     }
 
-    /// Ends whatever is overdue (the settling period, the quarantine, grants and waits), and
-    /// computes the next deadline.
+    /// Ends whatever is overdue (the settling period, the quarantine and grants), offers free locks
+    /// to their waiters, and computes the next deadline.
     fn expire(&mut self, cx: LeaderContext, replica: &mut Replica) {
         let flags = replica.table().flags();
         let settling = flags.settling && cx.now < self.settling_until;
@@ -266,30 +360,48 @@ impl LockManager {
         for (lock, successor) in
             expired.map(|(&lock, lease)| (lock, lease.successor)).collect::<Vec<_>>()
         {
-            if let Some(Grant { node: holder, token, .. }) =
-                self.revoke(cx, replica, lock, Outcome::Lost)
-            {
-                self.events.push_back(LockEvent::Expired { lock, holder, token });
-            }
+            self.expire_grant(cx, replica, lock);
             self.wake_waiters(cx, replica, lock, successor);
         }
-        let is_due = |waiter: &&Request| {
-            waiter.deadline() <= cx.now || !self.leases.contains_key(&waiter.lock)
-        };
-        let due_locks: BTreeSet<LockName> =
-            self.waiters.iter().filter(is_due).map(|waiter| waiter.lock).collect();
-        for lock in due_locks {
+        let free_locks: Vec<LockName> =
+            self.waiters.locks().filter(|lock| !self.leases.contains_key(lock)).collect();
+        for lock in free_locks {
             self.wake_waiters(cx, replica, lock, None);
         }
         let block_ends =
             [self.settling_until(replica.table()), self.quarantined_until(replica.table())];
         let leases = self.leases.values().map(|lease| lease.expires);
-        let waiters = self.waiters.iter().map(Request::deadline);
-        self.deadline = leases
-            .chain(waiters)
-            .chain(block_ends.into_iter().flatten())
-            .min()
-            .unwrap_or(Instant::NEVER);
+        self.deadline =
+            leases.chain(block_ends.into_iter().flatten()).min().unwrap_or(Instant::NEVER);
+    }
+
+    fn expire_grant(&mut self, cx: LeaderContext, replica: &mut Replica, lock: LockName) {
+        if let Some(Grant { node: holder, token, .. }) =
+            self.revoke(cx, replica, lock, Outcome::Lost)
+        {
+            self.events.push_back(LockEvent::Expired { lock, holder, token });
+        }
+    }
+
+    /// Expires the grant `token` early, on an operator's word that its machine is gone.
+    fn break_grant(
+        &mut self,
+        cx: LeaderContext,
+        replica: &mut Replica,
+        lock: LockName,
+        token: u64,
+    ) -> Decision {
+        let grant = replica.table().grant(lock).filter(|grant| grant.token == token);
+        let Some((grant, lease)) = grant.zip(self.leases.get(&lock)) else {
+            return Decision::Commit(self.held_or_free(cx, replica.table(), lock));
+        };
+        let silence = cx.now.since(lease.renewed_at);
+        if silence < STALE_AFTER {
+            let (by, ago_ms) = (grant.node, millis(silence));
+            return Decision::Reply(LockResult::RecentlyRenewed { by, ago_ms });
+        }
+        self.expire_grant(cx, replica, lock);
+        Decision::Commit(LockResult::Broken)
     }
 
     /// Returns whether a request was overtaken by a later one of the same attempt. A delayed
@@ -312,7 +424,7 @@ impl LockManager {
         }
     }
 
-    /// Re-evaluates the waiters of a lock, starting with those on the node `successor`.
+    /// Re-evaluates the reachable waiters of a lock, starting with those on the node `successor`.
     fn wake_waiters(
         &mut self,
         cx: LeaderContext,
@@ -320,13 +432,18 @@ impl LockManager {
         lock: LockName,
         successor: Option<NodeId>,
     ) {
-        for waiter in self.waiters.take(lock, successor) {
-            let decision = if self.waiters.is_reachable(waiter.from.node) {
-                self.evaluate(cx, replica, &waiter)
-            } else {
-                Decision::Wait(self.lock_state(cx, replica.table(), lock))
-            };
-            self.apply_decision(cx, replica, waiter, decision);
+        let mut waiters: Vec<Request> = self.waiters.reachable(lock).copied().collect();
+        if successor.is_some() {
+            waiters.sort_by_key(|waiter| {
+                waiter.rank().is_none() || Some(waiter.from.node) != successor
+            });
+        }
+        for waiter in waiters {
+            let decision = self.evaluate(cx, replica, &waiter);
+            if !matches!(decision, Decision::Wait(_)) {
+                self.waiters.take(waiter.key());
+                self.apply_decision(cx, replica, waiter, decision);
+            }
         }
     }
 
@@ -350,13 +467,11 @@ impl LockManager {
     }
 
     fn enqueue(&mut self, request: Request) {
-        if !self.waiters.push(request) {
-            return self.respond(&request, LockResult::TooMany(Limit::Waiters));
-        }
-        if !request.was_queued {
-            self.respond(&request, LockResult::Queued);
-        }
-        self.deadline = self.deadline.min(request.deadline());
+        let result = match self.waiters.push(request) {
+            true => LockResult::Queued,
+            false => LockResult::TooMany(Limit::Waiters),
+        };
+        self.respond(&request, result);
     }
 
     /// Responds with `result` once `index` is committed.
@@ -377,18 +492,17 @@ impl LockManager {
     /// Postpones a decision until `index` is committed, unless the request is already waiting for a
     /// commit.
     fn defer(&mut self, index: u64, request: Request, decision: Decision) {
-        let is_same = |(_, other, _): &(u64, Request, Decision)| {
-            (other.from.node, other.id) == (request.from.node, request.id)
-        };
-        if self.uncommitted.iter().any(is_same) {
+        if !self.deferred.insert(request.key()) {
             return;
         }
         // If the queue is full, commits have stalled and the oldest request has timed out, so drop
         // it.
-        if self.uncommitted.len() >= MAX_PENDING {
-            self.uncommitted.remove(0);
+        if self.uncommitted.len() >= MAX_PENDING
+            && let Some(((_, oldest), _)) = self.uncommitted.pop_first()
+        {
+            self.deferred.remove(&oldest);
         }
-        self.uncommitted.push((index, request, decision));
+        self.uncommitted.insert((index, request.key()), (request, decision));
     }
 
     fn respond(&mut self, request: &Request, result: LockResult) {
@@ -418,6 +532,12 @@ impl LockManager {
         } else {
             LockResult::Free
         }
+    }
+
+    /// Returns the response to a requester whose token does not hold the lock.
+    fn held_or_free(&self, cx: LeaderContext, table: &Table, lock: LockName) -> LockResult {
+        let state = self.lock_state(cx, table, lock);
+        if matches!(state, LockResult::Held { .. }) { state } else { LockResult::Free }
     }
 
     /// Evaluates a request that can wait.
@@ -454,11 +574,16 @@ impl LockManager {
     ) -> Decision {
         let Request { lock, attempt, invoked_ms, from: Requester { node, .. }, .. } = *request;
         let waited_ms = clock_ms(cx.now).abs_diff(invoked_ms);
+        let uid = request.from.caller.and_then(|caller| caller.uid);
         let job = job.map(|invocation| PendingInvocation {
             lock,
             node,
             attempt,
-            invocation,
+            invocation: Invocation {
+                user: self.jobs.resolve_user(lock, invocation.user, uid),
+                ..invocation
+            },
+            uid,
             invoked_ms,
             waited_ms,
         });
@@ -482,6 +607,10 @@ impl LockManager {
                 let Some(token) = self.next_token(cx.term).filter(|_| has_room) else {
                     return Decision::Reply(LockResult::TooMany(Limit::Locks));
                 };
+                debug_assert!(
+                    !replica.table().flags().quarantined && !replica.table().flags().settling,
+                    "rules 4 and 11: nothing is granted while a holder may be unknown"
+                );
                 self.grant(cx, replica, request, token, ttl);
                 self.events.push_back(LockEvent::Acquired { lock, holder: node, token });
                 token
@@ -503,6 +632,7 @@ impl LockManager {
             .checked_mul(1 << TOKEN_BITS)?
             .checked_add(count)
             .filter(|_| count < 1 << TOKEN_BITS)?;
+        debug_assert!((term, count) > self.tokens_issued, "rule 9: fencing tokens increase");
         self.tokens_issued = (term, count);
         Some(token)
     }
@@ -515,7 +645,11 @@ impl LockManager {
         token: u64,
         ttl: Ttl,
     ) {
-        let GrantDuration { length, bound_ms, is_short } = GrantDuration::new(cx, ttl);
+        debug_assert!(
+            replica.table().grant(request.lock).is_none(),
+            "rule 6: a grant ends before its lock is granted again"
+        );
+        let GrantDuration { length, bound_ms, is_short } = self.duration(cx, request, ttl);
         let grant = Grant {
             node: request.from.node,
             attempt: request.attempt,
@@ -530,6 +664,26 @@ impl LockManager {
         self.deadline = self.deadline.min(expires);
     }
 
+    /// Returns the duration of a grant in response to `request`.
+    fn duration(&self, cx: LeaderContext, request: &Request, ttl: Ttl) -> GrantDuration {
+        let mut duration = GrantDuration::new(cx, self.drift_ppm, request.from.round_trip, ttl);
+        // Limit the recorded bound too, or the next leader would give a dead waiter the full TTL.
+        if request.was_queued {
+            duration.bound_ms = duration.bound_ms.min(millis(UNCONFIRMED_TTL));
+        }
+        debug_assert_eq!(
+            duration.is_short,
+            cx.legacy_voter.is_some(),
+            "rule 10: grants are short while a voter runs 0.2.0"
+        );
+        duration
+    }
+
+    /// Returns whether an earlier leader issued `token`.
+    const fn is_inherited(&self, token: u64) -> bool {
+        token >> TOKEN_BITS < self.first_term
+    }
+
     #[expect(clippy::too_many_arguments, reason = "the arguments mirror `LockOp::Renew`")]
     fn renew(
         &mut self,
@@ -542,13 +696,23 @@ impl LockManager {
         report: Option<Report>,
     ) -> Decision {
         let lock = request.lock;
-        let recorded_grant = replica.table().grant(lock);
+        let (recorded_grant, flags) = (replica.table().grant(lock), replica.table().flags());
         let mut is_holder =
             requesters_grant(replica.table(), request).is_some_and(|grant| grant.token == token);
         if let Some(report) = report {
-            self.events.extend(self.jobs.report(cx, replica, request, Some(token), report));
+            // This leader records every run that it starts. Anyone else's token is taken on trust
+            // only while the table is known to be incomplete.
+            let is_credible = is_holder || flags.settling || flags.quarantined;
+            let unrecorded = Some(token).filter(|&token| is_credible && self.is_inherited(token));
+            self.events.extend(self.jobs.report(cx, replica, request, unrecorded, report));
+            debug_assert_eq!(
+                replica.table().grant(lock),
+                recorded_grant,
+                "rule 8: a report never creates a grant"
+            );
         } else if !is_holder
-            && replica.table().flags().settling
+            && flags.settling
+            && self.is_inherited(token)
             && recorded_grant.map_or(self.leases.len() < MAX_LOCKS, |grant| grant.token < token)
         {
             // Version 0.2.0 did not replicate its grants. This token is newer than any recorded for
@@ -564,9 +728,7 @@ impl LockManager {
             is_holder = true;
         }
         let Some(lease) = self.leases.get_mut(&lock).filter(|_| is_holder) else {
-            let state = self.lock_state(cx, replica.table(), lock);
-            let state =
-                if matches!(state, LockResult::Held { .. }) { state } else { LockResult::Free };
+            let state = self.held_or_free(cx, replica.table(), lock);
             return if report.is_some() { Decision::Commit(state) } else { Decision::Reply(state) };
         };
         lease.accepts_retry = false;
@@ -586,14 +748,16 @@ impl LockManager {
         let lock = request.lock;
         let grant =
             requesters_grant(replica.table(), &request).filter(|grant| grant.token == token);
-        let Some((grant, lease)) = grant.zip(self.leases.get_mut(&lock)) else {
-            return self.respond(&request, LockResult::Free);
-        };
+        let Some(grant) = grant else { return self.respond(&request, LockResult::Free) };
         let (ttl, is_drained) = match request.op {
             LockOp::Renew { ttl, yields, .. } => (ttl.unwrap_or(grant.ttl), yields),
             _ => (grant.ttl, false),
         };
-        let GrantDuration { length, bound_ms, is_short } = GrantDuration::new(cx, ttl);
+        let GrantDuration { length, bound_ms, is_short } = self.duration(cx, &request, ttl);
+        let Some(lease) = self.leases.get_mut(&lock) else {
+            return self.respond(&request, LockResult::Free);
+        };
+        let granted_length = request.grant_length(length);
         let updated_grant = Grant { ttl, bound_ms, is_short, ..grant };
         if bound_ms > grant.bound_ms || (grant.is_short && !is_short) {
             let grant = Grant {
@@ -602,12 +766,13 @@ impl LockManager {
                 ..updated_grant
             };
             lease.index = replica.append(cx.term, Change::Grant { lock, grant });
-        } else if updated_grant != grant && lease.expires <= cx.now + length {
+        } else if updated_grant != grant && lease.expires <= cx.now + granted_length {
             // No deadline granted earlier outlasts the new TTL, so the recorded bound can shrink.
             // The previous, larger bound is still safe, so respond without waiting for the commit.
             replica.append(cx.term, Change::Grant { lock, grant: updated_grant });
         }
-        let deadline = cx.now + request.grant_length(length);
+        let deadline = cx.now + granted_length;
+        lease.renewed_at = cx.now;
         lease.expires = lease.expires.max(deadline);
         if lease.last_request.is_none_or(|id| !request.precedes(id)) {
             lease.last_request = Some(request.id);
@@ -616,14 +781,24 @@ impl LockManager {
         if index > cx.commit_index {
             return self.defer(index, request, Decision::Holder(token));
         }
-        let can_take_over =
-            |waiter: &Request| waiter.rank() < Some(LAST_RANK) && waiter.from.node != grant.node;
+        debug_assert!(cx.now < cx.lease_end, "rule 5: only a leader with a lease responds");
+        debug_assert!(
+            replica
+                .table()
+                .grant(lock)
+                .is_some_and(|grant| grant.bound_ms >= millis(granted_length)),
+            "rule 7: the recorded bound covers every deadline"
+        );
+        let can_take_over = |waiter: &Request| {
+            Some(waiter.from.node) == successor
+                || (is_drained && waiter.rank() < Some(LAST_RANK) && waiter.from.node != grant.node)
+        };
         let result = LockResult::Granted {
             token,
             valid_ms: millis(under_drift(request.sent_at.until(deadline), self.drift_ppm)),
             ttl_ms: millis(length),
-            yields: successor.is_some()
-                || (is_drained && self.waiters.acquirers(lock).any(can_take_over)),
+            yields: (successor.is_some() || is_drained)
+                && self.waiters.acquirers(lock).any(can_take_over),
             limited_by: cx.legacy_voter,
         };
         self.respond(&request, result);
@@ -639,7 +814,8 @@ impl LockManager {
         let lock = request.lock;
         let token = requesters_grant(replica.table(), request).map(|grant| grant.token);
         if let Some(report) = report {
-            self.events.extend(self.jobs.report(cx, replica, request, token, report));
+            let unrecorded = token.filter(|&token| self.is_inherited(token));
+            self.events.extend(self.jobs.report(cx, replica, request, unrecorded, report));
         }
         if let Some(token) = token {
             self.revoke(cx, replica, lock, Outcome::Interrupted);
@@ -675,8 +851,8 @@ impl LockManager {
         Some(grant)
     }
 
-    /// Asks the holder to hand the lock to the node `to`, provided that a client on that node is
-    /// waiting for it.
+    /// Asks the holder to hand the lock to the node `to`, provided that the node is reachable
+    /// and a client there is waiting for it.
     fn start_handoff(
         &mut self,
         cx: LeaderContext,

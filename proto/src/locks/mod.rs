@@ -9,10 +9,13 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `service` | the component's inputs and outputs, and the routing between the other modules |
 //! | `table` | the replicated state |
-//! | `replica` | one node's copy: its version, its disk writes, and transfers to and from other copies |
-//! | `replication` | the leader's side: recovers the table after an election, and tracks what is committed |
-//! | `manager`, `io` | the leader's side: grants, renewals and expiry |
+//! | `replica`, `fetch` | one node's copy: its version, its disk writes, and transfers to and from other copies |
+//! | `leader` | the state of one leadership, which drives `replication` and `manager` |
+//! | `replication` | recovers the table after an election, and tracks what is committed |
+//! | `quarantine`, `rescue` | recovery from lost tables, and from lost voters |
+//! | `manager`, `io` | grants, renewals and expiry |
 //! | `waiters`, `ttl`, `jobs` | parts of the manager: wait queues, grant durations and job runs |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
 //! | `compat` | nodes of earlier releases |
@@ -29,7 +32,9 @@
 //! 3. The voters change only after a majority of the current voters has everything that was
 //!    committed.
 //! 4. A replica that was lost counts as unknown, never as empty. If grants may be missing as a
-//!    result, or after a rescue, no lock is granted for [`MAX_TTL`]. This is the *quarantine*.
+//!    result, or after a rescue, no lock is granted for [`MAX_TTL`]. This is the *quarantine*. It
+//!    ends early only if the leader that began it goes on to read a majority of intact tables, each
+//!    before overwriting it, and has merged the newest with a full TTL for each grant.
 //!
 //! # Grants
 //!
@@ -38,7 +43,7 @@
 //!    each acquisition. Only that pair can renew or release the grant.
 //! 7. A grant expires no earlier than any deadline that its holder was given, by this leader or an
 //!    earlier one. The recorded [`bound_ms`](ringrift_wire::Grant::bound_ms) is raised before a
-//!    longer deadline is given out.
+//!    longer deadline is given out. The only exception is an operator's `Break`.
 //! 8. A report of a job's outcome never creates a grant.
 //! 9. Fencing tokens increase within a term and across terms.
 //!
@@ -52,7 +57,8 @@
 //!
 //! 10. While a voter runs 0.2.0, deadlines stay within that limit, and the voter counts as having
 //!     stored every change. In return, its replica does not count as intact until a leader has
-//!     brought it up to date.
+//!     brought it up to date. The other voters remember its release across their restarts, so that
+//!     deadlines stay short while it is down.
 //! 11. A leader that cannot rule out a 0.2.0 predecessor grants nothing during a grace period after
 //!     the failover, called the *settling period* ([`SETTLING`]). Meanwhile it adopts holders that
 //!     renew in its own term, because they still held their lock when its leadership began.
@@ -61,24 +67,36 @@
 //! `tests/model` checks these rules, and shows what breaks without each of them.
 
 pub mod compat;
+mod fetch;
 mod io;
 mod jobs;
+mod leader;
 mod manager;
+mod quarantine;
 mod replica;
 mod replication;
 mod requests;
+mod rescue;
+mod service;
 mod table;
 mod ttl;
 mod waiters;
 
 use core::time::Duration;
 
-pub use io::{LeaderContext, LockEvent, LockStatus, Requester, Response};
+pub use io::{
+    CommitStall, LeaderContext, LockEvent, LockStatus, LockTableStatus, Requester, Response,
+};
 pub use manager::LockManager;
-
+pub use quarantine::{MissedChanges, QuarantineCause};
 pub use replica::{Replica, StoredTable, TableWrite};
 pub use replication::{Quorum, Replication};
-pub use requests::{Action, LockCommand, Requests, Target};
+pub use requests::{Availability, CommandResult, Failure, LockCommand};
+pub use rescue::RescueFetch;
+pub use service::{
+    Context, Destination, ElectionOutput, Input, LastLeader, LockService, Members, Output,
+    OwnLease, RescueProgress, Screening, ServiceStatus,
+};
 pub use table::{Job, Jobs, Table};
 
 /// The shortest TTL.
@@ -95,6 +113,10 @@ pub const DEFAULT_GRACE: Duration = Duration::from_secs(2);
 /// request.
 pub const UNCONFIRMED_TTL: Duration = Duration::from_secs(15);
 
+/// How long a holder must have gone without a renewal before it counts as stale. Only then can an
+/// operator break its lock.
+pub const STALE_AFTER: Duration = Duration::from_secs(15);
+
 /// The longest that a request may wait at the leader.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
@@ -109,6 +131,7 @@ pub const MAX_WAITERS: usize = 4_096;
 
 /// The maximum number of jobs whose history is kept.
 pub const MAX_JOBS: usize = 1_024;
+
 /// The maximum number of jobs in the history of any one user, including root.
 pub const MAX_JOBS_PER_USER: usize = 768;
 

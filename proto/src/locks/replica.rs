@@ -154,6 +154,13 @@ impl Replica {
         self.state.health = health;
     }
 
+    /// Records that a 0.2.0 leader may issue grants that the table lacks.
+    pub fn mark_stale(&mut self) {
+        if self.health() == ReplicaHealth::Intact {
+            self.set_health(ReplicaHealth::Stale);
+        }
+    }
+
     /// Records the cluster that this node belongs to. The table of another cluster is discarded.
     pub fn set_cluster(&mut self, cluster: u64) {
         if self.state.cluster != cluster && self.version() != TableVersion::default() {
@@ -311,6 +318,7 @@ impl Replica {
     /// the gap before it is filled. `nonce` identifies this process. Returns whether to report the
     /// new position to the sender.
     pub fn receive(&mut self, transfer: &Transfer, nonce: u64) -> bool {
+        let version_before = self.version();
         let mut ends_window = transfer.is_last;
         if !self.is_out_of_order(&transfer.payload) {
             self.apply(transfer);
@@ -324,6 +332,7 @@ impl Replica {
             self.apply(&next);
             ends_window |= next.is_last;
         }
+        debug_assert!(self.version() >= version_before, "rule 1: a replica's version only rises");
         // Check the nonce, because a delayed transfer to an earlier process may predate the loss of
         // the table, and would mark an outdated version as intact.
         if transfer.intact_at.is_some_and(|(target_nonce, version)| {

@@ -5,25 +5,20 @@
 
 use core::time::Duration;
 use ringrift_wire::{
-    Change, NodeId, Position, ReplicaHealth, ReplicaStatus, TableFlags, TableSync, TableVersion,
-    Transfer, VoterSet, VoterSetId,
+    Change, NodeId, ReplicaHealth, ReplicaStatus, TableFlags, TableSync, TableVersion, Transfer,
+    Voter, VoterSet, VoterSetId,
 };
 use std::collections::BTreeMap;
 
 use super::compat::{Capability, Releases};
+use super::fetch::{Fetch, INITIAL_RETRY_DELAY, Retry};
+use super::quarantine::{LateRecovery, MissedChanges, QuarantineCause};
 use super::replica::Replica;
 use crate::time::Instant;
-
-/// The first retransmission timeout. It doubles up to [`MAX_RETRY_DELAY`].
-const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
-const MAX_RETRY_DELAY: Duration = Duration::from_millis(800);
 
 /// After this many unacknowledged windows of changes, a voter is sent only status queries until it
 /// responds.
 const MAX_UNANSWERED: u32 = 3;
-
-/// A voter that sends no more of its table for this long is left out of the recovery.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long recovery waits for more voters, whose replicas might make the settling period
 /// unnecessary. This is short because renewals are blocked meanwhile, and a grant under the 0.2.0
@@ -38,26 +33,6 @@ pub struct Quorum<'a> {
     pub me: NodeId,
     pub voters: &'a VoterSet,
     pub releases: &'a Releases,
-}
-
-/// Schedules retransmissions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Retry {
-    due_at: Instant,
-    unanswered: u32,
-}
-
-impl Retry {
-    /// Returns whether a message is due, and if so schedules the next one.
-    fn fire(&mut self, now: Instant) -> bool {
-        let is_due = now >= self.due_at;
-        if is_due {
-            self.due_at =
-                now + (INITIAL_RETRY_DELAY * (1 << self.unanswered.min(8))).min(MAX_RETRY_DELAY);
-            self.unanswered = self.unanswered.saturating_add(1);
-        }
-        is_due
-    }
 }
 
 /// What the leader knows about the replica of another voter.
@@ -87,11 +62,16 @@ impl Progress {
 struct Recovery {
     /// When a majority of the voters had reported their status.
     majority_at: Option<Instant>,
-    /// The voter whose table is being fetched, and when the fetch last advanced.
-    source: Option<(NodeId, Instant)>,
-    /// The local replica's position when the last fetch was sent.
-    position: Position,
-    retry: Retry,
+    fetch: Fetch,
+}
+
+/// A quarantine that is in force.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Quarantine {
+    Rescue,
+    Inherited,
+    /// This leader began it, and the voters that were absent may still make up for the lost tables.
+    LostTables(Box<LateRecovery>),
 }
 
 /// The replication state of one leadership.
@@ -103,6 +83,7 @@ pub struct Replication {
     voters: BTreeMap<(NodeId, u64), Progress>,
     /// `None` once the table has been recovered.
     recovery: Option<Recovery>,
+    quarantine: Option<Quarantine>,
     /// The current voter set, and the last index at the time it took effect.
     barrier: Option<(VoterSetId, u64)>,
     deadline: Option<Instant>,
@@ -116,6 +97,7 @@ impl Replication {
             first_term,
             voters: BTreeMap::new(),
             recovery: Some(Recovery::default()),
+            quarantine: None,
             barrier: None,
             deadline: None,
         }
@@ -133,6 +115,32 @@ impl Replication {
         self.deadline
     }
 
+    /// Returns why locks are quarantined, if they are.
+    #[must_use]
+    pub fn quarantine_cause(&self) -> Option<QuarantineCause> {
+        Some(match self.quarantine.as_ref()? {
+            Quarantine::Rescue => QuarantineCause::Rescue,
+            Quarantine::Inherited => QuarantineCause::Inherited,
+            Quarantine::LostTables(late) => late.cause(),
+        })
+    }
+
+    /// Returns whether the recovery has yet to read a voter's table.
+    fn is_unread(&self, voter: (NodeId, u64)) -> bool {
+        match &self.quarantine {
+            Some(Quarantine::LostTables(late)) => late.is_unread(voter),
+            _ => !self.is_recovered(),
+        }
+    }
+
+    /// Returns the latest status of each voter that has reported one.
+    fn statuses(&self) -> Vec<(NodeId, ReplicaStatus)> {
+        self.voters
+            .iter()
+            .filter_map(|(&(id, _), progress)| Some((id, progress.status?.0)))
+            .collect()
+    }
+
     /// Handles the status of a voter, sent by its process `nonce`.
     pub fn on_status(&mut self, from: NodeId, nonce: u64, status: ReplicaStatus) {
         // A status sent to an earlier leader may predate changes that were committed since.
@@ -140,7 +148,8 @@ impl Replication {
             return;
         }
         let is_from_this_leadership = |version: TableVersion| version.term >= self.first_term;
-        if self.recovery.is_some() && is_from_this_leadership(status.position.version) {
+        if self.is_unread((from, status.store)) && is_from_this_leadership(status.position.version)
+        {
             return;
         }
         let Some(progress) = self.voters.get_mut(&(from, status.store)) else { return };
@@ -168,22 +177,26 @@ impl Replication {
 
     /// Handles a part of the table that was requested for recovery.
     pub fn on_transfer(&mut self, now: Instant, transfer: &Transfer, replica: &mut Replica) {
-        let Some(recovery) = self.recovery.as_mut().filter(|_| transfer.term >= self.first_term)
-        else {
+        if transfer.term < self.first_term {
             return;
-        };
+        }
         // A recovered table must predate this leadership, so accept only earlier terms.
-        let term = self.first_term.saturating_sub(1);
-        let position_before = replica.position();
-        let ends_window =
-            replica.receive(&Transfer { term, intact_at: None, ..transfer.clone() }, 0);
-        if replica.position() > position_before {
-            recovery.retry.unanswered = 0;
-            recovery.source = recovery.source.map(|(source, _)| (source, now));
+        let max_term = self.first_term.saturating_sub(1);
+        if let Some(recovery) = &mut self.recovery {
+            recovery.fetch.on_transfer(now, max_term, transfer, replica);
+        } else if let Some(Quarantine::LostTables(late)) = &mut self.quarantine {
+            late.on_transfer(now, max_term, transfer);
         }
-        if ends_window && replica.position() > recovery.position {
-            recovery.retry = Retry::default();
-        }
+    }
+
+    /// Returns what the tables of late voters add to the recovered one. The caller must pass it to
+    /// [`LockManager::merge`](super::LockManager::merge) before the next [`Replication::poll`],
+    /// which overwrites those tables.
+    pub fn take_missed(&mut self) -> Option<MissedChanges> {
+        self.quarantine.as_ref()?;
+        let statuses = self.statuses();
+        let Some(Quarantine::LostTables(late)) = &mut self.quarantine else { return None };
+        late.take_missed(&statuses)
     }
 
     /// Forgets the status of a voter that has restarted, because its replica may have changed.
@@ -210,17 +223,20 @@ impl Replication {
         if let Some(recovery) = self.recovery {
             self.recovery = self.recover(now, term, recovery, quorum, replica, &mut messages);
         }
-        let is_recovered = self.is_recovered();
-        if is_recovered && self.barrier.is_none_or(|(set, _)| set != quorum.voters.id) {
+        self.quarantine.take_if(|_| !replica.table().flags().quarantined);
+        messages.extend(self.fetch_late_table(now, term));
+        if self.is_recovered() && self.barrier.is_none_or(|(set, _)| set != quorum.voters.id) {
             self.barrier = Some((quorum.voters.id, replica.version().index));
         }
         let head = replica.version();
-        for (&(id, _), progress) in &mut self.voters {
+        let unread: Vec<_> =
+            self.voters.keys().copied().filter(|&voter| self.is_unread(voter)).collect();
+        for (&(id, store), progress) in &mut self.voters {
             let is_behind = |status: &ReplicaStatus| {
                 status.position.version < head || status.health != ReplicaHealth::Intact
             };
             let is_idle = progress.status.is_some_and(|(status, _)| {
-                !is_recovered || (!is_behind(&status) && status.durable >= head)
+                unread.contains(&(id, store)) || (!is_behind(&status) && status.durable >= head)
             });
             if is_idle || quorum.releases.latest(id) != Some(Capability::Table) {
                 progress.retry = Retry::default();
@@ -256,6 +272,19 @@ impl Replication {
         messages
     }
 
+    /// Returns the next request for the table of a voter that missed the recovery.
+    fn fetch_late_table(&mut self, now: Instant, term: u64) -> Option<(NodeId, TableSync)> {
+        let Some(Quarantine::LostTables(late)) = &mut self.quarantine else { return None };
+        if let Some(source) = late.take_stalled(now) {
+            self.on_restart(source);
+        }
+        let statuses = self.statuses();
+        let Some(Quarantine::LostTables(late)) = &mut self.quarantine else { return None };
+        let request = late.poll_fetch(now, term, &statuses);
+        self.deadline = late.next_deadline();
+        request
+    }
+
     /// Takes the next step of the recovery. Returns `None` when it is complete.
     fn recover(
         &mut self,
@@ -266,14 +295,10 @@ impl Replication {
         replica: &mut Replica,
         messages: &mut Vec<(NodeId, TableSync)>,
     ) -> Option<Recovery> {
-        if let Some((source, _)) =
-            recovery.source.take_if(|(_, since)| now >= *since + FETCH_TIMEOUT)
-        {
+        if let Some(source) = recovery.fetch.take_stalled(now) {
             self.on_restart(source);
         }
-        let statuses =
-            self.voters.iter().filter_map(|(&(id, _), progress)| Some((id, progress.status?.0)));
-        let statuses: Vec<(NodeId, ReplicaStatus)> = statuses.collect();
+        let statuses = self.statuses();
         let unresponsive = self.voters.iter().filter(|(_, progress)| progress.status.is_none());
         let legacy_count = unresponsive
             .filter(|((id, _), progress)| progress.is_legacy(*id, quorum.releases))
@@ -288,21 +313,16 @@ impl Replication {
         if let Some(&(source, _)) =
             newest.filter(|(_, status)| status.position.version > replica.version())
         {
-            if recovery.source.is_none_or(|(current, _)| current != source) {
-                recovery.source = Some((source, now));
-                recovery.retry = Retry::default();
-            }
-            if recovery.retry.fire(now) {
-                recovery.position = replica.position();
-                messages.push((source, TableSync::Fetch { term, position: recovery.position }));
-            }
-            self.deadline = Some(recovery.retry.due_at);
+            let request = recovery.fetch.poll(now, term, source, replica);
+            messages.extend(request.map(|request| (source, request)));
+            self.deadline = recovery.fetch.next_deadline();
             return Some(recovery);
         }
-        recovery.source = None;
+        recovery.fetch.finish();
 
-        let healths = || statuses.iter().map(|(_, status)| status.health).chain([replica.health()]);
-        let count = |health| healths().filter(|&other| other == health).count();
+        let healths = statuses.iter().map(|&(id, status)| (id, status.health));
+        let healths: BTreeMap<_, _> = healths.chain([(quorum.me, replica.health())]).collect();
+        let count = |health| healths.values().filter(|&&other| other == health).count();
         let intact_count = count(ReplicaHealth::Intact);
         let current_flags = replica.table().flags();
         // Require a strict majority. Half of an even-sized set would intersect every majority of
@@ -318,13 +338,37 @@ impl Replication {
             self.deadline = Some(majority_at + wait);
             return Some(recovery);
         }
+        debug_assert!(
+            responded_count >= majority
+                && statuses.iter().all(|(_, status)| status.position.version <= replica.version()),
+            "rule 2: a leader adopts the newest table of a majority"
+        );
+        self.quarantine = if count(ReplicaHealth::Rescued) > 0 {
+            Some(Quarantine::Rescue)
+        } else if current_flags.quarantined {
+            Some(Quarantine::Inherited)
+        } else if may_be_lost {
+            let unread = self.voters.keys().copied().filter(|(id, _)| !healths.contains_key(id));
+            let damaged = healths.iter().filter(|(_, health)| **health == ReplicaHealth::Lost);
+            let late = LateRecovery::new(
+                replica,
+                unread.collect(),
+                damaged.map(|(&id, _)| id).collect(),
+                majority - intact_count,
+            );
+            Some(Quarantine::LostTables(Box::new(late)))
+        } else {
+            None
+        };
         let flags = TableFlags {
             settling: current_flags.settling || may_be_unrecorded,
-            quarantined: current_flags.quarantined
-                || may_be_lost
-                || count(ReplicaHealth::Rescued) > 0,
+            quarantined: self.quarantine.is_some(),
             ..current_flags
         };
+        debug_assert!(
+            intact_count >= majority || flags.settling,
+            "rule 4: a lost replica counts as unknown, never as empty"
+        );
         // A cluster that has never used a lock has nothing to write back.
         if replica.version() != TableVersion::default() || flags != current_flags {
             replica.append(term, Change::Flags(flags));
@@ -336,24 +380,28 @@ impl Replication {
     /// Returns the highest index that a majority of the voters has stored (rules 1 and 10).
     #[must_use]
     pub fn committed(&self, quorum: Quorum<'_>, replica: &Replica) -> u64 {
-        let own_version = replica.durable();
-        let stored_index =
-            |voter: &ringrift_wire::Voter| match self.voters.get(&(voter.id, voter.store)) {
-                _ if voter.id == quorum.me => {
-                    if own_version.term >= self.first_term {
-                        own_version.index
-                    } else {
-                        0
-                    }
-                }
-                Some(progress) if progress.is_legacy(voter.id, quorum.releases) => {
-                    replica.version().index
-                }
-                progress => progress.map_or(0, |progress| progress.match_index),
-            };
+        let stored_index = |voter: &Voter| match self.voters.get(&(voter.id, voter.store)) {
+            _ if voter.id == quorum.me => self.own_index(replica.durable()),
+            Some(progress) if progress.is_legacy(voter.id, quorum.releases) => {
+                replica.version().index
+            }
+            progress => progress.map_or(0, |progress| progress.match_index),
+        };
         let mut indexes: Vec<u64> = quorum.voters.voters().iter().map(stored_index).collect();
         indexes.sort_unstable();
         indexes.into_iter().nth_back(quorum.voters.quorum() - 1).unwrap_or(0)
+    }
+
+    /// Returns the index that a voter's current process has on disk, or `None` if it has not
+    /// reported one. Unlike the index that counts towards a commit, it falls if the table is lost.
+    pub(super) fn durable_index(&self, voter: &Voter) -> Option<u64> {
+        let (status, _) = self.voters.get(&(voter.id, voter.store))?.status?;
+        Some(self.own_index(status.durable))
+    }
+
+    /// Returns the index of a version that this leadership wrote, and 0 for any other.
+    pub(super) const fn own_index(&self, version: TableVersion) -> u64 {
+        if version.term >= self.first_term { version.index } else { 0 }
     }
 
     /// Returns whether the voters may change, which requires that a majority of the current voters
@@ -361,6 +409,7 @@ impl Replication {
     #[must_use]
     pub fn allows_voter_change(&self, quorum: Quorum<'_>, replica: &Replica) -> bool {
         self.barrier.is_some_and(|(set, index)| {
+            debug_assert!(self.is_recovered(), "rule 3: the barrier covers the recovered table");
             set == quorum.voters.id && self.committed(quorum, replica) >= index
         })
     }

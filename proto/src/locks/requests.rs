@@ -3,8 +3,11 @@
 //! The node keeps nothing between requests, so it can restart while its clients hold locks.
 
 use core::time::Duration;
-use ringrift_wire::{LockClaim, LockName, LockOp, LockRequest, LockResult, LockState, NodeId};
-use std::collections::{BTreeMap, VecDeque};
+use ringrift_wire::{
+    Caller, JobRequest, LAST_RANK, LegacyLockOp, LockName, LockOp, LockRequest, LockResult,
+    LockState, Message, NodeId,
+};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::compat::{self, Capability};
 use super::{MAX_PENDING, MAX_TTL, MAX_WAIT, from_millis, millis};
@@ -14,13 +17,21 @@ use crate::time::Instant;
 /// recover from an outage.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The retransmission interval of a request that is queued at the leader. It bounds how long a lock
+/// stays unused if its grant was lost on the way.
+const QUEUED_RETRANSMIT_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The retransmission interval grows by [`RETRANSMIT_INTERVAL`] for each `BACKOFF_STEP`
-/// unacknowledged requests, so that a burst is not retransmitted faster than a busy leader can
+/// outstanding requests, so that a burst is not retransmitted faster than a busy leader can
 /// respond. Renewals are exempt.
 const BACKOFF_STEP: usize = 128;
 
 /// The retransmission interval of a release whose client has given up.
 const DETACHED_RETRANSMIT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a drained or removed node holds back the request for a job, so that another machine
+/// gets it.
+const JOB_DELAY: Duration = Duration::from_secs(3);
 
 /// A client's request for the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +42,8 @@ pub struct LockCommand {
     /// term differs, the client is notified and must confirm that it still holds the lock.
     pub term: Option<u64>,
     pub op: LockOp,
+    /// The local user, if the command starts a job or reports its outcome.
+    pub caller: Option<Caller>,
     /// How long to keep trying to reach a leader, in addition to the time that the operation may
     /// wait in the leader's queue.
     pub timeout: Duration,
@@ -43,33 +56,49 @@ pub struct Target {
     pub term: u64,
     /// The leader's lock support, or `None` until its release is known.
     pub capability: Option<Capability>,
+    /// The leader's revision of the lock protocol, or `None` until it has answered a probe.
+    pub revision: Option<u8>,
     /// Whether this node is known to be the leader now. If not, it is the last known leader.
     /// Requests are sent to it anyway, because after a local network outage that is faster than
     /// waiting to rediscover it.
     pub is_current: bool,
 }
 
-/// An action that the node must perform for its requests. `number` identifies the command.
+/// Whether this node should be given work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Availability {
+    #[default]
+    Available,
+    /// An operator has removed the node. It gets a lock or a job only if no other node wants it.
+    Removed,
+    /// Like `Removed`, and its holders also yield to other nodes.
+    Drained,
+}
+
+/// Why a command failed without a result from the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// Too many commands are outstanding.
+    TooBusy,
+    /// The leader's release does not support the command.
+    Unsupported { leader: NodeId },
+    /// The command timed out. `leader` is the current leader, if one is known.
+    TimedOut { leader: Option<NodeId> },
+}
+
+/// The outcome of a command: the leader's term and its result. The result is `None` if that term
+/// differs from the command's.
+pub type CommandResult = Result<(u64, Option<LockResult>), Failure>;
+
+/// An action that the node must perform for its requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    Send(LockRequest),
-    SendLegacy(LockClaim),
+pub(super) enum Action {
+    /// Send a request to the leader.
+    Send(Message),
     /// Find out which release the leader runs.
     Probe,
-    /// Reply to a command. `result` is `None` if the leader's term differs from the command's.
-    Reply {
-        number: u64,
-        term: u64,
-        result: Option<LockResult>,
-    },
-    /// Fail a command that the leader's release does not support.
-    Unsupported {
-        number: u64,
-        leader: NodeId,
-    },
-    TimedOut {
-        number: u64,
-    },
+    /// Reply to the command `number`.
+    Reply { number: u64, result: CommandResult },
 }
 
 #[derive(Clone, Debug)]
@@ -79,215 +108,314 @@ struct PendingRequest {
     /// When the client's request times out; `None` once it has. Only a release is retransmitted
     /// after that.
     reply_deadline: Option<Instant>,
-    /// When to send the request next. [`Instant::NEVER`] while it is queued at the leader.
+    /// When to send the request next.
     send_at: Instant,
+    /// Whether the current leader has queued the request.
+    is_queued: bool,
+    /// Whether a later acquire of the same attempt has taken this one's place in the queue.
+    is_replaced: bool,
 }
 
-/// The outstanding lock requests of one node.
+/// The outstanding lock requests of one node. They are indexed so that handling one does not visit
+/// the others.
 #[derive(Clone, Debug)]
-pub struct Requests {
+pub(super) struct Requests {
     /// Added to a command's ID to form the ID of its request, so that a response to an earlier
     /// process of this node does not match.
     first_id: u64,
     pending: BTreeMap<u64, PendingRequest>,
+    /// The lock, attempt ID and command ID of each request.
+    attempts: BTreeSet<(LockName, u64, u64)>,
+    /// When each request is next retransmitted or times out.
+    schedule: BTreeSet<(Instant, u64)>,
+    /// The number of requests that are queued at the leader.
+    queued_count: usize,
     target: Option<Target>,
-    /// A lower bound on the next retransmission or timeout.
-    deadline: Instant,
+    availability: Availability,
     actions: VecDeque<Action>,
 }
 
 impl Requests {
     /// Creates an empty request table for the process `nonce`.
-    #[must_use]
-    pub const fn new(nonce: u64) -> Self {
+    pub(super) const fn new(nonce: u64) -> Self {
         Self {
             first_id: nonce,
             pending: BTreeMap::new(),
+            attempts: BTreeSet::new(),
+            schedule: BTreeSet::new(),
+            queued_count: 0,
             target: None,
-            deadline: Instant::NEVER,
+            availability: Availability::Available,
             actions: VecDeque::new(),
         }
     }
 
-    pub fn poll_action(&mut self) -> Option<Action> {
+    pub(super) fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
     /// Returns when [`Requests::tick`] is due.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        Some(self.deadline).filter(|_| !self.pending.is_empty())
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.schedule.first().map(|&(due_at, _)| due_at)
     }
 
-    /// Accepts a command. Returns `false` if too many are outstanding.
-    pub fn submit(&mut self, now: Instant, number: u64, command: LockCommand) -> bool {
+    fn insert(&mut self, number: u64, pending: PendingRequest) {
+        self.attempts.insert((pending.command.lock, pending.command.attempt, number));
+        self.schedule.insert((pending.due_at(), number));
+        self.queued_count += usize::from(pending.is_queued);
+        self.pending.insert(number, pending);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<PendingRequest> {
+        let pending = self.pending.remove(&number)?;
+        self.attempts.remove(&(pending.command.lock, pending.command.attempt, number));
+        self.schedule.remove(&(pending.due_at(), number));
+        self.queued_count -= usize::from(pending.is_queued);
+        Some(pending)
+    }
+
+    /// Replies to a command, unless its client has given up.
+    fn reply(&mut self, number: u64, pending: &PendingRequest, result: CommandResult) {
+        if pending.reply_deadline.is_some() {
+            self.actions.push_back(Action::Reply { number, result });
+        }
+    }
+
+    /// Accepts a command, or fails it if too many are outstanding.
+    pub(super) fn submit(&mut self, now: Instant, number: u64, command: LockCommand) {
         self.supersede(&command);
         if self.pending.len() >= MAX_PENDING {
-            return false;
+            return self.actions.push_back(Action::Reply { number, result: Err(Failure::TooBusy) });
         }
-        let wait = match command.op {
-            LockOp::Acquire { wait_ms, .. } | LockOp::Watch { wait_ms, .. } => {
-                from_millis(wait_ms).min(MAX_WAIT)
-            }
-            _ => Duration::ZERO,
+        let pending = PendingRequest {
+            command,
+            received_at: now,
+            reply_deadline: Some(now + command.time_limit()),
+            send_at: now,
+            is_queued: false,
+            is_replaced: false,
         };
-        let reply_deadline = Some(now + wait + command.timeout);
-        self.pending.insert(
-            number,
-            PendingRequest { command, received_at: now, reply_deadline, send_at: now },
-        );
-        self.deadline = now;
-        true
+        self.insert(number, pending);
     }
 
     /// Drops the requests of the same attempt that `command` makes obsolete.
     fn supersede(&mut self, command: &LockCommand) {
-        if !matches!(command.op, LockOp::Acquire { .. } | LockOp::Release { .. } | LockOp::Withdraw)
-        {
+        let LockCommand { lock, attempt, op, .. } = *command;
+        if !matches!(op, LockOp::Acquire { .. } | LockOp::Release { .. } | LockOp::Withdraw) {
             return;
         }
         let term = self.target.map_or(0, |target| target.term);
-        self.pending.retain(|&number, earlier| {
-            let is_same =
-                earlier.command.attempt == command.attempt && earlier.command.lock == command.lock;
-            let is_obsolete = is_same
-                && match (earlier.command.op, command.op) {
-                    (LockOp::Acquire { .. }, LockOp::Release { .. } | LockOp::Withdraw) => true,
-                    (LockOp::Renew { report: None, .. }, LockOp::Release { .. }) => true,
-                    (LockOp::Release { report }, LockOp::Release { report: later_report }) => {
-                        earlier.reply_deadline.is_none()
-                            && (report.is_none() || later_report.is_some())
-                    }
-                    // Clients of 0.2.0 may reuse an attempt ID. A retransmission of the earlier
-                    // release must not free the lock that they acquire next.
-                    (LockOp::Release { .. }, LockOp::Acquire { .. }) => true,
-                    _ => false,
-                };
-            if is_obsolete && earlier.reply_deadline.is_some() {
-                self.actions.push_back(Action::Reply {
-                    number,
-                    term,
-                    result: Some(LockResult::Free),
-                });
+        let same_attempt = self.attempts.range((lock, attempt, 0)..=(lock, attempt, u64::MAX));
+        for number in same_attempt.map(|&(.., number)| number).collect::<Vec<_>>() {
+            let Some(mut earlier) = self.remove(number) else { continue };
+            let is_obsolete = match (earlier.command.op, op) {
+                (LockOp::Acquire { .. }, LockOp::Acquire { .. }) => {
+                    earlier.is_replaced = true;
+                    false
+                }
+                (LockOp::Acquire { .. }, _) => true,
+                (LockOp::Renew { report: None, .. }, LockOp::Release { .. }) => true,
+                (LockOp::Release { report }, LockOp::Release { report: later_report }) => {
+                    earlier.reply_deadline.is_none() && (report.is_none() || later_report.is_some())
+                }
+                // Clients of 0.2.0 may reuse an attempt ID. A retransmission of the earlier release
+                // must not free the lock that they acquire next.
+                (LockOp::Release { .. }, LockOp::Acquire { .. }) => true,
+                _ => false,
+            };
+            if is_obsolete {
+                self.reply(number, &earlier, Ok((term, Some(LockResult::Free))));
+            } else {
+                self.insert(number, earlier);
             }
-            !is_obsolete
-        });
-    }
-
-    /// Handles the response to the request `id`.
-    pub fn on_response(&mut self, term: u64, id: u64, result: LockResult) {
-        let number = id.wrapping_sub(self.first_id);
-        if result == LockResult::Queued {
-            // Stop retransmitting, unless the response is from an earlier leader, whose queue no
-            // longer exists.
-            if let Some(pending) = self.pending.get_mut(&number)
-                && self.target.is_some_and(|target| target.term <= term)
-            {
-                pending.send_at = Instant::NEVER;
-            }
-        } else if self
-            .pending
-            .remove(&number)
-            .is_some_and(|pending| pending.reply_deadline.is_some())
-        {
-            self.actions.push_back(Action::Reply { number, term, result: Some(result) });
         }
     }
 
+    /// Handles the response to the request `id`.
+    pub(super) fn on_response(&mut self, now: Instant, term: u64, id: u64, result: LockResult) {
+        let number = id.wrapping_sub(self.first_id);
+        let Some(mut pending) = self.remove(number) else { return };
+        if result != LockResult::Queued {
+            return self.reply(number, &pending, Ok((term, Some(result))));
+        }
+        // Ignore an earlier leader, whose queue no longer exists.
+        if self.target.is_some_and(|target| target.term <= term) {
+            pending.is_queued = true;
+            pending.send_at = now + self.retransmit_interval(&pending);
+        }
+        self.insert(number, pending);
+    }
+
     /// Handles the reply of a 0.2.0 `leader` to the request `id`.
-    pub fn on_legacy_reply(&mut self, leader: NodeId, term: u64, id: u64, state: LockState) {
+    pub(super) fn on_legacy_reply(
+        &mut self,
+        now: Instant,
+        leader: NodeId,
+        term: u64,
+        id: u64,
+        state: LockState,
+    ) {
         if let Some(pending) = self.pending.get(&id.wrapping_sub(self.first_id)) {
             let result = compat::result_from_state(state, &pending.command.op, leader);
-            self.on_response(term, id, result);
+            self.on_response(now, term, id, result);
         }
     }
 
     /// Sends the requests that are due to `target`, and fails the commands that have timed out.
-    pub fn tick(&mut self, now: Instant, target: Option<Target>) {
-        // Resend everything when the leader changes or becomes reachable again. A new leader has an
-        // empty queue, and the response to a queued request may have been lost during an outage.
-        let should_resend = target != self.target && target.is_some_and(|target| target.is_current);
-        self.target = target;
-        if !should_resend && now < self.deadline {
-            return;
-        }
-        let in_flight = self.pending.values().filter(|pending| pending.send_at < Instant::NEVER);
-        let backoff = RETRANSMIT_INTERVAL * (in_flight.count() / BACKOFF_STEP) as u32;
-        let first_id = self.first_id;
-        let actions = &mut self.actions;
-        let mut deadline = Instant::NEVER;
-        self.pending.retain(|&number, pending| {
-            if pending.reply_deadline.take_if(|reply_deadline| *reply_deadline <= now).is_some() {
-                actions.push_back(Action::TimedOut { number });
+    pub(super) fn tick(
+        &mut self,
+        now: Instant,
+        target: Option<Target>,
+        availability: Availability,
+    ) {
+        // Resend everything when the leader changes or becomes reachable again, because a new
+        // leader has an empty queue. Do the same when the rank of this node's waiters changes.
+        let should_resend = (target, availability) != (self.target, self.availability)
+            && target.is_some_and(|target| target.is_current);
+        (self.target, self.availability) = (target, availability);
+        let mut due: Vec<u64> = match should_resend {
+            true => self.pending.keys().copied().collect(),
+            false => self.schedule.range(..=(now, u64::MAX)).map(|&(_, number)| number).collect(),
+        };
+        due.sort_unstable();
+        for number in due {
+            let Some(mut pending) = self.remove(number) else { continue };
+            if should_resend {
+                (pending.send_at, pending.is_queued) = (now, false);
             }
-            // Keep retransmitting a release after its client has given up. Without it the run would
-            // be repeated, and the lock would stay blocked for its TTL.
-            let is_release = matches!(pending.command.op, LockOp::Release { .. });
-            if pending.reply_deadline.is_none()
-                && !(is_release && now < pending.received_at + MAX_TTL)
-            {
+            if self.advance(now, number, &mut pending) {
+                self.insert(number, pending);
+            }
+        }
+    }
+
+    /// Times out or sends a request. Returns whether it is still outstanding.
+    fn advance(&mut self, now: Instant, number: u64, pending: &mut PendingRequest) -> bool {
+        if pending.reply_deadline.is_some_and(|reply_deadline| reply_deadline <= now) {
+            let leader = self.target.filter(|target| target.is_current).map(|target| target.leader);
+            self.reply(number, pending, Err(Failure::TimedOut { leader }));
+            pending.reply_deadline = None;
+        }
+        // Keep retransmitting a release after its client has given up. Without it the run would be
+        // repeated, and the lock would stay blocked for its TTL.
+        let is_release = matches!(pending.command.op, LockOp::Release { .. });
+        if pending.reply_deadline.is_none() && !(is_release && now < pending.received_at + MAX_TTL)
+        {
+            return false;
+        }
+        if self.availability != Availability::Available {
+            pending.send_at =
+                pending.send_at.max(pending.received_at + pending.command.job_delay());
+        }
+        if now < pending.send_at {
+            return true;
+        }
+        pending.send_at = now + self.retransmit_interval(pending);
+        let Some(target) = self.target.filter(|_| !(pending.is_queued && pending.is_replaced))
+        else {
+            return true;
+        };
+        let id = self.first_id.wrapping_add(number);
+        match pending.transmit(now, id, target, self.availability) {
+            Ok(Action::Probe) if self.actions.back() == Some(&Action::Probe) => {}
+            Ok(action) => self.actions.push_back(action),
+            // Only the current leader's term or release is a reason to end the command.
+            Err(result) if target.is_current => {
+                self.reply(number, pending, result);
                 return false;
             }
-            if should_resend || pending.send_at <= now {
-                let interval = match (pending.command.op, pending.reply_deadline) {
-                    (LockOp::Renew { .. }, _) => RETRANSMIT_INTERVAL,
-                    (_, Some(_)) => RETRANSMIT_INTERVAL + backoff,
-                    (_, None) => DETACHED_RETRANSMIT_INTERVAL + backoff,
-                };
-                pending.send_at = now + interval;
-                let action =
-                    target.and_then(|target| pending.transmit(now, number, first_id, target));
-                let is_final =
-                    matches!(action, Some(Action::Reply { .. } | Action::Unsupported { .. }));
-                actions.extend(
-                    action.filter(|action| {
-                        *action != Action::Probe || actions.back() != Some(action)
-                    }),
-                );
-                if is_final {
-                    return false;
-                }
+            Err(_) => {}
+        }
+        true
+    }
+
+    fn retransmit_interval(&self, pending: &PendingRequest) -> Duration {
+        let backoff = |count: usize| RETRANSMIT_INTERVAL * (count / BACKOFF_STEP) as u32;
+        let in_flight = self.pending.len() - self.queued_count;
+        match (pending.command.op, pending.reply_deadline) {
+            (LockOp::Renew { .. }, _) => RETRANSMIT_INTERVAL,
+            _ if pending.is_queued => QUEUED_RETRANSMIT_INTERVAL + backoff(self.queued_count),
+            (_, Some(_)) => RETRANSMIT_INTERVAL + backoff(in_flight),
+            (_, None) => DETACHED_RETRANSMIT_INTERVAL + backoff(in_flight),
+        }
+    }
+}
+
+impl LockCommand {
+    /// Returns how long the client waits for the reply.
+    fn time_limit(&self) -> Duration {
+        match self.op {
+            LockOp::Acquire { wait_ms, .. } | LockOp::Watch { wait_ms, .. } => {
+                from_millis(wait_ms).min(MAX_WAIT) + self.timeout
             }
-            deadline =
-                deadline.min(pending.send_at).min(pending.reply_deadline.unwrap_or(Instant::NEVER));
-            true
-        });
-        self.deadline = deadline;
+            _ => self.timeout,
+        }
+    }
+
+    /// Returns how long an unavailable node holds this command back. That leaves an impatient
+    /// client enough time to get the job if no other machine wants it.
+    fn job_delay(&self) -> Duration {
+        let LockOp::Acquire { waited_ms, job: Some(_), .. } = self.op else {
+            return Duration::ZERO;
+        };
+        JOB_DELAY.saturating_sub(from_millis(waited_ms)).min(self.time_limit() / 2)
     }
 }
 
 impl PendingRequest {
-    /// Returns the action that sends this request in the format that `target` supports, or that
-    /// completes the command if it cannot be sent.
+    fn due_at(&self) -> Instant {
+        self.reply_deadline.map_or(self.send_at, |reply_deadline| reply_deadline.min(self.send_at))
+    }
+
+    /// Returns the action that sends this request in a format that `target` supports. If there is
+    /// none, the error is the result of the command.
     fn transmit(
         &mut self,
         now: Instant,
-        number: u64,
-        first_id: u64,
+        id: u64,
         target: Target,
-    ) -> Option<Action> {
-        let Target { leader, term, capability, is_current } = target;
-        let LockCommand { lock, attempt, op, .. } = self.command;
+        availability: Availability,
+    ) -> Result<Action, CommandResult> {
+        let Target { leader, term, capability, revision, .. } = target;
+        let LockCommand { lock, attempt, mut op, caller, .. } = self.command;
         if self.command.term.is_some_and(|client_term| client_term != term) {
-            return is_current.then_some(Action::Reply { number, term, result: None });
+            return Err(Ok((term, None)));
+        }
+        match &mut op {
+            LockOp::Acquire { rank, .. } if availability != Availability::Available => {
+                *rank = LAST_RANK;
+            }
+            LockOp::Renew { yields, .. } => *yields |= availability == Availability::Drained,
+            _ => {}
         }
         let age_ms = millis(now.since(self.received_at));
-        let request =
-            LockRequest { term, id: first_id.wrapping_add(number), age_ms, lock, attempt, op };
-        let claim = match capability {
-            None => return Some(Action::Probe),
-            Some(Capability::Table) => return Some(Action::Send(request)),
-            Some(Capability::InMemory) => compat::claim_from_request(&request),
-            Some(Capability::NoLocks) => None,
+        let request = LockRequest { term, id, age_ms, lock, attempt, op };
+        let is_new_op = matches!(op, LockOp::Break { .. } | LockOp::ForgetJob { .. });
+        let unsupported = Err(Failure::Unsupported { leader });
+        let message = match (capability, revision, caller) {
+            (None, ..) => return Ok(Action::Probe),
+            (Some(Capability::Table), None, _) if is_new_op || caller.is_some() => {
+                return Ok(Action::Probe);
+            }
+            (Some(Capability::Table), Some(0), _) if is_new_op => return Err(unsupported),
+            (Some(Capability::Table), Some(1..), Some(caller)) => {
+                Message::JobRequest(Box::new(JobRequest { caller, request }))
+            }
+            (Some(Capability::Table), ..) => Message::LockRequest(Box::new(request)),
+            (Some(Capability::InMemory), ..) => {
+                let claim = compat::claim_from_request(&request).ok_or(unsupported)?;
+                // Version 0.2.0 does not acknowledge a queued claim, so do not retransmit it while
+                // it may be waiting.
+                if let LegacyLockOp::Acquire { wait_ms, .. } = claim.op {
+                    self.send_at = self.send_at + from_millis(wait_ms);
+                }
+                Message::LockClaim(claim)
+            }
+            (Some(Capability::NoLocks), ..) => return Err(unsupported),
         };
-        let Some(claim) = claim else {
-            return is_current.then_some(Action::Unsupported { number, leader });
-        };
-        // Version 0.2.0 does not acknowledge a queued claim, so do not retransmit it while it may
-        // be waiting.
-        if let ringrift_wire::LegacyLockOp::Acquire { wait_ms, .. } = claim.op {
-            self.send_at = self.send_at + from_millis(wait_ms);
-        }
-        Some(Action::SendLegacy(claim))
+        Ok(Action::Send(message))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -44,6 +44,23 @@ impl Jobs {
         self.by_name.get(&key.lock)?.get(&key.user)
     }
 
+    /// Returns the number of histories.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the number of histories that belong to `user`.
+    #[must_use]
+    pub fn count_for(&self, user: UserName) -> usize {
+        self.by_name.values().filter(|users| users.contains_key(&user)).count()
+    }
+
     #[must_use]
     pub const fn is_full(&self) -> bool {
         self.len >= MAX_JOBS

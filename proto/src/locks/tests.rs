@@ -3,8 +3,8 @@
 
 use core::time::Duration;
 use ringrift_wire::{
-    Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId, Outcome, ReplicaHealth,
-    Report, TableVersion, Ttl, UserName,
+    Caller, Change, Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId, Outcome,
+    ReplicaHealth, Report, TableFlags, TableVersion, Ttl, UserName,
 };
 
 use super::*;
@@ -21,6 +21,7 @@ struct Leader {
     auto_commit: bool,
     next_id: u64,
     lock: LockName,
+    caller: Option<Caller>,
 }
 
 impl Leader {
@@ -32,12 +33,14 @@ impl Leader {
             term: 1,
             lease_end: now + SECOND,
             lease: SECOND,
+            round_trip: Duration::ZERO,
             commit_index: 0,
             legacy_voter: None,
         };
         let replica = Replica::new(StoredTable::default());
         let manager = LockManager::new(now, 1, 0, &replica);
-        Self { cx, replica, manager, auto_commit: true, next_id: 0, lock: "x".parse().unwrap() }
+        let lock = "x".parse().unwrap();
+        Self { cx, replica, manager, auto_commit: true, next_id: 0, lock, caller: None }
     }
 
     fn reelect(&mut self) {
@@ -61,7 +64,7 @@ impl Leader {
 
     fn send(&mut self, node: &str, attempt: u64, op: LockOp) -> Vec<(String, LockResult)> {
         self.next_id += 1;
-        let from = Requester { node: id(node), address: None, is_legacy: false };
+        let from = Requester { caller: self.caller, ..Requester::local(id(node)) };
         let request = LockRequest {
             term: self.cx.term,
             id: self.next_id,
@@ -110,6 +113,19 @@ impl Leader {
         }
     }
 
+    /// Sends the following requests as this user, and returns that user's invocation at `seconds`.
+    fn log_in(&mut self, user: &str, uid: u32, seconds: u64) -> Invocation {
+        let user = user.parse().unwrap();
+        self.caller = Some(Caller { user, uid: Some(uid) });
+        Invocation { user, ..invocation_at(seconds) }
+    }
+
+    /// Returns the outcomes of the current job, as `user: outcome`.
+    fn history(&self) -> Vec<String> {
+        let runs = self.replica.table().jobs().runs(self.lock);
+        runs.map(|run| format!("{}: {}", run.invocation.user, run.outcome.as_str())).collect()
+    }
+
     /// Invokes the job, and returns whether it ran rather than being skipped.
     fn try_run(&mut self, node: &str, job: Invocation) -> bool {
         self.invoke(node, job, Duration::ZERO, Outcome::Finished).is_none()
@@ -122,6 +138,10 @@ fn id(name: &str) -> NodeId {
 
 const fn acquire(ttl: Ttl, wait_ms: u32) -> LockOp {
     LockOp::Acquire { ttl, rank: 0, waited_ms: 0, wait_ms, job: None }
+}
+
+const fn start_job(job: Invocation) -> LockOp {
+    LockOp::Acquire { ttl: AUTO_TTL, rank: 0, waited_ms: 0, wait_ms: 0, job: Some(job) }
 }
 
 const fn renew(token: u64) -> LockOp {
@@ -263,6 +283,7 @@ fn long_ttl_requires_confirmed_grant() {
     let mut leader = Leader::new();
     leader.call("a", 1, acquire(hour, 0));
     leader.call("lost", 2, acquire(hour, 60_000));
+    leader.advance(SECOND);
     leader.call("c", 3, acquire(hour, 60_000));
     leader.send("a", 1, release(None));
     let (node, result) = leader.advance(UNCONFIRMED_TTL).remove(0);
@@ -276,10 +297,75 @@ fn long_ttl_requires_confirmed_grant() {
 }
 
 #[test]
+fn unconfirmed_grant_stays_short_across_an_election() {
+    let hour = Ttl::Fixed { ms: 3_600_000 };
+    let mut leader = Leader::new();
+    leader.call("a", 1, acquire(hour, 0));
+    leader.call("lost", 2, acquire(hour, 60_000));
+    leader.send("a", 1, release(None));
+    leader.reelect();
+    leader.advance(UNCONFIRMED_TTL);
+    assert_eq!(leader.holder(), None);
+}
+
+#[test]
+fn holder_yields_only_to_a_reachable_waiter() {
+    let mut leader = Leader::new();
+    let (token, _) = expect_granted(&leader.call("a", 1, acquire(AUTO_TTL, 0)));
+    let yields = |leader: &mut Leader, is_drained| {
+        let op = LockOp::Renew { token, ttl: None, worked_ms: 0, yields: is_drained, report: None };
+        matches!(leader.call("a", 1, op), LockResult::Granted { yields: true, .. })
+    };
+    leader.call("b", 2, acquire(AUTO_TTL, 60_000));
+    assert_eq!(leader.call("a", 0, LockOp::Move { to: id("b") }), LockResult::Moving);
+    assert!(yields(&mut leader, false));
+    leader.manager.set_reachable(id("b"), false);
+    assert!(!yields(&mut leader, true));
+    assert!(matches!(leader.call("a", 0, LockOp::Move { to: id("b") }), LockResult::Held { .. }));
+    assert_eq!(leader.manager.held(leader.replica.table()).next().unwrap().waiting, []);
+    leader.manager.set_reachable(id("b"), true);
+    assert_eq!((yields(&mut leader, false), yields(&mut leader, true)), (false, true));
+}
+
+#[test]
+fn break_expires_only_a_stale_grant_with_that_token() {
+    let mut leader = Leader::new();
+    let job = Some(invocation_at(1_000));
+    let ttl = Ttl::Fixed { ms: 3_600_000 };
+    let op = LockOp::Acquire { ttl, rank: 0, waited_ms: 0, wait_ms: 0, job };
+    let (token, _) = expect_granted(&leader.call("a", 1, op));
+    leader.advance(STALE_AFTER);
+    leader.reelect();
+    leader.advance(SECOND * 10);
+    leader.call("a", 1, renew(token));
+    leader.advance(STALE_AFTER - SECOND);
+    let refusal = LockResult::RecentlyRenewed { by: id("a"), ago_ms: 14_000 };
+    assert_eq!(leader.call("b", 0, LockOp::Break { token }), refusal);
+    leader.advance(SECOND);
+    let other_token = LockOp::Break { token: token + 1 };
+    assert!(matches!(leader.call("b", 0, other_token), LockResult::Held { .. }));
+    assert_eq!(leader.call("b", 0, LockOp::Break { token }), LockResult::Broken);
+    assert_eq!((leader.holder(), leader.history()), (None, vec!["root: lost".to_owned()]));
+}
+
+#[test]
+fn default_ttl_keeps_its_margin_at_any_grace_period() {
+    for grace in [2, 85, 600, 3_000].map(|seconds| SECOND * seconds) {
+        let mut leader = Leader::new();
+        leader.manager = LockManager::new(leader.cx.now, 1, 10_000, &leader.replica);
+        let result = leader.call("a", 1, acquire(Ttl::Auto { grace_ms: millis(grace) }, 0));
+        let LockResult::Granted { valid_ms, ttl_ms, .. } = result else { panic!("{result:?}") };
+        let margin_ms = valid_ms - millis(grace);
+        assert!((12_700..13_700).contains(&margin_ms), "{margin_ms} ms with {grace:?}");
+        assert!(grace > DEFAULT_GRACE || ttl_ms == 15_000);
+    }
+}
+
+#[test]
 fn watcher_keeps_waiting_while_the_holder_is_unknown() {
     let mut leader = Leader::new();
-    let flags = ringrift_wire::TableFlags { settling: true, ..Default::default() };
-    leader.replica.append(1, ringrift_wire::Change::Flags(flags));
+    let flags = TableFlags { settling: true, ..Default::default() };
+    leader.replica.append(1, Change::Flags(flags));
     leader.reelect();
     assert_eq!(
         leader.call("w", 0, LockOp::Watch { token: 7, wait_ms: 60_000 }),
@@ -341,18 +427,107 @@ fn limits_are_refused_immediately() {
 }
 
 #[test]
-fn full_history_evicts_oldest_closed_job() {
+fn new_name_replaces_only_its_users_finished_one_off_job() {
     let mut leader = Leader::new();
-    for index in 0..MAX_JOBS {
-        leader.lock = format!("job{index}").parse().unwrap();
-        assert!(leader.try_run("a", invocation_at(1_000)));
+    let invoke = |leader: &mut Leader, name: &str, user: &str, seconds, outcome| {
+        leader.lock = name.parse().unwrap();
+        let job = Invocation { force: true, ..leader.log_in(user, 1_000, seconds) };
+        leader.invoke("a", job, Duration::ZERO, outcome)
+    };
+    invoke(&mut leader, "other-user", "bob", 0, Outcome::Finished);
+    invoke(&mut leader, "unfinished", "ann", 0, Outcome::Interrupted);
+    invoke(&mut leader, "recurring", "ann", 0, Outcome::Finished);
+    invoke(&mut leader, "recurring", "ann", 100, Outcome::Finished);
+    for index in 2..MAX_JOBS_PER_USER {
+        assert_eq!(
+            invoke(&mut leader, &format!("job{index}"), "ann", 1_000, Outcome::Finished),
+            None
+        );
     }
-    leader.lock = "more".parse().unwrap();
-    let refusal = leader.invoke("a", invocation_at(1_030), Duration::ZERO, Outcome::Finished);
-    assert_eq!(refusal, Some(LockResult::TooMany(Limit::Jobs)));
-    assert!(leader.try_run("a", invocation_at(1_031)));
+    let refusal = Some(LockResult::TooMany(Limit::Jobs));
+    assert_eq!(invoke(&mut leader, "more", "ann", 1_030, Outcome::Finished), refusal);
+    assert_eq!(invoke(&mut leader, "more", "ann", 1_031, Outcome::Finished), None);
     let runs = |name: &str| leader.replica.table().jobs().runs(name.parse().unwrap()).count();
-    assert_eq!(["job0", "job1", "more"].map(runs), [0, 1, 1]);
+    assert_eq!(
+        ["other-user", "unfinished", "recurring", "job2", "job3"].map(runs),
+        [1, 1, 2, 0, 1]
+    );
+
+    for index in MAX_JOBS_PER_USER + 1..MAX_JOBS {
+        assert_eq!(
+            invoke(&mut leader, &format!("job{index}"), "bob", 1_000, Outcome::Finished),
+            None
+        );
+    }
+    assert_eq!(invoke(&mut leader, "new", "cat", 9_000, Outcome::Finished), refusal);
+    assert_eq!(invoke(&mut leader, "recurring", "ann", 9_000, Outcome::Finished), None);
+}
+
+#[test]
+fn forget_removes_a_history_unless_it_is_running() {
+    let mut leader = Leader::new();
+    let ann = leader.log_in("ann", 1_000, 1_000);
+    assert!(leader.try_run("a", ann));
+    let bob = leader.log_in("bob", 1_001, 1_000);
+    leader.call("a", 77, start_job(bob));
+    assert!(matches!(
+        leader.call("b", 0, LockOp::ForgetJob { user: None }),
+        LockResult::Held { .. }
+    ));
+    assert_eq!(leader.history(), ["ann: finished", "bob: running"]);
+    assert_eq!(leader.call("b", 0, LockOp::ForgetJob { user: Some(ann.user) }), LockResult::Free);
+    assert_eq!(leader.history(), ["bob: running"]);
+}
+
+#[test]
+fn report_without_a_run_records_nothing() {
+    let mut leader = Leader::new();
+    leader.log_in("nobody", 65_534, 0);
+    let (token, _) = expect_granted(&leader.call("a", 1, acquire(AUTO_TTL, 0)));
+    let report = Some(Report { outcome: Outcome::Finished, exit_status: Some(0), duration_ms: 5 });
+    let done = |token| LockOp::Renew { token, ttl: None, worked_ms: 0, yields: false, report };
+    leader.call("a", 1, done(token));
+    leader.call("a", 1, release(Some(Outcome::Finished)));
+    leader.reelect();
+    leader.call("a", 2, done(token));
+    assert_eq!(leader.history(), [""; 0]);
+
+    // A 0.2.0 leader may have started the run, but not with a token of a later term.
+    leader.replica.append(2, Change::Flags(TableFlags { settling: true, ..Default::default() }));
+    leader.call("a", 3, done(1 << 52));
+    leader.call("a", 3, renew(1 << 52));
+    assert_eq!((leader.history().len(), leader.holder()), (0, None));
+    leader.call("a", 4, done(token));
+    assert_eq!(leader.history(), ["nobody: finished"]);
+}
+
+#[test]
+fn only_a_runs_user_can_report_its_outcome() {
+    for (reporter, outcome) in [("bob", "interrupted"), ("ann", "finished"), ("root", "finished")] {
+        let mut leader = Leader::new();
+        let job = leader.log_in("ann", 1_000, 1_000);
+        leader.call("a", 7, start_job(job));
+        leader.log_in(reporter, 1_001, 0);
+        leader.call("a", 7, release(Some(Outcome::Finished)));
+        assert_eq!(leader.history(), [format!("ann: {outcome}")]);
+    }
+}
+
+#[test]
+fn failed_login_lookup_shares_the_history() {
+    for users in [["ann", "uid-1000"], ["uid-1000", "ann"]] {
+        let mut leader = Leader::new();
+        for (seconds, first, second) in [(1_000, users[0], users[1]), (2_000, users[1], users[0])] {
+            leader.advance(SECOND * 1_000);
+            let job = leader.log_in(first, 1_000, seconds);
+            assert!(leader.try_run("a", job));
+            let job = leader.log_in(second, 1_000, seconds);
+            assert!(!leader.try_run("b", job), "{second} after {first}");
+        }
+        assert_eq!(leader.history(), ["ann: finished"; 2]);
+        let other = leader.log_in("uid-1001", 1_001, 2_000);
+        assert!(leader.try_run("c", other));
+    }
 }
 
 #[test]
@@ -477,7 +652,7 @@ fn lagging_or_diverged_replica_converges_by_windows() {
     let mut leader = Leader::new();
     assert!(leader.try_run("a", invocation_at(1)));
     let mut diverged = leader.replica.clone();
-    diverged.append(1, ringrift_wire::Change::Release { lock: leader.lock });
+    diverged.append(1, Change::Release { lock: leader.lock });
     let mut replicas = [Replica::new(StoredTable::default()), leader.replica.clone(), diverged];
     leader.reelect();
     // The replicas first lag by less than the log holds, and then by more, which needs a snapshot.
@@ -513,7 +688,7 @@ fn failed_write_is_retried_in_full() {
     let now = Instant::ZERO + SECOND;
     let mut replica = Replica::new(StoredTable::default());
     assert_eq!(replica.poll_write(now), None);
-    let change = ringrift_wire::Change::Release { lock: LockName::ANY };
+    let change = Change::Release { lock: LockName::ANY };
     replica.append(1, change);
     assert_eq!(replica.poll_write(now).unwrap().changes, Some(vec![change]));
     replica.set_health(ReplicaHealth::Stale);
@@ -524,36 +699,4 @@ fn failed_write_is_retried_in_full() {
     assert_eq!((retry.changes, retry.state.health), (None, ReplicaHealth::Stale));
     replica.on_write_completed(now + SECOND, true);
     assert_eq!(replica.durable(), replica.version());
-}
-
-#[test]
-fn retransmits_until_queued_or_released() {
-    let mut now = Instant::ZERO + SECOND;
-    let capability = Some(compat::Capability::Table);
-    let target = |term| Some(Target { leader: id("l"), term, capability, is_current: true });
-    let mut requests = Requests::new(1_000);
-    let mut count_sends_over = |requests: &mut Requests, seconds: u32, term| {
-        let mut sent = 0;
-        for _ in 0..seconds * 10 {
-            requests.tick(now, target(term));
-            sent += core::iter::from_fn(|| requests.poll_action())
-                .filter(|action| matches!(action, Action::Send(_)))
-                .count();
-            now = now + SECOND / 10;
-        }
-        sent
-    };
-    let command =
-        |op| LockCommand { lock: LockName::ANY, attempt: 1, term: None, op, timeout: SECOND };
-    assert!(requests.submit(Instant::ZERO + SECOND, 7, command(acquire(AUTO_TTL, 60_000))));
-    assert_eq!(count_sends_over(&mut requests, 1, 1), 5);
-    requests.on_response(1, 1_007, LockResult::Queued);
-    assert_eq!(count_sends_over(&mut requests, 30, 1), 0, "a waiter does not poll");
-    assert_eq!(count_sends_over(&mut requests, 1, 2), 5, "a new leader has an empty queue");
-
-    assert!(requests.submit(Instant::ZERO + SECOND * 33, 8, command(release(None))));
-    count_sends_over(&mut requests, 2, 2);
-    assert_eq!(count_sends_over(&mut requests, 10, 2), 10);
-    requests.on_response(2, 1_008, LockResult::Free);
-    assert_eq!(requests.next_deadline(), None);
 }

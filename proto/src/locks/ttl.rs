@@ -5,14 +5,22 @@ use ringrift_wire::Ttl;
 
 use super::io::LeaderContext;
 use super::{MAX_TTL, MIN_TTL, SETTLING, compat, from_millis, millis};
+use crate::time::before_drift;
 
 /// The default TTL without the grace period. It covers an outage of 10 s, a renewal interval and
-/// clock drift.
+/// [`COVERED_DRIFT`].
 const DEFAULT_TTL: Duration = Duration::from_secs(13);
 
+/// The clock drift that the default TTL already covers: 2% of 15 s.
+const COVERED_DRIFT: Duration = Duration::from_millis(300);
+
 /// The time that the default TTL allows, after the leader's lease has expired, for electing a new
-/// leader and reaching it.
+/// leader and reaching it, in addition to [`FAILOVER_ROUND_TRIPS`].
 const FAILOVER_MARGIN: Duration = Duration::from_secs(8);
+
+/// The round trips from a holder's last renewal to its first with the next leader: the election,
+/// the recovery of the table and its first commit, and finding that leader.
+const FAILOVER_ROUND_TRIPS: u32 = 10;
 
 /// A default TTL that is derived from the lease is rounded up to a multiple of this, because each
 /// change of the TTL costs a table write.
@@ -28,16 +36,12 @@ pub(super) struct GrantDuration {
 }
 
 impl GrantDuration {
-    pub(super) fn new(cx: LeaderContext, ttl: Ttl) -> Self {
+    /// Chooses the duration for a holder that is `round_trip` away from the leader.
+    pub(super) fn new(cx: LeaderContext, drift_ppm: u32, round_trip: Duration, ttl: Ttl) -> Self {
         let ttl = match ttl {
             Ttl::Fixed { ms } => from_millis(ms),
             Ttl::Auto { grace_ms } => {
-                let failover_time = cx.lease.max(cx.now.until(cx.lease_end)) + FAILOVER_MARGIN;
-                let rounded = Duration::from_secs(
-                    (failover_time.as_secs() + 1).next_multiple_of(TTL_STEP_SECONDS),
-                );
-                from_millis(grace_ms)
-                    + if failover_time <= DEFAULT_TTL { DEFAULT_TTL } else { rounded }
+                default_ttl(cx, drift_ppm, round_trip.max(cx.round_trip), from_millis(grace_ms))
             }
         }
         .clamp(MIN_TTL, MAX_TTL);
@@ -47,4 +51,22 @@ impl GrantDuration {
         let length = ttl.min(compat::longest_grant(cx.now, cx.lease_end));
         Self { length, bound_ms: millis(ttl.min(SETTLING)), is_short: true }
     }
+}
+
+/// Returns a TTL with which a holder survives a failover, and still has its grace period left.
+fn default_ttl(
+    cx: LeaderContext,
+    drift_ppm: u32,
+    round_trip: Duration,
+    grace: Duration,
+) -> Duration {
+    let failover_time = cx.lease.max(cx.now.until(cx.lease_end))
+        + FAILOVER_MARGIN
+        + round_trip.saturating_mul(FAILOVER_ROUND_TRIPS).min(MAX_TTL);
+    let rounded =
+        Duration::from_secs((failover_time.as_secs() + 1).next_multiple_of(TTL_STEP_SECONDS));
+    let ttl = grace + if failover_time <= DEFAULT_TTL { DEFAULT_TTL } else { rounded };
+    // The holder deducts the drift from the whole TTL, including the grace period.
+    let with_drift = before_drift(ttl - COVERED_DRIFT, drift_ppm).min(MAX_TTL);
+    if with_drift <= ttl { ttl } else { Duration::from_secs(with_drift.as_secs() + 1) }
 }

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use ringrift_wire::{LockName, LockOp, LockRequest, NodeId};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::io::Requester;
@@ -11,6 +12,16 @@ use crate::time::Instant;
 
 /// How many ended attempts are remembered, in order to ignore their delayed requests.
 const MAX_ENDED_ATTEMPTS: usize = 256;
+
+/// Identifies a request by its node and its ID.
+pub(super) type RequestKey = (NodeId, u64);
+
+/// Orders the waiters of a lock: by rank, and then by age. Watchers come last, so that they see the
+/// new holder rather than a lock that is briefly free.
+type QueuePosition = (bool, Option<u8>, i64, RequestKey);
+
+/// The lock, node, attempt ID and request ID of an acquire.
+type AttemptKey = (LockName, NodeId, u64, u64);
 
 /// A request, with the times that it implies on the leader's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -66,10 +77,16 @@ impl Request {
         if let LockOp::Acquire { rank, .. } = self.op { Some(rank) } else { None }
     }
 
-    /// Returns the sort key in the queue. Watchers come last, so that they see the new holder
-    /// rather than a lock that is briefly free.
-    const fn queue_key(&self) -> (bool, Option<u8>, i64) {
-        (self.rank().is_none(), self.rank(), self.invoked_ms)
+    pub(super) const fn key(&self) -> RequestKey {
+        (self.from.node, self.id)
+    }
+
+    const fn queue_position(&self) -> QueuePosition {
+        (self.rank().is_none(), self.rank(), self.invoked_ms, self.key())
+    }
+
+    const fn attempt_key(&self) -> AttemptKey {
+        (self.lock, self.from.node, self.attempt, self.id)
     }
 
     pub(super) fn is_from(&self, node: NodeId, attempt: u64) -> bool {
@@ -82,71 +99,100 @@ impl Request {
     }
 }
 
-/// The wait queues of all locks.
+/// The wait queues of all locks. They are indexed so that adding or removing one waiter does not
+/// visit the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Waiters {
-    /// Each queue is non-empty and sorted by [`Request::queue_key`].
-    queues: BTreeMap<LockName, Vec<Request>>,
-    len: usize,
-    /// Nodes whose waiters are skipped, because a grant to a dead machine would block the lock for
-    /// its TTL.
+    requests: BTreeMap<RequestKey, Request>,
+    /// The non-empty queues.
+    queues: BTreeMap<LockName, BTreeSet<QueuePosition>>,
+    attempts: BTreeSet<AttemptKey>,
+    deadlines: BTreeSet<(Instant, RequestKey)>,
+    /// Nodes whose waiters are skipped, because a grant to a dead machine would block the lock
+    /// until it expires.
     unreachable: BTreeSet<NodeId>,
     /// The node, attempt ID and request ID of recent releases and withdrawals.
     ended_attempts: VecDeque<(NodeId, u64, u64)>,
 }
 
 impl Waiters {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Request> {
-        self.queues.values().flatten()
+    /// Returns the locks that have waiters.
+    pub(super) fn locks(&self) -> impl Iterator<Item = LockName> {
+        self.queues.keys().copied()
     }
 
-    /// Returns the acquire requests for a lock, in queue order.
+    /// Returns the waiters of a lock on reachable nodes, in queue order.
+    pub(super) fn reachable(&self, lock: LockName) -> impl Iterator<Item = &Request> {
+        let keys = self.queues.get(&lock).into_iter().flatten().map(|(.., key)| key);
+        keys.filter(|(node, _)| self.is_reachable(*node)).filter_map(|key| self.requests.get(key))
+    }
+
+    /// Returns the acquire requests for a lock on reachable nodes, in queue order.
     pub(super) fn acquirers(&self, lock: LockName) -> impl Iterator<Item = &Request> {
-        self.queues.get(&lock).into_iter().flatten().filter(|waiter| waiter.rank().is_some())
+        self.reachable(lock).take_while(|waiter| waiter.rank().is_some())
+    }
+
+    /// Returns when the first waiter times out.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
     /// Queues a request. Returns `false` if the limit has been reached.
     pub(super) fn push(&mut self, request: Request) -> bool {
-        if self.len >= MAX_WAITERS {
+        self.take(request.key());
+        if self.requests.len() >= MAX_WAITERS {
             return false;
         }
-        let queue = self.queues.entry(request.lock).or_default();
-        let position = queue.partition_point(|waiter| waiter.queue_key() <= request.queue_key());
-        queue.insert(position, Request { was_queued: true, ..request });
-        self.len += 1;
+        self.queues.entry(request.lock).or_default().insert(request.queue_position());
+        self.attempts.extend(request.rank().map(|_| request.attempt_key()));
+        self.deadlines.insert((request.deadline(), request.key()));
+        self.requests.insert(request.key(), Request { was_queued: true, ..request });
         true
     }
 
-    /// Removes and returns the queue of a lock, with the acquirers on the node `successor` at its
-    /// front.
-    pub(super) fn take(&mut self, lock: LockName, successor: Option<NodeId>) -> Vec<Request> {
-        let mut queue = self.queues.remove(&lock).unwrap_or_default();
-        self.len -= queue.len();
-        queue.sort_by_key(|waiter| waiter.rank().is_none() || Some(waiter.from.node) != successor);
-        queue
+    /// Removes and returns a waiter.
+    pub(super) fn take(&mut self, key: RequestKey) -> Option<Request> {
+        let request = self.requests.remove(&key)?;
+        if let Entry::Occupied(mut queue) = self.queues.entry(request.lock) {
+            queue.get_mut().remove(&request.queue_position());
+            if queue.get().is_empty() {
+                queue.remove();
+            }
+        }
+        self.attempts.remove(&request.attempt_key());
+        self.deadlines.remove(&(request.deadline(), key));
+        Some(request)
     }
 
-    /// Removes the waiter that `request` repeats, replaces or cancels.
+    /// Removes and returns a waiter that has timed out.
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<Request> {
+        let &(_, key) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
+        self.take(key)
+    }
+
+    /// Removes the waiters that `request` repeats, replaces or cancels.
     pub(super) fn remove(&mut self, request: &Request) {
-        let Some(queue) = self.queues.get_mut(&request.lock) else { return };
-        let is_watch = |request: &Request| matches!(request.op, LockOp::Watch { .. });
-        let is_superseded = |waiter: &mut Request| match (is_watch(waiter), is_watch(request)) {
-            (false, false) => {
-                waiter.is_from(request.from.node, request.attempt) && !request.precedes(waiter.id)
-            }
-            _ => (waiter.from.node, waiter.id) == (request.from.node, request.id),
-        };
-        self.len -= queue.extract_if(.., is_superseded).count();
-        if queue.is_empty() {
-            self.queues.remove(&request.lock);
+        self.take(request.key());
+        if matches!(request.op, LockOp::Watch { .. }) {
+            return;
+        }
+        let (lock, node, attempt, _) = request.attempt_key();
+        let same_attempt =
+            self.attempts.range((lock, node, attempt, 0)..=(lock, node, attempt, u64::MAX));
+        let ids: Vec<u64> = same_attempt.map(|&(.., id)| id).collect();
+        for id in ids.into_iter().filter(|&id| !request.precedes(id)) {
+            self.take((node, id));
         }
     }
 
     pub(super) fn remove_node(&mut self, node: NodeId) {
-        self.queues.retain(|_, queue| {
-            self.len -= queue.extract_if(.., |waiter| waiter.from.node == node).count();
-            !queue.is_empty()
-        });
+        while let Some(key) = self.first_of(node) {
+            self.take(key);
+        }
+    }
+
+    fn first_of(&self, node: NodeId) -> Option<RequestKey> {
+        self.requests.range((node, 0)..=(node, u64::MAX)).next().map(|(&key, _)| key)
     }
 
     /// Cancels the wait of the attempt that sent `request`, including its requests that are still
@@ -174,7 +220,7 @@ impl Waiters {
     /// Records whether a node is alive. Returns `true` if the node has become reachable again, so
     /// that its waiters must be re-evaluated.
     pub(super) fn set_reachable(&mut self, node: NodeId, is_reachable: bool) -> bool {
-        if !is_reachable && self.iter().any(|waiter| waiter.from.node == node) {
+        if !is_reachable && self.first_of(node).is_some() {
             self.unreachable.insert(node);
         }
         is_reachable && self.unreachable.remove(&node)

@@ -25,6 +25,7 @@ pub(super) const fn changes_leadership(output: &Output) -> bool {
         Output::Persist { .. }
         | Output::StoreTable(_)
         | Output::StoreRemovals(_)
+        | Output::StoreLegacyVoters(_)
         | Output::Send { .. }
         | Output::StopWork { .. }
         | Output::Reply { .. } => false,

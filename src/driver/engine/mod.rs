@@ -67,7 +67,7 @@ use crate::net::udp::{ErrorClass, classify};
 use crate::state::NodeInfo;
 use crate::store::disk_probe::DiskProbeResult;
 use crate::store::worker::{WriteRequest, WriteResult};
-use crate::store::{removals, text_file};
+use crate::store::{legacy_voters, removals, text_file};
 use crate::system::clock::Clock;
 use crate::telemetry::Metrics;
 use crate::telemetry::events::{is_published, log_event};
@@ -167,6 +167,7 @@ pub struct Engine<M, S, C> {
     version_skew: VersionSkew,
     unreadable: UnreadableTracker,
     removals: text_file::Writer,
+    legacy_voters: text_file::Writer,
 }
 
 impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
@@ -182,6 +183,10 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     ) -> Self {
         Self {
             removals: text_file::Writer::new(handles.info.data_dir.clone(), removals::FILE),
+            legacy_voters: text_file::Writer::new(
+                handles.info.data_dir.clone(),
+                legacy_voters::FILE,
+            ),
             node,
             socket,
             clock,
@@ -535,6 +540,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                     usize::from(self.handles.table_storage.try_send(write).is_ok());
             }
             Output::StoreRemovals(list) => self.removals.store(removals::format(&list)),
+            Output::StoreLegacyVoters(list) => {
+                self.legacy_voters.store(legacy_voters::format(&list))
+            }
             Output::Send { to, message } => self.send(to, message),
             Output::Notify(event) => {
                 self.handles.metrics.record(&event, now);

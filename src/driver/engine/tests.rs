@@ -440,7 +440,14 @@ fn lock_commands_neither_use_admin_capacity_nor_publish() {
     use ringrift_wire::{LockName, LockOp};
     let mut harness = harness(1);
     let (lock, op, timeout) = (LockName::ANY, LockOp::Withdraw, Duration::ZERO);
-    let command = ringrift_proto::locks::LockCommand { lock, attempt: 1, term: None, op, timeout };
+    let command = ringrift_proto::locks::LockCommand {
+        lock,
+        attempt: 1,
+        term: None,
+        op,
+        caller: None,
+        timeout,
+    };
     let mut replies = Vec::new();
     for _ in 0..2 * MAX_COMMANDS {
         let (sender, reply) = oneshot::channel();

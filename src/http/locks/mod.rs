@@ -114,7 +114,8 @@ impl Server {
             return Err(HttpResponse::bad_request(message));
         }
         let (lock, op) = (LockName::ANY, LockOp::EndQuarantine);
-        let command = LockCommand { lock, attempt: 0, term: None, op, timeout: ADMIN_TIMEOUT };
+        let command =
+            LockCommand { lock, attempt: 0, term: None, op, caller: None, timeout: ADMIN_TIMEOUT };
         let (term, _) = self.shared.lock_command(command).await.map_err(unavailable)?;
         let body = self.with_context(|context| OperatorResponse {
             accepted: true,

@@ -45,7 +45,14 @@ pub(super) fn command(
         let term = request.base.term.filter(|_| matches!(op, LockOp::Renew { .. }));
         // Allow at least 50 ms: a shorter timeout could expire before the node has sent the
         // request.
-        Ok(LockCommand { lock, attempt, term, op, timeout: timeout.max(Duration::from_millis(50)) })
+        Ok(LockCommand {
+            lock,
+            attempt,
+            term,
+            op,
+            caller: None,
+            timeout: timeout.max(Duration::from_millis(50)),
+        })
     };
     translate().map_err(HttpResponse::bad_request)
 }

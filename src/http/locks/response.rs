@@ -56,8 +56,15 @@ pub(super) fn from_result(
             ("done", None)
         }
         Some(LockResult::TooOld) => ("done", Some(Refused::TooOld { lock })),
-        // The node never returns `Queued`, and `Moving` answers only a move.
-        Some(LockResult::Free | LockResult::Queued | LockResult::Moving) => ("free", None),
+        // The node never returns `Queued`, and the others answer only admin commands.
+        Some(
+            LockResult::Free
+            | LockResult::Queued
+            | LockResult::Moving
+            | LockResult::Broken
+            | LockResult::HolderAlive { .. }
+            | LockResult::RecentlyRenewed { .. },
+        ) => ("free", None),
         Some(LockResult::TooMany(Limit::Locks)) => ("refused", Some(Refused::TooManyLocks)),
         Some(LockResult::TooMany(Limit::Waiters)) => ("refused", Some(Refused::TooManyWaiters)),
         Some(LockResult::TooMany(Limit::Jobs)) => ("refused", Some(Refused::TooManyJobs)),

@@ -116,8 +116,14 @@ impl Shared {
             // The leader responds to a watch only once it has recovered the table, so use one to
             // wait for that.
             let (lock, op) = (LockName::ANY, LockOp::Watch { token: 0, wait_ms: 0 });
-            let command =
-                LockCommand { lock, attempt: 0, term: None, op, timeout: RECOVERY_TIMEOUT };
+            let command = LockCommand {
+                lock,
+                attempt: 0,
+                term: None,
+                op,
+                caller: None,
+                timeout: RECOVERY_TIMEOUT,
+            };
             let _ = self.lock_command(command).await;
         }
         let (refresh_done, refreshed) = oneshot::channel();

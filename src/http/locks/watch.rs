@@ -125,7 +125,14 @@ impl Shared {
             None => self.with_context(|context| context.view.leader.map(|_| Duration::ZERO))?,
         };
         let op = LockOp::Watch { token: known_token.unwrap_or(0), wait_ms: millis_u32(wait) };
-        let command = LockCommand { lock, attempt: 0, term: None, op, timeout: DEFAULT_TIMEOUT };
+        let command = LockCommand {
+            lock,
+            attempt: 0,
+            term: None,
+            op,
+            caller: None,
+            timeout: DEFAULT_TIMEOUT,
+        };
         Some(match self.lock_command(command).await.ok()?.1? {
             LockResult::Held { by: node, token, left_ms, .. } => {
                 Ok(Holder { node, token, remaining: Duration::from_millis(left_ms.into()) })

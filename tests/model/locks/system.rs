@@ -215,6 +215,8 @@ const fn op_kind(op: &LockOp) -> &'static str {
         LockOp::Move { .. } => "move",
         LockOp::Watch { .. } => "watch",
         LockOp::EndQuarantine => "end the quarantine",
+        LockOp::Break { .. } => "break",
+        LockOp::ForgetJob { .. } => "forget a job",
     }
 }
 
@@ -382,7 +384,7 @@ impl Locks {
             let result = compat::result_from_state(self.claim(state, index, &claim), &op, id(0));
             return self.respond(state, request_id, &result);
         }
-        let mut from = Requester { node: id(config.node), address: None, is_legacy: false };
+        let mut from = Requester::local(id(config.node));
         if config.is_legacy {
             (request, from.is_legacy) = (self.via_legacy_claim(state, &request), true);
         }
@@ -467,6 +469,7 @@ impl Locks {
                 term: self.manager_term(state.term),
                 lease_end: state.now + state.lease,
                 lease: state.lease,
+                round_trip: Duration::ZERO,
                 commit_index: committed,
                 legacy_voter: state.has_legacy_voter.then(|| id(OPERATOR)),
             };
@@ -574,7 +577,7 @@ impl Locks {
         if is_legacy {
             request = self.via_legacy_claim(state, &request);
         }
-        let from = Requester { node: id(OPERATOR), address: None, is_legacy };
+        let from = Requester { is_legacy, ..Requester::local(id(OPERATOR)) };
         self.run_manager(state, Some((from, request)))
     }
 

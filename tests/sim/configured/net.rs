@@ -182,7 +182,7 @@ impl Net {
                     let (now, stored) = (self.now, Input::TableStored { succeeded: true });
                     self.processes[index].node.handle_input(now, stored);
                 }
-                Output::StoreRemovals(_) => {}
+                Output::StoreRemovals(_) | Output::StoreLegacyVoters(_) => {}
                 Output::Send { to, message } => self.send(index, to, message),
                 Output::Notify(event) => {
                     let now = self.now;

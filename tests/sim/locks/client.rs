@@ -210,7 +210,7 @@ impl Client {
             Phase::Released(_) | Phase::Skipped | Phase::Dead => return,
         };
         let (lock, attempt) = (self.lock, self.attempt.id());
-        let command = LockCommand { lock, attempt, term, op, timeout: TIMEOUT };
+        let command = LockCommand { lock, attempt, term, op, caller: None, timeout: TIMEOUT };
         let request_id = world.command(self.host, Command::Lock(Box::new(command)));
         (self.outstanding, self.last_sent_at) =
             (Some(PendingRequest { request_id, epoch, local_sent_at }), world.now);

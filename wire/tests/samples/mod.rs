@@ -13,7 +13,7 @@ use ringrift_wire::{
     Outcome, Payload, Position, ReplicaHealth, ReplicaStatus, Report, Run, TableFlags, TableSync,
     TableVersion, Transfer, Ttl, UserName,
 };
-use ringrift_wire::{Bulletin, Removal, RemovalState};
+use ringrift_wire::{Bulletin, Caller, JobRequest, Removal, RemovalState};
 use std::sync::Arc;
 
 /// The cluster tag of the samples.
@@ -278,6 +278,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
         .into_iter()
         .chain(lock_messages())
         .chain([("bulletin", bulletin())])
+        .chain(lock_revision_1())
         .map(|(name, message)| (name, Envelope { sender, boot, message }))
         .collect()
 }
@@ -385,6 +386,28 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
                 changes: Batch::take(&mut changes.into_iter().peekable()),
             }),
         ),
+    ]
+}
+
+/// The messages that revision 1 of the lock protocol has added.
+fn lock_revision_1() -> [(&'static str, Message); 7] {
+    let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
+    let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
+    let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
+    let message = |op| Message::LockRequest(Box::new(request(op)));
+    let response = |result| Message::LockResponse(LockResponse { term, id: request_id, result });
+    let job_request = JobRequest {
+        caller: Caller { user, uid: Some(5_001) },
+        request: request(LockOp::Release { report: None }),
+    };
+    [
+        ("table_revision", Message::TableSync(TableSync::Revision(1))),
+        ("job_request", Message::JobRequest(Box::new(job_request))),
+        ("lock_break", message(LockOp::Break { token: 1 << 50 })),
+        ("lock_forget_job", message(LockOp::ForgetJob { user: Some(user) })),
+        ("lock_broken", response(LockResult::Broken)),
+        ("lock_holder_alive", response(LockResult::HolderAlive { by })),
+        ("lock_recently_renewed", response(LockResult::RecentlyRenewed { by, ago_ms: 900 })),
     ]
 }
 

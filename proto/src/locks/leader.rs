@@ -1,0 +1,342 @@
+//! The leader's side of the lock service. It runs the replication and the lock manager of one
+//! leadership, and tracks which voters are behind.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+use core::{iter, mem};
+use ringrift_wire::{LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::MAX_PENDING;
+use super::compat::{self, Capability, Releases};
+use super::io::{CommitStall, LeaderContext, LockStatus, LockTableStatus, Requester, Response};
+use super::manager::LockManager;
+use super::replica::Replica;
+use super::replication::{Quorum, Replication};
+use super::service::{Context, Destination, ElectionOutput, Output, OwnLease, ServiceStatus};
+use super::table::Table;
+use crate::latest::push_bounded;
+use crate::time::Instant;
+
+/// The delays after which the response to a queued request is repeated, in case it was lost.
+const REPEAT_DELAYS: [Duration; 3] =
+    [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(3)];
+
+/// A voter is lagging once it has taken this long, plus two round trips, to store a change.
+const MAX_LAG: Duration = Duration::from_secs(1);
+
+/// The oldest change that is known not to be stored yet: its index, and when it was made.
+#[derive(Clone, Copy, Debug, Default)]
+struct Outstanding(Option<(u64, Instant)>);
+
+impl Outstanding {
+    fn update(&mut self, now: Instant, stored_index: u64, last_index: u64) {
+        self.0.take_if(|(index, _)| *index <= stored_index);
+        if stored_index < last_index {
+            self.0.get_or_insert((last_index, now));
+        }
+    }
+}
+
+/// The state of the lock service that exists only while this node is the leader.
+#[derive(Clone, Debug)]
+pub(super) struct Leader {
+    pub(super) since: Instant,
+    first_term: u64,
+    pub(super) replication: Replication,
+    /// `None` until the table has been recovered.
+    manager: Option<LockManager>,
+    /// Requests that have not been handled yet.
+    inbox: VecDeque<(Requester, LockRequest)>,
+    /// Responses to queued requests that are to be repeated, keyed by when they are due.
+    repeats: BTreeMap<Instant, Vec<(SocketAddr, LockResponse)>>,
+    uncommitted: Outstanding,
+    unstored: BTreeMap<NodeId, Outstanding>,
+    /// The voters that have not caught up, or cannot write their table.
+    lagging: BTreeSet<NodeId>,
+}
+
+/// What a leader needs from the rest of the lock service during one step.
+pub(super) struct Shared<'a> {
+    pub(super) replica: &'a mut Replica,
+    pub(super) releases: &'a Releases,
+    /// A voter that was last seen running an earlier release.
+    pub(super) legacy_voter: Option<NodeId>,
+    pub(super) outputs: &'a mut VecDeque<Output>,
+}
+
+impl Leader {
+    pub(super) fn new(lease: OwnLease) -> Self {
+        Self {
+            since: lease.since,
+            first_term: lease.term,
+            replication: Replication::new(lease.term),
+            manager: None,
+            inbox: VecDeque::new(),
+            repeats: BTreeMap::new(),
+            uncommitted: Outstanding::default(),
+            unstored: BTreeMap::new(),
+            lagging: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let deadlines = [
+            self.replication.next_deadline(),
+            self.manager.as_ref().and_then(LockManager::next_deadline),
+            self.repeats.keys().next().copied(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
+    pub(super) fn on_request(&mut self, from: Requester, request: LockRequest) {
+        push_bounded(&mut self.inbox, MAX_PENDING, (from, request));
+    }
+
+    pub(super) fn on_member(&mut self, id: NodeId, is_alive: bool, has_restarted: bool) {
+        if has_restarted {
+            self.replication.on_restart(id);
+        }
+        if let Some(manager) = &mut self.manager {
+            if has_restarted {
+                manager.on_restart(id);
+            }
+            manager.set_reachable(id, is_alive);
+        }
+    }
+
+    /// Replicates the table, handles the pending requests and sends the responses. Returns the
+    /// responses to this node's own clients.
+    pub(super) fn step(
+        &mut self,
+        cx: &Context<'_>,
+        lease: OwnLease,
+        shared: &mut Shared<'_>,
+    ) -> Vec<LockResponse> {
+        self.replicate(cx, lease, shared);
+        if !self.replication.is_recovered() {
+            return Vec::new();
+        }
+        let mut manager = self.manager.take().unwrap_or_else(|| {
+            LockManager::new(self.since, self.first_term, cx.drift_ppm, shared.replica)
+        });
+        let version_before = shared.replica.version();
+        let missed = self.replication.take_missed();
+        if let Some(missed) = &missed {
+            manager.merge(self.manager_context(cx, lease, shared), shared.replica, missed);
+        }
+        let mut responses = Vec::new();
+        while let Some((from, request)) = self.inbox.pop_front() {
+            match refusal(cx, shared.releases, shared.replica.table(), &request) {
+                Some(result) => {
+                    responses.push(Response {
+                        to: from,
+                        id: request.id,
+                        result,
+                        was_queued: false,
+                    });
+                }
+                None => {
+                    let manager_cx = self.manager_context(cx, lease, shared);
+                    manager.handle(manager_cx, shared.replica, from, &request);
+                }
+            }
+        }
+        manager.tick(self.manager_context(cx, lease, shared), shared.replica);
+        if shared.replica.version() != version_before || missed.is_some() {
+            // Tick again, because the new changes count as committed already if most voters run
+            // 0.2.0.
+            manager.tick(self.manager_context(cx, lease, shared), shared.replica);
+            self.replicate(cx, lease, shared);
+        }
+        shared.outputs.extend(iter::from_fn(|| manager.poll_event()).map(Output::Notify));
+        responses.extend(iter::from_fn(|| manager.poll_response()));
+        let local_responses = self.send_responses(cx.now, lease.term, responses, shared.outputs);
+        if manager.needs_higher_term(lease.term) {
+            shared.outputs.push_back(Output::Election(ElectionOutput::RaiseTerm));
+        }
+        self.manager = Some(manager);
+        if self.track_lag(cx, shared) {
+            let lagging = ElectionOutput::Lagging(self.lagging.clone());
+            shared.outputs.push_back(Output::Election(lagging));
+        }
+        if self.replication.allows_voter_change(shared.quorum(cx), shared.replica) {
+            let permission = ElectionOutput::AllowVoterChange(cx.voters.id);
+            shared.outputs.push_back(Output::Election(permission));
+        }
+        local_responses
+    }
+
+    fn replicate(&mut self, cx: &Context<'_>, lease: OwnLease, shared: &mut Shared<'_>) {
+        let quorum = shared.quorum(cx);
+        for (voter, sync) in self.replication.poll(cx.now, lease.term, quorum, shared.replica) {
+            let (to, message) = (Destination::Voter(voter), Message::TableSync(sync));
+            shared.outputs.push_back(Output::Send { to, message });
+        }
+    }
+
+    fn manager_context(
+        &self,
+        cx: &Context<'_>,
+        lease: OwnLease,
+        shared: &Shared<'_>,
+    ) -> LeaderContext {
+        let reachable_voters = cx.voters.ids().filter(|&id| cx.members.is_reachable(id));
+        let round_trip = reachable_voters.map(|id| cx.members.round_trip(id)).max();
+        LeaderContext {
+            now: cx.now,
+            unix_ms: cx.unix_ms,
+            term: lease.term,
+            lease_end: lease.ends_at,
+            lease: lease.duration,
+            round_trip: round_trip.unwrap_or_default(),
+            commit_index: self.replication.committed(shared.quorum(cx), shared.replica),
+            legacy_voter: shared.legacy_voter,
+        }
+    }
+
+    /// Sends `responses` and the repeats that are due. Returns the responses to local clients.
+    fn send_responses(
+        &mut self,
+        now: Instant,
+        term: u64,
+        responses: Vec<Response>,
+        outputs: &mut VecDeque<Output>,
+    ) -> Vec<LockResponse> {
+        let mut local_responses = Vec::new();
+        let mut send =
+            |to, message| outputs.push_back(Output::Send { to: Destination::Address(to), message });
+        for Response { to, id, result, was_queued } in responses {
+            let response = LockResponse { term, id, result };
+            let Some(address) = to.address else {
+                local_responses.push(response);
+                continue;
+            };
+            if to.is_legacy {
+                if let Some(state) = compat::state_from_result(&response.result) {
+                    send(address, Message::LockReply(LockReply { term, request_id: id, state }));
+                }
+                continue;
+            }
+            for delay in REPEAT_DELAYS.into_iter().filter(|_| was_queued) {
+                self.repeats.entry(now + delay).or_default().push((address, response.clone()));
+            }
+            send(address, Message::LockResponse(response));
+        }
+        while let Some(due) = self.repeats.first_entry().filter(|entry| *entry.key() <= now) {
+            for (address, response) in due.remove() {
+                send(address, Message::LockResponse(response));
+            }
+        }
+        local_responses
+    }
+
+    /// Returns the index that each voter has stored during this leadership.
+    fn stored_indexes(
+        &self,
+        cx: &Context<'_>,
+        replica: &Replica,
+    ) -> impl Iterator<Item = (NodeId, Option<u64>)> {
+        let own_index = self.replication.own_index(replica.durable());
+        cx.voters.voters().iter().map(move |voter| match voter.id == cx.me {
+            true => (voter.id, Some(own_index)),
+            false => (voter.id, self.replication.durable_index(voter)),
+        })
+    }
+
+    /// Updates what is waiting to be stored. Returns whether the lagging voters have changed.
+    fn track_lag(&mut self, cx: &Context<'_>, shared: &Shared<'_>) -> bool {
+        let last_index = shared.replica.version().index;
+        let commit_index = self.replication.committed(shared.quorum(cx), shared.replica);
+        self.uncommitted.update(cx.now, commit_index, last_index);
+        self.unstored.retain(|&id, _| cx.voters.contains(id));
+        let mut lagging = BTreeSet::new();
+        for (id, stored_index) in self.stored_indexes(cx, shared.replica).collect::<Vec<_>>() {
+            // Earlier releases have no table to catch up with.
+            if id != cx.me && shared.releases.latest(id) != Some(Capability::Table) {
+                self.unstored.remove(&id);
+                continue;
+            }
+            let stored_index = stored_index.unwrap_or(0);
+            let unstored = self.unstored.entry(id).or_default();
+            unstored.update(cx.now, stored_index, last_index);
+            let max_lag = MAX_LAG + cx.members.round_trip(id) * 2;
+            // A voter that has stored nothing from this leader may need the whole table.
+            if unstored.0.is_some_and(|(_, at)| stored_index == 0 || cx.now.since(at) > max_lag) {
+                lagging.insert(id);
+            }
+        }
+        mem::replace(&mut self.lagging, lagging) != self.lagging
+    }
+
+    pub(super) fn status(
+        &self,
+        cx: &Context<'_>,
+        replica: &Replica,
+        legacy_voter: Option<NodeId>,
+    ) -> ServiceStatus {
+        let Some(manager) = &self.manager else {
+            let silent = self.stored_indexes(cx, replica).filter(|(_, index)| index.is_none());
+            let stall =
+                CommitStall { since: self.since, voters: silent.map(|(id, _)| id).collect() };
+            return ServiceStatus { commit_stall: Some(stall), ..ServiceStatus::default() };
+        };
+        let commit_stall = self.uncommitted.0.map(|(index, since)| {
+            let behind =
+                self.stored_indexes(cx, replica).filter(|(_, stored)| *stored < Some(index));
+            CommitStall { since, voters: behind.map(|(id, _)| id).collect() }
+        });
+        let table = replica.table();
+        ServiceStatus {
+            locks: manager
+                .held(table)
+                .map(|held| LockStatus {
+                    holder_removed: cx.members.is_removed(held.grant.node),
+                    ..held
+                })
+                .collect(),
+            table: Some(LockTableStatus {
+                jobs: table.jobs().clone(),
+                settling_until: manager.settling_until(table),
+                quarantined_until: manager.quarantined_until(table),
+                quarantine_cause: self.replication.quarantine_cause(),
+                legacy_voter,
+            }),
+            commit_stall,
+            lagging_voters: self.lagging.iter().copied().collect(),
+        }
+    }
+}
+
+impl<'a> Shared<'a> {
+    const fn quorum<'b>(&self, cx: &Context<'b>) -> Quorum<'b>
+    where
+        'a: 'b,
+    {
+        Quorum { me: cx.me, voters: cx.voters, releases: self.releases }
+    }
+}
+
+/// Returns the response to a request that the state of other nodes rules out.
+fn refusal(
+    cx: &Context<'_>,
+    releases: &Releases,
+    table: &Table,
+    request: &LockRequest,
+) -> Option<LockResult> {
+    match request.op {
+        // If a voter without locks were elected, it would not know of any holder.
+        LockOp::Acquire { .. } => releases.any_without_locks().map(LockResult::LegacyVoter),
+        LockOp::Break { token } => {
+            let by = table.grant(request.lock).filter(|grant| grant.token == token)?.node;
+            let is_alive =
+                by == cx.me || (cx.members.is_reachable(by) && !cx.members.is_removed(by));
+            is_alive.then_some(LockResult::HolderAlive { by })
+        }
+        _ => None,
+    }
+}

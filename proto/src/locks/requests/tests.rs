@@ -1,0 +1,145 @@
+use ringrift_wire::{Invocation, Ttl, UserName};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const CALLER: Caller = Caller { user: UserName::ROOT, uid: Some(0) };
+const JOB: Invocation =
+    Invocation { user: UserName::ROOT, due_ms: 0, within_ms: 0, force: false, retry: true };
+
+/// A node whose request IDs equal its command IDs.
+struct Node {
+    requests: Requests,
+    now: Instant,
+    target: Target,
+    availability: Availability,
+}
+
+impl Node {
+    fn new() -> Self {
+        let target = Target {
+            leader: "l".parse().unwrap(),
+            term: 1,
+            capability: Some(Capability::Table),
+            revision: Some(1),
+            is_current: true,
+        };
+        let availability = Availability::Available;
+        Self { requests: Requests::new(0), now: Instant::ZERO, target, availability }
+    }
+
+    fn submit(&mut self, number: u64, op: LockOp, caller: Option<Caller>) {
+        let (lock, timeout) = (LockName::ANY, SECOND);
+        let command = LockCommand { lock, attempt: 1, term: None, op, caller, timeout };
+        self.requests.submit(self.now, number, command);
+    }
+
+    /// Returns the actions of the next `tenths` tenths of a second.
+    fn run(&mut self, tenths: u32) -> Vec<Action> {
+        let mut actions = Vec::new();
+        for _ in 0..tenths {
+            self.requests.tick(self.now, Some(self.target), self.availability);
+            actions.extend(core::iter::from_fn(|| self.requests.poll_action()));
+            self.now = self.now + SECOND / 10;
+        }
+        actions
+    }
+
+    fn sent(&mut self, tenths: u32) -> Vec<LockRequest> {
+        let request = |action| match action {
+            Action::Send(Message::LockRequest(request)) => Some(*request),
+            _ => None,
+        };
+        self.run(tenths).into_iter().filter_map(request).collect()
+    }
+
+    fn queue(&mut self, id: u64) {
+        self.requests.on_response(self.now, self.target.term, id, LockResult::Queued);
+    }
+}
+
+const fn acquire(wait_ms: u32, job: Option<Invocation>) -> LockOp {
+    LockOp::Acquire { ttl: Ttl::Fixed { ms: 9_000 }, rank: 0, waited_ms: 0, wait_ms, job }
+}
+
+#[test]
+fn queued_request_is_retransmitted_slowly() {
+    let mut node = Node::new();
+    node.submit(7, acquire(60_000, None), None);
+    assert_eq!(node.sent(10).len(), 5);
+    node.queue(7);
+    assert_eq!(node.sent(101).len(), 5);
+    node.target.term = 2;
+    assert_eq!(node.sent(10).len(), 5, "a new leader has an empty queue");
+}
+
+#[test]
+fn replaced_request_does_not_take_its_place_back() {
+    let mut node = Node::new();
+    for number in [7, 8] {
+        node.submit(number, acquire(60_000, None), None);
+        node.run(1);
+        node.queue(number);
+    }
+    assert_eq!(node.sent(50).iter().map(|request| request.id).collect::<Vec<_>>(), [8, 8]);
+}
+
+#[test]
+fn release_is_retransmitted_after_its_client_has_given_up() {
+    let mut node = Node::new();
+    node.submit(8, LockOp::Release { report: None }, None);
+    node.run(20);
+    assert_eq!(node.sent(100).len(), 10);
+    node.requests.on_response(node.now, 1, 8, LockResult::Free);
+    assert_eq!((node.requests.next_deadline(), node.requests.poll_action()), (None, None));
+}
+
+#[test]
+fn drain_moves_a_queued_waiter_to_the_back() {
+    let mut node = Node::new();
+    node.submit(7, acquire(60_000, None), None);
+    node.run(1);
+    node.queue(7);
+    node.availability = Availability::Drained;
+    assert!(matches!(node.sent(1)[0].op, LockOp::Acquire { rank: LAST_RANK, .. }));
+}
+
+#[test]
+fn unavailable_node_delays_jobs_within_their_timeout() {
+    for availability in [Availability::Removed, Availability::Drained] {
+        for (wait_ms, delay_ms) in [(60_000, 3_000), (0, 500)] {
+            let mut node = Node { availability, ..Node::new() };
+            node.submit(7, acquire(wait_ms, Some(JOB)), None);
+            assert_eq!(node.sent(40)[0].age_ms, delay_ms);
+        }
+    }
+}
+
+#[test]
+fn new_messages_go_only_to_a_leader_that_has_announced_them() {
+    let first_action = |revision, op, caller| {
+        let mut node = Node::new();
+        node.target.revision = revision;
+        node.submit(7, op, caller);
+        node.run(1).remove(0)
+    };
+    let (job, break_lock) = (acquire(0, Some(JOB)), LockOp::Break { token: 1 });
+    assert_eq!(first_action(None, job, Some(CALLER)), Action::Probe);
+    assert_eq!(first_action(None, break_lock, None), Action::Probe);
+    assert!(matches!(
+        first_action(None, acquire(0, None), None),
+        Action::Send(Message::LockRequest(_))
+    ));
+    assert!(matches!(
+        first_action(Some(0), job, Some(CALLER)),
+        Action::Send(Message::LockRequest(_))
+    ));
+    assert!(matches!(
+        first_action(Some(1), job, Some(CALLER)),
+        Action::Send(Message::JobRequest(_))
+    ));
+    assert!(matches!(
+        first_action(Some(0), break_lock, None),
+        Action::Reply { result: Err(Failure::Unsupported { .. }), .. }
+    ));
+}

@@ -1,0 +1,664 @@
+//! The lock service as a component of a node: its inputs and outputs, and the routing between the
+//! replica, the leader's side and the requests of local clients.
+//!
+//! The service reads the election and membership only through a [`Context`]. It influences the
+//! election in two ways: through [`ElectionOutput`], and by [screening](LockService::screen) the
+//! messages of 0.2.0 voters.
+//!
+//! Rule numbers refer to the list in [`crate::locks`].
+
+use core::net::SocketAddr;
+use core::time::Duration;
+use ringrift_wire::{
+    Caller, JobRequest, LOCK_REVISION, LegacyLockOp, LockClaim, LockReply, LockRequest,
+    LockResponse, Message, NodeId, PreVoteReply, PreVoteResult, ReplicaHealth, TableSync, Verdict,
+    VoterSet, VoterSetId,
+};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::compat::{self, Capability, Releases};
+use super::io::{CommitStall, LockEvent, LockStatus, LockTableStatus, Requester};
+use super::leader::{Leader, Shared};
+use super::replica::{Replica, StoredTable, TableWrite};
+use super::requests::{Action, Availability, CommandResult, LockCommand, Requests, Target};
+use super::rescue::RescueFetch;
+use crate::sender::{Sender, Trust};
+use crate::time::Instant;
+
+/// The command ID that is reserved for probes. Client commands count up from 0.
+const PROBE_COMMAND_ID: u64 = u64::MAX;
+
+/// The interval between two probes that ask which release a voter runs.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a new leader waits for voters to announce their release, unless it needs the table
+/// sooner. Releases before 0.2.0 count a probe as an error.
+const PROBE_DELAY: Duration = Duration::from_secs(2);
+
+/// The state of the rest of the node at the time of a call.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub now: Instant,
+    /// This node's estimate of the wall clock, in Unix milliseconds.
+    pub unix_ms: u64,
+    pub me: NodeId,
+    /// The ID of this node's vote store.
+    pub store_id: u64,
+    /// The term of this node's vote record.
+    pub term: u64,
+    pub drift_ppm: u32,
+    pub voters: &'a VoterSet,
+    pub is_changing_voters: bool,
+    /// Set while this node is the leader.
+    pub lease: Option<OwnLease>,
+    pub last_leader: Option<LastLeader>,
+    pub availability: Availability,
+    pub members: &'a dyn Members,
+}
+
+/// This node's valid lease.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnLease {
+    pub term: u64,
+    /// The start of the leadership, which may span several terms.
+    pub since: Instant,
+    pub ends_at: Instant,
+    /// The lease duration that the leader currently requests.
+    pub duration: Duration,
+}
+
+/// The other node that was last known to be the leader.
+#[derive(Clone, Copy, Debug)]
+pub struct LastLeader {
+    pub id: NodeId,
+    pub nonce: u64,
+    pub term: u64,
+    /// Whether it is known to be the leader now.
+    pub is_current: bool,
+}
+
+/// What the lock service needs to know about other nodes.
+pub trait Members {
+    /// Returns whether a node is alive or suspect.
+    fn is_reachable(&self, id: NodeId) -> bool;
+    /// Returns whether an operator has removed a node.
+    fn is_removed(&self, id: NodeId) -> bool;
+    /// Returns the round-trip time to a node, or zero if it is unknown.
+    fn round_trip(&self, id: NodeId) -> Duration;
+}
+
+/// An input to the lock service.
+#[derive(Debug)]
+pub enum Input<'a> {
+    /// The request of a local client.
+    Command { number: u64, command: LockCommand },
+    /// A datagram of any kind from a node that may use locks.
+    Message { sender: Sender, message: &'a Message },
+    /// A voter has advertised its lock support.
+    Capability { sender: Sender, capability: Capability },
+    /// Membership has updated its view of a node.
+    Member { id: NodeId, is_alive: bool, has_restarted: bool },
+    /// The write of [`Output::StoreTable`] has completed.
+    TableStored { succeeded: bool },
+}
+
+/// An action for the node. Outputs must be performed in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    Send {
+        to: Destination,
+        message: Message,
+    },
+    StoreTable(TableWrite),
+    /// Store the voters for [`LockService::restore_legacy_voters`].
+    StoreLegacyVoters(Vec<NodeId>),
+    Notify(LockEvent),
+    Reply {
+        number: u64,
+        result: CommandResult,
+    },
+    Election(ElectionOutput),
+}
+
+/// The recipient of a datagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    Address(SocketAddr),
+    /// A node, wherever it currently is.
+    Member(NodeId),
+    /// A voter, at the address from which its votes count.
+    Voter(NodeId),
+}
+
+/// What the leader's lock service requires of its election.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ElectionOutput {
+    /// The fencing tokens of this term are running out (rule 9).
+    RaiseTerm,
+    /// A majority of this voter set has the table, so the set may change (rule 3).
+    AllowVoterChange(VoterSetId),
+    /// These voters would block renewals if they took over now.
+    Lagging(BTreeSet<NodeId>),
+}
+
+/// What to do with an election message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Screening {
+    Pass,
+    Drop,
+    Replace(PreVoteReply),
+}
+
+/// The state of the lock table during a rescue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RescueProgress {
+    /// The tables of these survivors are being fetched.
+    Fetching(Vec<NodeId>),
+    /// The table has been waiting for the disk since this time.
+    Writing(Instant),
+    /// The table is on disk, marked as rescued. It was last changed in `term`.
+    Ready { term: u64 },
+}
+
+/// The state of the lock service. It is empty unless this node is the leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceStatus {
+    pub locks: Vec<LockStatus>,
+    /// Set once the table has been recovered.
+    pub table: Option<LockTableStatus>,
+    pub commit_stall: Option<CommitStall>,
+    pub lagging_voters: Vec<NodeId>,
+}
+
+/// A rescue on this node.
+#[derive(Clone, Debug)]
+enum Rescue {
+    Fetching(RescueFetch),
+    Marked { at: Instant, previous_health: ReplicaHealth },
+}
+
+/// One node's part in the lock service.
+#[derive(Clone, Debug)]
+pub struct LockService {
+    /// The nonce of this process.
+    nonce: u64,
+    replica: Replica,
+    requests: Requests,
+    leader: Option<Box<Leader>>,
+    rescue: Option<Rescue>,
+    /// The address and term of the leader that last sent changes. It is notified when they are on
+    /// disk.
+    upstream: Option<(SocketAddr, u64)>,
+    releases: Releases,
+    /// The nonce and the protocol revision of each voter's process that has answered a probe.
+    revisions: BTreeMap<NodeId, (u64, u8)>,
+    /// The voters that were last seen running a release without the table (rule 10).
+    legacy_voters: BTreeSet<NodeId>,
+    /// The latest time at which a leader may have granted a TTL that exceeds the 0.2.0 limit, as
+    /// far as this node knows.
+    last_long_grant_at: Instant,
+    /// When each voter was last probed for its release.
+    last_probed_at: BTreeMap<NodeId, Instant>,
+    /// When the leader probes the voters whose release is unknown.
+    probe_at: Option<Instant>,
+    outputs: VecDeque<Output>,
+}
+
+impl LockService {
+    /// Creates the service of the process `nonce`, with the table of a new vote store.
+    #[must_use]
+    pub fn new(now: Instant, nonce: u64) -> Self {
+        Self {
+            nonce,
+            replica: Replica::new(StoredTable::default()),
+            requests: Requests::new(nonce),
+            leader: None,
+            rescue: None,
+            upstream: None,
+            releases: Releases::default(),
+            revisions: BTreeMap::new(),
+            legacy_voters: BTreeSet::new(),
+            last_long_grant_at: now,
+            last_probed_at: BTreeMap::new(),
+            probe_at: None,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Sets the table to what is on stable storage. Call this before the first input.
+    pub fn restore_table(&mut self, stored: StoredTable) {
+        self.replica = Replica::new(stored);
+    }
+
+    /// Restores the last [`Output::StoreLegacyVoters`]. Call this before the first input.
+    pub fn restore_legacy_voters(&mut self, voters: &[NodeId]) {
+        self.legacy_voters.extend(voters);
+    }
+
+    /// Handles an input. Call [`LockService::tick`] afterwards.
+    pub fn handle(&mut self, cx: &Context<'_>, input: Input<'_>) {
+        match input {
+            Input::Command { number, command } => self.requests.submit(cx.now, number, command),
+            Input::Message { sender, message } => self.on_message(cx, sender, message),
+            Input::Capability { sender, capability } => self.set_capability(cx, sender, capability),
+            Input::Member { id, is_alive, has_restarted } => {
+                if let Some(leader) = &mut self.leader {
+                    leader.on_member(id, is_alive, has_restarted);
+                }
+            }
+            Input::TableStored { succeeded } => {
+                self.replica.on_write_completed(cx.now, succeeded);
+                if let Some((leader, term)) = self.upstream.filter(|_| succeeded) {
+                    self.send_status(cx, leader, term);
+                }
+            }
+        }
+    }
+
+    /// Advances the service. Call this after every input to the node, and at
+    /// [`LockService::next_deadline`].
+    pub fn tick(&mut self, cx: &Context<'_>) {
+        if !cx.voters.is_empty() {
+            self.on_voters(cx.voters);
+        }
+        if self.leader.as_ref().map(|leader| leader.since) != cx.lease.map(|lease| lease.since) {
+            (self.upstream, self.probe_at) = (None, None);
+            self.leader = cx.lease.map(|lease| Box::new(Leader::new(lease)));
+        }
+        let target = self.target(cx);
+        self.requests.tick(cx.now, target, cx.availability);
+        self.run_request_actions(cx, target);
+        if let Some(lease) = cx.lease {
+            self.lead(cx, lease);
+            self.run_request_actions(cx, target);
+        }
+        self.fetch_for_rescue(cx.now);
+        self.outputs.extend(self.replica.poll_write(cx.now).map(Output::StoreTable));
+    }
+
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns when [`LockService::tick`] is due.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let deadlines = [
+            self.leader.as_ref().and_then(|leader| leader.next_deadline()),
+            self.probe_at,
+            self.requests.next_deadline(),
+            self.replica.next_deadline(),
+            match &self.rescue {
+                Some(Rescue::Fetching(fetch)) => fetch.next_deadline(),
+                _ => None,
+            },
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    #[must_use]
+    pub fn status(&self, cx: &Context<'_>) -> ServiceStatus {
+        let leader = self.leader.as_ref().filter(|_| cx.lease.is_some());
+        let legacy_voter = self.legacy_voters.first().copied();
+        leader.map(|leader| leader.status(cx, &self.replica, legacy_voter)).unwrap_or_default()
+    }
+
+    /// Forgets what is known about another cluster, and about nodes that are no longer voters.
+    fn on_voters(&mut self, voters: &VoterSet) {
+        self.replica.set_cluster(voters.cluster);
+        self.releases.retain(voters);
+        self.revisions.retain(|&id, _| voters.contains(id));
+        if self.legacy_voters.extract_if(.., |&id| !voters.contains(id)).count() > 0 {
+            self.store_legacy_voters();
+        }
+    }
+
+    fn lead(&mut self, cx: &Context<'_>, lease: OwnLease) {
+        self.probe_voters(cx);
+        self.last_long_grant_at = cx.now;
+        let Some(leader) = &mut self.leader else { return };
+        let mut shared = Shared {
+            replica: &mut self.replica,
+            releases: &self.releases,
+            legacy_voter: self.legacy_voters.first().copied(),
+            outputs: &mut self.outputs,
+        };
+        for LockResponse { term, id, result } in leader.step(cx, lease, &mut shared) {
+            self.requests.on_response(cx.now, term, id, result);
+        }
+    }
+
+    fn send(&mut self, to: Destination, message: Message) {
+        self.outputs.push_back(Output::Send { to, message });
+    }
+}
+
+// Datagrams.
+impl LockService {
+    fn on_message(&mut self, cx: &Context<'_>, sender: Sender, message: &Message) {
+        self.releases.on_message(sender.id, sender.boot.nonce);
+        match message {
+            Message::LockRequest(_) | Message::JobRequest(_) => {
+                self.on_request(cx, sender.id, Some(sender.from), message);
+            }
+            Message::LockClaim(claim) if claim.op == LegacyLockOp::Settle => {
+                self.on_settle(sender.from, claim);
+            }
+            Message::LockClaim(_) => self.on_request(cx, sender.id, Some(sender.from), message),
+            Message::LockResponse(LockResponse { term, id, result }) => {
+                self.requests.on_response(cx.now, *term, *id, result.clone());
+            }
+            Message::LockReply(reply) if reply.request_id == self.probe_id() => {
+                self.set_capability(cx, sender, Capability::InMemory);
+            }
+            &Message::LockReply(LockReply { term, request_id, state }) => {
+                self.requests.on_legacy_reply(cx.now, sender.id, term, request_id, state);
+            }
+            Message::TableSync(sync) => {
+                self.set_capability(cx, sender, Capability::Table);
+                self.on_table_sync(cx, sender, sync);
+            }
+            _ => {}
+        }
+    }
+
+    /// Passes a request in any format to the leader's side. `address` is `None` for local clients.
+    fn on_request(
+        &mut self,
+        cx: &Context<'_>,
+        node: NodeId,
+        address: Option<SocketAddr>,
+        message: &Message,
+    ) {
+        let Some(leader) = &mut self.leader else { return };
+        let (request, caller): (Option<LockRequest>, Option<Caller>) = match message {
+            Message::LockRequest(request) => (Some(**request), None),
+            Message::JobRequest(job) => {
+                let JobRequest { caller, request } = **job;
+                (Some(request), Some(caller))
+            }
+            Message::LockClaim(claim) => (compat::request_from_claim(claim, cx.unix_ms), None),
+            _ => (None, None),
+        };
+        if let Some(request) = request {
+            let is_legacy = matches!(message, Message::LockClaim(_));
+            let round_trip = cx.members.round_trip(node);
+            leader.on_request(Requester { node, address, is_legacy, caller, round_trip }, request);
+        }
+    }
+
+    fn on_table_sync(&mut self, cx: &Context<'_>, sender: Sender, sync: &TableSync) {
+        let is_voter = cx.voters.contains(sender.id);
+        match *sync {
+            TableSync::Hello | TableSync::Revision(_) if is_voter => {
+                let revision = if let TableSync::Revision(revision) = *sync { revision } else { 0 };
+                self.revisions.insert(sender.id, (sender.boot.nonce, revision));
+            }
+            // Any member may read the table, because a standby needs it for a rescue.
+            TableSync::Query { term } if self.leader.is_none() => {
+                self.send_status(cx, sender.from, term);
+            }
+            TableSync::Fetch { term, position } if self.leader.is_none() => {
+                for transfer in self.replica.window(term, position, None) {
+                    let message = Message::TableSync(TableSync::Transfer(transfer));
+                    self.send(Destination::Address(sender.from), message);
+                }
+            }
+            // Like a vote, a replica counts only at the voter's own address, because a clone
+            // elsewhere may be out of date.
+            _ if is_voter && sender.trust == Trust::Verified => self.on_replica(cx, sender, sync),
+            _ => {}
+        }
+    }
+
+    /// Handles the status of another voter's replica, or a part of its table.
+    fn on_replica(&mut self, cx: &Context<'_>, sender: Sender, sync: &TableSync) {
+        let replica = &mut self.replica;
+        match (sync, &mut self.leader, &mut self.rescue) {
+            (TableSync::Status(status), Some(leader), _) => {
+                leader.replication.on_status(sender.id, sender.boot.nonce, *status);
+            }
+            (TableSync::Transfer(transfer), Some(leader), _) => {
+                leader.replication.on_transfer(cx.now, transfer, replica);
+            }
+            (TableSync::Status(status), None, Some(Rescue::Fetching(fetch))) => {
+                fetch.on_status(sender.id, *status);
+            }
+            (TableSync::Transfer(transfer), None, Some(Rescue::Fetching(fetch))) => {
+                fetch.on_transfer(cx.now, transfer, replica);
+            }
+            (TableSync::Transfer(transfer), None, _) if transfer.term == cx.term => {
+                self.upstream = Some((sender.from, transfer.term));
+                if replica.receive(transfer, self.nonce) {
+                    self.send_status(cx, sender.from, transfer.term);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn send_status(&mut self, cx: &Context<'_>, to: SocketAddr, term: u64) {
+        let status = self.replica.status(term, cx.store_id);
+        self.send(Destination::Address(to), Message::TableSync(TableSync::Status(status)));
+    }
+}
+
+// The requests of local clients.
+impl LockService {
+    fn target(&self, cx: &Context<'_>) -> Option<Target> {
+        if let Some(OwnLease { term, .. }) = cx.lease {
+            return Some(Target {
+                leader: cx.me,
+                term,
+                capability: Some(Capability::Table),
+                revision: Some(LOCK_REVISION),
+                is_current: true,
+            });
+        }
+        let LastLeader { id, nonce, term, is_current } = cx.last_leader?;
+        let revision = self.revisions.get(&id).filter(|(known_nonce, _)| *known_nonce == nonce);
+        Some(Target {
+            leader: id,
+            term,
+            capability: self.releases.of_process(id, nonce),
+            revision: revision.map(|&(_, revision)| revision),
+            is_current,
+        })
+    }
+
+    fn run_request_actions(&mut self, cx: &Context<'_>, target: Option<Target>) {
+        while let Some(action) = self.requests.poll_action() {
+            match (action, target.map(|target| target.leader)) {
+                (Action::Reply { number, result }, _) => {
+                    self.outputs.push_back(Output::Reply { number, result });
+                }
+                (Action::Send(message), Some(leader)) if leader == cx.me => {
+                    self.on_request(cx, cx.me, None, &message);
+                }
+                (Action::Send(message), Some(leader)) => {
+                    self.send(Destination::Member(leader), message);
+                }
+                (Action::Probe, Some(leader)) => self.probe(cx.now, leader),
+                (Action::Send(_) | Action::Probe, None) => {}
+            }
+        }
+    }
+}
+
+// Rescue.
+impl LockService {
+    /// Starts fetching the newest table of the voters that have survived.
+    pub fn start_rescue(&mut self, now: Instant, survivors: &[NodeId]) {
+        self.abort_rescue();
+        self.rescue = Some(Rescue::Fetching(RescueFetch::new(now, survivors)));
+    }
+
+    /// Marks the table as rescued once the fetch has ended. Call this until it returns
+    /// [`RescueProgress::Ready`], and only then replace the voters: a crash could otherwise leave
+    /// this node as the only voter, with a table that seems complete.
+    pub fn finish_rescue(&mut self, now: Instant) -> RescueProgress {
+        let (at, previous_health) = match &self.rescue {
+            Some(Rescue::Fetching(fetch)) => {
+                return RescueProgress::Fetching(fetch.unread(&self.replica).collect());
+            }
+            &Some(Rescue::Marked { at, previous_health }) => (at, previous_health),
+            None => (now, self.replica.health()),
+        };
+        self.replica.set_health(ReplicaHealth::Rescued);
+        if self.replica.is_written() {
+            self.rescue = None;
+            return RescueProgress::Ready { term: self.replica.version().term };
+        }
+        self.rescue = Some(Rescue::Marked { at, previous_health });
+        RescueProgress::Writing(at)
+    }
+
+    /// Ends a rescue that has left the voters unchanged, so that it causes no quarantine.
+    pub fn abort_rescue(&mut self) {
+        if let Some(Rescue::Marked { previous_health, .. }) = self.rescue.take()
+            && self.replica.health() == ReplicaHealth::Rescued
+        {
+            self.replica.set_health(previous_health);
+        }
+    }
+
+    fn fetch_for_rescue(&mut self, now: Instant) {
+        let Some(Rescue::Fetching(fetch)) = &mut self.rescue else { return };
+        if fetch.is_finished(now, &self.replica) {
+            self.rescue = None;
+            return;
+        }
+        for (survivor, sync) in fetch.poll(now, &self.replica) {
+            match self.releases.latest(survivor) {
+                Some(Capability::Table) => {
+                    self.send(Destination::Voter(survivor), Message::TableSync(sync));
+                }
+                Some(_) => {}
+                None => self.probe(now, survivor),
+            }
+        }
+    }
+}
+
+// Earlier releases.
+impl LockService {
+    /// Applies rules 11 and 12 to an election message, before the election receives it.
+    pub fn screen(&mut self, now: Instant, sender: Sender, message: &Message) -> Screening {
+        let capability = self.releases.of_process(sender.id, sender.boot.nonce);
+        match message {
+            Message::PreVote(_) | Message::VoteRequest(_)
+                if capability != Some(Capability::Table) && self.long_grants_end(now).is_some() =>
+            {
+                if capability.is_none() {
+                    self.probe(now, sender.id);
+                }
+                return Screening::Drop;
+            }
+            // A higher-priority voter that runs an earlier release cannot get this node's vote, so
+            // it must not keep this node from campaigning.
+            Message::PreVoteReply(
+                reply @ PreVoteReply { result: PreVoteResult::Outranked(_), .. },
+            ) if self.releases.lacks_table(sender.id) && self.long_grants_end(now).is_some() => {
+                let result = PreVoteResult::WouldGrant { remaining_micros: 0 };
+                return Screening::Replace(PreVoteReply { result, ..*reply });
+            }
+            // A 0.2.0 leader issues grants that the table does not record.
+            Message::Heartbeat(_) | Message::VoteRequest(_)
+                if capability == Some(Capability::InMemory) =>
+            {
+                self.replica.mark_stale();
+            }
+            Message::Heartbeat(_) => self.last_long_grant_at = now,
+            Message::HeartbeatReply(reply) if reply.verdict == Verdict::Granted => {
+                if let Some(leader) = &mut self.leader {
+                    leader.replication.on_heartbeat_reply(sender.id, sender.boot.nonce, reply.term);
+                }
+            }
+            _ => {}
+        }
+        Screening::Pass
+    }
+
+    /// Returns until when this node refuses to vote for a voter that is known to run an earlier
+    /// release (rule 12).
+    #[must_use]
+    pub fn legacy_candidates_barred_until(&self, now: Instant) -> Option<Instant> {
+        self.releases.any_without_table().and_then(|_| self.long_grants_end(now))
+    }
+
+    /// Returns until when a 0.2.0 leader could grant a lock that is still held.
+    fn long_grants_end(&self, now: Instant) -> Option<Instant> {
+        if self.replica.health() != ReplicaHealth::Intact {
+            return None;
+        }
+        Some(self.last_long_grant_at + self.replica.table().longest_grant()?)
+            .filter(|&end| now < end)
+    }
+
+    /// Records the lock support of a voter's process.
+    fn set_capability(&mut self, cx: &Context<'_>, sender: Sender, capability: Capability) {
+        if !cx.voters.contains(sender.id) {
+            return;
+        }
+        self.releases.set(sender.id, sender.boot.nonce, capability);
+        // A non-voter does not hear from most voters, so it would miss their upgrades.
+        let has_changed = match capability {
+            Capability::Table => self.legacy_voters.remove(&sender.id),
+            _ => cx.voters.contains(cx.me) && self.legacy_voters.insert(sender.id),
+        };
+        if has_changed {
+            self.store_legacy_voters();
+        }
+    }
+
+    fn store_legacy_voters(&mut self) {
+        let voters = self.legacy_voters.iter().copied().collect();
+        self.outputs.push_back(Output::StoreLegacyVoters(voters));
+    }
+
+    /// Responds to a `Settle` claim, which is either a probe or a new 0.2.0 leader asking how long
+    /// earlier leases may run.
+    fn on_settle(&mut self, from: SocketAddr, claim: &LockClaim) {
+        let LockClaim { term, request_id, .. } = *claim;
+        let message = match compat::is_probe(claim) {
+            true => Message::TableSync(compat::probe_reply(claim)),
+            false => {
+                Message::LockReply(LockReply { term, request_id, state: compat::settle_reply() })
+            }
+        };
+        self.send(Destination::Address(from), message);
+    }
+
+    /// On the leader, probes the voters that are reachable but have not announced their release.
+    fn probe_voters(&mut self, cx: &Context<'_>) {
+        let is_unknown = |id: &NodeId| {
+            *id != cx.me && self.releases.latest(*id).is_none() && cx.members.is_reachable(*id)
+        };
+        let unknown_voters: Vec<NodeId> = cx.voters.ids().filter(is_unknown).collect();
+        if unknown_voters.is_empty() {
+            self.probe_at = None;
+            return;
+        }
+        let is_urgent = cx.is_changing_voters
+            || self.leader.as_ref().is_some_and(|leader| leader.has_requests());
+        if is_urgent || cx.now >= *self.probe_at.get_or_insert(cx.now + PROBE_DELAY) {
+            self.probe_at = Some(cx.now + PROBE_INTERVAL);
+            unknown_voters.into_iter().for_each(|voter| self.probe(cx.now, voter));
+        }
+    }
+
+    /// Asks a voter which release it runs.
+    fn probe(&mut self, now: Instant, voter: NodeId) {
+        self.last_probed_at.retain(|_, probed_at| now < *probed_at + PROBE_INTERVAL);
+        if let Entry::Vacant(entry) = self.last_probed_at.entry(voter) {
+            entry.insert(now);
+            let probe = Message::LockClaim(compat::probe(self.probe_id()));
+            self.send(Destination::Member(voter), probe);
+        }
+    }
+
+    const fn probe_id(&self) -> u64 {
+        self.nonce.wrapping_add(PROBE_COMMAND_ID)
+    }
+}
