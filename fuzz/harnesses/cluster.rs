@@ -7,7 +7,8 @@
 //! [`ELECTION_BOUND`], whatever state the forged datagrams left behind.
 //!
 //! Two cases are out of scope: an attacker who forges the voter set, which only a key can prevent,
-//! and the loss of a majority of the disks.
+//! and a voter set in which no quorum has its disks. A removal can produce such a set, because the
+//! leader does not know yet that one of the remaining voters has just lost its disk.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -20,7 +21,9 @@ use ringrift_proto::node::{
     Command, Event, Input, Node, Output, Params, Peer, Persisted, Setup, StandbyParams, Write,
 };
 use ringrift_proto::time::Instant;
-use ringrift_wire::{Boot, Envelope, MAX_DATAGRAM, Message, VoterSet, VoterSetId, decode, encode};
+use ringrift_wire::{
+    Boot, Envelope, MAX_DATAGRAM, Message, NodeId, VoterSet, VoterSetId, decode, encode,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -69,6 +72,8 @@ struct Voter {
     table: StoredTable,
     /// The next process cannot recover its promise.
     forgets_promise: bool,
+    /// The number of commands to change the voters that this process has not answered yet.
+    pending_changes: usize,
     /// Offset of its wall clock, in seconds.
     clock_offset_secs: u64,
 }
@@ -120,6 +125,7 @@ impl Cluster {
             promise: None,
             table: StoredTable::default(),
             forgets_promise: false,
+            pending_changes: 0,
             clock_offset_secs: u64::from(bytes.byte() % 3),
         };
         let voters = (1..=3).map(voter).collect();
@@ -216,6 +222,7 @@ impl Cluster {
     /// Kills a voter's process and restarts it after `pause`.
     fn restart_after(&mut self, voter: usize, pause: Duration) {
         self.voters[voter].node = None;
+        self.voters[voter].pending_changes = 0;
         self.arrive(self.now + pause, Arrival::Start { voter });
     }
 
@@ -271,7 +278,7 @@ impl Cluster {
         }
     }
 
-    /// Sends a voter change command to a node.
+    /// Sends a voter change command to a node, unless it would remove a disk that a quorum needs.
     fn change_voters(&mut self, node: usize, choice: u8) {
         let [node_id, other_id] =
             [choice, choice >> 2].map(|name| id(VOTERS[usize::from(name & 3) % 3]));
@@ -280,6 +287,13 @@ impl Cluster {
             1 => VoterChange::Replace { old: node_id, new: other_id },
             _ => VoterChange::Add(node_id),
         };
+        if let VoterChange::Remove(old) | VoterChange::Replace { old, .. } = change
+            && !self.may_remove(old)
+        {
+            return;
+        }
+        let state = &mut self.voters[node];
+        state.pending_changes += usize::from(state.node.is_some());
         let command = Command::ChangeVoters { change, address: None, if_version: None };
         self.feed(node, Input::Command { number: 1, command });
     }
@@ -291,15 +305,32 @@ impl Cluster {
         known.or_else(|| Some(Arc::clone(&record.as_ref()?.voters))).unwrap_or_default()
     }
 
+    /// Counts the voters of `known` other than `except` that still have their disks.
+    fn count_disks(&self, known: &VoterSet, except: NodeId) -> usize {
+        let has_disk = |&(name, voter): &(NodeId, &Voter)| {
+            name != except && known.contains_store(name, voter.store)
+        };
+        VOTERS.map(id).into_iter().zip(&self.voters).filter(has_disk).count()
+    }
+
     /// Returns whether a quorum would still have its disks without `lost`, under every node's voter
-    /// set.
+    /// set. A change in progress may yet remove a voter, so that is unknown until it has ended.
     fn may_lose_disk(&self, lost: usize) -> bool {
-        (0..VOTERS.len()).map(|node| self.known_to(node)).all(|known| {
-            let has_disk =
-                |other: &usize| known.contains_store(id(VOTERS[*other]), self.voters[*other].store);
-            let others = (0..VOTERS.len()).filter(|&other| other != lost);
-            !known.is_empty() && others.filter(has_disk).count() >= known.quorum()
+        (0..VOTERS.len()).all(|node| {
+            let known = self.known_to(node);
+            let is_changing = self.voters[node].pending_changes > 0 || known.next.is_some();
+            !is_changing
+                && !known.is_empty()
+                && self.count_disks(&known, id(VOTERS[lost])) >= known.quorum()
         })
+    }
+
+    /// Returns whether a quorum of the remaining voters has its disks, under every node's voter set
+    /// that contains `removed`.
+    fn may_remove(&self, removed: NodeId) -> bool {
+        let sets = (0..VOTERS.len()).map(|node| self.known_to(node));
+        sets.filter(|known| known.contains(removed))
+            .all(|known| self.count_disks(&known, removed) > (known.len() - 1) / 2)
     }
 
     fn lose_disk(&mut self, voter: usize) {
@@ -373,7 +404,8 @@ impl Cluster {
                     }
                 }
                 Output::Notify(Event::Member(membership::Event::NameTaken { .. })) => exits = true,
-                Output::Notify(_) | Output::Reply { .. } | Output::StopWork { .. } => {}
+                Output::Reply { .. } => state.pending_changes -= 1,
+                Output::Notify(_) | Output::StopWork { .. } => {}
             }
         }
         if exits {
