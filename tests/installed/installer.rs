@@ -47,8 +47,7 @@ impl Machine {
         Self::with_files(server_args, |files| {
             let [program, address_program] = ["ringrift-p2p", "ringrift-address"]
                 .map(|name| files.join(format!("{name}-{}", architecture())));
-            // Debug information is three quarters of the binary, which is copied and hashed many
-            // times.
+            // The binary is copied and hashed many times, so make it as small as possible.
             let mut strip = Command::new("strip");
             run_checked(strip.arg("-o").arg(&program).arg(env!("CARGO_BIN_EXE_ringrift-p2p")));
             // The tests never run `ringrift-address`, so any binary will do.
@@ -223,11 +222,17 @@ fn interrupted_download_changes_nothing() {
         .filter(|&offset| offset <= last_line_start);
     let lengths: Vec<_> =
         lengths.chain(last_line_start..script.len() - 2).map(|offset| offset.to_string()).collect();
-    let run_truncated = format!(
-        "for end in {}; do head -c $end /mnt/files/install.sh | sh -s -- /mnt/files; done; true",
-        lengths.join(" ")
-    );
-    let (_, output) = machine.run(&run_truncated);
+    let run_prefixes = |lengths: &str| {
+        let install = "head -c $end /mnt/files/install.sh | sh -s -- /mnt/files";
+        machine.run(&format!("for end in {lengths}; do {install}; echo \"ran $end\"; done")).1
+    };
+    let output = run_prefixes(&lengths.join(" "));
+    let runs: Vec<_> = output.lines().filter_map(|line| line.strip_prefix("ran ")).collect();
+    assert_eq!(runs, lengths, "{output}");
     assert_eq!(machine.changed_files(), "", "{output}");
     assert!(!output.contains("is installed"), "{output}");
+    // The same pipeline installs once the script is complete.
+    let output = run_prefixes(&script.len().to_string());
+    assert!(output.contains("is installed"), "{output}");
+    assert!(machine.changed_files().contains("/usr/bin/ringrift-p2p\n"), "{output}");
 }

@@ -115,7 +115,13 @@ fn script(name: &str, yaml: &str, steps: &str) -> String {
     // As the page says, `check` fails until a later step has installed the hook script.
     let check = "check --config distributed_hosts.yaml";
     let steps = if yaml.contains("hooks:") {
-        steps.replace(check, &format!("{check} || [ $? = 64 ]"))
+        let expect_failure = format!(
+            "{check} >/tmp/check 2>&1 && status=0 || status=$?
+             grep /usr/local/bin/python-leader /tmp/check
+             [ $status = 64 ]"
+        );
+        assert!(steps.contains(check), "{steps}");
+        steps.replace(check, &expect_failure)
     } else {
         steps
     };

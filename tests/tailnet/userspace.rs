@@ -15,11 +15,6 @@ fn assert_stable(cluster: &Cluster, leader: usize) {
     let term = cluster[leader].status()["term"].clone();
     thread::sleep(Duration::from_secs(10));
     assert_eq!(cluster[leader].status()["term"], term, "{}", cluster.logs());
-    assert_no_warning(cluster);
-}
-
-#[track_caller]
-fn assert_no_warning(cluster: &Cluster) {
     for node in 0..3 {
         cluster.wait("no problem", || {
             cluster.problems(node)?.iter().all(|code| code == "tailscale_relayed").then_some(())
@@ -65,7 +60,10 @@ fn assert_all_features_work(modes: &[Mode]) {
         .map(|node| {
             let machine = &cluster[node];
             machine.run("! ringrift-p2p voters | grep 192.168");
-            machine.run("echo 'forward: {16379: 6379}' >>/etc/ringrift/distributed_hosts.yaml");
+            // The automatic lease is short enough for a busy machine to move leadership.
+            for setting in ["forward: {16379: 6379}", "election: {lease: 2s}"] {
+                machine.run(&format!("echo '{setting}' >>/etc/ringrift/distributed_hosts.yaml"));
+            }
             let server = machine.spawn("redis", "redis-server --bind 127.0.0.1 --save ''");
             machine.wait_until(&format!("redis-cli set machine {} | grep OK", machine.name));
             server
@@ -86,9 +84,7 @@ fn assert_all_features_work(modes: &[Mode]) {
         machine
             .wait_until(&format!("timeout 5 redis-cli -p 16379 get machine | grep -x {successor}"));
     }
-    // The automatic lease is short enough for a busy machine to move leadership, so the term is not
-    // checked here.
-    assert_no_warning(&cluster);
+    assert_stable(&cluster, 0);
 }
 
 #[test]
