@@ -28,7 +28,7 @@ pub fn released_binary(release: &str) -> PathBuf {
 /// Returns the current code built with the next format version, rebuilding it if necessary.
 pub fn next_version_binary() -> PathBuf {
     // Skip the test unless the script has been run before, because its first run takes minutes.
-    released_binary("8902267");
+    released_binary("95b44bc");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let output =
         Command::new(root.join("tests/upgrade/releases")).output().expect("failed to run command");

@@ -4,6 +4,7 @@
 
 mod connections;
 mod locks;
+mod table;
 
 use core::time::Duration;
 use rustix::process::Signal;
@@ -75,7 +76,7 @@ fn unknown_kinds(cluster: &Cluster, node: usize) -> u64 {
 }
 
 /// Restarts `node` with the given binary and waits until it is ready. No node may receive a
-/// datagram that it cannot decode, except that a rolled-back node can receive messages meant for
+/// datagram that it cannot decode, except that a node rolled back to 0.2.0 or earlier can receive messages meant for
 /// its previous process.
 #[track_caller]
 fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
@@ -87,13 +88,19 @@ fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
     });
     cluster.wait_settled();
     let is_rollback = ["8902267", "2d0261b"].iter().any(|release| program.ends_with(release));
+    assert_all_decoded(cluster, /* allows_unknown_kinds */ is_rollback);
+}
+
+/// Asserts that no node has rejected a datagram since it started.
+#[track_caller]
+fn assert_all_decoded(cluster: &Cluster, allows_unknown_kinds: bool) {
     for other in ALL {
         let rejected = |labels: &str| {
             cluster.metric(other, &format!("ringrift_p2p_datagrams_rejected_total{labels}"))
         };
         // Datagrams may be duplicated.
         let mut undecodable = rejected("") - rejected("{reason=\"replayed\"}");
-        if is_rollback {
+        if allows_unknown_kinds {
             undecodable -= unknown_kinds(cluster, other) as f64;
         }
         assert!(undecodable < 0.5, "{other} could not read {undecodable} datagrams");
@@ -158,11 +165,13 @@ fn upgrade_and_roll_back(release: &str, encrypted: bool) {
 }
 
 #[test]
+#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
 fn upgrades_from_8902267_and_rolls_back() {
     upgrade_and_roll_back("8902267", false);
 }
 
 #[test]
+#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
 fn encrypted_cluster_upgrades_from_8902267_and_rolls_back() {
     upgrade_and_roll_back("8902267", true);
 }
@@ -172,8 +181,14 @@ fn encrypted_cluster_upgrades_from_0_2_0_and_rolls_back() {
     upgrade_and_roll_back("2d0261b", true);
 }
 
+#[test]
+fn encrypted_cluster_upgrades_from_0_3_0_and_rolls_back() {
+    upgrade_and_roll_back("95b44bc", true);
+}
+
 /// The documented procedure: install the new binary on each machine in turn, without waiting.
 #[test]
+#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
 fn full_restart_from_31724bf_continues_in_higher_term() {
     let old_binary = released_binary("31724bf");
     let mut cluster = on_loopback(LONG_LEASE);
@@ -202,6 +217,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
 
 /// A rolling upgrade from the first 0.1.0 release is unsupported, and both sides must report it.
 #[test]
+#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
 fn mixed_cluster_with_31724bf_reports_incompatibility() {
     let old_binary = released_binary("31724bf");
     let mut cluster = on_loopback(LONG_LEASE);
@@ -306,6 +322,7 @@ fn format_upgrade_causes_no_unplanned_election() {
 /// The second 0.1.0 release has no locks. While any voter runs it, lock requests are refused with
 /// that reason, so that no grant can be lost.
 #[test]
+#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
 fn locks_require_support_on_all_voters() {
     let (old_binary, new_binary) = (released_binary("8902267"), current_binary());
     let mut cluster = on_loopback(LONG_LEASE);
