@@ -1,4 +1,4 @@
-# Checks formatting, lints and tests. `.ci/run` adds the slower checks, and those that need root.
+# Checks formatting, lints, tests, the models and the simulator. `.ci/run` adds the checks that need root or Tailscale.
 name: ci
 on:
   pull_request:
@@ -24,6 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: Swatinem/rust-cache@v2
       - run: cargo fmt --all --check
       - run: cargo fmt --manifest-path fuzz/Cargo.toml --check
       - run: cargo clippy --locked --workspace --all-targets -- -D warnings
@@ -41,6 +42,11 @@ jobs:
           # The upgrade tests build earlier releases from the history.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@v2
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/ringrift-p2p/releases
+          key: releases-${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('tests/upgrade/releases') }}
       # Ubuntu 24.04 restricts user namespaces. Without them, every test that needs a network namespace is skipped.
       - name: Allow unprivileged user namespaces
         run: |
@@ -58,12 +64,26 @@ jobs:
           sudo apt-get install -qy --no-install-recommends "${missing[@]}"
       - run: tests/upgrade/releases
       - run: cargo test --locked
+      - run: cargo test --locked --package ringrift-p2p-address --bin ringrift-address
+      - run: cargo build --locked --package ringrift-p2p-address --profile test
+      - run: cargo test --locked --test slow --test flood
 
-  # The daemon requires Linux, but the wire format and the protocol do no I/O.
+  sweep:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@v2
+      - run: .ci/sweep
+
+  # The daemon and its commands require Linux. The libraries do not.
   macos:
     runs-on: macos-15
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@v2
       - run: cargo test --locked -p ringrift-wire -p ringrift-proto
+      - run: cargo check --locked -p ringrift-client

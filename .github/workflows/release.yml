@@ -18,9 +18,9 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
 
-  # Nodes require Linux, but the client library and the command line should also compile on macOS.
+  # The daemon and its commands require Linux, but the libraries must also compile on macOS.
   macos:
     runs-on: macos-15
     steps:
       - uses: actions/checkout@v4
-      - run: cargo check --locked -p ringrift-p2p -p ringrift-client
+      - run: cargo check --locked -p ringrift-client -p ringrift-proto -p ringrift-wire
