@@ -320,7 +320,13 @@ fn move_history(cx: LeaderContext, replica: &mut Replica, from: JobKey, to: User
 }
 
 /// Adds a run from the table of a late voter, unless more is already known about how it ended.
-pub(super) fn merge_run(cx: LeaderContext, replica: &mut Replica, lock: LockName, run: Run) {
+/// Returns `false` if there is no room for its job.
+pub(super) fn merge_run(
+    cx: LeaderContext,
+    replica: &mut Replica,
+    lock: LockName,
+    run: Run,
+) -> bool {
     let certainty = |run: &Run| match run.outcome {
         Outcome::Running => 0,
         Outcome::Lost => 1,
@@ -337,6 +343,7 @@ pub(super) fn merge_run(cx: LeaderContext, replica: &mut Replica, lock: LockName
     if known.is_none_or(|known| certainty(known) < certainty(&run)) {
         replica.append(cx.term, Change::Run { lock, run });
     }
+    replica.table().jobs().get(JobKey::new(lock, &run.invocation)).is_some()
 }
 
 /// Removes the history of a job, for one user or for all. Returns `false`, and changes nothing, if

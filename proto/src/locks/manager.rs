@@ -282,7 +282,7 @@ impl LockManager {
             is_complete &= self.merge_grant(cx, replica, lock, grant, missed.is_complete);
         }
         for &(lock, run) in &missed.runs {
-            jobs::merge_run(cx, replica, lock, run);
+            is_complete &= jobs::merge_run(cx, replica, lock, run);
         }
         if is_complete {
             self.end_quarantine(cx, replica);

@@ -300,7 +300,7 @@ impl LockService {
     #[must_use]
     pub fn status(&self, cx: &Context<'_>) -> ServiceStatus {
         let leader = self.leader.as_ref().filter(|_| cx.lease.is_some());
-        let legacy_voter = self.legacy_voters.first().copied();
+        let legacy_voter = self.legacy_voter();
         leader.map(|leader| leader.status(cx, &self.replica, legacy_voter)).unwrap_or_default()
     }
 
@@ -317,11 +317,12 @@ impl LockService {
     fn lead(&mut self, cx: &Context<'_>, lease: OwnLease) {
         self.probe_voters(cx);
         self.last_long_grant_at = cx.now;
+        let legacy_voter = self.legacy_voter();
         let Some(leader) = &mut self.leader else { return };
         let mut shared = Shared {
             replica: &mut self.replica,
             releases: &self.releases,
-            legacy_voter: self.legacy_voters.first().copied(),
+            legacy_voter,
             outputs: &mut self.outputs,
         };
         for LockResponse { term, id, result } in leader.step(cx, lease, &mut shared) {
@@ -499,11 +500,11 @@ impl LockService {
     /// this node as the only voter, with a table that seems complete.
     pub fn finish_rescue(&mut self, now: Instant) -> RescueProgress {
         let (at, previous_health) = match &self.rescue {
-            Some(Rescue::Fetching(fetch)) => {
+            Some(Rescue::Fetching(fetch)) if !fetch.is_finished(now, &self.replica) => {
                 return RescueProgress::Fetching(fetch.unread(&self.replica).collect());
             }
             &Some(Rescue::Marked { at, previous_health }) => (at, previous_health),
-            None => (now, self.replica.health()),
+            _ => (now, self.replica.health()),
         };
         self.replica.set_health(ReplicaHealth::Rescued);
         if self.replica.is_written() {
@@ -525,10 +526,6 @@ impl LockService {
 
     fn fetch_for_rescue(&mut self, now: Instant) {
         let Some(Rescue::Fetching(fetch)) = &mut self.rescue else { return };
-        if fetch.is_finished(now, &self.replica) {
-            self.rescue = None;
-            return;
-        }
         for (survivor, sync) in fetch.poll(now, &self.replica) {
             match self.releases.latest(survivor) {
                 Some(Capability::Table) => {
@@ -594,6 +591,11 @@ impl LockService {
         }
         Some(self.last_long_grant_at + self.replica.table().longest_grant()?)
             .filter(|&end| now < end)
+    }
+
+    /// Returns a voter whose release limits all TTLs (rule 10).
+    fn legacy_voter(&self) -> Option<NodeId> {
+        self.releases.any_without_table().or_else(|| self.legacy_voters.first().copied())
     }
 
     /// Records the lock support of a voter's process.
