@@ -319,6 +319,24 @@ fn rollback_keeps_holders_and_runs_jobs_once() {
     workload.finish();
 }
 
+/// A leader that has just started cannot ask a voter that is down which release it runs.
+#[test]
+fn ttl_stays_limited_if_voters_restart_during_a_rollback() {
+    let mut cluster = start_voters(&current_binary(), 0);
+    replace(&mut cluster, 4, &released_binary(LEGACY_RELEASE));
+    for node in 0..4 {
+        let file = cluster.store(node).join("legacy-voters");
+        wait_for("a record of the rollback", || {
+            fs::read(&file).ok().filter(|text| !text.is_empty())
+        });
+    }
+    ALL.into_iter().for_each(|node| cluster.kill(node));
+    (0..4).for_each(|node| start(&mut cluster, node, &current_binary()));
+    assert_eq!(ttl_limited_by(&cluster, 2).as_deref(), Some(NAMES[4]));
+    start(&mut cluster, 4, &current_binary());
+    wait_for("an unlimited TTL", || ttl_limited_by(&cluster, 2).is_none().then_some(()));
+}
+
 /// A 0.2.0 leader does not know of long grants, so it would grant the held lock again after a few
 /// seconds.
 #[test]
