@@ -11,8 +11,8 @@ pub mod config {
     pub use crate::config::{
         Address, Config, Env, GossipConfig, Host, HostPriority, Layout, LoadedConfig,
         MAX_FILE_BYTES, PlaintextPolicy, Position, Warning, derived_params, documented_keys,
-        known_keys, load, loopback, node_params, on_loopback, open, parse, promise_file, scalar,
-        static_ranks,
+        generate, known_keys, load, loopback, node_params, on_loopback, open, parse, promise_file,
+        scalar, static_ranks,
     };
 }
 

@@ -98,10 +98,16 @@ impl TargetArgs {
     fn find_by_name(&self, name: &str) -> Result<NodeUrl, Failure> {
         // Prefer the running node's view, because the file may predate an address change.
         let local_node = self.local()?;
-        let local_status = match &self.config {
-            None => local_node.read::<StatusResponse>("/status").ok(),
-            Some(_) => None,
-        };
+        let config =
+            config::open_for(self.config.as_deref(), Some(name), &Env::from_process()).ok();
+        let config = config.map(|loaded| loaded.config);
+        let configured = config.as_ref().and_then(|config| address_in(config, name));
+        // A file that was named explicitly takes precedence, unless `setup` has left the address out.
+        let is_left_out =
+            configured.is_none() && config.as_ref().is_some_and(|config| config.local.is_some());
+        let local_status = (self.config.is_none() || is_left_out)
+            .then(|| local_node.read::<StatusResponse>("/status").ok())
+            .flatten();
         if let Some((_, status)) = &local_status {
             if status.node_id == name {
                 return Ok(local_node);
@@ -112,11 +118,14 @@ impl TargetArgs {
                 return NodeUrl::from_arg(&host.with_port(peer.port));
             }
         }
-        let config =
-            config::open_for(self.config.as_deref(), Some(name), &Env::from_process()).ok();
-        let config = config.map(|loaded| loaded.config);
-        if let Some(addr) = config.as_ref().and_then(|config| address_in(config, name)) {
+        if let Some(addr) = configured {
             return NodeUrl::from_arg(&addr);
+        }
+        if is_left_out && local_status.is_none() {
+            return Err(Failure::usage(format!(
+                "the configuration has no address for {name}, and the node on this machine is not \
+                 running: use --url"
+            )));
         }
         let mut names: Vec<String> =
             config.iter().flat_map(|config| config.hosts.keys()).map(ToString::to_string).collect();
@@ -174,8 +183,8 @@ fn local_port(config: &Config, env: &Env) -> Option<u16> {
 
 /// Returns the HTTP address of a configured host.
 fn address_in(config: &Config, name: &str) -> Option<String> {
-    let host = config.hosts.get(&name.parse().ok()?)?;
-    Some(host.address.with_port(host.http_port))
+    let id = name.parse().ok()?;
+    Some(config.address_of(id)?.with_port(config.hosts.get(&id)?.http_port))
 }
 
 #[cfg(test)]

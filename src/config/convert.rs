@@ -42,7 +42,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
     let standbys = standbys(&mut top, &election);
     let (http, _) = HttpConfig::defaults().read(top.group("http"));
     let unlisted: Vec<_> = hosts::unlisted_voters(top.peek("hosts"), &voters).collect();
-    let (hosts, retired) = hosts::hosts(top.group("hosts"), &voters, &http);
+    let (hosts, retired) = hosts::hosts(top.group("hosts"), &voters, election.voter_count, &http);
     let gossip = GossipConfig::from_section(top.group("gossip"));
     let membership =
         MembershipConfig::from_section(top.group("membership"), &election, &gossip, hosts.len());

@@ -62,31 +62,36 @@ pub(super) fn warn_loopback_voters(
     }
 }
 
-/// Checks that no two voters have the same priority, and that some voter may lead.
+/// Checks that no two voters have the same priority, and that some voter may lead. With
+/// `promotes_hosts`, the cluster has more voters than `voters` names, and any host may be one.
 pub(super) fn check_priorities(
     hosts: &BTreeMap<NodeId, Host>,
     positions: &BTreeMap<NodeId, Position>,
     voters: &[(NodeId, Position)],
+    promotes_hosts: bool,
     diagnostics: &Diagnostics,
 ) {
+    let priority =
+        |id: &NodeId| hosts.get(id).map_or(HostPriority::Unnumbered, |host| host.priority);
+    let voters: Vec<NodeId> = voters.iter().map(|(id, _)| *id).collect();
+    let others = hosts.keys().filter(|id| promotes_hosts && !voters.contains(id));
     let mut owners: BTreeMap<u16, NodeId> = BTreeMap::new();
-    let mut may_lead = voters.is_empty();
-    for (id, _) in voters {
-        match hosts.get(id).map_or(HostPriority::Unnumbered, |host| host.priority) {
-            HostPriority::Never => {}
-            HostPriority::Unnumbered => may_lead = true,
-            HostPriority::Order(order) => {
-                may_lead = true;
-                if let Some(other) = owners.insert(order, *id) {
-                    let key = format!("hosts.{id}.priority");
-                    let problem = format!("{other} also has priority {order}");
-                    let remedy = "give each voter a distinct priority";
-                    diagnostics.error(key, positions.get(id).copied(), problem, remedy);
-                }
+    for id in voters.iter().chain(others) {
+        if let HostPriority::Order(order) = priority(id)
+            && let Some(other) = owners.insert(order, *id)
+        {
+            let (key, at) = (format!("hosts.{id}.priority"), positions.get(id).copied());
+            let problem = format!("{other} also has priority {order}");
+            let remedy = "give each voter a distinct priority";
+            if voters.contains(id) {
+                diagnostics.error(key, at, problem, remedy);
+            } else {
+                diagnostics.warn(key, at, problem, remedy);
             }
         }
     }
-    if !may_lead {
+    let never_leads = |id: &NodeId| priority(id) == HostPriority::Never;
+    if !promotes_hosts && !voters.is_empty() && voters.iter().all(never_leads) {
         let problem = "every voter has priority `never`, so no node can lead";
         diagnostics.error(
             "hosts",

@@ -4,6 +4,7 @@
 //! Only the names of our own keys are expanded, since other programs may have dotted keys in the
 //! same file.
 
+use core::net::IpAddr;
 use std::collections::HashSet;
 use std::rc::Rc;
 
@@ -17,6 +18,7 @@ use crate::compat::names;
 /// Expands the dotted keys at the top level and in each host, and warns about those that look
 /// misspelt.
 pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
+    split_host_entries(root);
     expand_in(root, top_level_path);
     for (key, _) in root.value.entries() {
         let Some(name) = key.value.text().filter(|name| name.contains('.')) else { continue };
@@ -38,6 +40,34 @@ pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
         let Value::Map(hosts) = &mut hosts.value else { continue };
         Rc::make_mut(hosts).iter_mut().for_each(|(_, host)| expand_in(host, host_path));
     }
+}
+
+/// Rewrites `hosts.NAME: {KEY: VALUE}` as `hosts.NAME.KEY: VALUE`, so that it adds to the host's
+/// entry like any other dotted key. `hosts.NAME: IP` sets the address.
+fn split_host_entries(root: &mut Node) {
+    let Value::Map(entries) = &mut root.value else { return };
+    let split = |entry: &(Node, Node)| host_entry(entry).unwrap_or_else(|| vec![entry.clone()]);
+    *entries = Rc::new(entries.iter().flat_map(split).collect());
+}
+
+/// Returns the dotted keys that a `hosts.NAME` entry stands for, or `None` if it sets none of our
+/// keys.
+fn host_entry((key, value): &(Node, Node)) -> Option<Vec<(Node, Node)>> {
+    let name = trimmed(key.value.text()?);
+    let host = name.strip_prefix("hosts.").filter(|_| top_level_path(name).is_none())?;
+    let dotted =
+        |field: &str, at| Node { value: Value::Plain(format!("{name}.{field}").into()), at };
+    if let Some(text) = value.value.text() {
+        // With a dot in the name, this is more likely a misspelt `hosts.NAME.address`.
+        let is_address = !host.contains('.') && text.parse::<IpAddr>().is_ok();
+        return is_address.then(|| vec![(dotted("address", key.at), value.clone())]);
+    }
+    let mut entries = Vec::new();
+    for (field, value) in value.value.entries() {
+        entries.push((dotted(field.value.text()?, field.at), value.clone()));
+    }
+    let is_ours = |(key, _): &(Node, Node)| key.value.text().and_then(top_level_path).is_some();
+    entries.iter().any(is_ours).then_some(entries)
 }
 
 /// Splits a dotted top-level key into its path, or returns `None` if it is not one of our keys.

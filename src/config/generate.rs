@@ -59,15 +59,16 @@ impl Config {
     #[must_use]
     pub fn is_valid_for_joining_node(&self, name: NodeId, key_file: &Path) -> bool {
         let has_default_endpoint = |host: &Host| {
-            (host.port, host.bind) == (DEFAULT_PORT, None) && host.address.ip().is_some()
+            (host.port, host.bind) == (DEFAULT_PORT, None)
+                && (host.omits_address || host.address.ip().is_some())
         };
         self.gossip.key_file.as_deref() == Some(key_file)
             && !self.retired.contains(&name)
             && self.hosts.get(&name).map_or(self.membership.open, has_default_endpoint)
     }
 
-    /// Generates the file for a joining node. Its `hosts` are `known_nodes`, the joining node
-    /// and the configured voters.
+    /// Generates the file for a joining node. Its `hosts` are `known_nodes`, the joining node,
+    /// the configured voters, and the entries that only hold settings.
     #[must_use]
     pub fn for_joining_node(
         &self,
@@ -78,13 +79,17 @@ impl Config {
         let mut config = self.clone();
         config.gossip.key_file = Some(key_file.to_owned());
         config.retired.clear();
-        config.hosts.retain(|id, _| {
-            *id != name && (known_nodes.contains_key(id) || self.voters.contains(id))
+        config.hosts.retain(|id, host| {
+            host.omits_address
+                || (*id != name && (known_nodes.contains_key(id) || self.voters.contains(id)))
         });
         for (id, address) in known_nodes.iter().chain([(&name, &address)]) {
             let entry = config.hosts.entry(*id);
             let host =
                 entry.or_insert_with(|| Host::with_address(Address::Ip(address.ip()), &self.http));
+            if core::mem::take(&mut host.omits_address) {
+                host.address = Address::Ip(address.ip());
+            }
             if let Address::Ip(ip) = &mut host.address {
                 *ip = address.ip();
                 // The primary address must not be repeated as a fallback.

@@ -25,6 +25,9 @@ group! {
     pub struct Host = "hosts.NAME" with
         /// The primary address.
         address: Address,
+        /// Whether the entry has no address and is not a bootstrap voter. `address` then defaults to
+        /// the host's name; see [`super::Config::address_of`].
+        omits_address: bool,
         /// Fallback addresses, in order of preference.
         more_addresses: Vec<IpAddr>,
         /// The HTTP port: the host's `http.port`, else the top-level `http.port`, else the gossip
@@ -137,16 +140,18 @@ pub(super) fn warn_unindented(top: &mut Section<'_>, voters: &[(NodeId, Position
 }
 
 /// Parses the section. Returns the active hosts, including voters without an entry, and the names
-/// of retired hosts.
+/// of retired hosts. `voter_count` is `election.voter_count`.
 pub(super) fn hosts(
     mut section: Section<'_>,
     voters: &[(NodeId, Position)],
+    voter_count: u8,
     http: &HttpConfig,
 ) -> (BTreeMap<NodeId, Host>, Vec<NodeId>) {
     let mut hosts = BTreeMap::new();
     let mut retired = Vec::new();
     let mut positions: BTreeMap<NodeId, Position> = BTreeMap::new();
     let diagnostics = section.diagnostics;
+    let promotes_hosts = usize::from(voter_count) > voters.len();
     for (name, at, entry) in section.take_remaining() {
         let path = format!("hosts.{name}");
         let Some(id) = node_id(&path, &Value::Quoted(name.into()), at, diagnostics) else {
@@ -180,6 +185,7 @@ pub(super) fn hosts(
                 id,
                 Section::new(path, Some(entry), section.schema, diagnostics),
                 is_voter,
+                promotes_hosts,
                 http,
             ),
         };
@@ -207,7 +213,7 @@ pub(super) fn hosts(
     }
     cross_checks::check_distinct_addresses(&hosts, &positions, diagnostics);
     cross_checks::warn_loopback_voters(&hosts, &positions, voters, diagnostics);
-    cross_checks::check_priorities(&hosts, &positions, voters, diagnostics);
+    cross_checks::check_priorities(&hosts, &positions, voters, promotes_hosts, diagnostics);
     (hosts, retired)
 }
 
@@ -216,7 +222,7 @@ impl Host {
     pub(crate) fn with_address(address: Address, http: &HttpConfig) -> Self {
         let (port, bind) = (http.port.unwrap_or(DEFAULT_PORT), http.bind);
         let wait = Bind::default_wait([None, bind]);
-        Self::defaults(address, Vec::new(), port, bind, wait, HostPriority::Unnumbered, None)
+        Self::defaults(address, false, Vec::new(), port, bind, wait, HostPriority::Unnumbered, None)
     }
 }
 
@@ -240,16 +246,24 @@ fn shorthand(
     address::read(text).map_err(|(problem, remedy)| (problem, remedy.to_owned()))
 }
 
-/// Parses one entry of `hosts`.
-fn host(id: NodeId, mut section: Section<'_>, is_voter: bool, http_default: &HttpConfig) -> Host {
+/// Parses one entry of `hosts`. `promotes_hosts` is whether the cluster has more voters than the
+/// file names.
+fn host(
+    id: NodeId,
+    mut section: Section<'_>,
+    is_voter: bool,
+    promotes_hosts: bool,
+    http_default: &HttpConfig,
+) -> Host {
     let (configured, more_addresses) = addresses(&mut section);
     let tailscale = address(&mut section, "tailscale_ip");
     let http = HttpConfig::from_host_section(section.group("http"));
     let wait = section.duration("bind_wait", Duration::ZERO..=HOUR);
-    let priority = priority(&mut section, is_voter);
+    let priority = priority(&mut section, is_voter, promotes_hosts);
     let ssh =
         if configured.is_none() && tailscale.is_none() { ssh_address(&mut section) } else { None };
-    if is_voter && configured.is_none() && tailscale.is_none() && ssh.is_none() {
+    let has_address = configured.is_some() || tailscale.is_some() || ssh.is_some();
+    if is_voter && !has_address {
         let remedy = match section.names().find(|key| is_address(&section, key)) {
             Some(key) => format!("if `{key}` is its address, rename that key to `address`"),
             None => format!("set it explicitly, even if it is just the name: `address: {id}`"),
@@ -266,6 +280,7 @@ fn host(id: NodeId, mut section: Section<'_>, is_voter: bool, http_default: &Htt
     let address =
         configured.clone().or_else(|| tailscale.clone()).or(ssh).unwrap_or_else(from_name);
     let (mut host, section) = Host::with_address(address, http_default).read(section);
+    host.omits_address = !is_voter && !has_address;
     host.more_addresses = more_addresses;
     if let (Some(Address::Ip(configured)), Some(Address::Ip(tailscale_ip))) =
         (&configured, &tailscale)
@@ -368,22 +383,23 @@ fn ssh_address(section: &mut Section<'_>) -> Option<Address> {
 }
 
 /// Takes `priority`. For a host that is not a voter, it applies once the host is promoted.
-fn priority(section: &mut Section<'_>, is_voter: bool) -> HostPriority {
+fn priority(section: &mut Section<'_>, is_voter: bool, promotes_hosts: bool) -> HostPriority {
     let node = section.take("priority");
     let parsed = node.map(|node| read_priority(&node.value));
     let word = node.and_then(|node| node.value.text()).map(str::to_lowercase);
-    if parsed == Some(None)
-        && word.is_some_and(|word| keys::nearest(&word, &["never"], 1).is_some())
-    {
+    let is_invalid = parsed == Some(None);
+    let remedy = "use an integer from 1 (highest) to 65535, or `never`";
+    if is_invalid && word.is_some_and(|word| keys::nearest(&word, &["never"], 1).is_some()) {
         section.warn(
             "priority",
             "invalid priority, so this host may lead",
             "did you mean `never`?",
         );
+    } else if is_invalid && promotes_hosts && !is_voter {
+        section.warn("priority", "invalid priority, ignored", remedy);
     }
     // For hosts that are not voters, the key may belong to another program.
-    if is_voter && parsed == Some(None) {
-        let remedy = "use an integer from 1 (highest) to 65535, or `never`";
+    if is_invalid && is_voter {
         section.error("priority", "invalid priority", remedy);
     }
     parsed.flatten().unwrap_or(HostPriority::Unnumbered)

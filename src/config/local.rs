@@ -161,6 +161,17 @@ impl LocalNode {
 }
 
 impl Config {
+    /// Returns the address that the shared file gives to a host, or `None` if the host is reached
+    /// at the address that it advertises.
+    ///
+    /// Machines that join with `setup` need no DNS names. In such a cluster, an entry that only
+    /// holds settings, such as `hosts.b.priority: 1`, must not replace the address with the name.
+    #[must_use]
+    pub fn address_of(&self, id: NodeId) -> Option<&Address> {
+        let host = self.hosts.get(&id)?;
+        (!host.omits_address || self.local.is_none()).then_some(&host.address)
+    }
+
     /// Merges `node.json` into the configuration of the node `me`, or drops it if it describes
     /// another node.
     pub fn merge_local_node(&mut self, me: NodeId) {
@@ -170,7 +181,9 @@ impl Config {
         self.is_unlisted |= !self.hosts.contains_key(&me);
         let host =
             self.hosts.entry(me).or_insert_with(|| Host::with_address(address.clone(), &self.http));
-        if host.address.ip().is_some_and(|ip| local.former_addresses.contains(&ip)) {
+        if host.omits_address
+            || host.address.ip().is_some_and(|ip| local.former_addresses.contains(&ip))
+        {
             host.address = address;
             host.more_addresses.retain(|ip| *ip != local.address);
         }
@@ -196,7 +209,8 @@ pub fn add_seeds(config: &Config, params: &mut node::Params) {
     for (name, &address) in config.local.iter().flat_map(|local| &local.seeds) {
         let Some(id) = name.parse().ok().filter(|id| *id != params.setup.id) else { continue };
         match params.setup.peers.iter_mut().find(|peer| peer.id == id) {
-            Some(peer) => peer.address = peer.address.and(Some(address)),
+            Some(_) if matches!(config.address_of(id), Some(Address::Name(_))) => {}
+            Some(peer) => peer.address = Some(address),
             None => {
                 params.setup.peers.push(node::Peer { id, address: Some(address) });
                 // `standbys: all` applies only to nodes that are not configured peers, so a seed
@@ -238,6 +252,19 @@ mod tests {
         local.move_to([10, 0, 0, 1].into());
         local.move_to([10, 0, 0, 2].into());
         assert_eq!(address(&local), Some([10, 0, 0, 2].into()));
+    }
+
+    #[test]
+    fn host_settings_keep_the_advertised_address() {
+        let file = parse(&format!("{FILE}hosts.b.priority: 1\nhosts.c.zone: x\n")).unwrap().config;
+        let [a, b, c] = ["a", "b", "c"].map(|name| name.parse().unwrap());
+        assert_eq!(file.address_of(c), Some(&Address::Name("c".to_owned())), "without `setup`");
+        let mut config = Config { local: Some(LocalNode::new(b, [10, 0, 0, 2].into())), ..file };
+        config.merge_local_node(b);
+        assert_eq!(config.hosts[&b].address.ip(), Some([10, 0, 0, 2].into()));
+        assert_eq!(config.hosts[&b].priority, HostPriority::Order(1));
+        assert_eq!(config.address_of(a).and_then(Address::ip), Some([10, 0, 0, 1].into()));
+        assert_eq!(config.address_of(c), None);
     }
 
     #[test]

@@ -123,7 +123,8 @@ pub struct Config {
     pub hash: String,
     /// The cluster name. Every datagram carries its hash, so that clusters ignore each other.
     pub cluster: String,
-    /// The voters, in file order.
+    /// The voters that bootstrap the cluster, in file order. The current voters are in the vote
+    /// store, and after `setup` this list only ever names the first machine.
     pub voters: Vec<NodeId>,
     pub standbys: StandbyConfig,
     pub election: ElectionConfig,

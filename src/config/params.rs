@@ -90,8 +90,8 @@ fn standbys(config: &Config) -> node::StandbyParams {
     }
 }
 
-/// Ranks all hosts, starting at 1: voters with an explicit priority, then the other voters in file
-/// order, then those that never lead. Hosts that are not voters follow.
+/// Ranks all hosts, starting at 1. Hosts with an explicit priority come first, because any of them
+/// may have become a voter. The bootstrap voters follow in file order, and then the other hosts.
 #[must_use]
 pub fn static_ranks(config: &Config) -> BTreeMap<NodeId, StaticRank> {
     let priority =
@@ -99,13 +99,12 @@ pub fn static_ranks(config: &Config) -> BTreeMap<NodeId, StaticRank> {
     let non_voters = config.hosts.keys().copied().filter(|id| !config.voters.contains(id));
     let mut ordered: Vec<NodeId> = config.voters.iter().copied().chain(non_voters).collect();
     // The sort is stable, so ties keep their file order.
-    ordered.sort_by_key(|id| {
-        let (group, order) = match priority(id) {
-            HostPriority::Order(order) => (0, order),
-            HostPriority::Unnumbered => (1, 0),
-            HostPriority::Never => (2, 0),
-        };
-        (!config.voters.contains(id), group, order)
+    ordered.sort_by_key(|id| match priority(id) {
+        HostPriority::Order(order) => (0, order),
+        HostPriority::Unnumbered if config.voters.contains(id) => (1, 0),
+        HostPriority::Never if config.voters.contains(id) => (2, 0),
+        HostPriority::Unnumbered => (3, 0),
+        HostPriority::Never => (4, 0),
     });
     (1..=u16::MAX)
         .zip(ordered)

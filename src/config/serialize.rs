@@ -54,7 +54,11 @@ impl Host {
         let mut keys = collect_present([
             (
                 "address",
-                Some(if addresses.len() > 1 { json!(addresses) } else { json!(addresses[0]) }),
+                match addresses.as_slice() {
+                    _ if self.omits_address => None,
+                    [only] => Some(json!(only)),
+                    _ => Some(json!(addresses)),
+                },
             ),
             ("tailscale_ip", self.tailscale_ip.to_value()),
             ("port", declared.shift_remove("port")),

@@ -90,7 +90,7 @@ pub fn plaintext_warning(keys: &GossipKeys) -> Option<String> {
 impl NodeInfo {
     /// Returns the configured IP address or host name of a node.
     pub(crate) fn host(&self, id: NodeId) -> Option<String> {
-        self.config.hosts.get(&id).map(|host| host.address.to_string())
+        self.config.address_of(id).map(ToString::to_string)
     }
 
     /// Returns a node's HTTP port. For an unconfigured node this is its gossip port, since the two
@@ -105,7 +105,7 @@ impl NodeInfo {
     /// Returns the address of a node's HTTP server as `host:port`.
     pub(crate) fn http_address(&self, id: NodeId, gossip_address: SocketAddr) -> String {
         let port = self.http_port_of(id, gossip_address);
-        let configured = self.config.hosts.get(&id).map(|host| host.address.with_port(port));
+        let configured = self.config.address_of(id).map(|address| address.with_port(port));
         configured.unwrap_or_else(|| SocketAddr::new(gossip_address.ip(), port).to_string())
     }
 

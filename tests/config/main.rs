@@ -1,6 +1,7 @@
 //! Tests of configuration parsing: the shipped files, each validation rule, and alternative
 //! spellings.
 
+mod after_setup;
 mod rules;
 mod shipped;
 mod spellings;

@@ -41,6 +41,12 @@ fn dotted_keys_are_expanded() {
             "hosts.a.address: 10.0.0.1\nhosts.a.http.port: 9",
             "hosts: {a: {address: 10.0.0.1, http: {port: 9}}}",
         ),
+        ("hosts.b: {priority: 1, http: {port: 9}}", "hosts: {b: {priority: 1, http: {port: 9}}}"),
+        ("hosts.b: 10.0.0.2", "hosts: {b: 10.0.0.2}"),
+        (
+            "hosts: {a: {address: 10.0.0.1}}\nhosts.a: {priority: 1}",
+            "hosts: {a: {address: 10.0.0.1, priority: 1}}",
+        ),
         ("hosts.b.lan.port: 9", "hosts: {b.lan: {port: 9}}"),
         ("hosts: {a: {<<: {http.port: 9}, zone: x}}", "hosts: {a: {http: {port: 9}, zone: x}}"),
         ("<<: {http: {port: 9}}\nhttp.bind: all", "http: {port: 9, bind: all}"),
@@ -48,6 +54,8 @@ fn dotted_keys_are_expanded() {
         assert_equivalent(dotted, nested);
     }
     assert_error("election: {lease: 4}\nelection.lease: 5", "duplicate key");
+    let foreign = "voters: [a]\nhosts.allow: {sshd: all}\nhosts.b.adress: 10.0.0.2";
+    assert_eq!(valid(foreign).config.hosts.len(), 1);
     assert!(warnings("gossip.keyfile: /k").contains("did you mean `gossip.key_file`?"));
     assert_eq!(valid("voters: [a]\nhttp.timeout: 5\nssh.user: x").unknown_keys.len(), 2);
 }
