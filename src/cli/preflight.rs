@@ -2,21 +2,20 @@
 //! advance.
 
 use core::net::IpAddr;
-use ringrift_wire::NodeId;
+use ringrift_wire::{NodeId, VoterSet};
 
 use crate::config::local_addrs::machine_has;
-use crate::config::{Bind, Config, Env, Host, is_private, is_tailscale, token};
+use crate::config::{self, Bind, Config, Env, Host, is_private, is_tailscale, token};
 use crate::driver::key_reload::read_keyring;
 use crate::net::ports;
+use crate::store;
 
 /// Returns every error that would prevent node `me` from starting on this machine. With `None`,
 /// checks for any node of the configuration.
 pub(super) fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
     let mut errors = Vec::new();
-    // Only voters run leader hooks and health checks.
-    if me.is_none_or(|me| config.voters.contains(&me)) {
-        let broken = config.broken_programs().into_iter();
-        errors.extend(broken.map(|(key, problem)| format!("cannot run {key}: {problem}")));
+    if me.is_none_or(|me| needs_programs_to_start(config, me)) {
+        errors.extend(program_errors(config));
     }
     if config.local.as_ref().is_some_and(|local| Some(local.name) == me && local.is_clone()) {
         errors.push(
@@ -29,6 +28,27 @@ pub(super) fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> 
     errors.extend(token::find(env).err().map(|error| error.to_string()));
     errors.extend(token::find_read_token(env).err());
     errors
+}
+
+/// Returns whether node `me` refuses to start without its hooks and its health check.
+///
+/// That applies only if the file names the voters. With `election.voter_count`, as after `setup`,
+/// the cluster chooses them, and every node starts regardless: a voter that cannot lead still counts
+/// towards the quorum. `check` and `status` report the missing program instead.
+pub(super) fn needs_programs_to_start(config: &Config, me: NodeId) -> bool {
+    config.election.voter_count == 0 && config.voters.contains(&me)
+}
+
+/// Returns an error for each hook or health check that cannot be executed on this machine.
+pub(super) fn program_errors(config: &Config) -> Vec<String> {
+    let broken = config.broken_programs().into_iter();
+    broken.map(|(key, problem)| format!("cannot run {key}: {problem}")).collect()
+}
+
+/// Returns the voters as of the last run of node `me`, if it has stored any and they can be read.
+pub(super) fn stored_voters(config: &Config, me: NodeId, env: &Env) -> Option<VoterSet> {
+    let data_dir = config::data_dir(None, config.data_dir.as_deref(), me, env)?;
+    store::stored_voters(&data_dir, me).ok().filter(|voters| !voters.is_empty())
 }
 
 /// Returns warnings about who can reach the HTTP API of the node `me`, if it runs on this machine.
@@ -73,7 +93,6 @@ pub(super) fn unreachable_api(host: &Host) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config;
 
     #[test]
     fn warns_about_public_or_unreachable_api() {

@@ -20,7 +20,6 @@ use super::text::line;
 use crate::config::identity::IdentityError;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
 use crate::net::bind_addr;
-use crate::store;
 use crate::work::health_check;
 use ringrift_proto::time::format_duration;
 
@@ -51,7 +50,7 @@ pub struct CheckArgs {
 /// # Errors
 /// Exit status 64 if the file is missing or invalid (all errors are listed), if another user could
 /// have written its hooks, if it does not list the named node, or if this machine's node would not
-/// start with it. With `--net`, see also [`net::run`].
+/// start with it or could not lead. With `--net`, see also [`net::run`].
 pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let shell_env = Env::from_process();
     let mut loaded = config::open_for(args.config.as_deref(), args.node.as_deref(), &shell_env)?;
@@ -94,22 +93,36 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
             Some(restart::predict(&loaded.config, me, &env, service.as_ref(), is_deployed))
         }
         (Err(error), None) if is_installed_config => {
-            Some(Prediction { startup_errors: vec![error.to_string()], unchecked: None })
+            Some(Prediction { startup_errors: vec![error.to_string()], ..Prediction::default() })
         }
         _ => None,
     };
-    if let Some(Prediction { startup_errors, .. }) =
-        prediction.as_ref().filter(|prediction| !prediction.startup_errors.is_empty())
-    {
-        let file = loaded.config.path.unwrap_or_default();
-        return Err(Failure::usage(format!(
-            "the node on this machine would not start with {}:\n  {}",
+    let config = &loaded.config;
+    let fail_on = |errors: &[String], outcome: &str| {
+        if errors.is_empty() {
+            return Ok(());
+        }
+        let file = config.path.clone().unwrap_or_default();
+        Err(Failure::usage(format!(
+            "{outcome} with {}:\n  {}",
             file.display(),
-            startup_errors.join("\n  ")
-        )));
+            errors.join("\n  ")
+        )))
+    };
+    let cluster = Cluster::new(config, hooks, me, &env, running.filter(|_| running_id == me));
+    if let Some(Prediction { startup_errors, program_errors, .. }) = &prediction {
+        let is_required = me.is_some_and(|me| cluster.requires_programs(config, me));
+        let program_errors = if is_required { program_errors.as_slice() } else { &[] };
+        let outcome = if startup_errors.is_empty() {
+            "the node on this machine could not take over as leader"
+        } else {
+            "the node on this machine would not start"
+        };
+        fail_on(&[startup_errors.as_slice(), program_errors].concat(), outcome)?;
     }
-    let cluster =
-        Cluster::new(&loaded.config, hooks, me, &env, running.filter(|_| running_id == me));
+    if cluster.voters.iter().all(|id| never_leads(config, *id)) && !cluster.is_assumed {
+        fail_on(&["every voter has priority `never`".to_owned()], "no node could lead")?;
+    }
     let mut text = summary(&loaded, me, &env, &cluster, prediction);
     let unit = std::fs::read_to_string(LOCAL_UNIT).unwrap_or_default();
     if let Some(warning) = service_conflict(&unit) {
@@ -125,8 +138,13 @@ fn merge_installed_config(config: &mut Config) -> bool {
     else {
         return false;
     };
-    let shares_a_voter = config.voters.iter().any(|id| installed.voters.contains(id));
-    let is_same_cluster = config.cluster == installed.cluster && shares_a_voter;
+    // A file from `voters export` may name none of the bootstrap voters.
+    let is_installed_node = |id: &NodeId| {
+        installed.voters.contains(id)
+            || installed.local.as_ref().is_some_and(|local| local.name == *id)
+    };
+    let is_same_cluster =
+        config.cluster == installed.cluster && config.voters.iter().any(is_installed_node);
     if is_same_cluster && config.local.is_none() {
         config.local = installed.local;
     }
@@ -148,6 +166,8 @@ struct Cluster {
     /// configuration.
     hooks: Hooks,
     running: Option<StatusResponse>,
+    /// Whether the current voters are unknown, so that `voters` comes from the file.
+    is_assumed: bool,
 }
 
 impl Cluster {
@@ -166,17 +186,30 @@ impl Cluster {
                 ranked.into_iter().filter_map(|(id, _)| id.parse().ok()).collect()
             }
             None => {
-                let stored = me.and_then(|me| {
-                    let data_dir = config::data_dir(None, config.data_dir.as_deref(), me, env)?;
-                    store::stored_voters(&data_dir, me).ok()
-                });
+                let stored = me.and_then(|me| preflight::stored_voters(config, me, env));
                 stored.map(|set| set.ids().collect()).unwrap_or_default()
             }
         };
-        if voters.is_empty() {
+        let is_assumed = voters.is_empty();
+        if is_assumed {
             voters.clone_from(&config.voters);
         }
-        Self { voters, hooks, running }
+        Self { voters, hooks, running, is_assumed }
+    }
+
+    /// Returns whether `me` is a voter, or a standby that may become one.
+    fn may_vote(&self, config: &Config, me: NodeId) -> bool {
+        let is_standby = match config.hosts.get(&me).filter(|_| !config.is_unlisted) {
+            Some(host) => host.standby && !never_leads(config, me),
+            None => config.standbys.allow_unlisted,
+        };
+        is_standby || self.voters.contains(&me)
+    }
+
+    /// Returns whether a missing program on `me` is an error rather than a warning. That includes
+    /// the standbys of a cluster that chooses its own voters, as it does in `setup --join`.
+    fn requires_programs(&self, config: &Config, me: NodeId) -> bool {
+        self.voters.contains(&me) || (config.election.voter_count > 0 && self.may_vote(config, me))
     }
 
     fn has_same_voters(&self, config: &Config) -> bool {
@@ -198,6 +231,10 @@ impl Cluster {
         let names: Vec<String> = self.voters.iter().map(name).collect();
         format!("{}, according to {source}", names.join(", "))
     }
+}
+
+fn never_leads(config: &Config, id: NodeId) -> bool {
+    config.hosts.get(&id).is_some_and(|host| host.priority == HostPriority::Never)
 }
 
 /// Returns a warning if `unit`, the contents of [`LOCAL_UNIT`], starts another program. The legacy
@@ -226,7 +263,7 @@ fn summary(
     let LoadedConfig { config, unknown_keys, .. } = loaded;
     let file = config.path.as_ref().map(|path| path.display().to_string());
     let mut out = line("valid", file.as_deref().unwrap_or("the configuration"));
-    for warning in warnings(loaded, me, env, prediction) {
+    for warning in warnings(loaded, me, env, cluster, prediction) {
         out += &line("warning", &warning);
     }
     let problems = cluster.running.iter().flat_map(|node| &node.problems);
@@ -284,39 +321,39 @@ fn warnings(
     loaded: &LoadedConfig,
     me: Option<NodeId>,
     env: &Env,
+    cluster: &Cluster,
     prediction: Option<Prediction>,
 ) -> Vec<String> {
     let config = &loaded.config;
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
-    match prediction {
-        Some(Prediction { unchecked, .. }) => {
+    let may_vote = me.filter(|me| cluster.may_vote(config, *me));
+    let program_errors = match prediction {
+        Some(Prediction { unchecked, program_errors, .. }) => {
             warnings.extend(unchecked);
-            // Only the configured voters refuse to start without these programs, but a standby may
-            // become leader too.
-            let is_standby = |me| config.hosts.get(&me).is_none_or(|host| host.standby);
-            let broken =
-                config.broken_programs().into_iter().filter(|_| me.is_some_and(is_standby));
-            warnings.extend(
-                broken.map(|(key, problem)| format!("cannot run {key} on this machine: {problem}")),
-            );
+            program_errors
         }
         // The file is meant for other machines, which may have what this one lacks.
         None => {
-            let startup_errors = preflight::startup_errors(config, me, env).into_iter();
-            warnings.extend(
-                startup_errors
-                    .map(|error| format!("a node would not start on this machine: {error}")),
-            );
+            let startup_errors = preflight::startup_errors(config, me, env);
+            let mut program_errors = preflight::program_errors(config);
+            program_errors.retain(|error| !startup_errors.contains(error));
+            let describe = |error| format!("a node would not start on this machine: {error}");
+            warnings.extend(startup_errors.into_iter().map(describe));
+            program_errors
         }
+    };
+    if may_vote.is_some() {
+        let describe = |error| format!("this machine could not take over as leader: {error}");
+        warnings.extend(program_errors.into_iter().map(describe));
     }
     warnings.extend(preflight::access_warnings(config, me, env));
-    let may_lead = |me: NodeId| {
-        let host = config.hosts.get(&me);
-        config.voters.contains(&me) && host.is_none_or(|host| host.priority != HostPriority::Never)
-    };
-    let address = config.virtual_ip.filter(|_| me.is_some_and(may_lead));
+    let address = config.virtual_ip.filter(|_| may_vote.is_some_and(|me| !never_leads(config, me)));
     let problem = address.and_then(health_check::address_problem);
-    warnings.extend(problem.map(|problem| format!("this machine cannot become leader: {problem}")));
+    warnings.extend(
+        problem.map(|problem| {
+            format!("this machine would lead only if no healthy voter can: {problem}")
+        }),
+    );
     warnings
 }
 
@@ -366,6 +403,7 @@ mod tests {
             voters: loaded.config.voters.clone(),
             hooks: loaded.config.hooks.clone(),
             running: None,
+            is_assumed: true,
         };
         let text = summary(&loaded, me.map(|me| me.parse().unwrap()), &env, &cluster, None);
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");

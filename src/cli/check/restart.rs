@@ -58,29 +58,31 @@ impl Service {
         }
     }
 
-    /// Reports the paths of the configuration that the unit's sandbox hides or protects.
-    fn sandbox_errors(config: &Config, runs_programs: bool) -> Vec<String> {
+    /// Reports `path` if the unit's sandbox hides it.
+    fn hidden_path(path: &Path) -> Option<String> {
+        let is_below = |dirs: [&str; 2]| dirs.iter().any(|dir| path.starts_with(dir));
+        let settings = [("ProtectHome", ["/home", "/root"]), ("PrivateTmp", ["/tmp", "/var/tmp"])];
+        let is_hidden = |(key, dirs): &(&str, _)| is_below(*dirs) && property(key) == "yes";
+        let (key, _) = settings.into_iter().find(is_hidden)?;
+        Some(format!("the service cannot see {} because of `{key}=`: move it", path.display()))
+    }
+
+    /// Reports the hooks and the health check that the unit's sandbox hides.
+    fn hidden_programs(config: &Config) -> Vec<String> {
         let hooks = &config.hooks;
         let check = config.health.as_ref().and_then(|health| match &health.probe {
             Probe::Command(words) => Some(words),
             Probe::Http(_) => None,
         });
         let hooks = [&hooks.on_gain, &hooks.on_lose, &hooks.on_leader_change].map(Option::as_ref);
-        let commands = hooks.into_iter().chain([check]).flatten().filter(|_| runs_programs);
-        let programs = commands.filter_map(|words| words.first().map(PathBuf::from));
-        let mut errors = Vec::new();
-        for path in programs.chain(config.gossip.key_file.clone()) {
-            let is_below = |dirs: [&str; 2]| dirs.iter().any(|dir| path.starts_with(dir));
-            let settings =
-                [("ProtectHome", ["/home", "/root"]), ("PrivateTmp", ["/tmp", "/var/tmp"])];
-            let is_hidden = |(key, dirs): &(&str, _)| is_below(*dirs) && property(key) == "yes";
-            if let Some((key, _)) = settings.into_iter().find(is_hidden) {
-                errors.push(format!(
-                    "the service cannot see {} because of `{key}=`: move it",
-                    path.display()
-                ));
-            }
-        }
+        let programs = hooks.into_iter().chain([check]).flatten().filter_map(|words| words.first());
+        programs.filter_map(|program| Self::hidden_path(Path::new(program))).collect()
+    }
+
+    /// Reports the key file and the data directory if the unit's sandbox hides or protects them.
+    fn sandbox_errors(config: &Config) -> Vec<String> {
+        let mut errors =
+            Vec::from_iter(config.gossip.key_file.as_deref().and_then(Self::hidden_path));
         let is_writable = |dir: &Path| {
             let writable_paths = property("ReadWritePaths");
             let mut writable_paths =
@@ -105,6 +107,8 @@ impl Service {
 pub(super) struct Prediction {
     /// The errors that would keep the node from starting.
     pub(super) startup_errors: Vec<String>,
+    /// The hooks and health checks that the node could not run, although it would start.
+    pub(super) program_errors: Vec<String>,
     /// A note on anything that this user lacks the permission to check.
     pub(super) unchecked: Option<String>,
 }
@@ -144,16 +148,19 @@ pub(super) fn predict(
             None | Some(Ok(_) | Err(StoreError::Io { .. })) => {}
             Some(Err(error)) => errors.push(error.to_string()),
         }
-        errors
+        (errors, preflight::program_errors(&config))
     };
     let user = service.and_then(|service| service.user.as_deref()).filter(|_| env.is_root);
-    prediction.startup_errors = match user.and_then(|user| as_user(user, preflight)) {
-        Some(errors) => errors,
-        None => preflight(),
-    };
+    (prediction.startup_errors, prediction.program_errors) =
+        user.and_then(|user| as_user(user, preflight)).unwrap_or_else(preflight);
     if service.is_some() {
-        let runs_programs = config.voters.contains(&me);
-        prediction.startup_errors.extend(Service::sandbox_errors(&config, runs_programs));
+        prediction.startup_errors.extend(Service::sandbox_errors(&config));
+        prediction.program_errors.extend(Service::hidden_programs(&config));
+    }
+    if preflight::needs_programs_to_start(&config, me) {
+        let mut errors = core::mem::take(&mut prediction.program_errors);
+        errors.retain(|error| !prediction.startup_errors.contains(error));
+        prediction.startup_errors.extend(errors);
     }
     match bind_addr::resolve(&config, me) {
         Err(error) => prediction.startup_errors.push(error.to_string()),

@@ -28,6 +28,7 @@ use self::report::{LocalHost, Report};
 use self::socket::Prober;
 use super::client::{NodeUrl, block_on, get_json};
 use super::exit::Failure;
+use super::preflight::stored_voters;
 use super::terminal::{ColorMode, Progress, print};
 use crate::config::{self, Address, Config, DEFAULT_PORT, Env, Host, is_tailscale};
 use crate::net::bind_addr::{self, BindAddrUnavailable, BindAddrs};
@@ -151,7 +152,7 @@ async fn check(
         return Ok(tokio::signal::ctrl_c().await?);
     }
     let voters = config.voters_hash();
-    let config = with_current_voters(config, me, ip).await;
+    let config = with_current_voters(config, me, ip, env).await;
     let others = config.voters.iter().filter(|id| **id != me);
     let targets: Vec<Target> = others.map(|&id| target(args.port, &config, id)).collect();
     let progress = Progress::start(format!("probing {} voters", targets.len()));
@@ -231,14 +232,27 @@ fn target(port: Option<u16>, config: &Config, id: NodeId) -> Target {
     Target { id, address, udp, tcp, gossip, http }
 }
 
-/// Replaces the voters in `config` with those known to the local node, if it is running. The file's
-/// voters apply only at bootstrap.
-async fn with_current_voters(config: Arc<Config>, me: NodeId, ip: Option<IpAddr>) -> Arc<Config> {
+/// Replaces the voters in `config` with those known to the local node, or else with those of its
+/// last run. The file's voters apply only at bootstrap.
+async fn with_current_voters(
+    config: Arc<Config>,
+    me: NodeId,
+    ip: Option<IpAddr>,
+    env: &Env,
+) -> Arc<Config> {
     let response = query_local(&config, me, ip, "/voters").await;
-    let Ok(voters) = serde_json::from_value::<VotersResponse>(response) else { return config };
     let parse =
         |voter: VoterEntry| Some((voter.node_id.parse().ok()?, voter.address.parse().ok()?));
-    let current: Vec<(NodeId, SocketAddr)> = voters.voters.into_iter().filter_map(parse).collect();
+    let current: Vec<(NodeId, SocketAddr)> =
+        match serde_json::from_value::<VotersResponse>(response) {
+            Ok(voters) => voters.voters.into_iter().filter_map(parse).collect(),
+            // A file that names the voters may have been edited in order to test other addresses.
+            Err(_) if config.election.voter_count == 0 => Vec::new(),
+            Err(_) => {
+                let stored = stored_voters(&config, me, env).unwrap_or_default();
+                stored.voters().iter().map(|voter| (voter.id, voter.address)).collect()
+            }
+        };
     if current.is_empty() {
         return config;
     }

@@ -23,6 +23,7 @@ use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::peer::invitation::{Invitation, parse_keys};
+use crate::store;
 
 /// A machine that has been configured before.
 struct ExistingMachine<'a> {
@@ -217,7 +218,13 @@ impl ExistingMachine<'_> {
     }
 
     fn is_only_eligible_voter(&self) -> bool {
-        let Some(node) = &self.running else { return self.config.voters == [self.name] };
+        let Some(node) = &self.running else {
+            let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
+            return match store::stored_voters(&data_dir, self.name) {
+                Ok(voters) if !voters.is_empty() => voters.ids().eq([self.name]),
+                _ => self.config.voters == [self.name],
+            };
+        };
         let mut others = node.voters.values().filter(|voter| !voter.is_self);
         others.all(|voter| voter.ineligible.as_deref() == Some("never_leads"))
     }

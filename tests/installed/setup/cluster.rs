@@ -72,6 +72,88 @@ fn two_servers_and_a_witness_share_one_file() {
 }
 
 #[test]
+fn every_machine_is_checked_for_its_programs_and_starts_without_them() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(3);
+    let [a, b, w] = [0, 1, 2].map(|index| Machine::new(["a", "b", "w"][index], &nets[index]));
+    let mut node_a = a.set_up("");
+    let mut node_b = b.set_up(&a.join_option());
+    let _node_w = w.set_up(&format!("{} --witness", a.join_option()));
+    a.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
+    for machine in [&a, &b, &w] {
+        machine.run_ok(&format!("sed -i '$a hooks.on_gain: [/usr/local/bin/work]' {CONFIG}"));
+        machine.run_ok(&format!("sed -i '$a address: 10.99.0.100' {CONFIG}"));
+    }
+    assert!(!w.run_ok("ringrift-p2p check").contains("warning"), "a witness needs neither");
+    for (machine, node) in [(&a, &mut node_a), (&b, &mut node_b)] {
+        let check = machine.command("ringrift-p2p check").output().unwrap();
+        let errors = String::from_utf8_lossy(&check.stderr);
+        assert_eq!(check.status.code(), Some(64), "{errors}");
+        assert!(errors.contains("could not take over") && errors.contains("on_gain"), "{errors}");
+        // The cluster still needs this node's vote.
+        machine.restart(node);
+        machine.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
+        machine.run_ok("cp /bin/true /usr/local/bin/work");
+        let check = machine.run_ok("ringrift-p2p check");
+        assert!(check.contains("ringrift-address@10.99.0.100"), "{check}");
+    }
+
+    // Without a running node, the voters come from the vote store.
+    stop(&mut node_a);
+    let (_, network) = a.run("ringrift-p2p check --net --json --wait 0");
+    assert!(network.contains("10.99.0.2:8770") && network.contains("10.99.0.3:8770"), "{network}");
+    a.run_ok("ringrift-p2p setup --witness --dry-run");
+    for name in ["a", "b", "w"] {
+        a.run_ok(&format!("sed -i '$a hosts.{name}.priority: never' {CONFIG}"));
+    }
+    let (succeeded, check) = a.run("ringrift-p2p check");
+    assert!(!succeeded && check.contains("no node could lead"), "{check}");
+}
+
+/// The machines have no DNS names. `b` is a voter, and `d` is an observer.
+#[test]
+fn host_settings_keep_the_addresses_of_joined_machines() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(4);
+    let machines =
+        [0, 1, 2, 3].map(|index| Machine::new(["a", "b", "c", "d"][index], &nets[index]));
+    let [a, b, c, d] = &machines;
+    let mut nodes = vec![a.set_up("")];
+    nodes.extend([b, c].map(|machine| machine.set_up(&a.join_option())));
+    a.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
+    nodes.push(d.set_up(&a.join_option()));
+    for (machine, node) in machines.iter().zip(&mut nodes) {
+        for line in ["hosts.b.priority: 1", "hosts.d: {standby: false}", "forward.19000: 8770"] {
+            machine.run_ok(&format!("sed -i '$a {line}' {CONFIG}"));
+        }
+        machine.restart(node);
+        machine.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
+    }
+    for machine in &machines {
+        for (name, target) in [("b", "10.99.0.2:8770"), ("d", "10.99.0.4:8770")] {
+            machine.wait_output("curl -s localhost:8770/sd", target);
+            for options in [String::new(), format!("--config {CONFIG}")] {
+                let status = machine.run_ok(&format!("ringrift-p2p status {name} {options}"));
+                assert!(status.contains(&format!("{name} (")), "{status}");
+                assert!(!status.contains("host name"), "{status}");
+            }
+        }
+        assert!(!machine.run_ok("ringrift-p2p voters").contains("standbys: d"));
+    }
+
+    // The priority applies too: `b` outranks the first machine.
+    let transfer = |name: &str| {
+        wait_for("the transfer", || {
+            c.run(&format!("ringrift-p2p transfer --to {name}"));
+            (c.run("ringrift-p2p leader").1.trim() == name).then_some(())
+        });
+    };
+    transfer("b");
+    d.wait_output("curl -s localhost:19000/health", "\"b\"");
+    c.wait_output("ringrift-p2p status --why", "configured order 1");
+}
+
+#[test]
 fn replaced_bootstrap_node_stays_removed() {
     require_tools();
     let (_hub, nets) = bridged_hosts(4);
