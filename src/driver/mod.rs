@@ -148,7 +148,7 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             return Ok(engine.exit_code());
         }
         let now = clock.now();
-        receiver.tick(now);
+        receiver.tick(now, &engine.published_status());
         sources.service_manager.tick(now, &engine.published_status());
         let deadlines = [engine.next_deadline(), sources.service_manager.next_deadline()];
         let sleep = sleep_duration(now, deadlines.into_iter().flatten().min());

@@ -21,6 +21,7 @@ use crate::net::streams::{OpenedStream, Streams};
 use crate::net::transport::PeerTransport;
 use crate::net::udp::{Buffer, ErrorClass, Socket, classify};
 use crate::system::clock::Clock;
+use ringrift_proto::node::Status;
 use ringrift_proto::paths::{StreamId, Transport};
 use ringrift_proto::time::Instant;
 
@@ -75,7 +76,8 @@ impl Receiver {
     }
 
     /// Opens the voters' sockets that are due to be opened.
-    pub fn tick(&mut self, now: Instant) {
+    pub fn tick(&mut self, now: Instant, status: &Status) {
+        self.peer_sockets.set_voters(status.node, &status.voter_set);
         self.peer_sockets.tick(now, &self.socket);
     }
 

@@ -16,7 +16,7 @@
 use core::net::SocketAddr;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use ringrift_wire::NodeId;
+use ringrift_wire::{NodeId, VoterSet, VoterSetId};
 use std::collections::BTreeMap;
 use std::io;
 use tokio::net::UdpSocket;
@@ -45,6 +45,8 @@ pub(crate) struct PeerSocket {
 pub struct PeerSockets {
     /// The possible addresses of each other voter.
     voters: BTreeMap<NodeId, Vec<SocketAddr>>,
+    /// The voter set that `voters` was last updated from.
+    voter_set: VoterSetId,
     sockets: BTreeMap<SocketAddr, PeerSocket>,
     next_check: Instant,
 }
@@ -52,8 +54,29 @@ pub struct PeerSockets {
 impl PeerSockets {
     /// Creates an empty set for these voters. The first [`PeerSockets::tick`] opens the sockets.
     #[must_use]
-    pub const fn new(voters: BTreeMap<NodeId, Vec<SocketAddr>>) -> Self {
-        Self { voters, sockets: BTreeMap::new(), next_check: Instant::ZERO }
+    pub fn new(voters: BTreeMap<NodeId, Vec<SocketAddr>>) -> Self {
+        Self {
+            voters,
+            voter_set: VoterSetId::default(),
+            sockets: BTreeMap::new(),
+            next_check: Instant::ZERO,
+        }
+    }
+
+    /// Replaces the bootstrap voters with the current ones, once there are any.
+    pub fn set_voters(&mut self, me: NodeId, voters: &VoterSet) {
+        if voters.is_empty() || voters.id == self.voter_set {
+            return;
+        }
+        self.voter_set = voters.id;
+        self.voters.retain(|id, _| voters.contains(*id));
+        for voter in voters.voters().iter().filter(|voter| voter.id != me) {
+            let addresses = self.voters.entry(voter.id).or_default();
+            if !addresses.contains(&voter.address) {
+                *addresses = vec![voter.address];
+                self.next_check = Instant::ZERO;
+            }
+        }
     }
 
     /// Records the addresses that a peer's name resolved to. Peers that are not voters are ignored.
@@ -207,6 +230,21 @@ mod tests {
         intruder.set_reuse_port(true).unwrap();
         assert!(intruder.bind(&to.into()).is_err());
         assert_eq!(holder(Transport::Udp, to).map(|holder| holder.pid), Some(std::process::id()));
+    }
+
+    #[tokio::test]
+    async fn follows_the_voter_set() {
+        let socket = Socket::new(bind_udp("127.0.0.1".parse().ok(), 0).unwrap()).unwrap();
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let mut sockets = PeerSockets::new(BTreeMap::from([(id("a"), vec![at(7)])]));
+        sockets.tick(Instant::ZERO, &socket);
+        let voter =
+            |(name, port)| ringrift_wire::Voter { id: id(name), store: 1, address: at(port) };
+        let voters =
+            VoterSet::new(VoterSetId { term: 1, version: 2 }, [("b", 8), ("c", 9)].map(voter));
+        sockets.set_voters(id("b"), &voters);
+        sockets.tick(Instant::ZERO, &socket);
+        assert_eq!(sockets.sockets.keys().collect::<Vec<_>>(), [&at(9)]);
     }
 
     #[tokio::test]
