@@ -151,6 +151,28 @@ fn reports_partial_connectivity() {
 }
 
 #[test]
+fn reports_mtu_black_hole() {
+    let network = Network::new(4);
+    let mut cluster = network.cluster(TIMING);
+    // A node and a check are behind the black hole, and another node is not.
+    for host in [1, 2] {
+        block(&cluster, 0, &format!("ip saddr {} meta length > 1400", cluster.address(host)));
+    }
+    let _check = start_listening_check(&cluster, 2, &cluster.config);
+    for node in [1, 3] {
+        cluster.start(node);
+        cluster.wait_until_up(node);
+    }
+    let (code, report) = check(&cluster, &["--wait", "0"]);
+    assert_eq!(code, Some(69), "{report:#}");
+    for host in [1, 2] {
+        let (_, advice) = finding(&report, host);
+        assert!(advice.contains("MTU black hole") && !advice.contains("allow TCP"), "{report:#}");
+    }
+    assert_eq!(finding(&report, 3).0["loses_large_packets"], false, "{report:#}");
+}
+
+#[test]
 fn checks_running_nodes_without_side_effects() {
     let network = Network::new(4);
     let mut cluster = network.cluster(Timing { heartbeat_ms: 1_000, lease_ms: 8_000 });

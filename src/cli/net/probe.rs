@@ -17,7 +17,7 @@ use std::time::Instant;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::socket::Prober;
+use super::socket::{PADDING_PATH, Prober};
 use crate::cli::client::{HttpError, NodeUrl, get_json, get_with_timeout, is_restricted};
 use crate::config::{Address, is_tailscale};
 use crate::net::check::MIN_LEN;
@@ -123,6 +123,8 @@ pub(super) struct VoterResult {
     /// Other addresses of the voter's host name, which did not respond although `address` did.
     pub(super) unresponsive_addresses: Vec<IpAddr>,
     pub(super) responder: Responder,
+    /// Whether short HTTP responses arrive but long ones do not.
+    pub(super) loses_large_packets: bool,
     /// The TCP port that was tried.
     pub(super) port: u16,
     /// The node name that the responder reported.
@@ -282,6 +284,7 @@ async fn resolve(target: &Target, prober: &Prober, resolver: &SystemResolver) ->
 /// readable node.
 async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<NodeUrl> {
     let url = NodeUrl::parse(&SocketAddr::new(ip, port).to_string()).ok()?;
+    let mut resembles_node = false;
     for (path, responder, marker_field) in
         [("/check", Responder::Check, "check"), ("/status", Responder::Node, "voter_config_hash")]
     {
@@ -291,12 +294,19 @@ async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<No
                 finding.responder = Responder::Restricted;
                 return None;
             }
-            Ok((code, _)) => {
+            Ok((code, body)) => {
+                let error: Value = serde_json::from_slice(&body).unwrap_or_default();
+                resembles_node = error["error_code"].is_string();
                 finding.responder = Responder::Other(format!("{path} returned {code}"));
                 continue;
             }
             Err(HttpError::Connect(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 finding.responder = Responder::Closed;
+                return None;
+            }
+            // The short error for `/check` has arrived, but the long status has not.
+            Err(HttpError::Timeout(_)) if resembles_node && is_black_hole(&url, path).await => {
+                (finding.responder, finding.loses_large_packets) = (responder, true);
                 return None;
             }
             Err(HttpError::Connect(_) | HttpError::Timeout(_)) => {
@@ -315,6 +325,8 @@ async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<No
             continue;
         }
         let text = |key: &str| response[key].as_str().map(ToOwned::to_owned);
+        finding.loses_large_packets =
+            responder == Responder::Check && is_black_hole(&url, PADDING_PATH).await;
         finding.responder = responder;
         finding.reported_name = text("node_id");
         finding.cluster = text("cluster");
@@ -322,6 +334,13 @@ async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<No
         return Some(url);
     }
     None
+}
+
+/// Returns whether the long response at `path` times out, although a short response arrives right
+/// afterwards. That happens if packets above some size are dropped without an ICMP error.
+async fn is_black_hole(url: &NodeUrl, path: &str) -> bool {
+    matches!(get_with_timeout(HTTP_TIMEOUT, url, path).await, Err(HttpError::Timeout(_)))
+        && get_with_timeout(HTTP_TIMEOUT, url, "/check").await.is_ok()
 }
 
 /// Probes another check, or the port where one is expected.

@@ -153,6 +153,13 @@ impl Report<'_> {
                 "UDP works, but TCP {port} is blocked: open it for curl, Prometheus and scripts"
             )),
         }
+        if finding.loses_large_packets {
+            add(format!(
+                "short responses arrive on TCP {port}, but long ones time out, so large packets are \
+                 being lost (an MTU black hole): lower the MTU of the network interface on both \
+                 machines, or run `sudo sysctl net.ipv4.tcp_mtu_probing=1` on both"
+            ));
+        }
         if !finding.has_tcp()
             && let Some(text) = self.udp_problem(finding)
         {
@@ -290,7 +297,7 @@ impl Report<'_> {
         let lines =
             table_lines(&rows, painter, |column, row| match (column, row[column].as_str()) {
                 (2 | 3 | 6, "ok") => Some(Style::Good),
-                (2 | 3, "lost") | (6, "closed" | "timeout") => Some(Style::Bad),
+                (2 | 3, "lost") | (6, "closed" | "timeout" | "stalls") => Some(Style::Bad),
                 (2 | 3, text) if text.ends_with('%') => Some(Style::Warn),
                 (7, text) if text.ends_with("differ") => Some(Style::Bad),
                 _ => None,
@@ -430,7 +437,7 @@ impl Report<'_> {
             ),
             or_dash(finding.round_trip.map(millis)),
             or_dash(finding.longest_probe),
-            String::from(tcp),
+            String::from(if finding.loses_large_packets { "stalls" } else { tcp }),
             String::from(voters),
             or_dash(finding.clock_drift.map(|(rate, _)| format!("{:+.2} %", rate * 100.0))),
         ]
@@ -449,6 +456,7 @@ impl Report<'_> {
                     Responder::Restricted => "restricted",
                 },
                 "tcp_port": finding.port,
+                "loses_large_packets": finding.loses_large_packets,
                 "named": finding.reported_name,
                 "udp_sent": finding.sent,
                 "udp_arrived": finding.arrived,

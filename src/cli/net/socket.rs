@@ -171,7 +171,13 @@ impl Prober {
     }
 }
 
-/// Serves `GET /check`. Never returns.
+/// The path of a response that fills several packets, which reveals an MTU black hole.
+pub(super) const PADDING_PATH: &str = "/check/padding";
+
+/// Larger than a jumbo frame.
+const PADDING_BYTES: usize = 16 << 10;
+
+/// Serves `GET /check` and [`PADDING_PATH`]. Never returns.
 pub(super) async fn serve_http(listener: TcpListener, prober: Arc<Prober>, config: Arc<Config>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
@@ -179,17 +185,17 @@ pub(super) async fn serve_http(listener: TcpListener, prober: Arc<Prober>, confi
         let Ok((stream, _)) = listener.accept().await else { continue };
         let (prober, config) = (Arc::clone(&prober), Arc::clone(&config));
         let service = service_fn(move |request: Request<Incoming>| {
-            let is_check_path = request.uri().path() == "/check";
-            let body = if is_check_path {
-                prober.report(&config)
-            } else {
-                json!({ "error": "this is a network check, not a node", "error_code": "NOT_FOUND" })
+            let (status, body) = match request.uri().path() {
+                "/check" => (StatusCode::OK, prober.report(&config)),
+                PADDING_PATH => (StatusCode::OK, json!({ "padding": " ".repeat(PADDING_BYTES) })),
+                _ => (
+                    StatusCode::NOT_FOUND,
+                    json!({ "error": "this is a network check, not a node", "error_code": "NOT_FOUND" }),
+                ),
             };
             async move {
                 let mut response = Response::new(Full::new(Bytes::from(format!("{body}\n"))));
-                if !is_check_path {
-                    *response.status_mut() = StatusCode::NOT_FOUND;
-                }
+                *response.status_mut() = status;
                 Ok::<_, Infallible>(response)
             }
         });
