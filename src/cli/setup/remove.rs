@@ -1,6 +1,10 @@
 //! `setup --remove`: undoes `setup`. The node's data is kept unless `--purge` is given.
+//!
+//! A removal that fails can be run again. The data directory is deleted before the configuration
+//! that locates it, and the binary and the manifest are deleted last.
 
 use ringrift_client::api::StatusResponse;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -55,22 +59,34 @@ pub(super) fn run(
             Ok(())
         }));
     }
+    if args.purge {
+        steps.extend(stop_address_helpers(layout));
+        steps.extend(purged_paths(layout, &data_dirs).into_iter().map(delete));
+    }
+    let temporary = files.iter().chain([&layout.key_file]).flat_map(|file| temporary_files(file));
+    let mut leftovers: BTreeSet<PathBuf> = temporary.collect();
+    if args.purge && !layout.directory().is_symlink() {
+        let is_unlisted = |path: &PathBuf| *path != layout.manifest && !manifest.lists(path);
+        leftovers.extend(children(layout.directory()).into_iter().filter(is_unlisted));
+    }
+    steps.extend(leftovers.into_iter().map(delete));
+    let dispose = |file: PathBuf| {
+        let is_disposable =
+            args.purge || manifest.is_unmodified(&file) || file == LocalNode::path(&layout.config);
+        if is_disposable { delete(file) } else { keep_as_old(file) }
+    };
+    let (binary, files): (Vec<_>, Vec<_>) =
+        files.into_iter().filter(|file| file.exists()).partition(|file| *file == layout.binary);
+    steps.extend(files.into_iter().map(dispose));
+    if args.purge {
+        steps.extend(remove_accounts(layout));
+    }
     if fs::read_link(PACKAGED_BINARY).is_ok_and(|target| target == Path::new(BINARY_PATHS[0]))
         && manifest.lists(&layout.unit)
     {
         steps.push(delete(PACKAGED_BINARY.into()));
     }
-    steps.extend(
-        files.iter().chain([&layout.key_file]).flat_map(|file| temporary_files(file)).map(delete),
-    );
-    for file in files.into_iter().filter(|file| file.exists()) {
-        let is_disposable =
-            args.purge || manifest.is_unmodified(&file) || file == LocalNode::path(&layout.config);
-        steps.push(if is_disposable { delete(file) } else { keep_as_old(file) });
-    }
-    if args.purge {
-        steps.extend(purge(layout, &data_dirs));
-    }
+    steps.extend(binary.into_iter().map(dispose));
     let has_nothing_to_do = steps.is_empty();
     execute(steps, &mut manifest, args.dry_run)?;
     if args.dry_run {
@@ -79,6 +95,9 @@ pub(super) fn run(
     manifest.delete()?;
     // The directory may still hold the administrator's files.
     let _in_use = fs::remove_dir(layout.directory());
+    if args.purge && layout.directory().is_symlink() {
+        fs::remove_file(layout.directory())?;
+    }
     if layout.is_service() {
         command(&["systemctl", "daemon-reload"], "")?;
     }
@@ -107,9 +126,6 @@ pub(super) fn run(
 /// Finds the administrator's systemd units, drop-ins and cron files below `root` that mention this
 /// program, and the links that enable `ringrift-lock@` units.
 fn callers(root: &Path) -> Vec<PathBuf> {
-    let children = |directory: &Path| -> Vec<PathBuf> {
-        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
-    };
     let mut files = vec![root.join("etc/crontab"), root.join("etc/anacrontab")];
     for period in ["d", "hourly", "daily", "weekly", "monthly"] {
         files.extend(children(&root.join(format!("etc/cron.{period}"))));
@@ -132,6 +148,10 @@ fn callers(root: &Path) -> Vec<PathBuf> {
     });
     files.sort();
     files
+}
+
+fn children(directory: &Path) -> Vec<PathBuf> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
 fn is_lock_unit(name: &OsStr) -> bool {
@@ -197,32 +217,56 @@ fn data_dirs(layout: &Layout) -> Vec<PathBuf> {
     configured.into_iter().chain(layout.state_dirs()).collect()
 }
 
-fn purge(layout: &Layout, data_dirs: &[PathBuf]) -> Vec<Step> {
+/// Returns whether the service's user and settings belong to `setup`. A package that was installed
+/// after `setup` still needs them.
+fn owns_service(layout: &Layout) -> bool {
+    layout.start_method == StartMethod::SetupUnit
+        && !fs::symlink_metadata(PACKAGED_BINARY).is_ok_and(|metadata| metadata.is_file())
+}
+
+/// Returns the step that disables the virtual IP helpers, if there are any. They run as the
+/// service's user, which cannot be removed while it has processes.
+fn stop_address_helpers(layout: &Layout) -> Option<Step> {
+    let units = layout.unit.parent().filter(|_| owns_service(layout))?;
+    let is_installed =
+        [units, Path::new("/usr/lib/systemd/system"), Path::new("/lib/systemd/system")]
+            .iter()
+            .any(|directory| directory.join("ringrift-address@.service").exists());
+    is_installed.then(|| {
+        Step::new("stop and disable the virtual IP helpers", |_| {
+            command(&["systemctl", "stop", "ringrift-address@*"], "")?;
+            // Disabling a template disables all its instances.
+            command(&["systemctl", "disable", "ringrift-address@.service"], "")
+        })
+    })
+}
+
+/// Returns what `--purge` deletes outside the configuration directory.
+fn purged_paths(layout: &Layout, data_dirs: &[PathBuf]) -> Vec<PathBuf> {
     let mut paths = data_dirs.to_vec();
     if matches!(layout.start_method, StartMethod::SetupUnit | StartMethod::Root) {
         paths.extend(BINARY_PATHS.map(|program| PathBuf::from(format!("{program}.old"))));
     }
-    // A package that was installed after `setup` still needs the user and the settings of the
-    // service.
-    let owns_service = layout.start_method == StartMethod::SetupUnit
-        && !fs::symlink_metadata(PACKAGED_BINARY).is_ok_and(|metadata| metadata.is_file());
-    if owns_service {
+    if owns_service(layout) {
         let units = layout.unit.parent().unwrap_or(&layout.unit);
         let is_ours = |name: &OsStr| {
             is_lock_unit(name) || name.as_encoded_bytes().starts_with(b"ringrift-p2p.service.")
         };
         for directory in [units.to_owned(), units.join("multi-user.target.wants")] {
-            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-            let ours = entries.filter(|entry| is_ours(&entry.file_name()));
-            paths.extend(ours.map(|entry| entry.path()));
+            let entries = children(&directory).into_iter();
+            paths.extend(entries.filter(|path| path.file_name().is_some_and(is_ours)));
         }
         paths.retain(|path| *path != units.join("ringrift-lock@.service"));
         paths.push("/etc/default/ringrift-p2p".into());
     }
-    paths.push(layout.directory().to_owned());
     paths.retain(|path| fs::symlink_metadata(path).is_ok());
-    let mut steps: Vec<Step> = paths.into_iter().map(delete).collect();
-    if owns_service {
+    paths
+}
+
+/// Returns the steps that remove the service's user and the admin group.
+fn remove_accounts(layout: &Layout) -> Vec<Step> {
+    let mut steps = Vec::new();
+    if owns_service(layout) {
         if uid_and_gid(SERVICE_USER).is_ok() {
             steps.push(Step::new(format!("remove the user {SERVICE_USER}"), |_| {
                 command(&["userdel", SERVICE_USER], "")?;

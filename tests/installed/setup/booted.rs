@@ -82,6 +82,31 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
 
 #[test]
 #[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn purge_stops_the_address_helper_and_can_be_repeated() {
+    require_tools();
+    let (binaries, (_hub, nets)) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
+    fs::copy(PROGRAM, binaries.path().join("ringrift-p2p")).unwrap();
+    let a = Machine::boot("a", &nets[0], binaries.path());
+    a.run(SETUP);
+    // Two services of the node's user: a stand-in for the helper, and one unknown to `setup`.
+    a.run(
+        "cd /etc/systemd/system
+         printf '[Service]\\nUser=ringrift-p2p\\nType=exec\\nExecStart=/bin/sleep 600\\n' >other.service
+         printf '[Install]\\nWantedBy=multi-user.target\\n' | cat other.service - >ringrift-address@.service
+         systemctl daemon-reload
+         systemctl enable --now ringrift-address@10.99.0.100; systemctl start other",
+    );
+    assert_fails(&a, "ringrift-p2p setup --remove --purge", "run the same command to continue");
+    a.run("systemctl stop other; ringrift-p2p setup --remove --purge");
+    let leftovers = a.run(
+        "find /etc /usr/bin /usr/local /var/lib -name '*ringrift*'
+         ! grep ringrift /etc/passwd /etc/group",
+    );
+    assert_eq!(leftovers, "/etc/systemd/system/ringrift-address@.service");
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn setup_upgrades_what_install_sh_has_installed() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
