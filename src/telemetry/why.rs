@@ -8,6 +8,7 @@ use ringrift_client::api::Reasons;
 use ringrift_wire::{Eligibility, Priority};
 
 use super::view::View;
+use ringrift_proto::election::LossCause;
 use ringrift_proto::node::status::{Preemption, PreemptionBlock, VoterStatus};
 use ringrift_proto::node::why_ineligible;
 use ringrift_proto::time::{Instant, format_duration};
@@ -26,13 +27,13 @@ impl View<'_> {
 
     fn why_not_leading(&self) -> String {
         let (status, now) = (self.status, self.now);
+        if status.removed {
+            return format!(
+                "an operator removed {0} from the voters; `ringrift-p2p voters add {0}` adds it back",
+                status.node
+            );
+        }
         let Some(local_voter) = status.voters.iter().find(|voter| voter.is_self) else {
-            if status.removed {
-                return format!(
-                    "an operator removed {0} from the voters; `ringrift-p2p voters add {0}` adds it back",
-                    status.node
-                );
-            }
             return "this node is not a voter, and only voters can lead; `ringrift-p2p voters` lists \
                     the voters and their standbys"
                 .to_owned();
@@ -51,6 +52,11 @@ impl View<'_> {
             return format!("there is no leader: {}", status.no_leader_reason);
         };
         let leader_clause = format!("{leader} is the leader in term {}", self.term());
+        if self.lost_leader().is_some() {
+            return format!(
+                "{leader_clause}, but is not responding; no other voter can take over until its lease has expired"
+            );
+        }
         if let Some(next) = status.election.next_leader.filter(|next| next.id == id) {
             let when = match next.at.filter(|at| now < *at) {
                 Some(at) => format!("takes over in {}", time_until(at)),
@@ -60,17 +66,34 @@ impl View<'_> {
         }
         if let Some(until) = status.election.blocked_until.filter(|until| now < *until) {
             let left = time_until(until);
+            let cause = self.cooldown_cause().map(|cause| format!(" because {cause}"));
             return format!(
-                "{leader_clause}; {id} stepped down on request and ranks last for another {left}"
+                "{leader_clause}; {id} ranks last for another {left}. It stepped down{}",
+                cause.unwrap_or_default()
             );
         }
-        match self.voter(leader).filter(|voter| voter.rank < local_voter.rank) {
+        let leader_voter = self.voter(leader);
+        // Such a leader hands over regardless of `election.failback`.
+        let handover_cause = match leader_voter.map(|voter| voter.priority.eligibility) {
+            Some(Eligibility::Drained) => Some("drained"),
+            Some(Eligibility::Unhealthy) if is_healthy(local_voter) => Some("unhealthy"),
+            _ => None,
+        };
+        if let Some(cause) = handover_cause {
+            return format!(
+                "{leader_clause}; it is {cause}, and transfers leadership as soon as another voter is ready"
+            );
+        }
+        match leader_voter.filter(|voter| voter.rank < local_voter.rank) {
             Some(leader_voter) => format!(
                 "{leader_clause} and has a higher priority: rank {} of {}, while {id} has rank {} ({})",
                 leader_voter.rank,
                 status.voters.len(),
                 local_voter.rank,
                 explain_rank(leader_voter, local_voter)
+            ),
+            None if !is_healthy(local_voter) => format!(
+                "{leader_clause}; {id} is unhealthy, and takes over only if the leader fails and no healthy voter can lead"
             ),
             None if !status.election.failback => format!(
                 "{leader_clause}; {id} has a higher priority, but `election.failback` is off. To move \
@@ -83,6 +106,16 @@ impl View<'_> {
         }
     }
 
+    /// Returns the cause of the step-down for which this voter ranks last.
+    fn cooldown_cause(&self) -> Option<LossCause> {
+        let history = self.status.election.history.iter();
+        history.filter(|past| past.winner == Some(self.status.node)).find_map(|past| {
+            let (_, reason) = past.ended?;
+            let mut causes = LossCause::ALL.into_iter();
+            causes.find(|cause| cause.reason() == reason && cause.consequences().ranks_last)
+        })
+    }
+
     fn why_no_preemption(&self) -> String {
         let (status, now) = (self.status, self.now);
         if status.drained {
@@ -90,6 +123,21 @@ impl View<'_> {
                 "{} is drained, but remains the leader until another voter is ready",
                 status.node
             );
+        }
+        if !status.election.store_works {
+            return format!(
+                "the vote store of {} is failing, but it remains the leader until another voter is ready",
+                status.node
+            );
+        }
+        if self.voter(status.node).is_some_and(|voter| !is_healthy(voter)) {
+            let is_successor = |voter: &VoterStatus| self.may_lead(voter.id) && is_healthy(voter);
+            let outlook = if status.voters.iter().any(is_successor) {
+                "and transfers leadership as soon as a healthy voter is ready"
+            } else {
+                "but remains the leader because no reachable voter is both healthy and eligible to lead"
+            };
+            return format!("{} is unhealthy, {outlook}", status.node);
         }
         if !status.election.failback {
             return "`election.failback` is off, so a healthy leader is never preempted".to_owned();
@@ -131,28 +179,33 @@ impl View<'_> {
     }
 }
 
-/// Explains why `lower` ranks below `higher`.
+fn is_healthy(voter: &VoterStatus) -> bool {
+    voter.priority.eligibility != Eligibility::Unhealthy
+}
+
+/// Explains why `lower` ranks below `higher`, by the first criterion of the ranking that differs.
 fn explain_rank(higher: &VoterStatus, lower: &VoterStatus) -> String {
     let (higher_priority, lower_priority): (Priority, Priority) = (higher.priority, lower.priority);
-    if higher_priority.eligibility != lower_priority.eligibility {
+    if higher_priority.eligibility.is_excluded() != lower_priority.eligibility.is_excluded() {
         match lower_priority.eligibility {
             Eligibility::Drained => "it is drained",
             Eligibility::NeverLeads => "it is configured never to lead",
-            Eligibility::WorkFailed => "its leader work failed recently",
-            Eligibility::Eligible | Eligibility::Unhealthy => {
-                "its health check or leader work is failing"
-            }
+            _ => "its leader work failed recently",
         }
         .to_owned()
     } else if higher_priority.ranks_last != lower_priority.ranks_last {
         "it temporarily ranks last after a failed election or a step-down".to_owned()
+    } else if is_healthy(higher) != is_healthy(lower) {
+        "it is unhealthy; `ringrift-p2p status` on it shows why".to_owned()
     } else if higher_priority.stability != lower_priority.stability {
-        "it recently lost a lease, or started less than ten minutes ago".to_owned()
+        "it recently crashed or lost a lease, or started less than ten minutes ago".to_owned()
     } else if higher_priority.centrality != lower_priority.centrality {
         "its connectivity to the other voters is worse".to_owned()
     } else if higher_priority.gpu != lower_priority.gpu {
         "it has no GPU configured".to_owned()
-    } else {
+    } else if higher_priority.order != lower_priority.order {
         format!("configured order {} versus {}", higher_priority.order, lower_priority.order)
+    } else {
+        "they rank equally, so the earlier name wins".to_owned()
     }
 }

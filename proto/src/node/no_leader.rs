@@ -44,33 +44,67 @@ impl Node {
         if election.in_progress {
             return "an election is in progress".to_owned();
         }
-        match ineligible {
-            Some(Ineligible::Drained | Ineligible::NeverLeads) => {
-                self.no_eligible_voter_reason(now)
-            }
-            _ => explanation
-                .unwrap_or_else(|| "waiting for a higher-priority voter to campaign".to_owned()),
+        let mut candidates = self.election.ranking(now);
+        candidates.retain(|(id, priority)| {
+            !priority.eligibility.is_excluded() && self.is_responsive(now, *id)
+        });
+        let candidates: Vec<NodeId> = candidates.into_iter().map(|(id, _)| id).collect();
+        if matches!(ineligible, Some(Ineligible::Drained | Ineligible::NeverLeads)) {
+            return self.ineligible_voter_reason(now, &candidates);
         }
+        explanation.unwrap_or_else(|| match candidates.first() {
+            Some(first) if *first != self.id => {
+                format!("waiting for a higher-priority voter to campaign: {first}")
+            }
+            _ => "this voter has not won an election yet, and will campaign shortly".to_owned(),
+        })
     }
 
-    /// Explains, on an ineligible voter, why no other voter is campaigning either.
+    /// Explains, on a drained voter or a witness, why none of the `candidates` has been elected.
+    /// They are the reachable voters that may lead.
+    fn ineligible_voter_reason(&self, now: Instant, candidates: &[NodeId]) -> String {
+        if candidates.is_empty() {
+            return self.no_eligible_voter_reason(now);
+        }
+        format!(
+            "this voter may not lead, and is waiting for {} to campaign",
+            format_list(candidates)
+        )
+    }
+
+    /// Explains why no reachable voter may lead, and how to get one that may.
     fn no_eligible_voter_reason(&self, now: Instant) -> String {
-        let ranking = self.election.ranking(now);
-        let with_eligibility = |reason| {
-            let matching = ranking.iter().filter(|(_, priority)| priority.eligibility == reason);
-            matching.map(|(id, _)| *id).collect::<Vec<_>>()
+        let (mut drained, mut never_leading) = (Vec::new(), Vec::new());
+        let (mut work_failed, mut unreachable) = (Vec::new(), Vec::new());
+        for (id, priority) in self.election.ranking(now) {
+            match priority.eligibility {
+                Eligibility::NeverLeads => never_leading.push(id),
+                Eligibility::Drained if self.is_responsive(now, id) => drained.push(id),
+                Eligibility::WorkFailed if self.is_responsive(now, id) => work_failed.push(id),
+                _ => unreachable.push(id),
+            }
+        }
+        let remedy = if let Some(id) = drained.first() {
+            format!("run `ringrift-p2p resume` on {id} to make it eligible")
+        } else if let Some(id) = work_failed.first() {
+            format!("{id} will try again, and `ringrift-p2p status` on it shows the failure")
+        } else if let Some(id) = unreachable.first() {
+            format!("start {id}, or repair its network")
+        } else {
+            "on a voter that should lead, run `sudo ringrift-p2p setup --witness=false`, or remove \
+             `priority: never` and restart it"
+                .to_owned()
         };
-        let drained = with_eligibility(Eligibility::Drained);
-        let never_leading = with_eligibility(Eligibility::NeverLeads);
-        let suggested = drained.first().or(never_leading.first()).copied().unwrap_or(self.id);
-        let reasons = [("drained", drained), ("configured never to lead", never_leading)];
+        let reasons = [
+            ("drained", drained),
+            ("leader work failed", work_failed),
+            ("configured never to lead", never_leading),
+            ("unreachable", unreachable),
+        ];
         let reasons = reasons.iter().filter(|(_, ids)| !ids.is_empty());
         let reasons: Vec<String> =
             reasons.map(|(label, ids)| format!("{label}: {}", join_names(ids))).collect();
-        format!(
-            "no reachable voter is eligible to lead ({}); run `ringrift-p2p resume` on {suggested} to make it eligible",
-            reasons.join("; ")
-        )
+        format!("no reachable voter is eligible to lead ({}); {remedy}", reasons.join("; "))
     }
 
     /// Explains which voters are missing, or returns `None` if a quorum is reachable.
@@ -202,7 +236,9 @@ pub fn why_ineligible(
             "{subject} is drained: an operator asked it not to lead; run `ringrift-p2p resume` on it to undo that"
         ),
         Ineligible::NeverLeads => {
-            format!("{subject} votes only: its host is configured with `priority: never`")
+            format!(
+                "{subject} votes only: it is a witness, or is configured with `priority: never`"
+            )
         }
         Ineligible::WorkFailed { until } if now < until => format!(
             "leader work failed on {subject}; it becomes eligible again in {}, or immediately after \

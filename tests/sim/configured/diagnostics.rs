@@ -164,6 +164,20 @@ fn priority_never_is_explained() {
 }
 
 #[test]
+fn witnesses_are_not_told_to_resume() {
+    let text = "voters: [v1, v2, v3]\nelection: {heartbeat_interval: 1s, lease: 4s, peer_timeout: 10s}\n\
+                hosts:\n  v1: {address: 10.0.0.1}\n  v2: {address: 10.0.0.2, priority: never}\n  \
+                v3: {address: 10.0.0.3, priority: never}\n";
+    let mut net = Net::with_voters(ringrift_p2p::internals::config::parse(text).unwrap().config, 7);
+    net.wait_for_leader();
+    net.kill(0);
+    net.run(SECOND * 30);
+    let reason = reasons_of(&net, 1).no_leader;
+    assert_mentions(reason.as_ref(), &["never to lead: v2, v3", "unreachable: v1", "start v1"]);
+    assert!(!reason.unwrap().contains("resume"));
+}
+
+#[test]
 fn step_down_cooldown_is_explained() {
     let mut net = stable_cluster("", 8);
     net.command(0, Command::StepDown);
