@@ -102,8 +102,9 @@ pub enum CliCommand {
     Events(events::EventsArgs),
     /// Show past leaders and why leadership changed
     ///
-    /// A node keeps the last 50 elections that it has seen since it started. It knows the cause
-    /// only for elections in which it was the candidate. Times are in UTC.
+    /// A node keeps the last 50 elections that it has seen since it started. The former leader
+    /// knows exactly why its leadership ended; the other voters show what it announced. Times are
+    /// in UTC.
     History(target::ShowArgs),
     /// Transfer leadership to the highest-priority available voter
     StepDown(operator::NodeArgs),

@@ -13,6 +13,7 @@ mod encryption;
 mod escaped_work;
 mod exec;
 mod exit_status;
+mod explanations;
 mod forged_terms;
 mod forward;
 mod forward_tampering;

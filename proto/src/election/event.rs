@@ -186,7 +186,7 @@ impl ElectionCause {
         let text = match self {
             Self::NoLeader | Self::LeaderSilent => "contact with it was lost",
             Self::LeaderSuspected => "it stopped responding",
-            Self::LeaderReleased => "it resigned, lost its lease or exited",
+            Self::LeaderReleased => "it resigned or lost its lease, without naming a successor",
             Self::LeaseExpired => "its lease expired",
             Self::Prompted => "another voter became a candidate",
             Self::HandedOver => "it transferred leadership",

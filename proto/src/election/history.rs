@@ -1,10 +1,10 @@
 //! Election history and counters, as observed by this node.
 
 use core::time::Duration;
-use ringrift_wire::{NodeId, VoterSet};
+use ringrift_wire::{Eligibility, NodeId, Release, VoterNotice, VoterSet};
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{ElectionCause, Reason};
+use super::{ElectionCause, LossCause, Reason};
 use crate::latest::push_bounded;
 use crate::time::Instant;
 
@@ -14,6 +14,9 @@ const OBSERVED: Reason = Reason { code: "observed", text: "unknown to this node"
 /// The recorded end of a leadership if this node, typically an observer, only learned of the next
 /// leader.
 const REPLACED: Reason = Reason { code: "observed", text: "another leader was elected" };
+
+/// How long after a leader's departure its advertised priority still reflects the cause.
+const EXPLANATION_WINDOW: Duration = Duration::from_secs(10);
 
 /// How many elections are retained.
 pub const MAX_HISTORY: usize = 50;
@@ -63,11 +66,40 @@ pub struct ElectionCounters {
     pub heartbeats_acknowledged: u64,
 }
 
+/// How a leader announced the end of its leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Departure {
+    /// It named a successor.
+    Transferred { preemption: bool },
+    /// It released its term without naming a successor.
+    Resigned,
+    /// Its supervisor or its next process released the term.
+    Exited,
+}
+
+impl Departure {
+    pub(super) const fn of_release(release: &Release) -> Self {
+        if release.dead { Self::Exited } else { Self::Resigned }
+    }
+
+    const fn reason(self) -> Reason {
+        let released = ElectionCause::LeaderReleased.as_end_reason();
+        match self {
+            Self::Transferred { preemption: true } => LossCause::Preempted.reason(),
+            Self::Transferred { preemption: false } => ElectionCause::HandedOver.as_end_reason(),
+            Self::Resigned => released,
+            Self::Exited => Reason { text: "its process crashed or was killed", ..released },
+        }
+    }
+}
+
 /// Tracks what has been reported about leaders and elections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Journal {
     /// The leader that was last reported, and its term.
     reported: Option<(NodeId, u64)>,
+    /// The leader and term of a departure whose cause is not known yet, and when it was announced.
+    unexplained: Option<(NodeId, u64, Instant)>,
     /// The highest term that was counted as an election.
     counted_term: u64,
     /// When this node last lost track of the leader; `None` while a leader is known.
@@ -85,6 +117,7 @@ impl Journal {
         let leaderless_since = Some(now);
         Self {
             reported: None,
+            unexplained: None,
             counted_term: term,
             leaderless_since,
             leader_since: None,
@@ -136,6 +169,45 @@ impl Journal {
         self.counters.leader_changes += 1;
         if winner != me {
             self.history.insert(PastElection::new(now, term, OBSERVED, Some(winner)));
+        }
+    }
+
+    /// Records that `from` has announced the end of `term`, if it is the reported leader.
+    pub(super) fn record_departure(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        term: u64,
+        departure: Departure,
+    ) {
+        // The leader may have raised its term since it was reported.
+        let is_ended = |&(leader, reported): &(NodeId, u64)| leader == from && reported <= term;
+        let Some((_, term)) = self.reported.filter(is_ended) else { return };
+        self.history.record_end(term, now, departure.reason());
+        let is_explained =
+            matches!(departure, Departure::Exited | Departure::Transferred { preemption: true });
+        self.unexplained = (!is_explained).then_some((from, term, now));
+    }
+
+    /// Completes the record of a departure from the former leader's next notice. No datagram
+    /// carries the cause, but a drain or a failure shows in the priority that it advertises.
+    pub(super) fn explain_departure(&mut self, now: Instant, from: NodeId, notice: &VoterNotice) {
+        let is_next_notice = |(leader, ..): &mut (NodeId, u64, Instant)| {
+            *leader == from && notice.leadership.is_none()
+        };
+        let Some((_, term, departed_at)) = self.unexplained.take_if(is_next_notice) else { return };
+        // `ranks_last` distinguishes a failure from a restarted process whose health check is
+        // pending, and a drain from a step-down that was followed by one.
+        let cause = match (notice.priority.eligibility, notice.priority.ranks_last) {
+            (Eligibility::Drained, false) => LossCause::Drained,
+            (Eligibility::Unhealthy, true) => LossCause::Unhealthy,
+            (Eligibility::WorkFailed, true) => LossCause::WorkFailed,
+            _ => return,
+        };
+        if now.since(departed_at) < EXPLANATION_WINDOW
+            && let Some(PastElection { ended: Some((_, reason)), .. }) = self.history.find_mut(term)
+        {
+            *reason = cause.reason();
         }
     }
 
@@ -222,8 +294,8 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use super::super::LossCause;
     use super::*;
+    use ringrift_wire::Priority;
 
     fn election(term: u64, winner: Option<&str>) -> PastElection {
         let winner = winner.map(|name| name.parse().unwrap());
@@ -277,6 +349,35 @@ mod tests {
         }
         let endings: Vec<_> = journal.history.iter().map(|past| past.ended.unwrap().1).collect();
         assert_eq!(endings, [ElectionCause::NoLeader.as_end_reason(), REPLACED]);
+    }
+
+    #[test]
+    fn follower_records_announced_cause() {
+        use Eligibility::{Drained, Eligible, Unhealthy, WorkFailed};
+        let ([a, me], now) = (["a", "b"].map(|name| name.parse().unwrap()), Instant::ZERO);
+        let cause = |departure, eligibility, ranks_last, delay| {
+            let mut journal = Journal::new(now, 0);
+            journal.leader_changed(now, me, Some((a, 7)), ElectionCause::NoLeader);
+            journal.record_departure(now, a, 8, departure);
+            journal.leader_changed(now, me, None, ElectionCause::LeaderReleased);
+            let priority =
+                Priority { eligibility, ranks_last, stability: 0, centrality: 0, gpu: 0, order: 1 };
+            let notice = VoterNotice { priority, stable_in_s: 0, leadership: None };
+            journal.explain_departure(now + Duration::from_secs(delay), a, &notice);
+            journal.history.iter().next().unwrap().ended.unwrap().1.code
+        };
+        let transferred = Departure::Transferred { preemption: false };
+        assert_eq!(cause(transferred, Eligible, true, 1), "handed_over");
+        assert_eq!(cause(transferred, Drained, false, 1), "drain");
+        assert_eq!(cause(transferred, Unhealthy, true, 1), "unhealthy");
+        assert_eq!(cause(Departure::Resigned, WorkFailed, true, 1), "work_failed");
+        assert_eq!(
+            cause(Departure::Transferred { preemption: true }, Drained, false, 1),
+            "preemption"
+        );
+        assert_eq!(cause(Departure::Exited, Drained, false, 1), "leader_released");
+        assert_eq!(cause(transferred, Unhealthy, false, 1), "handed_over", "it has restarted");
+        assert_eq!(cause(transferred, Drained, false, 60), "handed_over", "it was drained later");
     }
 
     #[test]

@@ -21,7 +21,7 @@ use super::campaign::Campaign;
 use super::campaign_gate::CampaignGate;
 use super::context::{Context, Outbox};
 use super::event::{ElectionCause, ElectionLoss, Event, LossCause, TransferOutcome};
-use super::history::{Journal, PastElection, VoteOutcome};
+use super::history::{Departure, Journal, PastElection, VoteOutcome};
 use super::io::{Command, Fact, Input, Output, Reply, VoterChange};
 use super::last_response::LastResponse;
 use super::leader_state::LeaderState;
@@ -412,6 +412,7 @@ impl Election {
 
     /// Records the priority and leadership details that a voter advertises.
     pub fn on_notice(&mut self, now: Instant, from: NodeId, notice: &VoterNotice) {
+        self.cx.journal.explain_departure(now, from, notice);
         let instant_in = |seconds: u32| now + Duration::from_secs(seconds.into());
         if let Some(peer) = self.cx.peers.get_mut(from) {
             peer.priority = Some(notice.priority);
@@ -1162,7 +1163,9 @@ impl Election {
             // priority last reported.
             (peer.health, peer.priority) = (PeerHealth::Gone(now), None);
         }
-        cx.apply_release(now, from, release);
+        if cx.apply_release(now, from, release) {
+            cx.journal.record_departure(now, from, release.term, Departure::of_release(release));
+        }
     }
 
     // ---- Leadership transfer: the target ----------------------------------------------------
@@ -1185,6 +1188,9 @@ impl Election {
         let TimeoutNow { set, term, successor, preemption } = *message;
         let cx = &mut self.cx;
         let is_new = cx.apply_release(now, from, &Release { set, nonce, term, dead: false });
+        if is_new {
+            cx.journal.record_departure(now, from, term, Departure::Transferred { preemption });
+        }
         if is_new && preemption {
             cx.preemptions.record(now, cx.params.hysteresis.preempt_min_interval);
         }
