@@ -119,10 +119,10 @@ mod tests {
             "\nWhy is this node not the leader?\n  a leads\n\n\
              VOTER  RECEIVED    LAST RESPONSE\n\
              a      0.25 s ago  leads\n\n\
-             LEADER  SINCE     TENURE  TERM  VOTES   ELECTION\n\
-             a       03:04:05  -       8     1 of 2  4.0 ms\n    \
+             LEADER  SINCE (UTC)  TENURE  TERM  VOTES   ELECTION\n\
+             a       03:04:05     -       8     1 of 2  4.0 ms\n    \
              elected because the leader handed over\n\
-             none    03:04:05  -       7     -       1.0 s\n    \
+             none    03:04:05     -       7     -       1.0 s\n    \
              election held because there was no leader\n"
         );
     }

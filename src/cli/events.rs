@@ -22,7 +22,7 @@ use crate::config::token::Token;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The width of the time column, including the gap after it.
-const TIME_WIDTH: usize = 14;
+const TIME_WIDTH: usize = 15;
 
 /// The arguments of `events`.
 #[derive(Debug, Args)]
@@ -166,12 +166,15 @@ fn as_text(event: &Event, painter: Painter) -> String {
     };
     let text = wrap(&text.unwrap_or_else(|| sanitize(&event.name).replace('_', " ")), TIME_WIDTH);
     let text = style.map_or_else(|| text.clone(), |style| painter.paint(style, &text));
-    let at = fields.get("at").and_then(Value::as_str).and_then(|at| at.split_once('T'));
-    let at = at.map_or("-", |(_, time)| time.trim_end_matches('Z'));
-    // The node omits trailing zeros from the fraction.
-    let time_text =
-        format!("{:0<12}", sanitize(at).get(..12).map_or_else(|| sanitize(at), ToOwned::to_owned));
-    format!("{}  {text}", painter.paint(Style::Dim, &time_text))
+    let time = fields.get("at").and_then(Value::as_str).and_then(time_of_day);
+    let time = format!("{:1$}", time.as_deref().unwrap_or("-"), TIME_WIDTH - 2);
+    format!("{}  {text}", painter.paint(Style::Dim, &time))
+}
+
+/// Shortens an RFC 3339 timestamp to the form `03:04:05.600Z`.
+fn time_of_day(timestamp: &str) -> Option<String> {
+    let timestamp = humantime::format_rfc3339_millis(humantime::parse_rfc3339(timestamp).ok()?);
+    timestamp.to_string().split_once('T').map(|(_, time)| time.to_owned())
 }
 
 /// Summarizes a state snapshot in one line.
@@ -201,8 +204,9 @@ mod tests {
                 "leader_changed",
                 r#"{"at":"2026-01-02T03:04:05.6Z","text":"no leader is known"}"#
             ),
-            "03:04:05.600  no leader is known"
+            "03:04:05.600Z  no leader is known"
         );
+        assert_eq!(text("x", r#"{"at":"2026-01-02T03:04:05Z"}"#), "03:04:05.000Z  x");
         assert!(text("x_y\u{1b}[2J", "no json").ends_with("  x y[2J"));
         assert_eq!(as_json(&event("x", "[]")), r#"{"event":"x","id":"p-1"}"#);
     }

@@ -74,7 +74,7 @@ pub(super) fn render(
         ]
     };
     let past: Vec<&ElectionRecord> = election.last_elections.iter().take(limit).collect();
-    let header = ["LEADER", "SINCE", "TENURE", "TERM", "VOTES", "ELECTION"];
+    let header = ["LEADER", "SINCE (UTC)", "TENURE", "TERM", "VOTES", "ELECTION"];
     let rows = with_header(header, past.iter().map(|record| row(record)));
     let lines = table_lines(&rows, painter, |column, row| match column {
         0 if row[0] == "none" => Some(Style::Bad),

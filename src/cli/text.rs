@@ -78,8 +78,8 @@ pub(super) fn millis(millis: f64) -> String {
     if millis < 10.0 { format!("{millis:.1} ms") } else { format!("{millis:.0} ms") }
 }
 
-/// Shortens an RFC 3339 timestamp to whole seconds, dropping the zone (always UTC), and the date if
-/// it matches `today`.
+/// Shortens an RFC 3339 timestamp to whole seconds, and drops the date if it matches `today`. It
+/// also drops the zone, so the caller must label the result as UTC.
 pub(super) fn short_time(text: &str, today: &str) -> String {
     let (date, time) = text.split_once('T').unwrap_or((text, ""));
     let time = time.get(..8).unwrap_or(time);
