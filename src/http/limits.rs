@@ -1,6 +1,7 @@
 //! Resource limits and timeouts of the HTTP server.
 
 use core::time::Duration;
+use ringrift_proto::election::MAX_TRANSFER_DURATION;
 
 /// The maximum size of a request body, in bytes.
 pub const MAX_BODY: usize = 64 * 1024;
@@ -25,7 +26,8 @@ pub struct Limits {
     pub head: Duration,
     /// The timeout for a complete request body. Default: 10 s.
     pub body: Duration,
-    /// The timeout for the node's reply to a command. Default: 10 s.
+    /// The timeout for the node's reply to a command, which may wait for a leadership transfer.
+    /// Default: 20 s.
     pub command: Duration,
     /// The maximum time between two complete request heads, including delivery of the response. For
     /// a subscriber of `/events`, the maximum time between two chunks that it accepts. Default: 30
@@ -56,7 +58,7 @@ impl Default for Limits {
             unix_connections: MAX_UNIX_CONNECTIONS,
             head: Duration::from_secs(10),
             body: Duration::from_secs(10),
-            command: Duration::from_secs(10),
+            command: MAX_TRANSFER_DURATION + Duration::from_secs(5),
             exchange: Duration::from_secs(30),
             readers: 128,
             keep_alive: Duration::from_secs(5),
