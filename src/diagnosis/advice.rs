@@ -22,8 +22,15 @@ pub(super) fn command(context: &Snapshot<'_>, node: NodeId, command: &str) -> St
 /// Returns the command that recovers from permanent quorum loss, if there is no quorum.
 pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     let (run_on, lost) = context.view.rescue()?;
-    let prefix =
-        if run_on == context.view.status.node { String::new() } else { format!("On {run_on}: ") };
+    let prefix = if context.view.is_witness(run_on) {
+        format!(
+            "A witness cannot lead. Remove `priority: never` for {run_on}, restart it, and run there: "
+        )
+    } else if run_on == context.view.status.node {
+        String::new()
+    } else {
+        format!("On {run_on}: ")
+    };
     let lost: Vec<&str> = lost.iter().map(NodeId::as_str).collect();
     Some(format!("{prefix}`ringrift-p2p voters rescue --lost {}`", lost.join(",")))
 }

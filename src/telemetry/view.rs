@@ -10,7 +10,7 @@
 //! 2. A view is created for one response and never stored.
 
 use core::time::Duration;
-use ringrift_wire::NodeId;
+use ringrift_wire::{Eligibility, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringrift_proto::node::Status;
@@ -202,7 +202,7 @@ impl<'a> View<'a> {
 
     /// Returns the node on which to run `voters rescue`, the command that recovers from permanent
     /// quorum loss, and the nodes to list as lost. Returns `None` while the remaining voters can
-    /// elect a leader.
+    /// elect a leader. The node is a witness only if no other node is left.
     #[must_use]
     pub fn rescue(&self) -> Option<(NodeId, Vec<NodeId>)> {
         let status = self.status;
@@ -214,13 +214,26 @@ impl<'a> View<'a> {
         if self.leader.is_some() || survivors.len() >= status.quorum {
             return None;
         }
-        let run_on = survivors.iter().max_by_key(|voter| voter.is_self)?.id;
+        let best_voter =
+            survivors.iter().max_by_key(|voter| (!self.is_witness(voter.id), voter.is_self))?.id;
+        let non_voter = || {
+            let others = status.members.iter().map(|member| member.id);
+            let mut nodes = status.standbys.iter().copied().chain([status.node]).chain(others);
+            nodes.find(|&id| self.voter(id).is_none() && self.health_of(id).is_reachable())
+        };
+        let run_on = self.is_witness(best_voter).then(non_voter).flatten().unwrap_or(best_voter);
         // An unreachable observer may have become a voter without this node's knowledge.
         let members =
             status.members.iter().map(|member| member.id).filter(|&id| !self.is_reachable(id));
         let voters = status.voters.iter().filter(|voter| !survives(voter)).map(|voter| voter.id);
         let lost: BTreeSet<NodeId> = voters.chain(members).collect();
         Some((run_on, lost.into_iter().collect()))
+    }
+
+    /// Returns whether `id` is a voter that is configured never to lead.
+    #[must_use]
+    pub fn is_witness(&self, id: NodeId) -> bool {
+        self.voter(id).is_some_and(|voter| voter.priority.eligibility == Eligibility::NeverLeads)
     }
 
     /// Returns a voter's status, or `None` if `id` is not a voter.
