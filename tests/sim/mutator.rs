@@ -6,14 +6,15 @@ use ringrift_proto::election::record::{Restored, RestoredPromise, VoteRecord};
 use ringrift_proto::node::Write;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{
-    Boot, Envelope, MemberState, Message, PreVoteResult, Release, Update, Verdict, decode,
+    Boot, Envelope, LockOp, LockResult, MemberState, Message, PreVoteResult, Release, TableSync,
+    Ttl, Update, Verdict, decode,
 };
 use std::collections::BTreeMap;
 
 use crate::checkers::statuses::Published;
 use crate::codec::repair;
 use crate::host::{duration, initial_store_id};
-use crate::options::Nanos;
+use crate::options::{MS, Nanos};
 
 /// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +77,16 @@ pub(crate) enum Mutation {
     LosesReplies,
     /// A refused command is reported as successful.
     FalseSuccess,
+    /// The default TTL is the grace period plus 13 s, whatever the drift and the round-trip time.
+    TtlIgnoresDrift,
+    /// A lock request is not retransmitted once the leader has queued it.
+    QueuedRequestSentOnce,
+    /// A drained holder is asked to yield even if no waiter is alive.
+    YieldsToAnyWaiter,
+    /// The target of a transfer has less than half a second to report that it is ready.
+    FixedReadyTimeout,
+    /// A voter reports changes to the lock table as stored although it cannot write them.
+    HidesFailedTableWrites,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +119,8 @@ pub(crate) struct Mutator {
     last_request_ids: BTreeMap<(usize, usize, RequestKind), u64>,
     departures: BTreeMap<usize, Update>,
     overwritten_records: BTreeMap<usize, VoteRecord>,
+    /// When each request that the mutation affects was first seen, by term and request ID.
+    marked_requests: BTreeMap<(u64, u64), Nanos>,
     write_count: u64,
     status_count: u64,
 }
@@ -120,6 +133,7 @@ impl Mutator {
             last_request_ids: BTreeMap::new(),
             departures: BTreeMap::new(),
             overwritten_records: BTreeMap::new(),
+            marked_requests: BTreeMap::new(),
             write_count: 0,
             status_count: 0,
         }
@@ -334,6 +348,61 @@ impl Mutator {
             }
             _ => vec![(from, envelope)],
         }
+    }
+
+    /// Applies the mutations that the liveness checks of the locks must catch. Returns `None` to
+    /// drop the datagram.
+    pub(crate) fn alter_lock_traffic(
+        &mut self,
+        now: Nanos,
+        mut envelope: Envelope,
+    ) -> Option<Envelope> {
+        let marked = &mut self.marked_requests;
+        match (self.mutation, &mut envelope.message) {
+            (Mutation::TtlIgnoresDrift, Message::LockRequest(request)) => {
+                if let LockOp::Acquire { ttl, .. } | LockOp::Renew { ttl: Some(ttl), .. } =
+                    &mut request.op
+                    && let Ttl::Auto { grace_ms } = *ttl
+                {
+                    *ttl = Ttl::Fixed { ms: grace_ms + 13_000 };
+                }
+            }
+            (Mutation::QueuedRequestSentOnce, Message::LockResponse(response))
+                if response.result == LockResult::Queued =>
+            {
+                marked.insert((response.term, response.id), now);
+            }
+            (Mutation::QueuedRequestSentOnce, Message::LockRequest(request))
+                if marked.contains_key(&(request.term, request.id)) =>
+            {
+                return None;
+            }
+            (Mutation::YieldsToAnyWaiter, Message::LockRequest(request))
+                if matches!(request.op, LockOp::Renew { yields: true, .. }) =>
+            {
+                marked.insert((request.term, request.id), now);
+            }
+            (Mutation::YieldsToAnyWaiter, Message::LockResponse(response)) => {
+                if let LockResult::Granted { yields, .. } = &mut response.result {
+                    *yields |= marked.contains_key(&(response.term, response.id));
+                }
+            }
+            (Mutation::FixedReadyTimeout, Message::TransferRequest(request)) => {
+                marked.entry((request.term, request.request_id)).or_insert(now);
+            }
+            (Mutation::FixedReadyTimeout, Message::TransferReply(reply))
+                if marked
+                    .get(&(reply.term, reply.request_id))
+                    .is_some_and(|at| now - at > 450 * MS) =>
+            {
+                return None;
+            }
+            (Mutation::HidesFailedTableWrites, Message::TableSync(TableSync::Status(status))) => {
+                status.durable = status.position.version;
+            }
+            _ => {}
+        }
+        Some(envelope)
     }
 
     fn last_request_id(&self, host: usize, peer: usize, kind: RequestKind) -> Option<u64> {

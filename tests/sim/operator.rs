@@ -196,6 +196,7 @@ impl World {
             _ => {}
         }
         self.check(result.map(|_| ()));
+        self.last_reply = Some(reply);
     }
 
     /// Handles a loss of leadership, and checks that it had a legitimate cause (I7).

@@ -10,6 +10,8 @@ use crate::world::{Action, World};
 #[derive(Default)]
 pub(crate) struct TableDisk {
     pub(crate) stored: StoredTable,
+    /// Writes of the table fail while the vote store still works, as on a full disk.
+    pub(crate) is_full: bool,
     writing: Option<TableWrite>,
 }
 
@@ -35,7 +37,8 @@ impl World {
     }
 
     pub(crate) fn table_written(&mut self, host: usize) {
-        let succeeded = self.now >= self.hosts[host].disk.failing_until;
+        let disk = &self.hosts[host].disk;
+        let succeeded = self.now >= disk.failing_until && !disk.table.is_full;
         self.end_table_write(host, succeeded);
         self.feed(host, Input::TableStored { succeeded });
     }
@@ -45,7 +48,7 @@ impl World {
     pub(crate) fn end_table_write(&mut self, host: usize, succeeded: bool) {
         let disk = &mut self.hosts[host].disk.table;
         if let Some(write) = disk.writing.take()
-            && (succeeded || chance(&mut self.rng, 500))
+            && (succeeded || (!disk.is_full && chance(&mut self.rng, 500)))
         {
             disk.stored = write.state;
         }

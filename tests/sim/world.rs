@@ -116,6 +116,8 @@ pub(crate) struct World {
     /// IDs of outstanding lock requests, and the replies to completed ones.
     pub(crate) lock_requests: BTreeSet<u64>,
     pub(crate) lock_replies: BTreeMap<u64, Reply>,
+    /// The latest reply to any other command.
+    pub(crate) last_reply: Option<Reply>,
 }
 
 impl World {
@@ -169,6 +171,7 @@ impl World {
             steps: 0,
             lock_requests: BTreeSet::new(),
             lock_replies: BTreeMap::new(),
+            last_reply: None,
         };
         for host in 0..count {
             world.check_promises(host);
@@ -325,6 +328,7 @@ impl World {
         let (now, lease) = (self.now, self.options.lease);
         let receiver =
             ReceiveContext { now, lease, host: to, voters: &voters, sender_id_owner: name_of };
+        let Some(envelope) = self.mutator.alter_lock_traffic(now, envelope) else { return };
         let mirrored =
             self.options.twin.filter(|original| *original == to && self.mutator.mirrors_to_twin());
         for (index, (from, mut envelope)) in

@@ -57,6 +57,8 @@ pub(crate) struct Client {
     pub(crate) min_time_left: Duration,
     /// When the client sent its last successful renewal, and when the grant arrived.
     pub(crate) last_renewal: (Nanos, Nanos),
+    /// Whether the leader has asked the client to hand its lock to a waiter.
+    pub(crate) was_asked_to_yield: bool,
     attempt: Attempt,
     boot_id: u128,
     invoked_at: Duration,
@@ -92,6 +94,7 @@ impl Client {
             outcome: None,
             min_time_left: Duration::MAX,
             last_renewal: (0, 0),
+            was_asked_to_yield: false,
             attempt: Attempt::new(world.rng.next_u64() >> 11),
             boot_id: world.hosts[host].boot_id,
             invoked_at: local_time(world, host),
@@ -126,6 +129,11 @@ impl Client {
         }
     }
 
+    /// Completes the work now, and releases the lock.
+    pub(crate) const fn finish(&mut self) {
+        self.stop(Outcome::Finished);
+    }
+
     const fn stop(&mut self, outcome: Outcome) {
         self.attempt.end();
         self.outcome = Some(outcome);
@@ -155,7 +163,8 @@ impl Client {
         match (self.phase, result) {
             (_, None) => self.next_send_at = world.now,
             (Phase::Releasing(outcome), Some(_)) => self.phase = Phase::Released(outcome),
-            (_, Some(LockResult::Granted { token, valid_ms, ttl_ms, .. })) => {
+            (_, Some(LockResult::Granted { token, valid_ms, ttl_ms, yields, .. })) => {
+                self.was_asked_to_yield |= yields;
                 let (now, length) =
                     (local_time(world, self.host), Duration::from_millis(valid_ms.into()));
                 // A request that was queued gets a provisional grant of at most `UNCONFIRMED_TTL`.

@@ -3,7 +3,11 @@
 //! is confirmed.
 
 mod client;
+mod cluster;
+mod draining;
+mod liveness;
 mod random;
+mod recovery;
 mod scenarios;
 
 use ringrift_wire::{LockName, Outcome};

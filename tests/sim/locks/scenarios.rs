@@ -3,127 +3,20 @@
 
 use core::time::Duration;
 use ringrift_proto::locks::{MAX_LOCKS, StoredTable};
-use ringrift_wire::{Change, Grant, Invocation, ReplicaHealth, TableVersion, Ttl, UserName};
+use ringrift_wire::{Change, Grant, Invocation, ReplicaHealth, TableVersion, UserName};
 
-use super::Workload;
 use super::client::{Client, Phase, renewal_interval};
+use super::cluster::{
+    Cluster, DEFAULT_TTL, FOREVER, HOLDER, WAITER, fixed_ttl, lock_name, options,
+};
 use crate::host::{CrashKind, duration};
 use crate::mutator::Mutation;
 use crate::network::Topology;
 use crate::operator::Operation;
 use crate::options::{LinkQuality, MS, Nanos, Options, SECOND};
-use crate::world::{Action, World};
-
-const FOREVER: Nanos = Nanos::MAX;
-const DEFAULT_TTL: Ttl = Ttl::Auto { grace_ms: 2_000 };
-
-/// The hosts of the lock holder and the waiter. Both are observers; the voters are hosts 0 to 2.
-const HOLDER: usize = 3;
-const WAITER: usize = 4;
-
-struct Cluster {
-    world: World,
-    workload: Workload,
-}
-
-fn options(seed: u64) -> Options {
-    Options {
-        seed,
-        observers: 2,
-        heartbeat: 140 * MS,
-        lease: 700 * MS,
-        election_timeout: 30 * SECOND,
-        probe_interval: SECOND,
-        peer_timeout: 60 * SECOND,
-        // The datagram limit does not account for lock traffic.
-        ignored_rules: vec!["bounds"],
-        ..Options::quiet(3)
-    }
-}
-
-fn fixed_ttl(ttl: Nanos) -> Ttl {
-    Ttl::Fixed { ms: u32::try_from(ttl / MS).expect("the TTL should fit in 32 bits") }
-}
+use crate::world::World;
 
 impl Cluster {
-    fn start(world: World) -> Self {
-        let mut cluster = Self { world, workload: Workload::default() };
-        (0..cluster.world.hosts.len())
-            .for_each(|host| cluster.world.schedule_at(0, Action::Start { host }));
-        cluster.wait(30 * SECOND, "a leader", |_, world| world.leader().is_some());
-        cluster
-    }
-
-    fn new(options: Options) -> Self {
-        Self::start(World::new(options, Mutation::None, false))
-    }
-
-    /// Starts a cluster in which [`HOLDER`] holds `lock` as client 0, and [`WAITER`] waits for it
-    /// as client 1.
-    fn contended(options: Options, ttl: Ttl) -> Self {
-        let seed = options.seed;
-        let mut cluster = Self::new(options);
-        cluster.acquire(HOLDER, "lock", ttl, 20 * SECOND);
-        cluster.request(WAITER, "lock", ttl);
-        // Each seed injects its fault at another point of the renewal interval.
-        cluster.run_for(2 * SECOND + seed * 130 * MS);
-        cluster
-    }
-
-    fn request(&mut self, host: usize, lock: &str, ttl: Ttl) -> usize {
-        self.workload.add(Client::new(&mut self.world, host, lock, ttl, FOREVER))
-    }
-
-    #[track_caller]
-    fn acquire(&mut self, host: usize, lock: &str, ttl: Ttl, limit: Nanos) {
-        let client = self.request(host, lock, ttl);
-        self.wait_for_grant(client, limit);
-    }
-
-    #[track_caller]
-    fn wait_for_grant(&mut self, client: usize, limit: Nanos) {
-        self.wait(limit, "a grant", |workload, _| workload.clients[client].token().is_some());
-    }
-
-    #[track_caller]
-    fn wait(&mut self, limit: Nanos, what: &str, condition: impl Fn(&Workload, &World) -> bool) {
-        let took = self.workload.run_until(&mut self.world, limit, condition);
-        assert_eq!(self.world.violation, None);
-        assert!(
-            took.is_some(),
-            "no {what} within {:?} in seed {}",
-            duration(limit),
-            self.world.options.seed
-        );
-    }
-
-    #[track_caller]
-    fn run_for(&mut self, length: Nanos) {
-        self.workload.run_for(&mut self.world, length);
-        assert_eq!(self.world.violation, None);
-    }
-
-    fn leader(&self) -> usize {
-        self.world.leader().expect("there should be a leader")
-    }
-
-    fn stop_for(
-        &mut self,
-        hosts: impl IntoIterator<Item = usize>,
-        crash_kind: CrashKind,
-        length: Nanos,
-    ) {
-        for host in hosts {
-            self.world.crash(host, crash_kind);
-            self.world.schedule_at(self.world.now.saturating_add(length), Action::Start { host });
-        }
-    }
-
-    fn isolate(&mut self, host: usize) {
-        let groups = (0..self.world.hosts.len()).map(|other| usize::from(other == host));
-        self.world.network.set_topology(&Topology::Split(groups.collect()));
-    }
-
     fn inject_outage(&mut self, outage: Outage, length: Nanos) {
         let leader = self.leader();
         match outage {
@@ -137,7 +30,7 @@ impl Cluster {
             Outage::VotersReboot => self.stop_for(0..3, CrashKind::Reboot, length),
         }
         self.run_for(length);
-        self.world.network.set_topology(&Topology::Connected);
+        self.reconnect();
     }
 
     /// Returns the least time that the first client has had left until its deadline.
@@ -225,6 +118,32 @@ fn lock_is_taken_over_within_its_ttl_and_a_second() {
         }
         cluster.wait_for_grant(1, since + ttl + SECOND - cluster.world.now);
     }
+}
+
+#[test]
+fn waiter_that_misses_its_grant_gets_it_after_the_outage() {
+    // The outage is shorter than the lease, so the waiter's node keeps following the same leader.
+    let options = Options { lease: 11 * SECOND, heartbeat: 400 * MS, ..options(1) };
+    let mut cluster = Cluster::contended(options, fixed_ttl(3_600 * SECOND));
+    cluster.isolate(WAITER);
+    cluster.release(0);
+    cluster.run_for(4 * SECOND);
+    cluster.reconnect();
+    cluster.wait_for_grant(1, 3 * SECOND);
+}
+
+#[test]
+fn grant_to_dead_waiter_stays_short_across_a_leader_change() {
+    let ttl = fixed_ttl(3_600 * SECOND);
+    let mut cluster = Cluster::contended(options(1), ttl);
+    cluster.power_off([WAITER]);
+    cluster.release(0);
+    cluster.run_for(100 * MS);
+    let grant = cluster.stored_table(1).table.grant(lock_name("lock"));
+    assert_eq!(grant.map(|grant| grant.node), Some(cluster.world.hosts[WAITER].id));
+    cluster.power_off([cluster.leader()]);
+    cluster.wait(2 * SECOND, "election", |_, world| world.leader().is_some());
+    cluster.acquire(HOLDER, "lock", ttl, 16 * SECOND);
 }
 
 #[test]
