@@ -563,13 +563,6 @@ impl Election {
         self.cx.lease()
     }
 
-    /// Returns the time allowed for a request to another voter and its reply: twice the slowest
-    /// round trip, between 5 ms and 2 s.
-    #[must_use]
-    pub fn round_trip_budget(&self) -> Duration {
-        self.cx.peers.rtt_budget().max(self.cx.peers.slowest_rtt() * 2)
-    }
-
     /// Returns whether this node is a witness: it is configured to vote, but never to lead.
     #[must_use]
     pub fn never_leads(&self) -> bool {
