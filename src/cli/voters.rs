@@ -172,7 +172,8 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
         text += "The change is still in progress. Check `ringrift-p2p voters` before you stop the node.\n";
     }
     if change.rescue_without.is_some() {
-        text += "No lock will be granted and no job will run for an hour, because the lost machines\n\
+        text += "`ringrift-p2p status` shows the progress, or why the rescue was aborted.\n\
+                 No lock will be granted and no job will run for an hour, because the lost machines\n\
                  may have granted locks that this node does not know of. Once all earlier lock\n\
                  holders have stopped, or if there were none, run `ringrift-p2p locks end-quarantine`.\n";
     }
