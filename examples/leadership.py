@@ -36,7 +36,7 @@ import struct
 import sys
 import threading
 import time
-from typing import Any
+from typing import Any, NamedTuple
 
 __all__ = ["Leadership", "Lock", "LockError"]
 
@@ -51,7 +51,9 @@ _SERVICE_USER = "ringrift-p2p"
 _MIN_TTL = 2.0
 _MAX_TTL = 3600.0
 _DEFAULT_GRACE = 2.0
-_DEFAULT_TTL_BEFORE_GRACE = 13.0
+_LEGACY_GRACE = 1.0  # the grace period of 0.2.0, which fits its short grants
+_STOP_MARGIN = 0.1  # the grace period ends this long before the lock expires
+_FAILOVER = 10.0  # the outage that a holder with the default TTL survives
 _LONG_POLL = 60.0
 _LEADER_TIMEOUT = 5.0  # how long the node keeps trying to reach a leader for one request
 _NODE_TIMEOUT = 2.0  # how much longer we wait for the node itself
@@ -141,10 +143,22 @@ def _socket_name(host: str, port: int) -> str | None:
     return f"\0ringrift-p2p/{address}:{port}"
 
 
+def _may_be_unmapped(uid: int) -> bool:
+    """Returns whether `uid` is the one that the kernel reports for every user outside this user namespace."""
+    overflow_uid, mapped = 65534, 0
+    with contextlib.suppress(OSError, ValueError), open("/proc/sys/kernel/overflowuid") as file:
+        overflow_uid = int(file.read())
+    with contextlib.suppress(OSError, ValueError, IndexError), open("/proc/self/uid_map") as file:
+        mapped = sum(int(line.split()[2]) for line in file)
+    return uid == overflow_uid and mapped < 2**32 - 1
+
+
 def _is_trusted(peer: socket.socket) -> bool:
     """Checks who is listening: any user can bind an abstract name, and would then receive the admin token."""
     layout = struct.Struct("iII")
     uid: int = layout.unpack(peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, layout.size))[1]
+    if _may_be_unmapped(uid):
+        return False
     if uid in (0, os.geteuid()):
         return True
     try:
@@ -276,9 +290,10 @@ class Lock:
         host: The address of the node on this machine.
         port: Its HTTP port.
         ttl: Seconds for which the lock outlives its last renewal, from 2 to 3600. By default the leader
-            chooses, normally 13 plus `grace`.
+            chooses one that leaves time for a failover and for `grace`.
         grace: Seconds that the program needs to stop: `token()` returns None this long before the lock
-            expires. Must be less than `ttl`. Defaults to 2, or to a quarter of `ttl` if that is less.
+            expires. Must be less than `ttl`. Defaults to 2, or to a quarter of `ttl` if that is less. It is
+            shortened if it would leave no time for two renewals.
         wait: Seconds to wait for the lock. 0 fails if the lock is held; None waits indefinitely.
 
     Raises:
@@ -342,6 +357,52 @@ class Lock:
         self.release()
 
 
+class _Timing(NamedTuple):
+    """The deadlines of a grant, counted from its request so that a slow response can only shorten them.
+
+    The Rust client follows the same rules. Both are tested against client/src/session/timing.json.
+    """
+
+    length: float
+    ttl: float
+    renewal_interval: float
+    grace: float
+    max_outage: float  # the longest interruption of renewals that does not stop the work
+    is_limited: bool  # the node or a voter runs 0.2.0
+
+    @classmethod
+    def of(cls, grant: dict[str, Any], grace: float | None) -> _Timing:
+        length = grant["seconds_left"]
+        ttl = grant.get("ttl_seconds", length)
+        is_limited = "limited_by" in grant or "ttl_seconds" not in grant
+        if grace is None:
+            grace = min(_DEFAULT_GRACE, ttl / 4)
+        if is_limited:
+            grace = min(grace, max(_LEGACY_GRACE, ttl / 4))
+        # The length of a grant that was waited for includes the wait.
+        usable = min(length, ttl) - _STOP_MARGIN
+        # Leave time for two renewals. Otherwise a healthy holder would be told to stop between two of them.
+        interval = min(max(ttl / 20, 0.1), 1.0)
+        grace = min(grace, max(0.0, usable - 2 * interval))
+        return cls(length, ttl, interval, grace, max(0.0, usable - grace - interval), is_limited)
+
+    @property
+    def stop_after(self) -> float:
+        return self.length - _STOP_MARGIN - self.grace
+
+    def is_usable(self, elapsed: float, long_poll: bool) -> bool:
+        """Returns whether enough of a first grant is left to start work.
+
+        A grant to a queued request is provisional, and 0.2.0 does not credit the time that the request waited.
+        """
+        return elapsed < self.stop_after and (not long_poll or self.length - elapsed >= 0.9 * self.ttl)
+
+    def grace_leaves_no_margin(self, ttl: float | None, grace: float | None) -> bool:
+        """Returns whether the requested grace period is long, and leaves too little of the TTL for a failover."""
+        cannot_grow = ttl is not None or self.ttl >= _MAX_TTL
+        return (grace or 0) >= _FAILOVER and cannot_grow and not self.is_limited and self.max_outage < _FAILOVER
+
+
 class _Attempt:
     """One acquisition of a lock, from its first request to its release."""
 
@@ -354,8 +415,7 @@ class _Attempt:
         self._pid = os.getpid()
         options = {"ttl_seconds": ttl, "grace_seconds": grace}
         self._options = {key: value for key, value in options.items() if value is not None}
-        self._wanted_grace = grace if grace is not None else min(_DEFAULT_GRACE, (ttl or math.inf) / 4)
-        self._wanted_ttl = ttl or _DEFAULT_TTL_BEFORE_GRACE + self._wanted_grace
+        self._ttl, self._grace = ttl, grace
         self._warnings: set[str] = set()
 
         self._term = 0
@@ -406,15 +466,13 @@ class _Attempt:
             reason = reply.get("error", "no grant arrived in time")
 
             if state == "yours":
-                valid_for = sent + reply["seconds_left"] - _now()
-                if poll > 0 and (_is_limited(reply) or valid_for < 0.9 * reply["ttl_seconds"]):
-                    # The wait has used up part of the grant, or under 0.2.0 all of it. Asking again refreshes it.
+                if _Timing.of(reply, self._grace).is_usable(_now() - sent, long_poll=poll > 0):
+                    self._accept(sent, reply)
+                    return
+                if poll > 0:
+                    # An immediate request confirms the grant, and gets the full TTL.
                     poll = 0.0
                     continue
-                self._accept(sent, reply)
-                if _now() < self._stop_at:
-                    return
-                self._stopping = False
             elif code in ("OLD_VOTER", "OLD_LEADER", "QUARANTINED"):
                 self._warn_once(code, reason)
             elif state == "refused":
@@ -450,28 +508,29 @@ class _Attempt:
             return
         state = reply.get("state")
         # A lock that has expired stays expired, whatever a late reply says.
-        if state == "yours" and _now() < self._deadline:
+        if state == "yours" and reply["token"] == self._token and _now() < self._deadline:
             self._accept(sent, reply)
         elif state == "new_leader" and reply["term"] != term:
             self._term, self._renew_at = reply["term"], sent
-        elif state in ("free", "held"):
+        elif state in ("free", "held", "yours"):
             self._deadline = self._stop_at = 0.0
 
     def _accept(self, sent: float, grant: dict[str, Any]) -> None:
-        ttl = grant.get("ttl_seconds", grant["seconds_left"])
-        grace = self._wanted_grace
-        if _is_limited(grant) and ttl < self._wanted_ttl:
-            grace = min(grace, ttl / 4)
-            if self._options:
-                node = grant.get("limited_by", "the local node")
-                self._warn_once("limited", f"the TTL is limited to a few seconds because {node} runs 0.2.0")
-        if grant["token"] != self._token:
-            self._deadline = 0.0
+        timing = _Timing.of(grant, self._grace)
+        if timing.is_limited and (timing.ttl < (self._ttl or 0) or timing.grace < (self._grace or 0)):
+            node = grant.get("limited_by", "the local node")
+            self._warn_once("limited", f"the TTL is limited to a few seconds because {node} runs 0.2.0")
+        if timing.grace_leaves_no_margin(self._ttl, self._grace):
+            remedy = "shorten `grace`" if timing.ttl >= _MAX_TTL else "raise or omit `ttl`"
+            self._warn_once(
+                "margin",
+                f"a TTL of {timing.ttl:g} s with a grace period of {timing.grace:g} s tolerates an outage of only "
+                f"{timing.max_outage:.1f} s, so a leader failure may stop the work; {remedy}",
+            )
         self._term, self._token = grant["term"], grant["token"]
-        # Counted from the request, so a slow response can only shorten it.
-        self._deadline = max(self._deadline, sent + grant["seconds_left"])
-        self._stop_at = self._deadline - grace
-        self._renew_at = sent + min(max(ttl / 20, 0.1), 1.0)
+        self._deadline = max(self._deadline, sent + timing.length)
+        self._stop_at = self._deadline - (timing.length - timing.stop_after)
+        self._renew_at = sent + timing.renewal_interval
         if grant.get("yields"):
             self._stopping = True
 
@@ -497,11 +556,6 @@ class _Attempt:
         if kind not in self._warnings:
             self._warnings.add(kind)
             _log.warning("lock %s: %s", self._name, message)
-
-
-def _is_limited(grant: dict[str, Any]) -> bool:
-    """Returns whether a grant follows the rules of 0.2.0, because the node or a voter runs that release."""
-    return "limited_by" in grant or "ttl_seconds" not in grant
 
 
 def _main(host: str = "localhost", port: str = "8770") -> None:

@@ -7,15 +7,19 @@ import contextlib
 import http.server
 import json
 import os
+import pathlib
 import socket
+import subprocess
+import sys
 import threading
 import time
 import unittest
 
-from leadership import Lock, LockError
+from leadership import Lock, LockError, _Timing
 
 HELD = {"state": "held", "term": 1, "error_code": "HELD", "error": "b holds x"}
 FREE = {"state": "free", "term": 1}
+VECTORS = pathlib.Path(__file__).parents[2] / "client/src/session/timing.json"
 
 
 def grant(ttl, **fields):
@@ -70,6 +74,24 @@ class Protocol(unittest.TestCase):
             self.assertRaises(ValueError, Lock, "x", **options)
         self.assertIsNone(Lock("a" * 63, ttl=2, grace=0, wait=0).token())
 
+    def test_timing_matches_the_shared_vectors(self):
+        for vector in json.loads(VECTORS.read_text()):
+            ttl, grace = vector["options"].get("ttl"), vector["options"].get("grace")
+            timing = _Timing.of(vector["response"], grace)
+            durations = ["renewal_interval", "grace", "stop_after", "max_outage"]
+            actual = {name: round(getattr(timing, name), 3) for name in durations}
+            actual["is_usable"] = timing.is_usable(vector.get("elapsed", 0), vector.get("long_poll", False))
+            actual["warns"] = timing.grace_leaves_no_margin(ttl, grace)
+            self.assertEqual(actual, vector["expected"], vector["name"])
+
+    def test_grace_longer_than_the_grant_keeps_the_token_and_warns_once(self):
+        with node(lambda *_: grant(900, seconds_left=882)) as (port, requests), self.assertLogs() as logs:
+            with Lock("x", port=port, ttl=900, grace=890, wait=0) as lock:
+                wait_until(lambda: lock.token() is None or len(requests) > 1)
+                self.assertEqual(lock.token(), 7)
+        self.assertEqual(len(logs.output), 1)
+        self.assertIn("raise or omit `ttl`", logs.output[0])
+
     def test_waiter_long_polls(self):
         with node(lambda _, number: HELD if number < 2 else grant(15)) as (port, requests), Lock("x", port=port):
             pass
@@ -98,7 +120,12 @@ class Protocol(unittest.TestCase):
             self.assertRaisesRegex(TimeoutError, "QUARANTINED", Lock("x", port=port, wait=0).__enter__)
 
     def test_legacy_node_refreshes_grant_and_shrinks_grace(self):
-        with node(lambda _, number: old_grant() if number else HELD) as (port, requests), self.assertLogs() as logs:
+        def script(request, number):
+            if request.get("wait_seconds"):
+                time.sleep(0.5)
+            return old_grant() if number else HELD
+
+        with node(script) as (port, requests), self.assertLogs() as logs:
             with Lock("x", port=port, ttl=60, grace=30) as lock:
                 wait_until(lambda: len(requests) > 4)
                 self.assertEqual(lock.token(), 7)
@@ -164,6 +191,17 @@ class ForeignSocket(unittest.TestCase):
             os.seteuid(0)
             with Lock("x", port=port) as lock:
                 self.assertEqual(lock.token(), 7)
+            listener.settimeout(5)
+            with listener.accept()[0] as connection:
+                self.assertEqual(connection.recv(1), b"")
+
+    def test_socket_of_an_unmapped_user_receives_nothing(self):
+        """In a user namespace without a mapping, the listener appears to have the client's own UID."""
+        with node(lambda *_: grant(15)) as (port, _), socket.socket(socket.AF_UNIX) as listener:
+            listener.bind(f"\0ringrift-p2p/{port}")
+            listener.listen()
+            program = f"import leadership; leadership.Lock('x', port={port}).acquire()"
+            subprocess.run(["unshare", "--user", sys.executable, "-B", "-c", program], check=True)
             listener.settimeout(5)
             with listener.accept()[0] as connection:
                 self.assertEqual(connection.recv(1), b"")

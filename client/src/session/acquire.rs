@@ -86,8 +86,10 @@ impl Session {
             match self.send(&request).await {
                 Ok(response) => {
                     has_replied = true;
-                    if let Some(offer) = self.offer(sent_at, &response) {
-                        if is_usable(&offer, long_poll) && self.accept(sent_at, offer.clone()) {
+                    if let Some(offer) = Grant::from_response(&self.config, sent_at, &response) {
+                        if offer.is_usable(boot_clock(), long_poll)
+                            && self.accept(sent_at, offer.clone())
+                        {
                             self.acquired_at = boot_clock();
                             return Ok(Acquired::Held(offer));
                         }
@@ -157,16 +159,6 @@ impl Session {
         }
         request
     }
-}
-
-/// Returns whether enough of a grant is left to start work.
-///
-/// A 0.2.0 node or leader does not credit the time that a long poll waited. An immediate request
-/// then refreshes the grant.
-fn is_usable(offer: &Grant, long_poll: bool) -> bool {
-    let now = boot_clock();
-    now < offer.stop_at()
-        && (!long_poll || offer.deadline.saturating_sub(now) >= offer.ttl / 10 * 9)
 }
 
 fn is_permanent(error: &RequestError, has_replied: bool) -> bool {

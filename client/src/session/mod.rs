@@ -9,6 +9,7 @@ mod release;
 mod renew;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -23,16 +24,11 @@ use crate::token::Token;
 pub use acquire::{AcquireError, Acquired, Limits, Waiting};
 pub use release::{Outcome, RELEASE_TIMEOUT, Report};
 pub use renew::Status;
+pub use timing::{FAILOVER, KILL_MARGIN};
 
 const MIN_TTL: Duration = Duration::from_secs(2);
 const MAX_TTL: Duration = Duration::from_secs(3_600);
 const DEFAULT_GRACE: Duration = Duration::from_secs(2);
-
-/// The grace period of 0.2.0, which fits its short grants.
-const LEGACY_GRACE: Duration = Duration::from_secs(1);
-
-/// Work is killed this long before its deadline, so that it is gone in time even on a busy machine.
-pub const KILL_MARGIN: Duration = Duration::from_millis(100);
 
 /// How long the node keeps trying to reach a leader for one request.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,10 +102,6 @@ impl Config {
             _ => Ok(()),
         }
     }
-
-    fn grace_for(&self, ttl: Duration) -> Duration {
-        self.grace.unwrap_or(DEFAULT_GRACE.min(ttl / 4))
-    }
 }
 
 /// A held lock's token and timing, as of the latest renewal. Instants are readings of
@@ -124,25 +116,13 @@ pub struct Grant {
     pub ttl: Duration,
     /// The grace period in effect, which is shortened if it would leave no time for renewals.
     pub grace: Duration,
+    /// The longest interruption of renewals that does not stop the work.
+    pub max_outage: Duration,
     /// The holder should stop its work and release the lock.
     pub yields: bool,
     /// A node running 0.2.0 that limits the TTL.
     pub limited_by: Option<String>,
     term: u64,
-}
-
-impl Grant {
-    /// Returns when the work must be killed.
-    #[must_use]
-    pub fn kill_at(&self) -> Duration {
-        self.deadline.saturating_sub(KILL_MARGIN)
-    }
-
-    /// Returns when the work must begin to stop.
-    #[must_use]
-    pub fn stop_at(&self) -> Duration {
-        self.kill_at().saturating_sub(self.grace)
-    }
 }
 
 /// The reason why a request did not produce a lock response.
@@ -250,34 +230,6 @@ impl Session {
         };
         request.base.attempt = Some(self.attempt.id());
         request
-    }
-
-    /// Interprets a `yours` response to a request sent at `sent_at`, without accepting it.
-    fn offer(&self, sent_at: Duration, response: &ExtendedLockResponse) -> Option<Grant> {
-        let base = &response.base;
-        let length = duration(base.seconds_left).filter(|_| base.state == "yours")?;
-        let reported_ttl = duration(response.ttl_seconds);
-        let ttl = reported_ttl.unwrap_or(length);
-        let limited_by = match reported_ttl {
-            Some(_) => response.limited_by.clone(),
-            None => Some(self.config.node.clone()),
-        };
-        let mut grace = self.config.grace_for(ttl);
-        if limited_by.is_some() {
-            grace = grace.min(LEGACY_GRACE.max(ttl / 4));
-        }
-        // Leave time for two renewals before the grace period starts. Otherwise a healthy holder
-        // would be told to stop between two renewals.
-        let reserve = KILL_MARGIN + 2 * renew::interval(ttl);
-        Some(Grant {
-            token: base.token?,
-            deadline: sent_at.saturating_add(length),
-            ttl,
-            grace: grace.min(length.min(ttl).saturating_sub(reserve)),
-            yields: base.yields,
-            limited_by,
-            term: base.term,
-        })
     }
 
     /// Applies an offer to the attempt. Returns whether the lock is held.

@@ -1,7 +1,6 @@
 //! Renews a lock, one request at a time, until it is lost.
 
-use core::time::Duration;
-
+use super::timing::renewal_interval;
 use super::{Grant, LEADER_TIMEOUT, RETRY_INTERVAL, Session, elapsed, pace};
 use crate::api::ExtendedLockRequest;
 use crate::leadership::boot_clock;
@@ -17,10 +16,6 @@ pub enum Status {
     Revoked(String),
 }
 
-pub(super) fn interval(ttl: Duration) -> Duration {
-    (ttl / 20).clamp(Duration::from_millis(100), Duration::from_secs(1))
-}
-
 impl Session {
     /// Renews the lock and passes each result to `publish`. Returns once the lock has been revoked
     /// or has lapsed.
@@ -28,14 +23,14 @@ impl Session {
     /// It may notice a lapse late, so the caller must watch the deadline itself.
     pub async fn keep_alive(&mut self, mut publish: impl FnMut(Status)) {
         let Some(grant) = self.held() else { return };
-        let mut delay = interval(grant.ttl);
+        let mut delay = renewal_interval(grant.ttl);
         let mut sent_at = self.acquired_at;
         loop {
             pace(sent_at, delay).await;
             sent_at = boot_clock();
             let Some(status) = self.renew(|_| {}).await else { return };
             delay = match &status {
-                Status::Renewed(grant) => interval(grant.ttl),
+                Status::Renewed(grant) => renewal_interval(grant.ttl),
                 Status::Failed(_) => RETRY_INTERVAL,
                 Status::Revoked(_) => return publish(status),
             };
@@ -61,8 +56,8 @@ impl Session {
                 Ok(response) => response,
                 Err(error) => return Some(Status::Failed(error.to_string())),
             };
-            if let Some(offer) = self.offer(sent_at, &response).filter(|offer| offer.token == token)
-            {
+            let offer = Grant::from_response(&self.config, sent_at, &response);
+            if let Some(offer) = offer.filter(|offer| offer.token == token) {
                 self.accept(sent_at, offer);
                 return self.held().cloned().map(Status::Renewed);
             }

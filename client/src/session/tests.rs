@@ -7,6 +7,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use super::timing::LEGACY_GRACE;
 use super::*;
 
 const WAIT: Limits = Limits { wait: None, connect: Duration::ZERO };
@@ -76,7 +77,7 @@ impl FakeNode {
     }
 }
 
-fn config(name: &str) -> Config {
+pub(super) fn config(name: &str) -> Config {
     let (node, name) = (String::new(), name.to_owned());
     Config { node, admin_token: None, name, ttl: None, grace: None, rank: 0, job: None }
 }
