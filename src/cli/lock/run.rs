@@ -109,6 +109,10 @@ fn exit_for_ending(
         Ending::Moved(_) => Err(Failure::refused(format!(
             "the lock {name} is moving to another machine, so the command was stopped"
         ))),
+        Ending::Stopped { reason, .. } => Err(Failure::refused(format!(
+            "the lock {name} was about to expire, so the command was stopped: {}",
+            sanitize(&reason)
+        ))),
         Ending::Lost { reason, .. } => {
             Err(Failure::refused(format!("the lock {name} was lost: {}", sanitize(&reason))))
         }

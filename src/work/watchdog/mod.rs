@@ -104,6 +104,12 @@ pub enum Ending {
     Signalled(u8),
     /// It was stopped, and exited with this status, because the lock is moving to another machine.
     Moved(u8),
+    /// It exited on the SIGTERM that warns of an expiring lock, and the lock was still held then.
+    Stopped {
+        status: u8,
+        /// Why the lock had not been renewed.
+        reason: String,
+    },
     /// It was stopped because the lock could not be kept.
     Lost {
         /// Its exit status, unless it is still running.
@@ -124,7 +130,9 @@ impl Ending {
     pub const fn report(&self) -> Report {
         let (outcome, exit_status) = match *self {
             Self::Exited(status) => (Outcome::Finished, Some(status)),
-            Self::Signalled(status) | Self::Moved(status) => (Outcome::Interrupted, Some(status)),
+            Self::Signalled(status) | Self::Moved(status) | Self::Stopped { status, .. } => {
+                (Outcome::Interrupted, Some(status))
+            }
             Self::Lost { status, .. } => (Outcome::Interrupted, status),
             Self::NotStarted { status, .. } => (Outcome::NotStarted, Some(status)),
         };

@@ -10,6 +10,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::{Ending, Inbox, Warnings, tree};
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
 use crate::work::descendants::{self, exit_code};
+use ringrift_proto::locks::MAX_TTL;
 use ringrift_proto::time::format_duration;
 
 /// How long a command may take to stop for `locks move` or a drain, unless `--grace` is given.
@@ -74,6 +75,7 @@ pub(super) struct Supervision {
     /// When the deadlines were last checked.
     checked_at: Duration,
     has_reported_limit: bool,
+    has_reported_margin: bool,
     has_reported_survivors: bool,
 }
 
@@ -106,6 +108,7 @@ impl Supervision {
             killing_since: None,
             checked_at: Duration::ZERO,
             has_reported_limit: false,
+            has_reported_margin: false,
             has_reported_survivors: false,
         }
     }
@@ -128,6 +131,8 @@ impl Supervision {
                 self.apply(status);
             }
             self.report_limit(warnings);
+            self.report_margin(warnings);
+            self.withdraw_stop_request();
 
             let mut exit_status = None;
             let has_children = descendants::reap(|pid, wait| {
@@ -147,7 +152,7 @@ impl Supervision {
                 if self.kill_if_due(warnings) {
                     return (self.ending(), true);
                 }
-            } else if !self.awaits_renewal() {
+            } else {
                 return (self.ending(), false);
             }
             tokio::select! {
@@ -229,16 +234,29 @@ impl Supervision {
         }
     }
 
+    /// Forgets that the lock was about to expire, once it has been renewed and the command has
+    /// outlived the grace period. A later exit is then the command's own, and it gets another
+    /// SIGTERM before any SIGKILL.
+    ///
+    /// An exit within the grace period counts as a response to the SIGTERM, even with status 0: a
+    /// job may only have saved its state.
+    fn withdraw_stop_request(&mut self) {
+        let now = now();
+        let is_safe = now < self.grant.stop_at()
+            && !self.is_revoked
+            && self.kill_at.is_none()
+            && self.killing_since.is_none();
+        let grace = self.grant.grace;
+        if self.stop_requested_at.take_if(|at| is_safe && now >= *at + grace).is_some() {
+            self.terminated.clear();
+            self.cause.take_if(|cause| matches!(cause, Cause::Expiring(_)));
+        }
+    }
+
     /// Starts stopping the command if the lock's state or a deadline requires it.
     fn enforce(&mut self, is_parent_alive: bool) {
         let now = now();
         let grace = self.grant.grace;
-        // If the lock was renewed after the command was told to stop, reset that state, so that the
-        // command gets another SIGTERM before any later SIGKILL.
-        let is_safe = now < self.grant.stop_at() && self.kill_at.is_none();
-        if self.stop_requested_at.take_if(|at| is_safe && now >= *at + grace).is_some() {
-            self.terminated.clear();
-        }
         if self.is_revoked {
             self.stop(Cause::Lost(self.failure()), now);
         }
@@ -325,29 +343,16 @@ impl Supervision {
         has_expired
     }
 
-    /// Returns whether a job has exited with status 0 after being told to stop for an expiring
-    /// lock, while the lock may still be renewed.
-    ///
-    /// If the lock is renewed, the job counts as finished. If not, it counts as interrupted, since
-    /// it has probably just saved its state in response to the SIGTERM.
-    fn awaits_renewal(&self) -> bool {
-        self.succeeded_after_stop_request() && !self.has_expired() && now() >= self.grant.stop_at()
-    }
-
-    fn succeeded_after_stop_request(&self) -> bool {
-        self.config.job.is_some()
-            && matches!(
-                self.exit,
-                Some(Exit { status: 0, cause: Some(Cause::Expiring(_)), was_signalled: false })
-            )
-    }
-
     fn ending(&self) -> Ending {
         let Some(Exit { status, cause, was_signalled }) = &self.exit else {
             return Ending::Lost { status: None, reason: self.failure() };
         };
         match cause {
-            _ if self.succeeded_after_stop_request() && !self.has_expired() => Ending::Exited(0),
+            Some(Cause::Expiring(reason))
+                if !self.has_expired() && self.killing_since.is_none() =>
+            {
+                Ending::Stopped { status: *status, reason: reason.clone() }
+            }
             Some(Cause::Expiring(reason) | Cause::Lost(reason)) => {
                 Ending::Lost { status: Some(*status), reason: reason.clone() }
             }
@@ -386,6 +391,24 @@ impl Supervision {
                 format_duration(*grace),
             ));
         }
+    }
+
+    /// Warns once if the grace period leaves too little of the TTL for a failover.
+    fn report_margin(&mut self, warnings: &Warnings) {
+        if !self.grant.grace_leaves_no_margin(&self.config)
+            || core::mem::replace(&mut self.has_reported_margin, true)
+        {
+            return;
+        }
+        let Grant { ttl, grace, max_outage, .. } = self.grant;
+        let remedy = if ttl >= MAX_TTL { "shorten --grace" } else { "raise or omit --ttl" };
+        warnings.print(format!(
+            "with a TTL of {} and a grace period of {}, {} tolerates an outage of only {}, so a leader failure may stop the command; {remedy}",
+            format_duration(ttl),
+            format_duration(grace),
+            self.config.name,
+            format_duration(max_outage),
+        ));
     }
 }
 

@@ -8,7 +8,7 @@ use crate::support::wait_for;
 
 impl Machine {
     /// Returns the outcome and exit status of a job's latest run, once it has ended.
-    fn outcome(&self, job: &str) -> (String, Option<u64>) {
+    pub(super) fn outcome(&self, job: &str) -> (String, Option<u64>) {
         wait_for("the end of a run", || {
             let body = self.cluster.request(0, "GET", &format!("/jobs/{job}"))?.body;
             let jobs: serde_json::Value = serde_json::from_str(&body).ok()?;
@@ -97,25 +97,6 @@ fn job_that_cannot_start_is_left_to_another_machine() {
     assert!(status == 127 && log.contains("interpreter is missing"), "{status} {log}");
     assert_eq!(machine.outcome("nightly"), ("not_started".to_owned(), Some(127)));
     assert_eq!(machine.run("$P once nightly -- echo ran").1, "ran\n");
-}
-
-#[test]
-fn success_after_a_warning_counts_only_if_the_lock_is_renewed() {
-    let mut machine = Machine::new();
-    let job = format!("trap \"touch warned; exit 0\" TERM; {IDLE}");
-    let once = machine.hold("once --ttl 30 --grace 26 saved", &job);
-    machine.cluster.signal(0, Signal::STOP);
-    machine.wait_for_file("warned");
-    machine.cluster.signal(0, Signal::CONT);
-    assert_eq!(finish(once), (0, String::new(), String::new()));
-    assert_eq!(machine.outcome("saved"), ("finished".to_owned(), Some(0)));
-
-    machine.remove(&["up"]);
-    let once = machine.hold("once --ttl 2 lapsed", &job);
-    machine.cluster.signal(0, Signal::STOP);
-    assert_eq!(finish(once).0, 75);
-    machine.cluster.signal(0, Signal::CONT);
-    assert_ne!(machine.outcome("lapsed").0, "finished");
 }
 
 /// Simulates a suspended machine, where the job can exit before the watchdog reacts. Its lock has

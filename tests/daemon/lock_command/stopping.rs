@@ -113,6 +113,54 @@ fn lost_lock_gives_the_grace_period_then_kills() {
     assert!(status == 75 && log.contains("the lock x was lost"), "{status} {log}");
 }
 
+/// Suspends the node until the command has created the file `warned`.
+fn provoke_expiry_warning(machine: &mut Machine) {
+    machine.cluster.signal(0, Signal::STOP);
+    machine.wait_for_file("warned");
+    machine.cluster.signal(0, Signal::CONT);
+}
+
+#[test]
+fn job_that_succeeds_on_the_expiry_warning_is_interrupted() {
+    let mut machine = Machine::new();
+    // The job exits only once its lock has been renewed again.
+    let job = format!("trap \"touch warned\" TERM; trap \"exit 0\" USR1; {IDLE}");
+    let once = machine.hold("once --ttl 60 --grace 56 saved", &job);
+    provoke_expiry_warning(&mut machine);
+    assert_eq!(machine.run("$P lock other -- sleep 2").0, 0);
+    kill(machine.command_pid(), Signal::USR1);
+    let (status, _, log) = finish(once);
+    assert!(status == 75 && log.contains("was about to expire"), "{status} {log}");
+    assert!(!log.contains("lost"), "{log}");
+    assert_eq!(machine.outcome("saved"), ("interrupted".to_owned(), Some(0)));
+}
+
+#[test]
+fn command_that_outlives_the_expiry_warning_keeps_its_status() {
+    let mut machine = Machine::new();
+    // The second `sleep` starts with the SIGTERM, and outlasts the grace period.
+    let job = "trap \"touch warned\" TERM; touch up; sleep 600 & wait; sleep 7; exit 3";
+    let once = machine.hold("once --ttl 8 --grace 6 slow", job);
+    provoke_expiry_warning(&mut machine);
+    assert_eq!(finish(once), (3, String::new(), String::new()));
+    assert_eq!(machine.outcome("slow"), ("finished".to_owned(), Some(3)));
+}
+
+#[test]
+fn long_grace_warns_only_if_it_leaves_no_time_for_a_failover() {
+    let machine = Machine::new();
+    let log = |options: &str| {
+        let (status, _, log) = machine.run(&format!("$P lock {options} x -- true"));
+        assert_eq!(status, 0, "{options}: {log}");
+        log
+    };
+    assert!(log("--ttl 20 --grace 15").contains("raise or omit --ttl"));
+    assert!(log("--grace 59m").contains("shorten --grace"));
+    for options in ["", "--ttl 5", "--ttl 8 --grace 5", "--grace 10m", "--ttl 2m --grace 30"] {
+        assert_eq!(log(options), "", "{options}");
+    }
+}
+
 #[test]
 fn suspended_job_is_stopped_before_the_next_holder() {
     let machine = Machine::new();
