@@ -4,22 +4,26 @@
 //! *runner* is the invocation that runs the command.
 //!
 //! 1. The commands of one lock or job never overlap, and their tokens rise.
-//! 2. A holder keeps its lock through a disruption that its TTL covers.
+//! 2. A holder is not told to stop during a disruption that its TTL covers. With the default TTL,
+//!    that includes the loss of any other machine of a settled cluster, however long it lasts.
 //! 3. A client that the test has left alone exits with a documented status.
 //! 4. A `once` reports success only after its occasion has finished. The soak also waits for every
 //!    `once` to exit, so an occasion with a surviving waiter finishes at least once.
 //! 5. A finished occasion starts again only if its runner was lost or partitioned before it could
 //!    report.
 //! 6. With `--no-retry`, an occasion never starts twice.
+//! 7. Without faults, every occasion runs, and no lock or job is left [idle](super::progress).
 
 use core::fmt;
 use core::ops::Range;
 use std::collections::BTreeMap;
 
-use super::history::{Client, Exit, History, Outage, Start};
+use super::history::{Client, Disruption, Exit, History, Outage, Start, overlap};
+use super::progress::Progress;
+use super::workload::is_steady;
 
 /// How long a node may take to reach the leader again after an outage, in seconds.
-const RECOVERY_SECS: f64 = 2.0;
+pub const RECOVERY_SECS: f64 = 2.0;
 
 /// How far the recorded time of an event may be off on a busy machine, in seconds.
 const SKEW_SECS: f64 = 0.3;
@@ -39,8 +43,8 @@ pub fn violations(history: &History) -> Vec<String> {
         }
     }
     for client in history.clients.iter().filter(|client| client.killed.is_none()) {
-        if client.has_lost_lock() && !may_lose_lock(history, client) {
-            violations.push(format!("a holder lost its lock within its TTL:\n  {client:?}"));
+        if client.was_told_to_stop() && !may_lose_lock(history, client) {
+            violations.push(format!("a holder was told to stop within its TTL:\n  {client:?}"));
         }
         if !has_expected_exit(client) {
             violations.push(format!("unexpected exit:\n  {client:?}"));
@@ -49,19 +53,19 @@ pub fn violations(history: &History) -> Vec<String> {
     for clients in history.occasions().values() {
         check_occasion(history, clients, &mut violations);
     }
+    violations.extend(Progress::of(history).violations());
     violations
-}
-
-fn overlap(a: &Range<f64>, b: &Range<f64>) -> bool {
-    a.start <= b.end && b.start <= a.end
 }
 
 fn may_lose_lock(history: &History, client: &Client) -> bool {
     let lifetime = client.invoked..client.exit.as_ref().map_or(f64::INFINITY, |exit| exit.at);
     // A slow round trip or a busy machine alone can exhaust the shortest TTLs.
     let tolerated_outage = client.max_outage_secs - RECOVERY_SECS;
-    let is_fatal = |period: &Range<f64>| {
-        period.end - period.start >= tolerated_outage && overlap(period, &lifetime)
+    let is_fatal = |Disruption { period, sole_failure }: &Disruption| {
+        let is_failover = sole_failure.is_some_and(|machine| machine != client.machine);
+        period.end - period.start >= tolerated_outage
+            && overlap(period, &lifetime)
+            && !(is_failover && client.has_default_ttl)
     };
     tolerated_outage <= 1.0 || history.disruptions.iter().any(is_fatal)
 }
@@ -74,7 +78,7 @@ fn has_expected_exit(client: &Client) -> bool {
         Some(0) => client.occasion.is_some() && client.start.is_none(),
         Some(75) if client.no_retry && mentions("--no-retry") => true,
         Some(75) => {
-            mentions("was lost") || mentions("is moving") || mentions("expired immediately")
+            client.has_lost_lock() || mentions("is moving") || mentions("expired immediately")
         }
         _ => false,
     }
@@ -95,11 +99,26 @@ fn check_occasion(history: &History, clients: &[&Client], violations: &mut Vec<S
     if clients[0].no_retry && clients.iter().filter(|client| client.start.is_some()).count() > 1 {
         report("an occasion started twice despite --no-retry");
     }
+    if is_undisturbed(history, clients) && clients.iter().all(|client| client.finished.is_none()) {
+        report("an occasion did not run although nothing disturbed it");
+    }
     if reruns(clients)
         .any(|(finished_run, rerun_at)| !could_not_report(history, finished_run, rerun_at))
     {
         report("a finished occasion ran again although its runner could report");
     }
+}
+
+/// Returns whether all clients of an occasion have exited, and no fault or expiry has affected them.
+fn is_undisturbed(history: &History, clients: &[&Client]) -> bool {
+    clients.iter().all(|client| {
+        let Some(exit) = &client.exit else { return false };
+        let lifetime = client.invoked - RECOVERY_SECS..exit.at;
+        client.killed.is_none()
+            && !client.has_lost_lock()
+            && !exit.stderr.contains("expired immediately")
+            && !history.disruptions.iter().any(|disruption| overlap(&disruption.period, &lifetime))
+    })
 }
 
 /// Returns each run that finished, paired with the start of each later run.
@@ -174,17 +193,27 @@ impl Coverage {
             let has_failed = |client: &&Client| client.finished.is_none() && client.exit.is_some();
             clients[0].no_retry && clients.iter().all(has_failed)
         });
+        let undisturbed = occasions.values().filter(|clients| is_undisturbed(history, clients));
+        let steady = holders().filter(|client| is_steady(client) && client.finished.is_some());
+        let progress = Progress::of(history);
         let counts = vec![
             ("acquisitions", holders().count(), true),
             ("handovers between machines", handovers.len(), true),
             ("takeovers from a holder that was stopped", takeovers.count(), true),
             ("locks lost", holders().filter(|client| client.has_lost_lock()).count(), true),
             ("holders that finished despite an outage of their node", survivors.count(), true),
+            (
+                "holders with the default TTL that outlasted the leader's machine",
+                steady.count(),
+                true,
+            ),
             ("occasions", occasions.len(), true),
             ("occasions finished", finished, true),
+            ("occasions without faults, all of which ran", undisturbed.count(), true),
             ("occasions finished by a retry", retried, true),
             ("occasions finished twice after their runner was lost or cut off", repeated, false),
             ("occasions abandoned under --no-retry", abandoned, false),
+            ("timed handovers", progress.handover_secs(/* of_jobs */ false).len(), true),
         ];
         Self { faults: history.faults.clone(), counts }
     }
@@ -202,6 +231,42 @@ impl fmt::Display for Coverage {
         writeln!(f, "{:>6} faults: {:?}", self.faults.values().sum::<usize>(), self.faults)?;
         self.counts.iter().try_for_each(|(label, count, _)| writeln!(f, "{count:>6} {label}"))
     }
+}
+
+#[test]
+fn default_ttl_must_outlast_another_machine() {
+    let is_excused = |sole_failure, has_default_ttl, stderr: &str| {
+        let code = Some(if stderr.is_empty() { 0 } else { 75 });
+        let mut history = History::default();
+        history.clients.push(Client {
+            has_default_ttl,
+            max_outage_secs: 12.0,
+            start: Some(Start { at: 1.0, token: 1 }),
+            finished: stderr.is_empty().then_some(30.0),
+            ignored_sigterm: true,
+            exit: Some(Exit { at: 30.0, code, stderr: stderr.to_owned() }),
+            ..Client::default()
+        });
+        history.disruptions.push(Disruption { period: 5.0..25.0, sole_failure });
+        violations(&history).is_empty()
+    };
+    assert!(!is_excused(Some(1), true, "the lock x was lost"));
+    assert!(!is_excused(Some(1), true, ""), "a SIGTERM that the command ignored");
+    assert!(is_excused(Some(1), true, "the lock x is moving"));
+    assert!(is_excused(Some(0), true, "the lock x was lost"), "its own machine");
+    assert!(is_excused(Some(1), false, "the lock x was lost"), "an explicit TTL");
+    assert!(is_excused(None, true, "the lock x was lost"), "several faults");
+}
+
+#[test]
+fn only_a_disruption_excuses_an_occasion_that_never_ran() {
+    let mut history = History::default();
+    let exit = Some(Exit { at: 11.0, code: Some(75), stderr: "--no-retry".to_owned() });
+    let client = Client { occasion: Some(1), no_retry: true, invoked: 10.0, ..Client::default() };
+    history.clients.push(Client { exit, ..client });
+    assert_eq!(violations(&history).len(), 1);
+    history.disruptions.push(Disruption { period: 5.0..10.5, sole_failure: None });
+    assert!(violations(&history).is_empty());
 }
 
 #[test]

@@ -17,6 +17,13 @@ exec 9>>"$RINGRIFT_LOCK.flock"
 flock -n 9 || record overlap
 record start "$RINGRIFT_TOKEN"
 sleep "$seconds" &
-wait $! || exit
+# `sleep` keeps ignoring SIGTERM, while this shell records it.
+[ "$on_term" = ignore ] && trap 'record term; interrupted=1' TERM
+while :; do
+  interrupted=
+  wait $! && break
+  code=$?
+  [ "$interrupted" ] || exit "$code"
+done
 record finish
 exit "$status"

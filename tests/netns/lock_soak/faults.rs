@@ -5,7 +5,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs;
 
 use super::Soak;
-use super::history::{Outage, now};
+use super::history::{Disruption, Outage, now};
 use super::machines::{LEASES, MACHINES, signal_all};
 use super::workload::{lock_names, pick};
 use crate::netns::network::Links;
@@ -67,6 +67,14 @@ const OPERATIONS: [FaultKind; 5] = [
 /// Conditions that still let an operation complete.
 const BACKGROUND_CONDITIONS: [FaultKind; 2] = [FaultKind::FreezeClient, FaultKind::PacketLoss];
 
+/// The ways in which the leader's machine is lost without warning.
+const MACHINE_FAILURES: [FaultKind; 3] =
+    [FaultKind::PowerCut, FaultKind::FreezeNode, FaultKind::Isolate];
+
+/// How long the leader's machine stays lost. Holders are told to stop within this time unless
+/// another leader renews their locks.
+const MACHINE_FAILURE_DURATION: Duration = Duration::from_secs(18);
+
 /// The upper limits for the duration of a condition. The longest exceeds the default TTL.
 const MAX_DURATIONS_SECS: [u64; 6] = [2, 4, 6, 8, 10, 20];
 
@@ -120,8 +128,37 @@ impl Soak {
             }
             self.repair(round);
             self.leader();
-            self.history.disruptions.push(started..now());
+            self.history
+                .disruptions
+                .push(Disruption { period: started..now(), sole_failure: None });
         }
+    }
+
+    /// Fails the leader's machine while every other machine holds a lock with the default TTL. The
+    /// cluster must have settled.
+    pub(super) fn fail_leader(&mut self) {
+        let leader = self.leader();
+        let Self { workload, machines, history, .. } = self;
+        let hold = MACHINE_FAILURE_DURATION + Duration::from_secs(2);
+        let holders: Vec<usize> = (0..MACHINES)
+            .filter(|&machine| machine != leader)
+            .map(|machine| workload.hold_steady_lock(machines, history, machine, hold))
+            .collect();
+        self.run_until("the steady locks to be acquired", |soak| {
+            holders.iter().all(|&id| soak.history.clients[id].start.is_some()).then_some(())
+        });
+        let mut round = Round { leader, ..Round::default() };
+        let started = now();
+        let kind = pick(&mut self.rng, &MACHINE_FAILURES);
+        self.inject_on(leader, kind, &mut round);
+        self.run_for(MACHINE_FAILURE_DURATION);
+        self.repair(round);
+        self.leader();
+        let disruption = Disruption { period: started..now(), sole_failure: Some(leader) };
+        self.history.disruptions.push(disruption);
+        self.run_until("the steady locks to be released", |soak| {
+            holders.iter().all(|&id| soak.history.clients[id].exit.is_some()).then_some(())
+        });
     }
 
     fn pause(&mut self, shortest: Duration, longest: Duration) {
@@ -131,6 +168,10 @@ impl Soak {
 
     fn inject(&mut self, kind: FaultKind, round: &mut Round) {
         let machine = self.pick_machine(round);
+        self.inject_on(machine, kind, round);
+    }
+
+    fn inject_on(&mut self, machine: usize, kind: FaultKind, round: &mut Round) {
         let leader = round.leader;
         let detail = match kind {
             FaultKind::KillNode => {

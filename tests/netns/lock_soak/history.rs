@@ -17,6 +17,10 @@ pub fn now() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
+pub fn overlap(a: &Range<f64>, b: &Range<f64>) -> bool {
+    a.start <= b.end && b.start <= a.end
+}
+
 /// One invocation of `lock` or `once`.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
@@ -26,6 +30,9 @@ pub struct Client {
     /// share.
     pub occasion: Option<usize>,
     pub no_retry: bool,
+    pub has_default_ttl: bool,
+    /// An upper bound on the TTL that the client is granted, in seconds.
+    pub ttl_secs: f64,
     /// The longest outage that the client must survive, in seconds.
     pub max_outage_secs: f64,
     /// When the test started the client.
@@ -33,6 +40,8 @@ pub struct Client {
     pub start: Option<Start>,
     /// When the client's command reached its last line.
     pub finished: Option<f64>,
+    /// Whether the command received a SIGTERM that it ignored.
+    pub ignored_sigterm: bool,
     /// Whether the command found the previous holder's command still running.
     pub overlapped: bool,
     /// When the test first killed or terminated the client or its watchdog.
@@ -62,8 +71,30 @@ impl Client {
         self.start.is_some() && self.finished.is_none() && self.exit.is_none()
     }
 
+    /// Returns the period in which the client waited for its lock.
+    pub fn wait(&self) -> Range<f64> {
+        let exit = self.exit.as_ref().map(|exit| exit.at);
+        let ends = [self.start.map(|start| start.at), self.killed, exit];
+        self.invoked..ends.into_iter().flatten().fold(f64::INFINITY, f64::min)
+    }
+
+    /// Returns the period in which the client's command ran.
+    pub fn run(&self) -> Option<Range<f64>> {
+        let exit = self.exit.as_ref().map(|exit| exit.at);
+        Some(self.start?.at..self.finished.or(exit).unwrap_or(f64::INFINITY))
+    }
+
+    /// Returns whether the command was sent SIGTERM because its lock was not renewed in time, even
+    /// if it then finished.
+    pub fn was_told_to_stop(&self) -> bool {
+        let was_not_moved = |exit: &Exit| !exit.stderr.contains("is moving");
+        self.has_lost_lock() || (self.ignored_sigterm && self.exit.iter().any(was_not_moved))
+    }
+
+    /// Returns whether the command was stopped because its lock was not renewed in time.
     pub fn has_lost_lock(&self) -> bool {
-        self.exit.as_ref().is_some_and(|exit| exit.stderr.contains("was lost"))
+        let mentions = |text| self.exit.as_ref().is_some_and(|exit| exit.stderr.contains(text));
+        mentions("was lost") || mentions("was about to expire")
     }
 }
 
@@ -74,6 +105,14 @@ pub struct Outage {
     pub period: Range<f64>,
 }
 
+/// The time from a fault until all machines agreed on a leader again.
+#[derive(Clone, Debug)]
+pub struct Disruption {
+    pub period: Range<f64>,
+    /// The machine that failed, if that was the only fault in a settled cluster.
+    pub sole_failure: Option<usize>,
+}
+
 #[derive(Default)]
 pub struct History {
     /// A client's index is its ID in the journal.
@@ -81,8 +120,9 @@ pub struct History {
     /// Client IDs, in the order in which their commands started.
     pub starts: Vec<usize>,
     pub outages: Vec<Outage>,
-    /// The periods from a fault until all machines agreed on a leader again.
-    pub disruptions: Vec<Range<f64>>,
+    pub disruptions: Vec<Disruption>,
+    /// The periods without faults in which progress is checked.
+    pub calm_periods: Vec<Range<f64>>,
     /// The number of injected faults of each kind.
     pub faults: BTreeMap<String, usize>,
     journal: Option<Journal>,
@@ -132,6 +172,7 @@ impl History {
                             Some(Start { at, token: token.parse().expect("parse the token") });
                         self.starts.push(id);
                     }
+                    ["term"] => client.ignored_sigterm = true,
                     ["finish"] => client.finished = Some(at),
                     _ => panic!("malformed journal line: {line}"),
                 }

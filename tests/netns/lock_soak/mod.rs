@@ -5,9 +5,10 @@
 //! ```
 //!
 //! The run consists of cycles. Each injects every kind of fault once, in random order and often two
-//! at a time, and then waits for all work to make progress and [checks] the history. A cycle takes
-//! about three minutes, and new ones start until `SOAK_SECONDS` have passed. The seed fixes the
-//! random choices, but not the timing of the processes.
+//! at a time. It then runs without faults, to time the [progress] of the work, fails the leader's
+//! machine once the cluster has settled, and [checks] the history. A cycle takes about four
+//! minutes, and new ones start until `SOAK_SECONDS` have passed. The seed fixes the random choices,
+//! but not the timing of the processes.
 //!
 //! `SOAK_PROGRAM` names another binary to test. A failed run leaves its journal and the nodes' logs
 //! in `target/tmp`.
@@ -16,6 +17,7 @@ mod checks;
 mod faults;
 mod history;
 mod machines;
+mod progress;
 mod workload;
 
 use core::time::Duration;
@@ -27,6 +29,7 @@ use std::{fs, thread};
 use self::checks::Coverage;
 use self::history::{History, now};
 use self::machines::Machines;
+use self::progress::Progress;
 use self::workload::Workload;
 use super::soak::{seconds, seed};
 use crate::support::harness::needs;
@@ -35,6 +38,10 @@ use crate::support::poll_until;
 /// The limit for anything that must happen on a healthy cluster. It allows for two expiries of the
 /// longest TTL.
 const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// How long each cycle runs without faults, at least. Abandoned grants expire within this time, and
+/// restarted voters stop abstaining.
+const CALM_DURATION: Duration = Duration::from_secs(35);
 
 struct Soak {
     rng: Rng,
@@ -85,12 +92,16 @@ impl Soak {
         self.run_until("a leader", |soak| soak.machines.agreed_leader())
     }
 
-    /// Waits until every lock has had a new holder and every `once` that is running now has exited.
+    /// Runs without faults for [`CALM_DURATION`], and until every lock has had a new holder and
+    /// every `once` that is running now has exited.
     fn await_progress(&mut self) {
         let since = now();
         self.history.note("waiting for progress");
+        self.history.calm_periods.push(since..since);
         self.run_until("progress without faults", |soak| {
-            soak.history.has_progressed(since, workload::lock_names()).then_some(())
+            soak.history.calm_periods.last_mut()?.end = now();
+            let is_over = now() >= since + CALM_DURATION.as_secs_f64();
+            (is_over && soak.history.has_progressed(since, workload::lock_names())).then_some(())
         });
     }
 
@@ -137,6 +148,7 @@ fn locks_and_jobs_survive_random_faults() {
     for cycle in 1.. {
         soak.inject_every_fault();
         soak.await_progress();
+        soak.fail_leader();
         soak.check();
         // By chance, a single cycle may interrupt no job.
         let is_covered = Coverage::of(&soak.history).missing().is_none();
@@ -145,7 +157,7 @@ fn locks_and_jobs_survive_random_faults() {
         }
     }
     let leaderships = watch.check(/* no_early_release */ false).len();
-    let coverage = Coverage::of(&soak.history);
-    println!("{:.0?}, {leaderships} leaderships\n{coverage}", started_at.elapsed());
+    let (coverage, progress) = (Coverage::of(&soak.history), Progress::of(&soak.history));
+    println!("{:.0?}, {leaderships} leaderships\n{coverage}{progress}", started_at.elapsed());
     assert_eq!(coverage.missing(), None, "the soak exercised too little");
 }

@@ -45,7 +45,19 @@ const ONCE_WINDOW: &str = "4s";
 /// recorded history.
 const MAX_BACKLOG: usize = 3;
 
+/// The default TTL with the shortest and with the longest lease and round trip of the soak.
 const DEFAULT_TTL_SECS: u32 = 15;
+const LONGEST_DEFAULT_TTL_SECS: u32 = 35;
+
+/// One uncontended lock per machine, which is held while the leader's machine fails.
+const STEADY_LOCKS: [&str; MACHINES] = ["steady0", "steady1", "steady2", "steady3", "steady4"];
+
+/// The grace period of every other steady lock.
+const LONG_GRACE: &str = "--grace=10m";
+
+pub fn is_steady(client: &Client) -> bool {
+    STEADY_LOCKS.contains(&client.name)
+}
 
 pub fn lock_names() -> impl Iterator<Item = &'static str> {
     LOCKS.iter().map(|lock| lock.name)
@@ -81,7 +93,8 @@ impl Workload {
             let mut clients = self.running.keys().map(|&id| &history.clients[id]);
             if !clients.any(|client| (client.name, client.machine) == (lock.name, machine)) {
                 let client = Client { name: lock.name, machine, ..Client::default() };
-                self.spawn(machines, history, client, lock.ttls, lock.longest_hold);
+                let hold = self.rng.duration_below(lock.longest_hold);
+                self.spawn(machines, history, client, lock.ttls, hold);
             }
         }
 
@@ -101,9 +114,24 @@ impl Workload {
             self.rng.shuffle(&mut order);
             for machine in order {
                 let client = Client { name, machine, occasion, no_retry, ..Client::default() };
-                self.spawn(machines, history, client, &JOB_TTLS, LONGEST_JOB);
+                let hold = self.rng.duration_below(LONGEST_JOB);
+                self.spawn(machines, history, client, &JOB_TTLS, hold);
             }
         }
+    }
+
+    /// Starts a client that holds the steady lock of `machine` with the default TTL, and returns its
+    /// ID.
+    pub fn hold_steady_lock(
+        &mut self,
+        machines: &Machines,
+        history: &mut History,
+        machine: usize,
+        hold: Duration,
+    ) -> usize {
+        let client = Client { name: STEADY_LOCKS[machine], machine, ..Client::default() };
+        self.spawn(machines, history, client, &[None], hold);
+        history.clients.len() - 1
     }
 
     fn spawn(
@@ -112,7 +140,7 @@ impl Workload {
         history: &mut History,
         client: Client,
         ttls: &[Option<u32>],
-        max_duration: Duration,
+        hold: Duration,
     ) {
         let id = history.clients.len();
         let ttl = pick(&mut self.rng, ttls);
@@ -123,12 +151,13 @@ impl Workload {
                 .args(client.no_retry.then_some("--no-retry"));
             pick(&mut self.rng, &["die", "checkpoint"])
         } else {
-            command.arg("lock");
+            let has_long_grace = is_steady(&client) && client.machine % 2 == 1;
+            command.arg("lock").args(has_long_grace.then_some(LONG_GRACE));
             pick(&mut self.rng, &["die", "ignore"])
         };
         command.args(ttl.map(|ttl| format!("--ttl={ttl}s")));
         command.args(["--url", "http://127.0.0.1:8770", client.name, "--", "sh", "command.sh"]);
-        let seconds = format!("{:.2}", self.rng.duration_below(max_duration).as_secs_f64());
+        let seconds = format!("{:.2}", hold.as_secs_f64());
         let status = pick(&mut self.rng, &["0", "0", "3"]);
         command.args([&id.to_string(), &client.machine.to_string(), &seconds, status, on_term]);
         command.process_group(0);
@@ -137,11 +166,19 @@ impl Workload {
         history.note(format_args!(
             "invoke {id} {name} on {machine}: occasion {occasion:?}, TTL {ttl:?}, {seconds} s, {on_term} on SIGTERM"
         ));
+        let has_default_ttl = ttl.is_none();
+        let ttl_secs = f64::from(ttl.unwrap_or(LONGEST_DEFAULT_TTL_SECS));
         // The documented outage that a holder survives: the TTL minus the grace period and one
         // renewal interval.
         let ttl = f64::from(ttl.unwrap_or(DEFAULT_TTL_SECS));
         let max_outage_secs = ttl - (ttl / 4.0).min(2.0) - (ttl / 20.0).min(1.0);
-        history.clients.push(Client { invoked: now(), max_outage_secs, ..client });
+        history.clients.push(Client {
+            invoked: now(),
+            has_default_ttl,
+            ttl_secs,
+            max_outage_secs,
+            ..client
+        });
         self.running.insert(id, Process::start(command, machines.dir(), &format!("client-{id}")));
     }
 
