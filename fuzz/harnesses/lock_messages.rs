@@ -2,10 +2,10 @@
 //! values.
 
 use ringrift_wire::{
-    Batch, Change, Entry, Grant, Invocation, JobKey, LegacyLockOp, LockClaim, LockName, LockOp,
-    LockReply, LockRequest, LockResponse, LockResult, LockState, Message, Outcome, Payload,
-    Position, ReplicaHealth, ReplicaStatus, Report, Run, TableFlags, TableSync, TableVersion,
-    Transfer, Ttl, UserName,
+    Batch, Caller, Change, Entry, Grant, Invocation, JobKey, JobRequest, LOCK_REVISION,
+    LegacyLockOp, LockClaim, LockName, LockOp, LockReply, LockRequest, LockResponse, LockResult,
+    LockState, Message, Outcome, Payload, Position, ReplicaHealth, ReplicaStatus, Report, Run,
+    TableFlags, TableSync, TableVersion, Transfer, Ttl, UserName,
 };
 
 use super::bytes::Bytes;
@@ -15,8 +15,8 @@ use super::messages::Forger;
 /// store ID.
 pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
     let (lock, id, attempt) = (lock(bytes), edge_u64(bytes), edge_u64(bytes));
-    match bytes.below(12) {
-        0..=3 => {
+    match bytes.below(13) {
+        kind @ 0..=3 => {
             let request = LockRequest {
                 term,
                 id,
@@ -25,7 +25,10 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
                 attempt,
                 op: op(bytes, term),
             };
-            Message::LockRequest(Box::new(request))
+            match kind {
+                3 => Message::JobRequest(Box::new(JobRequest { caller: caller(bytes), request })),
+                _ => Message::LockRequest(Box::new(request)),
+            }
         }
         4 => {
             let legacy_op = match bytes.below(4) {
@@ -49,9 +52,11 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
         5 if bytes.bool() => {
             Message::LockReply(LockReply { term, request_id: id, state: LockState::Free })
         }
-        5 => Message::LockResponse(LockResponse { term, id, result: LockResult::Queued }),
+        5 => Message::LockResponse(LockResponse { term, id, result: result(bytes) }),
         6 => Message::TableSync(TableSync::Query { term }),
         7 => Message::TableSync(TableSync::Fetch { term, position: position(bytes, term) }),
+        12 if bytes.bool() => Message::TableSync(TableSync::Hello),
+        12 => Message::TableSync(TableSync::Revision(bytes.byte())),
         8 => {
             let healths = [
                 ReplicaHealth::Intact,
@@ -97,7 +102,9 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
 /// Returns what a voter with an empty, intact table replies to `message`, if anything.
 pub(crate) fn reply(message: &Message, store: u64) -> Option<Message> {
     let sync = match *message {
-        Message::LockClaim(LockClaim { op: LegacyLockOp::Settle, .. }) => TableSync::Hello,
+        Message::LockClaim(LockClaim { op: LegacyLockOp::Settle, .. }) => {
+            TableSync::Revision(LOCK_REVISION)
+        }
         Message::TableSync(TableSync::Query { term }) => {
             let (position, durable, health) = Default::default();
             TableSync::Status(ReplicaStatus { term, store, position, durable, health })
@@ -144,9 +151,28 @@ fn position(bytes: &mut Bytes<'_>, term: u64) -> Position {
     }
 }
 
+fn user(bytes: &mut Bytes<'_>) -> UserName {
+    let login = "alice".parse().unwrap();
+    let users = [UserName::ROOT, UserName::ANONYMOUS, UserName::from_uid(1), login];
+    bytes.pick(&users).unwrap_or(UserName::ROOT)
+}
+
+fn caller(bytes: &mut Bytes<'_>) -> Caller {
+    Caller { user: user(bytes), uid: bytes.bool().then(|| edge_u32(bytes)) }
+}
+
+fn result(bytes: &mut Bytes<'_>) -> LockResult {
+    match bytes.below(4) {
+        0 => LockResult::Queued,
+        1 => LockResult::Broken,
+        2 => LockResult::HolderAlive { by: Forger::name(bytes) },
+        _ => LockResult::RecentlyRenewed { by: Forger::name(bytes), ago_ms: edge_u32(bytes) },
+    }
+}
+
 fn invocation(bytes: &mut Bytes<'_>) -> Invocation {
     Invocation {
-        user: UserName::ROOT,
+        user: user(bytes),
         due_ms: edge_u64(bytes),
         within_ms: edge_u32(bytes),
         force: bytes.bool(),
@@ -170,7 +196,7 @@ fn report(bytes: &mut Bytes<'_>) -> Report {
 }
 
 fn op(bytes: &mut Bytes<'_>, term: u64) -> LockOp {
-    match bytes.below(10) {
+    match bytes.below(12) {
         0..=2 => LockOp::Acquire {
             ttl: ttl(bytes),
             rank: bytes.byte(),
@@ -189,6 +215,8 @@ fn op(bytes: &mut Bytes<'_>, term: u64) -> LockOp {
         6 => LockOp::Withdraw,
         7 => LockOp::Move { to: Forger::name(bytes) },
         8 => LockOp::Watch { token: token(bytes, term), wait_ms: edge_u32(bytes) },
+        9 => LockOp::Break { token: token(bytes, term) },
+        10 => LockOp::ForgetJob { user: bytes.bool().then(|| user(bytes)) },
         _ => LockOp::EndQuarantine,
     }
 }
@@ -196,7 +224,7 @@ fn op(bytes: &mut Bytes<'_>, term: u64) -> LockOp {
 fn change(bytes: &mut Bytes<'_>, term: u64) -> Change {
     let (lock, node, attempt, token) =
         (lock(bytes), Forger::name(bytes), edge_u64(bytes), token(bytes, term));
-    let job = JobKey { lock, user: UserName::ROOT };
+    let job = JobKey { lock, user: user(bytes) };
     match bytes.below(6) {
         0 => Change::Flags(TableFlags {
             settling: bytes.bool(),
