@@ -1,5 +1,5 @@
 //! A bounded model of the lock table's replication, over the production [`Replica`] and
-//! [`Replication`].
+//! [`Replication`], the [`RescueFetch`], and the [`LockManager`]'s merge of late tables.
 //!
 //! The election is taken as given: there is one leader at a time, elected by a majority of the
 //! current voters, or of the previous ones while a change is unconfirmed. The leader records
@@ -12,7 +12,9 @@
 
 use core::time::Duration;
 use ringrift_proto::locks::compat::{Capability, Releases};
-use ringrift_proto::locks::{Quorum, Replica, Replication, StoredTable};
+use ringrift_proto::locks::{
+    LeaderContext, LockManager, Quorum, Replica, Replication, RescueFetch, StoredTable,
+};
 use ringrift_proto::time::Instant;
 use ringrift_wire::{
     Change, Grant, LockName, Position, ReplicaHealth, TableFlags, TableSync, TableVersion, Ttl,
@@ -30,6 +32,7 @@ use Step::{
 const LOST_GRANT: Violation = "a leader may grant a lock that is held";
 const NEEDLESS_WAIT: Violation =
     "a leader starts a grace period or quarantine although nothing was lost";
+const OUTDATED_RESCUE: Violation = "a rescue discards a survivor's newer table";
 const DIVERGED: Violation = "two replicas with one version differ";
 
 const STORE: u64 = 1;
@@ -62,6 +65,12 @@ enum Mutation {
     RemembersRelease,
     /// The table of a node that rescues the cluster counts as intact.
     RescuedTableIsIntact,
+    /// The rescuer fetches nothing from the survivors.
+    RescueKeepsOwnTable,
+    /// A late voter counts as intact although it has lost its table.
+    LateTableIsIntact,
+    /// A late voter counts without its newer table having been fetched.
+    SkipsLateFetch,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +101,8 @@ enum Step {
     Withdraw,
     Upgrade(u8),
     Rollback(u8),
-    Rescue(u8),
+    /// The node rescues the cluster. Of the other voters, those in the bit mask have survived.
+    Rescue(u8, u8),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -254,6 +264,21 @@ impl Cluster {
         let releases = node.releases.clone();
         let quorum = Quorum { me: id(leader.node), voters: &voters, releases: &releases };
         let was_recovered = leader.replication.is_recovered();
+        if let Some(missed) = leader.replication.take_missed() {
+            // The model appends grants without a manager, so it has none to keep.
+            let context = LeaderContext {
+                now: state.now,
+                unix_ms: 0,
+                term: state.term,
+                lease_end: state.now + WAIT,
+                lease: WAIT,
+                round_trip: Duration::ZERO,
+                commit_index: leader.replication.committed(quorum, &node.replica),
+                legacy_voter: releases.any_without_table(),
+            };
+            let mut manager = LockManager::new(state.now, state.term, 0, &node.replica);
+            manager.merge(context, &mut node.replica, &missed);
+        }
         let mut outbox: BTreeMap<u8, Vec<TableSync>> = BTreeMap::new();
         for (to, message) in
             leader.replication.poll(state.now, state.term, quorum, &mut node.replica)
@@ -318,6 +343,13 @@ impl Cluster {
                     status.term = term;
                 }
                 if self.is(Mutation::SkipsFetch) && !leader.replication.is_recovered() {
+                    status.position = Position::default();
+                }
+                let is_late = leader.replication.is_recovered() && status.durable.term < term;
+                if is_late && self.is(Mutation::LateTableIsIntact) {
+                    status.health = ReplicaHealth::Intact;
+                }
+                if is_late && self.is(Mutation::SkipsLateFetch) {
                     status.position = Position::default();
                 }
                 leader.replication.on_status(id(from), nonce, status);
@@ -431,6 +463,39 @@ impl Cluster {
         self.drive(state)
     }
 
+    /// Fetches the newest table of the survivors into the rescuer's replica, as `LockService` does.
+    fn fetch_for_rescue(
+        &self,
+        state: &mut State,
+        rescuer: u8,
+        survivors: u8,
+    ) -> Result<(), Violation> {
+        state.leader = None;
+        let sources = members(survivors).filter(|_| !self.is(Mutation::RescueKeepsOwnTable));
+        let mut now = state.now;
+        let mut fetch = RescueFetch::new(now, &sources.map(id).collect::<Vec<_>>());
+        while !fetch.is_finished(now, &state.node(rescuer).replica) {
+            for (to, message) in fetch.poll(now, &state.node(rescuer).replica) {
+                let (to, nonce) = (to.as_bytes()[0] - b'a', state.node(rescuer).nonce);
+                for reply in self.deliver(state, &Packet { from: rescuer, to, nonce, message })? {
+                    match reply.message {
+                        TableSync::Status(status) => fetch.on_status(id(to), status),
+                        TableSync::Transfer(transfer) => {
+                            fetch.on_transfer(now, &transfer, &mut state.node(rescuer).replica);
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            now = now + Duration::from_millis(100);
+        }
+        let version = |node: u8| state.nodes[usize::from(node)].replica.version();
+        match members(survivors).all(|survivor| version(survivor) <= version(rescuer)) {
+            true => Ok(()),
+            false => Err(OUTDATED_RESCUE),
+        }
+    }
+
     fn append(state: &mut State) {
         let leader = state.leader.as_mut().expect("there should be a leader");
         let node = &mut state.nodes[usize::from(leader.node)];
@@ -533,6 +598,15 @@ impl System for Cluster {
             self.leader_steps(state, leader, &mut steps);
         }
         steps.extend((!state.delayed.is_empty()).then_some(Step::Deliver));
+        for rescuer in (0..self.nodes).filter(|_| self.rescues) {
+            let is_minority = |survivors: &u8| {
+                let voters = (survivors | 1 << rescuer) & state.voters;
+                survivors & !(state.voters & !(1 << rescuer)) == 0
+                    && voters.count_ones() <= state.voters.count_ones() / 2
+            };
+            let survivors = (0..=state.voters).filter(is_minority);
+            steps.extend(survivors.map(|survivors| Rescue(rescuer, survivors)));
+        }
         for (index, node) in
             (0..).zip(&state.nodes).filter(|(index, _)| state.voters & 1 << index != 0)
         {
@@ -543,7 +617,6 @@ impl System for Cluster {
             steps.extend(self.crashes.then_some(Crash(index)));
             steps.extend(node.writing.as_ref().map(|_| Step::FailWrite(index)));
             steps.extend(self.table_losses.then_some(LoseTable(index)));
-            steps.extend(self.rescues.then_some(Rescue(index)));
             // The rollback procedure waits for long grants to end.
             steps.extend((self.upgrades && !state.has_long_grants).then_some(Rollback(index)));
         }
@@ -597,7 +670,8 @@ impl System for Cluster {
                 state.restart(node);
                 state.may_be_incomplete = true;
             }
-            Rescue(node) => {
+            Rescue(node, survivors) => {
+                self.fetch_for_rescue(state, node, survivors)?;
                 if !self.is(Mutation::RescuedTableIsIntact) {
                     let now = state.now + WAIT;
                     state.node(node).replica.set_health(ReplicaHealth::Rescued);
@@ -722,6 +796,62 @@ fn rescue_quarantines() {
     check("rescue", &cluster, &[A_LEADS, &[Append]], 3, &[Mutation::RescuedTableIsIntact]);
 }
 
+/// The standby `d` has never had the table, and `b` may have a grant that only `a` shares.
+#[test]
+fn rescue_fetches_the_newest_table() {
+    let system = &Cluster { rescues: true, crashes: true, ..Cluster::new(4, ABC) };
+    let prefix = &[A_LEADS, &[Append, Exchange(B), Elect(B, BC)]].concat();
+    Search { name: "rescue by a standby", system, prefix }.assert_safe(3);
+    let system = &Cluster { mutation: Some(Mutation::RescueKeepsOwnTable), ..system.clone() };
+    Search { name: "rescue without a fetch", system, prefix }.assert_finds(OUTDATED_RESCUE, 1);
+}
+
+/// Only `a` still has the grant when `c` is elected without it, and begins a quarantine.
+const QUARANTINE: &[Step] = &[Append, Exchange(B), LoseTable(B), Elect(C, BC), Exchange(B), Wait];
+
+#[test]
+fn late_table_is_merged() {
+    let cluster =
+        Cluster { table_losses: true, crashes: true, delays: true, ..Cluster::new(3, ABC) };
+    let mutations = [Mutation::LateTableIsIntact, Mutation::SkipsLateFetch];
+    check("late table", &cluster, &[A_LEADS, QUARANTINE], 4, &mutations);
+}
+
+#[test]
+fn late_table_ends_the_quarantine() {
+    let cluster = Cluster { table_losses: true, ..Cluster::new(3, ABC) };
+    let table_after = |steps: &[Step]| {
+        let mut state = cluster.initial();
+        for &step in [A_LEADS, QUARANTINE, steps].concat().iter() {
+            cluster.apply(&mut state, step).expect("the script should be safe");
+        }
+        let leader = state.leader.as_ref().expect("there should be a leader").node;
+        let table = state.node(leader).replica.table();
+        (table.flags().quarantined, table.grants().len())
+    };
+    assert_eq!(table_after(&[]), (true, 0));
+    assert_eq!(table_after(&[Exchange(A)]), (false, 1));
+    assert_eq!(table_after(&[LoseTable(A), Exchange(A)]), (true, 0));
+    let inherited = [Exchange(B), Elect(B, AB), Exchange(A), Exchange(C)];
+    assert_eq!(table_after(&inherited), (true, 0));
+}
+
+/// The late voter `a` may be replaced by `d`, whose empty table proves nothing.
+#[test]
+fn voters_change_during_a_quarantine() {
+    let cluster = Cluster { table_losses: true, voter_changes: true, ..Cluster::new(4, ABC) };
+    check("late table, new voter", &cluster, &[A_LEADS, QUARANTINE, &[Exchange(B)]], 4, &[]);
+}
+
+/// Of five voters, only `a` still has the grant, and `c` needs two more intact tables.
+#[test]
+fn several_late_tables() {
+    let cluster = Cluster { table_losses: true, ..Cluster::new(5, 0b11111) };
+    let granted = [Elect(A, ABC), Exchange(B), Exchange(C), Append, Exchange(B), Exchange(C)];
+    let lost = [LoseTable(B), LoseTable(C), Elect(C, 0b01110), Exchange(B), Exchange(3), Wait];
+    check("five voters", &cluster, &[&granted, &lost], 3, &[Mutation::SkipsLateFetch]);
+}
+
 #[test]
 fn mixed_cluster_waits_for_legacy_grants() {
     let cluster = Cluster { upgrades: true, is_in_use: false, ..Cluster::new(3, ABC) };
@@ -747,8 +877,12 @@ fn random_walks() {
         Cluster { is_in_use: false, ..faults.clone() },
         Cluster { table_losses: true, ..faults.clone() },
         Cluster { upgrades: true, is_in_use: false, ..faults.clone() },
-        Cluster { table_losses: true, voter_changes: false, voters: 0b11111, ..faults },
+        Cluster { table_losses: true, rescues: true, ..faults.clone() },
+        Cluster { table_losses: true, voter_changes: false, voters: 0b11111, ..faults.clone() },
     ] {
         Search { name: "random walks", system, prefix: &[] }.assert_safe_on_walks();
     }
+    let system = &Cluster { table_losses: true, ..faults };
+    let prefix = &[A_LEADS, QUARANTINE].concat();
+    Search { name: "random walks from a quarantine", system, prefix }.assert_safe_on_walks();
 }

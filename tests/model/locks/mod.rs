@@ -10,6 +10,7 @@
 //! Each test checks every history of a few steps after a scripted prefix. Random walks then combine
 //! all features.
 
+mod late_table;
 mod system;
 
 use ringrift_wire::Ttl;
@@ -17,7 +18,7 @@ use ringrift_wire::Ttl;
 use crate::search::{Search, Violation};
 use system::Call::{Acquire, Renew, TryAcquire};
 use system::Step::{Call, DelayGrant, Elect, ElectLegacy, Expire, Tick, ToggleReplication};
-use system::{Client, Locks, Step};
+use system::{Client, Locks, OlderTable, Step};
 
 const OVERLAP: Violation = "two clients hold the lock";
 const TOKEN_ORDER: Violation = "a holder's token is not above all earlier ones";
@@ -62,6 +63,10 @@ pub enum Mutation {
     SkipsQuarantine,
     /// A 0.2.0 voter is elected although a grant outlasts what that version waits for.
     ElectsLegacyOverLongGrant,
+    /// The quarantine ends without the late voter's changes.
+    MergesNothing,
+    /// `locks break` frees the lock, whoever holds it by then.
+    BreaksAnyToken,
 }
 
 /// A system, and a scripted prefix of steps after which the search begins.
@@ -239,6 +244,69 @@ fn rescue_loses_a_grant() {
         .check(3, &[(Mutation::SkipsQuarantine, OVERLAP)]);
 }
 
+/// Checks the histories after `prefix`, whose latest commit only a late voter still has.
+fn check_late_merge(
+    name: &'static str,
+    clients: [Client; 2],
+    prefix: &[Step],
+    older: OlderTable,
+    violation: Violation,
+) {
+    Scenario::new(name, clients, prefix)
+        .then(&[Step::LoseTables(older)])
+        .with(|system| system.table_losses = true)
+        .check(4, &[(Mutation::MergesNothing, violation)]);
+}
+
+fn long_lock_clients() -> [Client; 2] {
+    [Client::new(0, &[LONG]), Client::new(1, &[LONG])]
+}
+
+#[test]
+fn late_table_has_a_grant() {
+    let prefix = [Call(0, Acquire)];
+    check_late_merge("late grant", long_lock_clients(), &prefix, OlderTable::Lagging, OVERLAP);
+}
+
+#[test]
+fn late_table_has_a_raised_ttl() {
+    let prefix = [Call(0, Acquire), Call(0, Renew(1)), Call(1, TryAcquire)];
+    Scenario::new("late TTL", lock_clients(), &prefix)
+        .then(&[Step::LoseTables(OlderTable::Lagging), Step::MergeLateTable])
+        .with(|system| system.table_losses = true)
+        .check(3, &[(Mutation::MergesNothing, OVERLAP)]);
+}
+
+#[test]
+fn late_table_has_a_finished_run() {
+    let prefix = [Call(0, Acquire), Call(0, system::Call::ReleaseFinished)];
+    check_late_merge("late run", job_clients(true), &prefix, OlderTable::Lagging, REPEATED_JOB);
+}
+
+/// The first client missed its grant, which expired in favour of the second without a commit. The
+/// next leader still had that grant, and confirmed it to the first client.
+#[test]
+fn late_table_has_a_lower_token() {
+    let uncommitted =
+        [DelayGrant(0), Call(0, Acquire), ToggleReplication, Expire, Call(1, Acquire)];
+    let confirmed = [Elect(0), ToggleReplication, Call(0, Acquire)];
+    let clients = [Client::new(0, &[LONG]), Client::new(1, &[SHORT])];
+    let prefix = [&uncommitted[..], &confirmed].concat();
+    check_late_merge("lower token", clients, &prefix, OlderTable::Diverged, OVERLAP);
+}
+
+/// While the operator confirms, the dead holder's grant expires and the second client gets the lock.
+#[test]
+fn break_frees_only_the_token_shown() {
+    let prefix = [Call(0, Acquire), Step::PowerOff(0), Expire, Call(1, Acquire)];
+    Scenario::new("break", long_lock_clients(), &prefix)
+        .with(|system| {
+            system.operator = true;
+            system.clients.push(Client::new(2, &[SHORT]));
+        })
+        .check(3, &[(Mutation::BreaksAnyToken, OVERLAP)]);
+}
+
 #[test]
 fn random_walks_send_every_message() {
     let mixed = vec![
@@ -252,14 +320,17 @@ fn random_walks_send_every_message() {
     let base = Locks { leases: vec![1, 30], ..Locks::default() };
     let systems = [
         Locks { clients: mixed.clone(), legacy: true, operator: true, ..base.clone() },
-        Locks { clients: mixed, legacy: true, drift: true, ..base.clone() },
+        Locks { clients: mixed.clone(), legacy: true, drift: true, ..base.clone() },
+        Locks { clients: mixed, table_losses: true, ..base.clone() },
+        Locks { clients: all_jobs(true), table_losses: true, ..base.clone() },
         Locks { clients: all_jobs(true), drift: true, ..base.clone() },
         Locks { clients: all_jobs(false), ..base },
     ];
     for system in &systems {
         Search { name: "random walks", system, prefix: &[] }.assert_safe_on_walks();
     }
-    // Eleven operations, five claims of 0.2.0, and the report of a job whose lock has lapsed.
+    // Thirteen operations, five claims of 0.2.0, and the report of a job whose lock has lapsed.
     let coverage = systems[0].coverage.borrow();
-    assert_eq!(coverage.len(), 17, "{coverage:?}");
+    assert_eq!(coverage.len(), 19, "{coverage:?}");
+    assert!(systems[2].coverage.borrow().contains("late table"));
 }

@@ -4,7 +4,8 @@ use core::cell::RefCell;
 use core::time::Duration;
 use ringrift_client::attempt::Attempt;
 use ringrift_proto::locks::{
-    LeaderContext, LockManager, Replica, Requester, SETTLING, StoredTable, Table, compat,
+    LeaderContext, LockManager, MissedChanges, Replica, Requester, SETTLING, STALE_AFTER,
+    StoredTable, Table, compat,
 };
 use ringrift_proto::time::{Instant, under_drift};
 use ringrift_wire::{
@@ -13,6 +14,7 @@ use ringrift_wire::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::late_table::missed_changes;
 use super::{Mutation, OVERLAP, REPEATED_JOB, TOKEN_ORDER};
 use crate::search::{System, Violation};
 use crate::setup::id;
@@ -68,8 +70,10 @@ pub struct Locks {
     pub drift: bool,
     /// Voters are upgraded and rolled back, and those that run 0.2.0 may lead.
     pub legacy: bool,
-    /// An operator moves and watches the lock, and rescues the cluster.
+    /// An operator moves, watches and breaks the lock, forgets its job, and rescues the cluster.
     pub operator: bool,
+    /// A leader recovers an outdated table, and merges the newest one later.
+    pub table_losses: bool,
     pub mutation: Option<Mutation>,
     /// The kinds of message that have reached a lock manager.
     pub coverage: RefCell<BTreeSet<&'static str>>,
@@ -121,8 +125,25 @@ pub enum Step {
     /// The next leader has an outdated table.
     Rescue,
     EndQuarantine,
+    /// The next leader recovers an older table, and a voter with the committed one is late.
+    LoseTables(OlderTable),
+    /// The leader reads the late voter's table.
+    MergeLateTable,
+    /// The client's machine is powered off, and `locks break` shows its token.
+    PowerOff(usize),
+    /// The operator confirms `locks break`, once the leader has seen no renewal for long enough.
+    Break,
+    ForgetJob,
     /// The client renews at the previous leader, which responds only under a mutation.
     RenewAtDeposed(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OlderTable {
+    /// It lacks the latest commit.
+    Lagging,
+    /// It is that of an earlier leader, with changes that were never committed.
+    Diverged,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -190,13 +211,19 @@ pub struct State {
     is_replicating: bool,
     /// The table of a lagging replica, or `None` once the cluster has been rescued.
     outdated_table: Option<Table>,
+    /// The table of the last leader whose changes were not all recovered.
+    diverged_table: Option<Table>,
+    /// What the leader will learn from the late voter, and whether runs may be forgotten even so.
+    late_table: Option<(MissedChanges, bool)>,
+    /// The token that `locks break` has shown.
+    shown_token: Option<u64>,
     clients: Vec<ClientState>,
     /// The highest token that a leader has issued, and the highest with which a client has started.
     highest_issued_token: u64,
     highest_started_token: u64,
     /// The value of `highest_issued_token` when a leader first confirmed that the job had finished.
     token_at_finish: Option<u64>,
-    /// A rescue or a 0.2.0 voter may have lost the job's history.
+    /// A rescue, lost tables, an operator or a 0.2.0 voter may have lost the job's history.
     may_forget_runs: bool,
 }
 
@@ -254,6 +281,13 @@ impl State {
         table
     }
 
+    fn older_table(&self, older: OlderTable) -> Option<&Table> {
+        match older {
+            OlderTable::Lagging => self.outdated_table.as_ref(),
+            OlderTable::Diverged => self.diverged_table.as_ref(),
+        }
+    }
+
     fn unix_ms(&self) -> u64 {
         UNIX_MS + u64::from(millis(self.now.since(START)))
     }
@@ -276,6 +310,10 @@ impl State {
 impl Locks {
     fn is(&self, mutation: Mutation) -> bool {
         self.mutation == Some(mutation)
+    }
+
+    const fn keeps_older_tables(&self) -> bool {
+        self.operator || self.table_losses
     }
 
     fn drift_ppm(&self) -> u32 {
@@ -455,6 +493,15 @@ impl Locks {
     fn run_manager(
         &self,
         state: &mut State,
+        request: Option<(Requester, LockRequest)>,
+    ) -> Result<(), Violation> {
+        self.merge_and_run_manager(state, None, request)
+    }
+
+    fn merge_and_run_manager(
+        &self,
+        state: &mut State,
+        mut missed: Option<MissedChanges>,
         mut request: Option<(Requester, LockRequest)>,
     ) -> Result<(), Violation> {
         loop {
@@ -474,6 +521,10 @@ impl Locks {
                 legacy_voter: state.has_legacy_voter.then(|| id(OPERATOR)),
             };
             let Leader::Current(manager) = &mut state.leader else { return Ok(()) };
+            if let Some(missed) = missed.take() {
+                self.coverage.borrow_mut().insert("late table");
+                manager.merge(context, &mut replica, &missed);
+            }
             match request.take() {
                 Some((from, request)) => {
                     self.coverage.borrow_mut().insert(op_kind(&request.op));
@@ -497,7 +548,7 @@ impl Locks {
             }
             let before = core::mem::replace(&mut state.committed, state.table.clone());
             state.outdated_table =
-                state.outdated_table.as_ref().map(|_| before).filter(|_| self.operator);
+                state.outdated_table.as_ref().map(|_| before).filter(|_| self.keeps_older_tables());
             state.uncommitted.clear();
         }
     }
@@ -587,6 +638,10 @@ impl Locks {
         if self.is(Mutation::AnswersAfterLease) {
             state.deposed = Some(Box::new(State { deposed: None, ..state.clone() }));
         }
+        if self.table_losses && count < state.uncommitted.len() {
+            state.diverged_table = Some(state.table.clone());
+        }
+        state.late_table = None;
         state.table = state.recovered(count);
         state.index -= (state.uncommitted.split_off(count).len()) as u64;
         state.term += 1;
@@ -615,6 +670,32 @@ impl Locks {
         let manager = LockManager::new(state.now, term, self.drift_ppm(), &replica);
         state.leader = Leader::Current(Box::new(manager));
         self.run_manager(state, None)
+    }
+
+    /// Elects a leader that recovers an older table and begins a quarantine.
+    fn lose_tables(&self, state: &mut State, older: OlderTable) -> Result<(), Violation> {
+        let recovered = state.older_table(older).expect("the table should exist").clone();
+        let late = match self.is(Mutation::MergesNothing) {
+            true => &recovered,
+            false => &state.committed,
+        };
+        let missed = missed_changes(&recovered, late);
+        // A table that was itself recovered under a quarantine may lack runs.
+        let late_table = missed.map(|missed| (missed, state.may_forget_runs));
+        Self::reset_table(state, recovered, true, true);
+        self.elect(state, 0)?;
+        (state.outdated_table, state.diverged_table, state.late_table) = (None, None, late_table);
+        Ok(())
+    }
+
+    /// Lets the holder's silence last long enough, and then breaks the token that was shown.
+    fn break_lock(&self, state: &mut State) -> Result<(), Violation> {
+        state.now = state.now + STALE_AFTER;
+        self.run_manager(state, None)?;
+        let shown = state.shown_token.take().expect("a token should have been shown");
+        let current = state.table.grant(LOCK).filter(|_| self.is(Mutation::BreaksAnyToken));
+        let token = current.map_or(shown, |grant| grant.token);
+        self.send_operator_request(state, LockOp::Break { token })
     }
 
     /// Makes `table` the table that the next leader recovers, with these flags added.
@@ -661,7 +742,10 @@ impl System for Locks {
             committed: Table::default(),
             uncommitted: Vec::new(),
             is_replicating: true,
-            outdated_table: self.operator.then(Table::default),
+            outdated_table: self.keeps_older_tables().then(Table::default),
+            diverged_table: None,
+            late_table: None,
+            shown_token: None,
             clients: self.clients.iter().map(client).collect(),
             highest_issued_token: 0,
             highest_started_token: 0,
@@ -702,8 +786,19 @@ impl System for Locks {
             };
             steps.extend((0..=state.uncommitted.len()).filter(may_vote).map(Step::ElectLegacy));
         }
+        if self.table_losses {
+            let older = [OlderTable::Lagging, OlderTable::Diverged].into_iter();
+            let older = older.filter(|&older| state.older_table(older).is_some());
+            steps.extend(older.map(Step::LoseTables));
+            let is_awaited = state.late_table.is_some() && state.table.flags().quarantined;
+            steps.extend(is_awaited.then_some(Step::MergeLateTable));
+        }
         if self.operator {
-            steps.push(Step::Watch);
+            steps.extend([Step::Watch, Step::ForgetJob]);
+            let holder = state.table.grant(LOCK).map(|grant| Phase::Started(grant.token));
+            let holder = state.clients.iter().position(|client| Some(client.phase) == holder);
+            steps.extend(holder.map(Step::PowerOff));
+            steps.extend(state.shown_token.map(|_| Step::Break));
             steps.extend((0..self.clients.len()).map(Step::Move));
             steps.extend(state.outdated_table.as_ref().map(|_| Step::Rescue));
             let may_work = |client: &ClientState| {
@@ -764,6 +859,22 @@ impl System for Locks {
                 let table = state.outdated_table.take().expect("only one rescue should occur");
                 Self::reset_table(state, table, false, !self.is(Mutation::SkipsQuarantine));
                 self.elect(state, 0)?;
+            }
+            Step::LoseTables(older) => self.lose_tables(state, older)?,
+            Step::MergeLateTable => {
+                let (missed, may_forget_runs) =
+                    state.late_table.take().expect("a voter should be late");
+                state.may_forget_runs = may_forget_runs;
+                self.merge_and_run_manager(state, Some(missed), None)?;
+            }
+            Step::PowerOff(client) => {
+                state.shown_token = state.table.grant(LOCK).map(|grant| grant.token);
+                state.clients[client].phase = Phase::Gone;
+            }
+            Step::Break => self.break_lock(state)?,
+            Step::ForgetJob => {
+                state.may_forget_runs = true;
+                self.send_operator_request(state, LockOp::ForgetJob { user: None })?;
             }
             Step::EndQuarantine => self.send_operator_request(state, LockOp::EndQuarantine)?,
             Step::RenewAtDeposed(client) => {
