@@ -283,6 +283,16 @@ fn late_table_has_a_finished_run() {
     check_late_merge("late run", job_clients(true), &prefix, OlderTable::Lagging, REPEATED_JOB);
 }
 
+/// The job finishes while only the late voter knows that it has started.
+#[test]
+fn report_arrives_before_the_late_table() {
+    let prefix = [Call(0, Acquire), Step::LoseTables(OlderTable::Lagging)];
+    Scenario::new("early report", job_clients(true), &prefix)
+        .then(&[Call(0, system::Call::ReleaseFinished), Step::MergeLateTable])
+        .with(|system| system.table_losses = true)
+        .check(3, &[(Mutation::MergesNothing, REPEATED_JOB)]);
+}
+
 /// The first client missed its grant, which expired in favour of the second without a commit. The
 /// next leader still had that grant, and confirmed it to the first client.
 #[test]
