@@ -6,6 +6,7 @@
 pub mod check;
 mod client;
 pub mod cluster;
+mod confirm;
 mod diagnose;
 pub mod events;
 pub mod example;

@@ -12,10 +12,10 @@ use ringrift_client::api::{
     StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
 };
 use ringrift_proto::election::MAX_TRANSFER_DURATION;
-use std::io::{self, BufRead as _, Write as _};
 use std::time::Instant;
 
 use super::client::{HttpError, NodeUrl, failure, parse, raw_json, request};
+use super::confirm::confirm_off;
 use super::exit::Failure;
 use super::operator::refused;
 use super::target::local;
@@ -358,32 +358,13 @@ fn check_bootstrap(node: &NodeUrl, missing: &[String]) -> Result<(), Failure> {
 
 /// Requires the names of the lost machines to be repeated, either in `confirmed` or at a prompt.
 fn confirm(lost: &[String], confirmed: &[String]) -> Result<(), Failure> {
-    let sorted = |names: &[String]| {
-        let mut names = names.to_vec();
-        names.sort_unstable();
-        names
-    };
-    let mut typed = confirmed.to_vec();
-    if typed.is_empty() {
-        let names = lost.join(" ");
-        eprint!(
-            "{names} must be powered off now, and wiped before being reconnected. If any is still\n\
-             running, there can be two leaders until it reaches the other nodes.\n\
-             Type the names of the lost machines to continue: "
-        );
-        let _ = io::stderr().flush();
-        let mut line = String::new();
-        let _ = io::stdin().lock().read_line(&mut line);
-        typed = line
-            .split([' ', ',', '\n'])
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect();
-    }
-    if sorted(&typed) == sorted(lost) {
-        return Ok(());
-    }
-    Err(Failure::refused("the names do not match; nothing has changed".to_owned()))
+    let prompt = format!(
+        "{} must be powered off now, and wiped before being reconnected. If any is still\n\
+         running, there can be two leaders until it reaches the other nodes.\n\
+         Type the names of the lost machines to continue: ",
+        lost.join(" ")
+    );
+    confirm_off(lost, confirmed, &prompt)
 }
 
 /// Formats the voter table with its summary line and notes.
