@@ -39,6 +39,8 @@ pub mod text;
 pub mod token;
 #[doc(hidden)]
 pub mod unix_socket;
+#[doc(hidden)]
+pub mod user_namespace;
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
