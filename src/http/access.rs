@@ -19,12 +19,11 @@ use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::Health;
-use ringrift_wire::UserName;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::guard::is_proxied;
-use super::peer::{ANONYMOUS, Peer, Privilege};
+use super::peer::{Peer, Privilege};
 use super::response::HttpResponse;
 use super::shared::Shared;
 use crate::config::Readers;
@@ -155,16 +154,6 @@ impl Caller {
     /// tunnel.
     pub(super) const fn is_local_user(&self) -> bool {
         matches!(self.peer, Peer::Unix(_)) && !self.is_proxied
-    }
-
-    /// Returns the user that the caller's jobs are recorded under. A run by root makes every user
-    /// skip the same job, so an unidentified caller is recorded as root only if it is an admin.
-    pub(super) async fn job_user(&self, info: &NodeInfo, status: &Status) -> UserName {
-        match self.peer {
-            Peer::Unix(user) => user.user_name().await,
-            _ if self.granted(info, status) == Access::Admin => UserName::ROOT,
-            _ => ANONYMOUS.parse().expect("a valid name"),
-        }
     }
 
     fn is_loopback(&self) -> bool {

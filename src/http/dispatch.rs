@@ -196,7 +196,11 @@ impl Server {
             Action::Lock => return self.lock(parts, &body, client).await,
             Action::Forwarded => return self.legacy_command(&body).await,
             Action::Join => return self.admit(&body, client.addrs.peer.ip()).await,
-            Action::Trigger | Action::Command(_) | Action::ReloadKeys | Action::EndQuarantine => {}
+            Action::Trigger
+            | Action::Command(_)
+            | Action::ReloadKeys
+            | Action::ChangeLocks
+            | Action::ForgetJob => {}
         }
         let target_node = route::target_node(parts)?;
         if let Some(node) = target_node.filter(|node| *node != self.shared.info.node) {
@@ -220,7 +224,8 @@ impl Server {
             Action::Command(parse_command) => parse_command(body)?,
             Action::Trigger => return self.trigger(body).await,
             Action::ReloadKeys => return Ok((self.reload_keys().await, None)),
-            Action::EndQuarantine => return Ok((self.end_quarantine(body).await?, None)),
+            Action::ChangeLocks => return Ok((self.change_locks(body).await?, None)),
+            Action::ForgetJob => return Ok((self.forget_job(body).await?, None)),
             // Lock clients always talk to their own node, and a forwarded command is never
             // forwarded again.
             Action::Lock | Action::Forwarded | Action::Join => {

@@ -3,12 +3,9 @@
 use core::fmt;
 use core::net::SocketAddr;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
-use ringrift_wire::UserName;
+use ringrift_client::user_namespace::identifies_user;
 use std::ffi::CString;
 use tokio::task::spawn_blocking;
-
-/// The user name recorded for a job if the caller is neither identified nor an admin.
-pub(super) const ANONYMOUS: &str = "anonymous";
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,19 +35,12 @@ pub(super) enum Privilege {
 }
 
 impl LocalUser {
-    /// Returns the name that this user's jobs are recorded under.
-    pub(super) async fn user_name(self) -> UserName {
-        if self.uid == 0 {
-            return UserName::ROOT;
-        }
-        // The user database may be on the network.
-        let entry = spawn_blocking(move || self.passwd_entry()).await.ok().flatten();
-        self.name(entry.map(|entry| entry.name).as_deref())
-    }
-
     /// Looks up whether this user is an admin. Nothing is cached, so a change of membership applies
     /// immediately.
     pub(super) async fn privilege(self, group: &str) -> Privilege {
+        if !identifies_user(self.uid) {
+            return Privilege::Ordinary;
+        }
         if self.uid == 0 || self.uid == Uid::effective().as_raw() {
             return Privilege::Admin;
         }
@@ -78,14 +68,6 @@ impl LocalUser {
     fn passwd_entry(self) -> Option<User> {
         User::from_uid(Uid::from_raw(self.uid)).ok().flatten()
     }
-
-    /// Returns the name of an unprivileged user: its `login` if that is usable, otherwise `uid-N`.
-    fn name(self, login: Option<&str>) -> UserName {
-        let login = login.filter(|&login| login != ANONYMOUS).and_then(|login| login.parse().ok());
-        login.filter(|&name| name != UserName::ROOT).unwrap_or_else(|| {
-            format!("uid-{}", self.uid).parse().expect("letters, digits and a hyphen are valid")
-        })
-    }
 }
 
 impl fmt::Display for Peer {
@@ -93,20 +75,6 @@ impl fmt::Display for Peer {
         match self {
             Self::Tcp(address) => address.fmt(f),
             Self::Unix(user) => write!(f, "uid {}", user.uid),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unusable_login_is_replaced_by_the_uid() {
-        let user = LocalUser { uid: u32::MAX, gid: 0 };
-        assert_eq!(user.name(Some("postgres")).as_str(), "postgres");
-        for login in [None, Some("CORP\\ann"), Some(""), Some("root"), Some(ANONYMOUS)] {
-            assert_eq!(user.name(login).as_str(), "uid-4294967295");
         }
     }
 }

@@ -68,7 +68,9 @@ pub(super) enum Action {
     ReloadKeys,
     /// Acquires, renews, releases or moves the lock named in the path.
     Lock,
-    EndQuarantine,
+    /// Ends a quarantine, or breaks a lock.
+    ChangeLocks,
+    ForgetJob,
     /// A command forwarded by another node.
     Forwarded,
     /// A request to join the cluster.
@@ -76,7 +78,7 @@ pub(super) enum Action {
 }
 
 /// The path, required access level and handler of every route.
-const ROUTES: [(&str, Access, Route); 29] = [
+const ROUTES: [(&str, Access, Route); 30] = [
     ("/", Read, expensive(web_page)),
     ("/health", Public, probe(health)),
     ("/ready", Read, probe(|request| probes::ready(request.context))),
@@ -109,12 +111,13 @@ const ROUTES: [(&str, Access, Route); 29] = [
     ("/keys/reload", Admin, Route::Post(Action::ReloadKeys)),
     ("/voters", Admin, Route::Post(Action::Command(voters::command))),
     ("/locks", Read, Route::Locks),
-    ("/locks", Admin, Route::Post(Action::EndQuarantine)),
+    ("/locks", Admin, Route::Post(Action::ChangeLocks)),
     // Moving a lock needs `Admin`. Only the body shows that a request is a move, so the handler
     // checks that level.
     ("/locks/NAME", Local, Route::Post(Action::Lock)),
     ("/locks/NAME/leader", Public, Route::LockHolder),
     ("/jobs", Read, Route::Jobs),
+    ("/jobs", Admin, Route::Post(Action::ForgetJob)),
     ("/jobs/NAME", Read, Route::Jobs),
     (COMMAND_PATH, Public, Route::Post(Action::Forwarded)),
     (invitation::PATH, Public, Route::Post(Action::Join)),

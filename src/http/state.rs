@@ -18,9 +18,11 @@ use super::connections::Connections;
 use super::context::RequestContext;
 use super::events::Hub;
 use super::feed::EventReceiver;
+use super::invocations::Invocations;
 use super::join_conflicts::Reservations;
 use super::join_limiter::JoinLimiter;
 use super::limits::{Limits, MAX_BODY};
+use super::logins::Logins;
 use super::operator;
 use super::response::HttpResponse;
 use super::shared::Shared;
@@ -35,6 +37,8 @@ pub(super) struct Server {
     pub(super) connections: Arc<Connections>,
     pub(super) hub: Hub,
     identifier: CallerIdentifier,
+    pub(super) logins: Logins,
+    pub(super) invocations: Invocations,
     pub(super) reservations: Reservations,
     pub(super) join_limiter: JoinLimiter,
 }
@@ -47,6 +51,8 @@ impl Server {
             connections: Arc::new(Connections::new(limits.connections)),
             hub: Hub::new(&shared, events, limits),
             identifier: CallerIdentifier::default(),
+            logins: Logins::default(),
+            invocations: Invocations::default(),
             reservations: Reservations::default(),
             join_limiter: JoinLimiter::default(),
             shared,

@@ -1,4 +1,4 @@
-//! `GET /jobs`: the recorded runs of `once` jobs.
+//! `GET /jobs` and `POST /jobs`: the recorded runs of `once` jobs.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,18 @@ pub struct JobsResponse {
     pub jobs: Vec<JobInfo>,
 }
 
+/// The body of `POST /jobs`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobsRequest {
+    /// The job whose history is to be removed.
+    pub forget: Option<String>,
+    /// Removes only this user's history, instead of every user's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+}
+
 /// The history of one job. Each user has a separate history for a name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,7 +34,8 @@ pub struct JobsResponse {
 pub struct JobInfo {
     /// The name of the job, which is also the name of its lock.
     pub job: String,
-    /// The user who ran it. Callers that the node cannot identify count as `root`.
+    /// The user who ran it. Callers that the node cannot identify count as `root` if they are
+    /// admins over TCP, and otherwise as `anonymous`.
     pub user: String,
     /// When the latest run that exited with status 0 ended, in seconds since the Unix epoch.
     pub last_success_unix: Option<f64>,

@@ -138,8 +138,7 @@ pub struct ExtendedLockRequest {
     #[serde(flatten)]
     pub base: LockRequest,
     /// How long the lock outlives its last renewal, from 2 to 3600. By default the leader chooses
-    /// 13 s plus the grace period, or more if its lease is so long that a failover would take
-    /// longer.
+    /// one that covers a failover and the grace period, normally 15.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<f64>,
     /// How long the holder needs to stop its work; 2 by default. It must be shorter than
@@ -163,6 +162,12 @@ pub struct ExtendedLockRequest {
     /// start.
     #[serde(skip_serializing_if = "is_false")]
     pub no_retry: bool,
+    /// With `once_within_seconds`: a digest of the job's command, as up to 16 hexadecimal digits.
+    ///
+    /// Unless it sets `force`, a waiting invocation then ends with the code `SUPERSEDED` once the
+    /// node receives a later one that is outside its window and has the same user, name and digest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command_digest: Option<String>,
     /// With `token` or `ended`: how this attempt's job ended, one of `finished`, `interrupted` and
     /// `not_started`. Reporting an outcome never acquires a lock. `done` alone means `finished`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -215,6 +220,8 @@ pub struct ExtendedLocksResponse {
     /// Like `settling_seconds`, but after `voters rescue`, or when too many copies of the table
     /// were lost. See [`LocksRequest`].
     pub quarantine_seconds: Option<f64>,
+    /// Why locks are quarantined, as a human-readable clause.
+    pub quarantine_cause: Option<String>,
     /// A voter that runs 0.2.0, which limits every TTL to the leader's lease plus 3 s.
     pub limited_by: Option<String>,
     /// The time until the last long grant expires, unless it is renewed. A long grant is one that
@@ -233,11 +240,20 @@ pub struct ExtendedLockInfo {
     /// How long the lock outlives its last renewal. `None` if a 0.2.0 voter limits it to the
     /// leader's lease plus 3 s.
     pub ttl_seconds: Option<f64>,
+    /// The time since the holder's last request, or since the leader's election if that is later.
+    /// `None` if the node or the leader runs 0.3.0 or earlier.
+    pub renewed_seconds: Option<f64>,
+    /// The leader's view of the holder's node: `alive`, `suspect`, `dead`, `left` or `unknown`.
+    /// `None` if the node or the leader runs 0.3.0 or earlier.
+    pub holder_state: Option<String>,
+    /// Whether an operator has removed or replaced the holder's node.
+    #[serde(default)]
+    pub holder_removed: bool,
 }
 
 impl From<LockInfo> for ExtendedLockInfo {
     fn from(base: LockInfo) -> Self {
-        Self { base, ttl_seconds: None }
+        Self { base, ..Self::default() }
     }
 }
 
@@ -249,4 +265,10 @@ pub struct LocksRequest {
     /// Grant locks again before the quarantine is over. Safe only if all earlier lock holders have
     /// stopped.
     pub end_quarantine: bool,
+    /// Expire this lock now. Safe only if the holder's machine is off.
+    #[serde(rename = "break", skip_serializing_if = "Option::is_none")]
+    pub break_lock: Option<String>,
+    /// With `break`: the token to expire. Nothing changes if it no longer holds the lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
 }

@@ -18,6 +18,7 @@
 //! | `POST /locks` | [`LocksRequest`], [`OperatorResponse`] |
 //! | `POST /locks/NAME` | [`ExtendedLockRequest`] and [`ExtendedLockResponse`], which extend [`LockRequest`] and [`LockResponse`] |
 //! | `GET /jobs`, `GET /jobs/NAME` | [`JobsResponse`] |
+//! | `POST /jobs` | [`JobsRequest`], [`OperatorResponse`] |
 //! | `POST /keys/reload` | [`GossipKeys`] |
 //! | errors | [`RefusalResponse`] if a route above refuses a request, [`ErrorResponse`] for any other error |
 //!
@@ -48,7 +49,7 @@ pub use election::{
     ElectionEnd, ElectionRecord, ElectionStatusResponse, LeaseInfo, PreemptionInfo, PromiseInfo,
     RankedVoter, Reasons, VoterResponseInfo, VoterWord,
 };
-pub use jobs::{JobInfo, JobRun, JobsResponse};
+pub use jobs::{JobInfo, JobRun, JobsRequest, JobsResponse};
 pub use locks::{
     ExtendedLockInfo, ExtendedLockRequest, ExtendedLockResponse, ExtendedLocksResponse, LockInfo,
     LockRequest, LockResponse, LocksRequest, LocksResponse,

@@ -2,6 +2,7 @@
 //!
 //! Each request is independent of the others, so the node can restart while its clients hold locks.
 
+mod admin;
 mod holder;
 mod request;
 mod response;
@@ -13,25 +14,28 @@ mod withdraw;
 use core::time::Duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use ringrift_client::api::{ExtendedLockRequest, LocksRequest, OperatorResponse};
+use ringrift_client::api::ExtendedLockRequest;
+use ringrift_client::user_namespace::identifies_user;
 use ringrift_proto::locks::{LockCommand, MAX_ATTEMPT};
-use ringrift_wire::{LockName, LockOp, LockResult, UserName};
+use ringrift_wire::{Caller, LockOp, LockResult, UserName};
 use tokio::time::{Instant, sleep};
 
 use super::access::Access;
 use super::client::Client;
-use super::context::name;
-use super::known_locks::Unavailable;
+use super::invocations::{Invocation, SeriesKey};
 use super::operator;
+use super::peer::Peer;
 use super::response::HttpResponse;
 use super::state::Server;
 use request::{PATH_PREFIX, parse_name};
+use response::unavailable;
 use submit::LockReply;
 pub(super) use table::held_locks;
 use withdraw::Arrival;
 
-/// The timeout of `end-quarantine`.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after the node's start an overdue invocation is held back. Its successors need this
+/// time to reconnect and supersede it.
+const RECONNECT_PERIOD: Duration = Duration::from_millis(500);
 
 /// How long a move is retried. The leader has no record of a waiter between two of its long polls,
 /// so the first attempt can miss the target.
@@ -59,19 +63,17 @@ impl Server {
         // Take the time before any await, because the client's deadline started even earlier.
         let term = self.with_context(|context| context.view.leader_term);
         let arrival = Arrival { at: (shared.now)(), term };
-        let user = match request.base.once_within_seconds {
-            Some(_) => {
-                let caller = self.identify(parts, client, Access::Admin).await;
-                caller.job_user(&shared.info, &shared.status.load_full()).await
-            }
-            None => UserName::ROOT,
+        let caller = match request::concerns_job(&request) {
+            true => Some(self.job_caller(parts, client).await),
+            false => None,
         };
-        let command = request::command(lock, attempt, &request, user, (shared.wall_clock)())?;
+        let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
         if matches!(command.op, LockOp::Move { .. }) {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
         }
         let wait = request::max_wait(&command);
         client.extend_timeout(wait + command.timeout);
+        // Dropped only after the grant is recorded, so that a concurrent withdrawal sees either.
         let is_acquire = matches!(command.op, LockOp::Acquire { .. });
         let acquiring = is_acquire.then(|| shared.locks.acquiring(lock, attempt));
         let reply = match command.op {
@@ -80,18 +82,30 @@ impl Server {
                 shared.locks.record_release(lock, attempt);
                 shared.lock_command(command).await
             }
-            // Treat a closed connection as a withdrawal only if the request has a timeout. One
-            // without may come from a 0.2.0 client, which is allowed to half-close.
-            _ if !wait.is_zero() && request.timeout_seconds.is_some() => tokio::select! {
-                biased;
-                () = client.closed() => {
-                    drop(acquiring);
-                    tokio::spawn(shared.clone().withdraw(command, arrival));
-                    let message = "the request was withdrawn because its connection was closed";
-                    return Err(HttpResponse::bad_request(message).closing());
+            LockOp::Acquire { .. } => {
+                let series = request::series(&command, &request, arrival.at)?;
+                // Treat a closed connection as a withdrawal only if the request has a timeout. One
+                // without may come from a 0.2.0 client, which is allowed to half-close.
+                let can_withdraw = !wait.is_zero() && request.timeout_seconds.is_some();
+                let reply = tokio::select! {
+                    biased;
+                    () = client.closed(), if can_withdraw => {
+                        let message = "the request was withdrawn because its connection was closed";
+                        Err(HttpResponse::bad_request(message).closing())
+                    }
+                    reply = self.acquire_unless_superseded(command, series) => {
+                        reply.ok_or_else(|| response::superseded(&command, term))
+                    }
+                };
+                match reply {
+                    Ok(reply) => reply,
+                    Err(response) => {
+                        drop(acquiring);
+                        tokio::spawn(shared.clone().withdraw(command, arrival));
+                        return Err(response);
+                    }
                 }
-                reply = shared.lock_command(command) => reply,
-            },
+            }
             _ => shared.lock_command(command).await,
         };
         let (term, result) = reply.map_err(unavailable)?;
@@ -106,26 +120,46 @@ impl Server {
         Ok(response::from_result(&command, term, result))
     }
 
-    /// Serves `POST /locks`.
-    pub(super) async fn end_quarantine(&self, body: &[u8]) -> Result<HttpResponse, HttpResponse> {
-        if !operator::parse::<LocksRequest>(body)?.end_quarantine {
-            let message =
-                r#"expected {"end_quarantine": true}; to acquire a lock, use POST /locks/NAME"#;
-            return Err(HttpResponse::bad_request(message));
+    /// Identifies the user who invokes a job or reports its outcome.
+    async fn job_caller(&self, parts: &Parts, client: &Client) -> Caller {
+        let unidentified = |user| Caller { user, uid: None };
+        match client.peer {
+            Peer::Unix(user) if identifies_user(user.uid) => {
+                Caller { user: self.logins.name(user.uid).await, uid: Some(user.uid) }
+            }
+            Peer::Unix(_) => unidentified(UserName::ANONYMOUS),
+            // A run by root makes every user skip the same job, so only admins count as root.
+            Peer::Tcp(_) => {
+                let caller = self.identify(parts, client, Access::Admin).await;
+                let is_admin = self.require(caller, Access::Admin).is_ok();
+                unidentified(if is_admin { UserName::ROOT } else { UserName::ANONYMOUS })
+            }
         }
-        let (lock, op) = (LockName::ANY, LockOp::EndQuarantine);
-        let command =
-            LockCommand { lock, attempt: 0, term: None, op, caller: None, timeout: ADMIN_TIMEOUT };
-        let (term, _) = self.shared.lock_command(command).await.map_err(unavailable)?;
-        let body = self.with_context(|context| OperatorResponse {
-            accepted: true,
-            node_id: context.node_id(),
-            leader_id: name(context.view.leader),
-            address: context.leader_address(),
-            term,
-            note: None,
-        });
-        Ok(HttpResponse::json(StatusCode::OK, &body))
+    }
+
+    /// Submits an acquisition. Returns `None` if a later invocation of its series supersedes it.
+    async fn acquire_unless_superseded(
+        &self,
+        command: LockCommand,
+        series: Option<(SeriesKey, Invocation)>,
+    ) -> Option<LockReply> {
+        let shared = &self.shared;
+        let Some((key, invocation)) = series else {
+            return Some(shared.lock_command(command).await);
+        };
+        let submit = async {
+            let now = (shared.now)();
+            let reconnected_at = shared.status.load().started_at + RECONNECT_PERIOD;
+            if invocation.window_end() < now && now < reconnected_at {
+                sleep(now.until(reconnected_at)).await;
+            }
+            shared.lock_command(command).await
+        };
+        tokio::select! {
+            biased;
+            () = self.invocations.register(key, invocation).superseded() => None,
+            reply = submit => Some(reply),
+        }
     }
 
     async fn move_lock(&self, command: LockCommand) -> LockReply {
@@ -142,9 +176,4 @@ impl Server {
             sleep(MOVE_RETRY_INTERVAL).await;
         }
     }
-}
-
-/// Returns the response for a command that no leader has answered.
-fn unavailable(error: Unavailable) -> HttpResponse {
-    operator::refused(StatusCode::SERVICE_UNAVAILABLE, error.code, error.reason)
 }

@@ -3,9 +3,11 @@
 use core::time::Duration;
 use ringrift_client::api::ExtendedLockRequest;
 use ringrift_proto::locks::{DEFAULT_GRACE, LockCommand, MAX_ATTEMPT, MAX_TTL, MAX_WAIT, MIN_TTL};
-use ringrift_wire::{Invocation, LockName, LockOp, Outcome, Report, Ttl, UserName};
+use ringrift_proto::time::Instant;
+use ringrift_wire::{Caller, Invocation, LockName, LockOp, Outcome, Report, Ttl, UserName};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::http::invocations::{self, SeriesKey};
 use crate::http::response::HttpResponse;
 
 /// The URL prefix of the lock routes.
@@ -24,7 +26,12 @@ pub(super) fn parse_name(name: Option<&str>) -> Result<LockName, HttpResponse> {
     name.unwrap_or_default().parse().map_err(|error| HttpResponse::bad_request(format!("{error}")))
 }
 
-/// Translates `user`'s request, which arrived at `now`.
+/// Returns whether the request invokes a job or reports an outcome, and so needs a caller.
+pub(super) const fn concerns_job(request: &ExtendedLockRequest) -> bool {
+    request.base.once_within_seconds.is_some() || request.base.done || request.outcome.is_some()
+}
+
+/// Translates a request that arrived at `now`.
 ///
 /// # Errors
 /// Returns a 400 response that names the invalid field.
@@ -32,7 +39,7 @@ pub(super) fn command(
     lock: LockName,
     attempt: u64,
     request: &ExtendedLockRequest,
-    user: UserName,
+    caller: Option<Caller>,
     now: SystemTime,
 ) -> Result<LockCommand, HttpResponse> {
     let translate = || {
@@ -41,20 +48,43 @@ pub(super) fn command(
         }
         let timeout = parse_seconds("timeout_seconds", request.timeout_seconds)?;
         let timeout = timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.min(MAX_TIMEOUT));
+        let user = caller.map_or(UserName::ANONYMOUS, |caller| caller.user);
         let op = operation(request, user, now)?;
         let term = request.base.term.filter(|_| matches!(op, LockOp::Renew { .. }));
         // Allow at least 50 ms: a shorter timeout could expire before the node has sent the
         // request.
-        Ok(LockCommand {
-            lock,
-            attempt,
-            term,
-            op,
-            caller: None,
-            timeout: timeout.max(Duration::from_millis(50)),
-        })
+        let timeout = timeout.max(Duration::from_millis(50));
+        Ok(LockCommand { lock, attempt, term, op, timeout, caller })
     };
     translate().map_err(HttpResponse::bad_request)
+}
+
+/// Returns the series and the invocation of an acquisition that arrived at `now`, if it takes part
+/// in superseding.
+///
+/// # Errors
+/// Returns a 400 response if the digest is invalid.
+pub(super) fn series(
+    command: &LockCommand,
+    request: &ExtendedLockRequest,
+    now: Instant,
+) -> Result<Option<(SeriesKey, invocations::Invocation)>, HttpResponse> {
+    let Some(digest) = &request.command_digest else { return Ok(None) };
+    let LockOp::Acquire { job: Some(job), waited_ms, .. } = command.op else {
+        return Err(HttpResponse::bad_request("`command_digest` requires `once_within_seconds`"));
+    };
+    let command_digest = u64::from_str_radix(digest, 16).map_err(|_| {
+        HttpResponse::bad_request("`command_digest` must be 1 to 16 hexadecimal digits")
+    })?;
+    // Prefer the UID, which does not depend on a lookup.
+    let user = command.caller.and_then(|caller| caller.uid).map_or(job.user, UserName::from_uid);
+    let invocation = invocations::Invocation {
+        invoked_at: now - Duration::from_millis(waited_ms),
+        due: Duration::from_millis(job.due_ms),
+        window: Duration::from_millis(job.within_ms.into()),
+        force: job.force,
+    };
+    Ok(Some((SeriesKey { lock: command.lock, user, command_digest }, invocation)))
 }
 
 /// Returns how long a command may wait at the leader.
@@ -188,7 +218,9 @@ mod tests {
     fn parse(body: &str) -> Result<LockCommand, HttpResponse> {
         let request: ExtendedLockRequest = operator::parse(body.as_bytes())?;
         let now = UNIX_EPOCH + Duration::from_secs(1_000);
-        command(LockName::ANY, request.base.attempt.unwrap_or(1), &request, UserName::ROOT, now)
+        let command =
+            command(LockName::ANY, request.base.attempt.unwrap_or(1), &request, None, now)?;
+        series(&command, &request, Instant::ZERO).map(|_| command)
     }
 
     #[test]
@@ -239,6 +271,8 @@ mod tests {
             (r#"{"ended":true,"outcome":"lost"}"#, "`outcome`"),
             (r#"{"ended":true,"exit_status":1}"#, "`exit_status`"),
             (r#"{"force":true}"#, "`force`"),
+            (r#"{"command_digest":"1"}"#, "`command_digest`"),
+            (r#"{"once_within_seconds":1,"command_digest":"g"}"#, "`command_digest`"),
             (r#"{"move_to":"a b"}"#, "`move_to`"),
         ] {
             let response = parse(body).unwrap_err();

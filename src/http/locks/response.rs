@@ -6,6 +6,7 @@ use ringrift_proto::locks::LockCommand;
 use ringrift_proto::node::Refused;
 use ringrift_wire::{Limit, LockOp, LockResult, Run};
 
+use crate::http::known_locks::Unavailable;
 use crate::http::operator;
 use crate::http::response::HttpResponse;
 
@@ -25,7 +26,7 @@ pub(super) fn from_result(
             Some(LockResult::Free) => Refused::NotHeld { lock },
             _ => return HttpResponse::json(StatusCode::OK, &body),
         };
-        return operator::refused(StatusCode::CONFLICT, refusal.code(), refusal.to_string());
+        return conflict(&refusal);
     }
     let (state, error) = match result {
         None => ("new_leader", None),
@@ -75,6 +76,31 @@ pub(super) fn from_result(
     (body.base.error_code, body.base.error) =
         error.map(|refusal| (refusal.code().to_owned(), refusal.to_string())).unzip();
     HttpResponse::json(if is_conflict { StatusCode::CONFLICT } else { StatusCode::OK }, &body)
+}
+
+/// Returns the response to an invocation that a later one has superseded.
+pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpResponse {
+    let LockCommand { lock, attempt, .. } = *command;
+    let body = LockResponse {
+        lock: lock.to_string(),
+        state: "done".to_owned(),
+        attempt,
+        term: term.unwrap_or_default(),
+        error_code: Some("SUPERSEDED".to_owned()),
+        error: Some(format!("a later invocation of {lock} has superseded this one")),
+        ..LockResponse::default()
+    };
+    HttpResponse::json(StatusCode::OK, &body)
+}
+
+/// Returns the response for a command that the leader has refused.
+pub(super) fn conflict(refusal: &Refused) -> HttpResponse {
+    operator::refused(StatusCode::CONFLICT, refusal.code(), refusal.to_string())
+}
+
+/// Returns the response for a command that no leader has answered.
+pub(super) fn unavailable(error: Unavailable) -> HttpResponse {
+    operator::refused(StatusCode::SERVICE_UNAVAILABLE, error.code, error.reason)
 }
 
 pub(super) fn job_run(run: &Run) -> JobRun {

@@ -7,8 +7,8 @@ use ringrift_client::api::{
 };
 use ringrift_proto::locks::{Job, LockCommand};
 use ringrift_proto::node::Refused;
-use ringrift_proto::node::status::{LockStatus, LockTableStatus};
-use ringrift_wire::{JobKey, LockName, LockOp, Outcome, Run};
+use ringrift_proto::node::status::{Health, LockStatus, LockTableStatus};
+use ringrift_wire::{JobKey, LockName, LockOp, NodeId, Outcome, Run};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -159,14 +159,25 @@ fn lock_info(context: &RequestContext<'_>, held: &LockStatus) -> LockInfo {
     }
 }
 
+fn health(context: &RequestContext<'_>, node: NodeId) -> Health {
+    let status = context.view.status;
+    if node == status.node {
+        return Health::Alive;
+    }
+    status.member(node).map_or(Health::Unknown, |member| member.health)
+}
+
 fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
-    let LockTableStatus { settling_until, quarantined_until, legacy_voter, .. } =
-        *context.view.lock_table()?;
+    let table = context.view.lock_table()?;
+    let LockTableStatus { settling_until, quarantined_until, legacy_voter, .. } = *table;
     let info = |held: &LockStatus| {
         let mut info = ExtendedLockInfo::from(lock_info(context, held));
         // Omit the TTL of a short grant. It follows the leader's lease, and `bound_ms` is only its
         // upper bound.
         info.ttl_seconds = (!held.grant.is_short).then(|| seconds(held.grant.bound_ms.into()));
+        info.renewed_seconds = Some(context.seconds_since(held.renewed_at));
+        info.holder_state = Some(health(context, held.grant.node).into_str().to_owned());
+        info.holder_removed = held.holder_removed;
         info
     };
     let long_grants = unexpired_locks(context).filter(|held| !held.grant.is_short);
@@ -176,6 +187,7 @@ fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
     view.locks = unexpired_locks(context).map(info).collect();
     view.settling_seconds = settling_until.map(seconds_until);
     view.quarantine_seconds = quarantined_until.map(seconds_until);
+    view.quarantine_cause = table.quarantine_cause.as_ref().map(ToString::to_string);
     view.limited_by = legacy_voter.map(|voter| voter.to_string());
     view.long_grants_seconds = long_grants.map(|held| held.expires).max().map(seconds_until);
     Some(view)

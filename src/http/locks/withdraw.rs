@@ -1,4 +1,4 @@
-//! Withdraws a waiting request whose client has closed its connection.
+//! Withdraws a waiting request that is superseded, or whose client has closed its connection.
 //!
 //! The leader may have granted the lock in the meantime, which would block it for a whole TTL. Such
 //! a grant is released, but only if no client can be relying on it.
@@ -26,7 +26,7 @@ pub(super) struct Arrival {
 impl Shared {
     /// Withdraws an abandoned `acquire`, and releases the lock if it was granted in the meantime.
     pub(super) async fn withdraw(self, acquire: LockCommand, arrival: Arrival) {
-        let command = |op| LockCommand { op, timeout: WITHDRAW_TIMEOUT, ..acquire };
+        let command = |op| LockCommand { op, timeout: WITHDRAW_TIMEOUT, caller: None, ..acquire };
         if !self.submit_if_abandoned(command(LockOp::Withdraw), None).await {
             return;
         }
