@@ -131,6 +131,13 @@ impl ServiceManager {
         }
     }
 
+    /// Sets the one-line status that `systemctl status` shows, for a process that is not a node.
+    pub fn set_status(&self, status: &str) {
+        if let Some(connection) = &self.connection {
+            connection.send(&format!("STATUS={status}\n"));
+        }
+    }
+
     /// Reports that the node is shutting down.
     pub fn stopping(&mut self) {
         if let Some(connection) =

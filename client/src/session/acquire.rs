@@ -156,6 +156,7 @@ impl Session {
             request.due_unix = Some(job.due.as_secs_f64());
             request.force = job.force;
             request.no_retry = job.no_retry;
+            request.command_digest = job.command_digest.map(|digest| format!("{digest:016x}"));
         }
         request
     }

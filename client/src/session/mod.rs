@@ -69,6 +69,8 @@ pub struct Job {
     pub force: bool,
     /// Do not repeat a run that did not finish.
     pub no_retry: bool,
+    /// Identifies the command, so that a later invocation of it can supersede this one.
+    pub command_digest: Option<u64>,
 }
 
 impl Config {

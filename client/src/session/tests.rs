@@ -67,7 +67,13 @@ impl FakeNode {
 
     fn job(&self) -> Session {
         let within = Duration::from_secs(30);
-        let job = Job { within, due: Duration::ZERO, force: false, no_retry: false };
+        let job = Job {
+            within,
+            due: Duration::ZERO,
+            force: false,
+            no_retry: false,
+            command_digest: None,
+        };
         Session::new(Config { job: Some(job), ..self.config() }).unwrap()
     }
 

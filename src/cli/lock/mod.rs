@@ -4,6 +4,8 @@
 //! the command. It then stays in the terminal's job only to relay signals and the exit status.
 
 #[cfg(target_os = "linux")]
+mod history;
+#[cfg(target_os = "linux")]
 mod relay;
 #[cfg(target_os = "linux")]
 mod run;
@@ -11,7 +13,9 @@ mod run;
 use clap::Args;
 use core::time::Duration;
 use ringrift_client::session::{Config, Job};
+use ringrift_proto::time::format_duration;
 use ringrift_wire::LockName;
+use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
 
 use super::exit::{Exit, Failure};
@@ -19,6 +23,10 @@ use super::target::TargetArgs;
 use crate::config::programs::locate;
 use crate::config::scalar;
 use crate::system::clock::{Clock as _, SystemClock};
+use crate::telemetry::log_queue::write_before_exit;
+
+/// The longest window that the job history can store.
+const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
 
 /// The part of the help that both commands share.
 macro_rules! command_help {
@@ -64,6 +72,9 @@ A run is finished when the command exits on its own, with any status. A run that
 shutdown, or the loss of the lock) or cannot start goes to another machine that is waiting. `ringrift-p2p jobs` shows the \
 recorded runs.
 
+Missed runs do not pile up: a waiting invocation is superseded by a later one that is outside its window and has the same \
+node, user, name and command line.
+
 ",
     command_help!(),
     "
@@ -71,7 +82,7 @@ recorded runs.
 Exit status: the command's exit status on the machine that runs it, and 0 on the others once the run has finished. Otherwise:
    64  invalid arguments, or the command is missing or not executable (checked before locking)
    69  the node did not respond within a minute (less with --wait)
-   75  the lock was lost, --wait expired, --no-retry prevented repeating an interrupted run, or this invocation is so late that the history no longer shows whether the job ran
+   75  the lock was lost, --wait expired, a later invocation superseded this one, --no-retry prevented repeating an interrupted run, or this invocation is so late that the history no longer shows whether the job ran
   126, 127  the lock was acquired, but the command could not be executed (127: not found)"
 );
 
@@ -101,6 +112,7 @@ pub struct OnceArgs {
     ///
     /// It must be longer than the spread between the machines' start times, including any random
     /// delay that anacron or a systemd timer adds, and shorter than the time between two runs.
+    /// It is capped at about 49 days.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     pub within: Duration,
     /// Exit with status 75 if the job has neither started here nor finished elsewhere within this
@@ -114,7 +126,7 @@ pub struct OnceArgs {
     pub no_retry: bool,
     /// Run the job even if it has already run in this window
     ///
-    /// It still waits for a run that is in progress.
+    /// It still waits for a run that is in progress, and is never superseded.
     #[arg(long)]
     pub force: bool,
     /// The arguments shared with `lock`.
@@ -132,11 +144,11 @@ pub struct JobArgs {
     /// How long the lock outlives its last renewal, from 2s to 1h (default: normally 15s)
     ///
     /// If this machine is lost, another takes over after the TTL. The command keeps running through
-    /// a short outage of its node, the network or the quorum. The longest such outage is about 12s
-    /// with the defaults (0.98 * TTL - grace - 1s).
+    /// a short outage of its node, the network or the quorum. With the defaults, it survives any
+    /// outage of 10s.
     ///
-    /// Default: 13s plus --grace, or longer if the leader lease is long. While any voter still runs
-    /// version 0.2.0, the TTL is limited to about 4s.
+    /// Default: long enough for a leader failover plus --grace, allowing for clock drift and the
+    /// round-trip time. While any voter still runs version 0.2.0, the TTL is limited to about 4s.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub ttl: Option<Duration>,
     /// Time between SIGTERM and SIGKILL when the command must stop (default: normally 2s)
@@ -178,7 +190,27 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
 /// See the exit statuses in the help.
 pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     let OnceArgs { within, wait, no_retry, force, job } = args;
-    start(job, wait, 0, Some(Job { within, due: SystemClock.unix(), force, no_retry }))
+    if within > MAX_WINDOW {
+        write_before_exit(&format!(
+            "warning: --within is capped at {}, instead of {}\n",
+            format_duration(MAX_WINDOW),
+            format_duration(within)
+        ));
+    }
+    let (within, due) = (within.min(MAX_WINDOW), SystemClock.unix());
+    let command_digest = Some(digest(&job.command));
+    start(job, wait, 0, Some(Job { within, due, force, no_retry, command_digest }))
+}
+
+/// Identifies a command line without revealing it to the node.
+fn digest(command: &[OsString]) -> u64 {
+    let mut hasher = Sha256::new();
+    for word in command {
+        // An argument cannot contain a NUL byte.
+        hasher.update(word.as_encoded_bytes());
+        hasher.update([0]);
+    }
+    hasher.finalize().iter().take(8).fold(0, |digest, &byte| digest << 8 | u64::from(byte))
 }
 
 fn start(
@@ -204,6 +236,14 @@ fn start(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn digest_keeps_arguments_apart() {
+        let digest = |words: &[&str]| digest(&words.iter().map(Into::into).collect::<Vec<_>>());
+        assert_eq!(digest(&["rm", "a", "b"]), digest(&["rm", "a", "b"]));
+        assert_ne!(digest(&["rm", "a", "b"]), digest(&["rm", "ab"]));
+        assert_ne!(digest(&["rm", "a", "b"]), digest(&["rm", "a b"]));
+    }
 
     #[test]
     fn durations_take_an_optional_unit() {

@@ -39,6 +39,15 @@ const BROADCAST_SKEW: Duration = Duration::from_millis(10);
 /// How long to wait for the orphans of a dead watchdog to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Set by `ringrift-lock@.service`. In any other unit, the notification socket belongs to the
+/// command.
+const STATUS_VARIABLE: &str = "RINGRIFT_LOCK_STATUS";
+
+/// Returns whether `lock` reports its status to systemd.
+pub(super) fn reports_status() -> bool {
+    std::env::var_os(STATUS_VARIABLE).is_some_and(|value| !value.is_empty())
+}
+
 /// Runs the command until it has exited and the lock has been released. Also returns whether SIGINT
 /// was received.
 pub(super) async fn run(
@@ -98,6 +107,15 @@ async fn kill_orphans(inherited: &[Pid]) -> Vec<Pid> {
     }
 }
 
+fn spawn_watchdog(socket: OwnedFd) -> io::Result<Child> {
+    let mut command = Command::new(SELF_EXE);
+    command.arg0(REAPER).arg(watchdog::ARGUMENT).env_remove(token::VARIABLE).stdin(socket);
+    if reports_status() {
+        command.env_remove(STATUS_VARIABLE).env_remove("NOTIFY_SOCKET");
+    }
+    command.spawn()
+}
+
 struct Relay {
     watchdog: Child,
     stream: UnixStream,
@@ -118,12 +136,7 @@ impl Relay {
         let (mut ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         // Unlike `try_clone`, this leaves close-on-exec off.
         let stdin = rustix::io::dup(io::stdin())?;
-        let watchdog = Command::new(SELF_EXE)
-            .arg0(REAPER)
-            .arg(watchdog::ARGUMENT)
-            .env_remove(token::VARIABLE)
-            .stdin(OwnedFd::from(theirs))
-            .spawn()?;
+        let watchdog = spawn_watchdog(theirs.into())?;
         let assignment = Assignment {
             session: session.hand_over(),
             command,

@@ -3,21 +3,23 @@
 use core::time::Duration;
 use hyper::StatusCode;
 use nix::sys::signal::{SigSet, Signal, raise};
-use ringrift_client::api::{ExtendedLockResponse, JobRun};
+use ringrift_client::api::ExtendedLockResponse;
 use ringrift_client::session::{
-    AcquireError, Acquired, Config, Limits, RequestError, Session, Waiting,
+    AcquireError, Acquired, Config, Grant, Limits, RequestError, Session, Waiting,
 };
+use ringrift_wire::UserName;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
-use std::time::UNIX_EPOCH;
 
 use super::super::client::{HttpError, block_on, failure};
 use super::super::exit::{Exit, Failure};
 use super::super::operator::refused;
 use super::super::terminal::Progress;
 use super::super::text::sanitize;
+use super::history::{self, format_node_and_time};
 use super::relay::{self, RELAYED};
 use crate::config::token;
+use crate::system::systemd::ServiceManager;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::work::descendants::exit_code;
 use crate::work::watchdog::Ending;
@@ -42,6 +44,8 @@ pub(super) fn run(
         let limits =
             Limits { wait, connect: wait.map_or(NODE_TIMEOUT, |wait| wait.min(NODE_TIMEOUT)) };
         let mut display = WaitDisplay::new(&config);
+        let unit = relay::reports_status().then(ServiceManager::from_env).unwrap_or_default();
+        unit.set_status(&format!("waiting for {}", config.name));
         let acquired = tokio::select! {
             biased;
             signal = termination(&signals) => Err(signal),
@@ -49,9 +53,24 @@ pub(super) fn run(
         };
         drop(display);
         match acquired {
-            Ok(Ok(Acquired::Held(_))) => {
-                let (ending, was_interrupted) = relay::run(session, command, &signals).await?;
+            Ok(Ok(Acquired::Held(Grant { token, .. }))) => {
+                unit.set_status(&format!("holding {} with token {token}", config.name));
+                let warn = async {
+                    history::warnings(&config, token).await.iter().for_each(|text| note(text));
+                };
+                let (ended, ()) = tokio::join!(relay::run(session, command, &signals), warn);
+                let (ending, was_interrupted) = ended?;
                 exit_for_ending(&config, ending, was_interrupted)
+            }
+            Ok(Ok(Acquired::Skipped(response)))
+                if response.base.error_code.as_deref() == Some("SUPERSEDED") =>
+            {
+                session.cancel().await;
+                Err(Failure::refused(format!(
+                    "skipped job {}: a later invocation of the same command superseded this one \
+                     while it was waiting",
+                    config.name
+                )))
             }
             Ok(Ok(Acquired::Skipped(response))) => skipped(&config, &response),
             Ok(Err(AcquireError::Request(error))) => Err(request_failure(&config, error)),
@@ -139,6 +158,11 @@ fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Fai
         )));
     }
     let run = response.run.as_ref();
+    // Root's runs count for every user, so they do not show who the node takes this caller for.
+    let own_run = run.filter(|run| run.user != UserName::ROOT.as_str());
+    if let Some(warning) = own_run.and_then(|run| history::unidentified_warning(config, run)) {
+        note(&warning);
+    }
     if let Some(run) = run.filter(|run| run.outcome != "finished") {
         return Err(Failure::refused(format!(
             "skipped job {name}: its run {} did not finish ({}), and --no-retry forbids another; \
@@ -162,16 +186,6 @@ fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Fai
         note(&format!("{message}; use --force to run it again"));
     }
     Ok(Exit::Success)
-}
-
-fn format_node_and_time(run: &JobRun) -> String {
-    // RFC 3339 ends with the year 9999.
-    let started = Duration::try_from_secs_f64(run.started_unix.min(2.5e11)).unwrap_or_default();
-    format!(
-        "on {} at {}",
-        sanitize(&run.node),
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + started)
-    )
 }
 
 fn request_failure(config: &Config, error: RequestError) -> Failure {
