@@ -1,22 +1,30 @@
-//! `jobs`: shows when and where each `once` job ran, and its result.
+//! `jobs`: shows when and where each `once` job ran and its result, and removes retired jobs.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
 use core::time::Duration;
 use hyper::StatusCode;
-use ringrift_client::api::{ErrorResponse, JobInfo, JobRun, JobsResponse};
+use ringrift_client::api::{
+    ErrorResponse, JobInfo, JobRun, JobsRequest, JobsResponse, OperatorResponse,
+};
 use ringrift_wire::LockName;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::client::parse;
 use super::exit::Failure;
+use super::operator::post;
 use super::target::TargetArgs;
 use super::terminal::{ColorMode, Painter, Style, table_lines, with_header};
 use super::text::{or_dash, seconds};
+use crate::http::recorded_user;
 
 /// The arguments of `jobs`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub struct JobsArgs {
+    /// The action to take. Without one, the history is shown.
+    #[command(subcommand)]
+    pub action: Option<JobAction>,
     /// Show the last ten runs of this job
     #[arg(value_name = "NAME")]
     pub job: Option<LockName>,
@@ -31,21 +39,78 @@ pub struct JobsArgs {
     pub color: ColorMode,
 }
 
+/// An administrative action on jobs.
+#[derive(Debug, Subcommand)]
+pub enum JobAction {
+    /// Remove a job's history, along with its metrics and its alert
+    ///
+    /// Use this for a retired job. The job's next invocation counts as its first, so it runs even
+    /// within the window of a forgotten run. A job that is running cannot be forgotten.
+    Forget {
+        /// Name of the job
+        #[arg(value_name = "NAME")]
+        job: LockName,
+        /// Remove only this user's history (default: every user's)
+        #[arg(long, value_name = "USER")]
+        user: Option<String>,
+        /// The node to send the request to.
+        #[command(flatten)]
+        node: TargetArgs,
+    },
+}
+
+/// Fetches the history of one job or of all, as raw JSON and parsed.
+fn read(node: &TargetArgs, job: Option<LockName>) -> Result<(String, JobsResponse), Failure> {
+    let path = job.map_or_else(|| "/jobs".to_owned(), |job| format!("/jobs/{job}"));
+    node.find()?.read_or_else(&path, |status, body| {
+        let reason = match status {
+            StatusCode::NOT_FOUND => "the node runs an earlier release: upgrade it".to_owned(),
+            _ => {
+                parse::<ErrorResponse>(body).map_or_else(|_| status.to_string(), |body| body.error)
+            }
+        };
+        Failure::unavailable(format!("the job history is unavailable: {reason}"))
+    })
+}
+
+fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String, Failure> {
+    let (_, history) = node.find()?.read_as_admin::<JobsResponse>(&format!("/jobs/{job}"))?;
+    let mut users: Vec<String> = history.jobs.into_iter().map(|job| job.user).collect();
+    let user = user.map(|user| recorded_user(user).to_string());
+    // The route is idempotent, but here a name that matches nothing is more likely a typo.
+    if users.is_empty() {
+        return Err(Failure::refused(format!("no run of {job} is recorded; nothing has changed")));
+    }
+    if let Some(user) = &user {
+        if !users.contains(user) {
+            return Err(Failure::refused(format!(
+                "{job} has no history as {user}, only as {}; nothing has changed",
+                users.join(", ")
+            )));
+        }
+        users = vec![user.clone()];
+    }
+    let mut request = JobsRequest::default();
+    (request.forget, request.user) = (Some(job.to_string()), user);
+    let describe = |_: OperatorResponse| format!("forgot {job}, run as {}\n", users.join(", "));
+    post(node, false, "/jobs", &request, describe).map_err(|failure| {
+        match failure.message.starts_with("METHOD_NOT_ALLOWED") {
+            true => Failure::unavailable("the node runs an earlier release: upgrade it"),
+            false => failure,
+        }
+    })
+}
+
 /// Returns the text to print.
 ///
 /// # Errors
-/// Exit status 64 for an invalid URL, and 69 if the node or the leader is unavailable.
+/// Exit status 64 for an invalid URL, 69 if the node or the leader is unavailable, and 75 if an
+/// action is refused.
 pub fn run(args: &JobsArgs) -> Result<String, Failure> {
-    let path = args.job.map_or_else(|| "/jobs".to_owned(), |job| format!("/jobs/{job}"));
-    let (json, response) =
-        args.target.find()?.read_or_else::<JobsResponse>(&path, |status, body| {
-            let reason = match status {
-                StatusCode::NOT_FOUND => "the node runs an earlier release: upgrade it".to_owned(),
-                _ => parse::<ErrorResponse>(body)
-                    .map_or_else(|_| status.to_string(), |body| body.error),
-            };
-            Failure::unavailable(format!("the job history is unavailable: {reason}"))
-        })?;
+    if let Some(JobAction::Forget { job, user, node }) = &args.action {
+        return forget(*job, user.as_deref(), node);
+    }
+    let (json, response) = read(&args.target, args.job)?;
     if args.json {
         return Ok(json);
     }

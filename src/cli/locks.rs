@@ -1,4 +1,4 @@
-//! `locks`: lists locks with their holders and waiters, and moves a lock to another node.
+//! `locks`: lists locks with their holders and waiters, and moves or breaks a lock.
 
 use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
@@ -7,15 +7,18 @@ use ringrift_client::api::{
     ErrorResponse, ExtendedLockInfo, ExtendedLocksResponse, LockRequest, LockResponse,
     LocksRequest, OperatorResponse,
 };
+use ringrift_proto::locks::STALE_AFTER;
+use ringrift_proto::node::Refused;
 use ringrift_wire::{LockName, NodeId};
 use std::thread::sleep;
 use std::time::Instant;
 
 use super::client::parse;
+use super::confirm::confirm_off;
 use super::exit::Failure;
 use super::operator::post;
 use super::target::{ShowArgs, TargetArgs};
-use super::terminal::{Painter, Progress, table, with_header};
+use super::terminal::{Painter, table, with_header};
 use super::text::{or_dash, seconds, wrap};
 
 /// The arguments of `locks`.
@@ -37,7 +40,7 @@ pub enum LockAction {
     ///
     /// The holder's command gets SIGTERM, and SIGKILL after the grace period (15s unless the holder
     /// was started with --grace). A running `once` job is not moved, and a holder whose machine is
-    /// lost keeps the lock until its TTL expires.
+    /// lost keeps the lock until its TTL expires or you run `locks break`.
     Move {
         /// Name of the lock
         lock: LockName,
@@ -47,11 +50,27 @@ pub enum LockAction {
         #[command(flatten)]
         node: TargetArgs,
     },
-    /// End the one-hour lock quarantine that follows `voters rescue`
+    /// Free the lock of a machine that is gone for good
     ///
-    /// A rescued cluster may not know every lock holder, so it grants no lock until the longest
-    /// possible TTL has expired. Run this only when all earlier holders have stopped; otherwise a
-    /// lock can have two holders.
+    /// Shows the holder and its token, asks for the holder's name, and then expires that token
+    /// without waiting for its TTL. A job becomes `lost`. The command is refused unless the machine
+    /// is dead or removed and the leader has seen no renewal for 15s. If the holder is in fact
+    /// still running, the lock has two holders until its TTL expires.
+    Break {
+        /// Name of the lock
+        lock: LockName,
+        /// Confirm without a prompt, by naming the holder's machine
+        #[arg(long, value_name = "NAME", value_delimiter = ',')]
+        yes_these_are_off: Vec<String>,
+        /// The node to send the request to.
+        #[command(flatten)]
+        node: TargetArgs,
+    },
+    /// End a lock quarantine early
+    ///
+    /// After `voters rescue` or the loss of lock tables, the leader may not know every lock holder,
+    /// so it grants no lock for an hour, the longest possible TTL. Run this only when all earlier
+    /// holders have stopped; otherwise a lock can have two holders. Known holders keep their locks.
     EndQuarantine {
         /// The node to send the request to.
         #[command(flatten)]
@@ -62,18 +81,33 @@ pub enum LockAction {
 /// How long a move may take in addition to the lock's TTL, which bounds the holder's grace period.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 
+/// How long a move may take before the command says what it is waiting for.
+const MOVE_NOTICE_DELAY: Duration = Duration::from_secs(3);
+
 fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Failure> {
     let request = LockRequest { move_to: Some(to.to_string()), ..LockRequest::default() };
     post(node, false, &format!("/locks/{lock}"), &request, |_: LockResponse| String::new())?;
-    let _progress = Progress::start(format!("waiting for the holder of {lock} to stop"));
     let node = node.find()?;
     let start = Instant::now();
     let mut timeout = MOVE_TIMEOUT;
+    // Whether the holder had stopped renewing when the last notice was printed.
+    let mut noticed_stale = None;
     while start.elapsed() < timeout {
         let (_, table) = node.read_as_admin::<ExtendedLocksResponse>("/locks")?;
         if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
             if held.base.holder == to.as_str() {
                 return Ok(format!("{to} holds {lock}\n"));
+            }
+            let stale_note = stale_note(held);
+            let is_stale = stale_note.is_some();
+            if noticed_stale != Some(is_stale) && (is_stale || start.elapsed() >= MOVE_NOTICE_DELAY)
+            {
+                noticed_stale = Some(is_stale);
+                let notice = match stale_note {
+                    Some(note) => format!("Waiting for {lock} to expire. {note}"),
+                    None => format!("Waiting for {} to stop and release {lock}.", held.base.holder),
+                };
+                eprintln!("{}", wrap(&notice, 0));
             }
             // The holder's grace period may be as long as the TTL, so extend the timeout, but only
             // while the target is still waiting for the lock.
@@ -90,21 +124,64 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
     )))
 }
 
+fn break_lock(lock: LockName, confirmed: &[String], node: &TargetArgs) -> Result<String, Failure> {
+    let (_, table) = node.find()?.read_as_admin::<ExtendedLocksResponse>("/locks")?;
+    let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) else {
+        return Err(Failure::refused(format!(
+            "{}; nothing has changed",
+            Refused::NotHeld { lock }
+        )));
+    };
+    let (holder, token) = (&held.base.holder, held.base.token);
+    if held.holder_state.is_none() {
+        return Err(Failure::unavailable(
+            "the node or the leader runs an earlier release, which cannot break locks: upgrade it",
+        ));
+    }
+    // The leader decides, but do not ask for a confirmation that it is certain to refuse.
+    if let (false, Ok(by)) = (is_holder_gone(held), holder.parse()) {
+        let refusal = Refused::HolderAlive { lock, by };
+        return Err(Failure::refused(format!("{}: {refusal}", refusal.code())));
+    }
+    eprintln!("{}", wrap(&format!("{} Its token is {token}.", describe_holder(held)), 0));
+    let prompt = format!(
+        "{holder} must be powered off. If its command is still running, {lock} will have two\n\
+         holders. Type the name of the machine to continue: "
+    );
+    confirm_off(core::slice::from_ref(holder), confirmed, &prompt)?;
+    let mut request = LocksRequest::default();
+    (request.break_lock, request.token) = (Some(lock.to_string()), Some(token));
+    post(node, false, "/locks", &request, |_: OperatorResponse| {
+        format!("{holder} no longer holds {lock}\n")
+    })
+}
+
 fn end_quarantine(node: &TargetArgs) -> Result<String, Failure> {
     let mut request = LocksRequest::default();
     request.end_quarantine = true;
-    post(node, false, "/locks", &request, |_: OperatorResponse| {
+    let mut out = post(node, false, "/locks", &request, |_: OperatorResponse| {
         "locks are no longer quarantined\n".to_owned()
-    })
+    })?;
+    // The quarantine has ended, so the command must not fail if the table is unavailable.
+    let table = node.find().and_then(|node| node.read_as_admin::<ExtendedLocksResponse>("/locks"));
+    let locks = table.map(|(_, table)| table.locks).unwrap_or_default();
+    for note in locks.iter().filter(|held| is_holder_gone(held)).filter_map(stale_note) {
+        writeln!(out, "\n{}", wrap(&note, 0))?;
+    }
+    Ok(out)
 }
 
 /// Returns the text to print.
 ///
 /// # Errors
-/// Exit status 64 for an invalid URL, and 69 if the node or the leader is unavailable.
+/// Exit status 64 for an invalid URL, 69 if the node or the leader is unavailable, and 75 if an
+/// action is refused.
 pub fn run(args: &LocksArgs) -> Result<String, Failure> {
     match &args.action {
         Some(LockAction::Move { lock, to, node }) => return move_to(*lock, *to, node),
+        Some(LockAction::Break { lock, yes_these_are_off, node }) => {
+            return break_lock(*lock, yes_these_are_off, node);
+        }
         Some(LockAction::EndQuarantine { node }) => return end_quarantine(node),
         None => {}
     }
@@ -124,7 +201,7 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
     } else {
         writeln!(out, "no lock is held")?;
     }
-    for note in notes(&table) {
+    for note in table.locks.iter().filter_map(stale_note).chain(notes(&table)) {
         writeln!(out, "\n{}", wrap(&note, 0))?;
     }
     Ok(out)
@@ -146,12 +223,53 @@ pub(super) fn render(
     table(out, &with_header(header, locks.iter().map(row)), painter, |_, _| None)
 }
 
+/// Returns whether the holder's machine is reachable, or may be: an earlier release does not say.
+fn is_holder_reachable(held: &ExtendedLockInfo) -> bool {
+    matches!(held.holder_state.as_deref(), None | Some("alive" | "suspect"))
+}
+
+fn is_holder_gone(held: &ExtendedLockInfo) -> bool {
+    held.holder_removed || !is_holder_reachable(held)
+}
+
+/// Describes the holder's machine, its last renewal and the time until its lock expires.
+fn describe_holder(held: &ExtendedLockInfo) -> String {
+    let machine = match held.holder_state.as_deref().unwrap_or("unknown") {
+        _ if held.holder_removed => "was removed from the cluster".to_owned(),
+        "left" => "has left the cluster".to_owned(),
+        "unknown" => "is unreachable".to_owned(),
+        state => format!("is {state}"),
+    };
+    format!(
+        "{} is held by {}, which {machine}. The leader has seen no renewal for {}, and the lock \
+         expires in {}.",
+        held.base.lock,
+        held.base.holder,
+        or_dash(held.renewed_seconds.map(seconds)),
+        seconds(held.base.seconds_left),
+    )
+}
+
+/// Returns a note with a remedy if the holder has stopped renewing, or its machine is unreachable.
+fn stale_note(held: &ExtendedLockInfo) -> Option<String> {
+    let (lock, holder) = (&held.base.lock, &held.base.holder);
+    if is_holder_reachable(held) && held.renewed_seconds? < STALE_AFTER.as_secs_f64() {
+        return None;
+    }
+    let remedy = match is_holder_gone(held) {
+        true => format!("If {holder} is off for good, run `ringrift-p2p locks break {lock}`."),
+        false => format!("Check the holder's process on {holder}."),
+    };
+    Some(format!("{} {remedy}", describe_holder(held)))
+}
+
 pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
     let remaining = seconds(table.quarantine_seconds?);
+    let cause = table.quarantine_cause.as_deref();
+    let cause = cause.unwrap_or("the record of earlier grants may be incomplete");
     Some(format!(
-        "Locks are quarantined for another {remaining}, because the record of earlier grants may be \
-         incomplete. If all earlier lock holders have stopped, run `ringrift-p2p locks \
-         end-quarantine`."
+        "Locks are quarantined for another {remaining}, because {cause}. If all earlier lock \
+         holders have stopped, run `ringrift-p2p locks end-quarantine`."
     ))
 }
 
