@@ -48,7 +48,7 @@ fn acquire_renew_release() {
 }
 
 #[test]
-fn waiters_and_watchers_are_silent_until_the_lock_moves() {
+fn waiters_and_watchers_retransmit_slowly_until_the_lock_moves() {
     let (cluster, [leader, a, b]) = start_cluster();
     let mut holder = tcp_client(&cluster, leader);
     let grant = holder.acquire("x", json!({ "ttl_seconds": 600 }));
@@ -57,15 +57,15 @@ fn waiters_and_watchers_are_silent_until_the_lock_moves() {
     watcher.send("GET", &format!("/locks/x/leader?wait=60&after={}", grant["token"]), "", "");
     wait_for_waiters(&cluster, leader, 1);
     wait_for("the watch", || (requests_sent(&cluster, b) >= 3.0).then_some(()));
-    // The first requests may still be retransmitted, so look for one quiet period of 2 s, measured
-    // in heartbeats.
+    // Each of the two queued requests is retransmitted every 2 s. The first may still be repeated
+    // faster, so look for one quiet period, which lasts 20 heartbeats.
     let heartbeats =
         || cluster.metric(a, r#"ringrift_p2p_datagrams_received_total{kind="heartbeat"}"#);
     let sent = || requests_sent(&cluster, a) + requests_sent(&cluster, b);
     let is_quiet = || {
-        let (before, start) = (sent(), heartbeats());
+        let (started_at, before, start) = (std::time::Instant::now(), sent(), heartbeats());
         wait_for("heartbeats", || (heartbeats() >= start + 20.0).then_some(()));
-        sent() == before
+        sent() - before <= 2.0 * (started_at.elapsed().as_secs() / 2 + 1) as f64
     };
     assert!(is_quiet() || is_quiet() || is_quiet());
 

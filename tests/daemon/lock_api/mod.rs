@@ -1,15 +1,20 @@
 //! The HTTP API for locks and jobs on real nodes, without the `lock` command.
 
 mod contract;
+mod dead_holder;
 mod jobs;
 mod storage;
 mod unix_socket;
+mod users;
+mod waiters;
 
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::Arc;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
+use crate::support::cluster::{Cluster, Host, PORT, Timing, on_loopback};
+use crate::support::net::Net;
 use crate::support::{WAIT_TIMEOUT, wait_for};
 
 /// A lease long enough for a busy machine, but short enough for tests that replace the leader.
@@ -21,6 +26,17 @@ fn start_cluster() -> (Cluster, [usize; 3]) {
     cluster.start_all();
     let nodes = wait_for_roles(&cluster);
     (cluster, nodes)
+}
+
+/// Starts a cluster of one node, for tests that send thousands of requests.
+fn start_single_node() -> Cluster {
+    let address = Ipv4Addr::LOCALHOST;
+    let host =
+        Host { net: Arc::new(Net::new(&[])), address, http: SocketAddr::from((address, PORT)) };
+    let mut cluster = Cluster::new(Timing::STEADY, vec![host]);
+    cluster.start(0);
+    cluster.wait_agreed(&[0]);
+    cluster
 }
 
 /// Waits for a leader, and returns it with two followers.
@@ -126,6 +142,14 @@ fn cli(cluster: &Cluster, node: usize, args: &[&str]) -> String {
     let output = cluster.cli(node, args).output().expect("run the command");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("the output should be UTF-8")
+}
+
+/// Runs a command that must be refused, and returns its standard error.
+#[track_caller]
+fn refusal(cluster: &Cluster, node: usize, args: &[&str]) -> String {
+    let output = cluster.cli(node, args).output().expect("run the command");
+    assert_eq!(output.status.code(), Some(75), "{output:?}");
+    String::from_utf8(output.stderr).expect("the output should be UTF-8")
 }
 
 fn has_problem(cluster: &Cluster, node: usize, code: &str) -> bool {

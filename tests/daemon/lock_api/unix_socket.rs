@@ -11,7 +11,7 @@ use crate::support::cluster::{Cluster, PORT, on_loopback};
 use crate::support::harness::{needs_root, skip_for_lack_of};
 use crate::support::{WAIT_TIMEOUT, wait_for};
 
-fn address(cluster: &Cluster, node: usize) -> SocketAddr {
+pub(super) fn address(cluster: &Cluster, node: usize) -> SocketAddr {
     let name = match cluster.address(node).octets() {
         [127, 0, 0, 1] => format!("ringrift-p2p/{PORT}"),
         _ => format!("ringrift-p2p/{}", cluster.http(node)),
@@ -20,34 +20,31 @@ fn address(cluster: &Cluster, node: usize) -> SocketAddr {
 }
 
 /// Connects from within the node's network namespace.
-fn connect(address: &SocketAddr) -> Connection<UnixStream> {
+pub(super) fn connect(address: &SocketAddr) -> Connection<UnixStream> {
     let stream = UnixStream::connect_addr(address).expect("connect to the Unix socket");
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("set the timeout");
     Connection::new(stream)
 }
 
-fn unix_client(cluster: &Cluster, node: usize) -> Connection<UnixStream> {
+pub(super) fn unix_client(cluster: &Cluster, node: usize) -> Connection<UnixStream> {
     let address = address(cluster, node);
     cluster.net(node).within(|| connect(&address))
+}
+
+/// Connects as another user.
+pub(super) fn client_of_user(cluster: &Cluster, node: usize, uid: u32) -> Connection<UnixStream> {
+    let address = address(cluster, node);
+    let connected = cluster.net(node).within(|| {
+        rustix::thread::set_thread_uid(Uid::from_raw(uid)).ok().map(|()| connect(&address))
+    });
+    connected.unwrap_or_else(|| skip_for_lack_of("other users"))
 }
 
 #[test]
 fn runs_count_per_user_except_root() {
     needs_root();
     let (cluster, [_, node, _]) = start_cluster();
-    let (net, address) = (cluster.net(node), address(&cluster, node));
-    let as_user = |uid| {
-        let connect = || {
-            net.enter();
-            if rustix::thread::set_thread_uid(Uid::from_raw(uid)).is_err() {
-                return None;
-            }
-            Some(connect(&address))
-        };
-        let connected =
-            std::thread::scope(|scope| scope.spawn(connect).join().expect("no thread panicked"));
-        connected.unwrap_or_else(|| skip_for_lack_of("other users"))
-    };
+    let as_user = |uid| client_of_user(&cluster, node, uid);
     let job = || json!({ "once_within_seconds": 600 });
     as_user(1).run_job("backup", 0);
     as_user(54_321).run_job("backup", 0);

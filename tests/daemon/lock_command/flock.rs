@@ -195,3 +195,23 @@ fn terminal_and_job_control_work() {
         wait_for_content("got", "INT\nTERM\n");
     }
 }
+
+#[test]
+fn status_is_reported_to_systemd_only_on_request() {
+    let machine = Machine::new();
+    let path = machine.dir.join("notify");
+    let systemd = std::os::unix::net::UnixDatagram::bind(&path).expect("bind the socket");
+    systemd.set_read_timeout(Some(crate::support::WAIT_TIMEOUT)).expect("set the timeout");
+    let lock = |name: &str, setting: &str| {
+        let command = "sh -c 'echo ${NOTIFY_SOCKET-unset}'";
+        machine.run(&format!("{setting} NOTIFY_SOCKET=notify $P lock {name} -- {command}")).1
+    };
+    assert_eq!(lock("quiet", ""), "notify\n");
+    assert_eq!(lock("db", "RINGRIFT_LOCK_STATUS=1"), "unset\n");
+    for expected in ["STATUS=waiting for db\n", "STATUS=holding db with token "] {
+        let mut message = [0; 256];
+        let length = systemd.recv(&mut message).expect("receive a notification");
+        let message = String::from_utf8_lossy(&message[..length]);
+        assert!(message.starts_with(expected), "{message}");
+    }
+}

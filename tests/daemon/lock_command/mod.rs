@@ -3,6 +3,8 @@
 mod flock;
 mod once;
 mod stopping;
+mod superseding;
+mod users;
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::cell::Cell;
@@ -103,10 +105,16 @@ impl Machine {
 
     /// Waits until a process is queued for a lock.
     fn wait_for_waiter(&self) {
-        wait_for("a waiter", || {
+        self.wait_for_waiters(1);
+    }
+
+    /// Waits until at least `count` processes are queued for a lock.
+    #[track_caller]
+    fn wait_for_waiters(&self, count: usize) {
+        wait_for("the waiters", || {
             let body = self.cluster.request(0, "GET", "/locks")?.body;
             let table: serde_json::Value = serde_json::from_str(&body).ok()?;
-            table["locks"][0]["waiting"][0].as_str().map(drop)
+            table["locks"][0]["waiting"][count - 1].as_str().map(drop)
         });
     }
 }

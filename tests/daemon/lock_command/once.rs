@@ -40,6 +40,14 @@ fn finished_job_is_skipped_unless_forced() {
 }
 
 #[test]
+fn capped_window_is_reported() {
+    let machine = Machine::new();
+    assert_eq!(machine.run("$P once --within 49d a -- true"), (0, String::new(), String::new()));
+    let (status, out, log) = machine.run("$P once --within 50d b -- echo ran");
+    assert!(status == 0 && out == "ran\n" && log.contains("capped at 49 d"), "{status} {log}");
+}
+
+#[test]
 fn interrupted_job_goes_to_a_waiter_whatever_its_status() {
     let machine = Machine::new();
     let shutdown_in_reverse = |once: &Process| {

@@ -1,6 +1,8 @@
 //! Locks and jobs during a rolling upgrade from 0.2.0 and a rollback, with the clients of both
 //! releases.
 
+mod jobs;
+
 use core::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
