@@ -184,8 +184,12 @@ impl DynamicCluster {
 
     /// Runs `ringrift-p2p voters` against `node`, and returns its exit status and combined output.
     fn command(&self, node: usize, args: &[&str]) -> (Option<i32>, String) {
+        self.run(node, &[&["voters"], args].concat())
+    }
+
+    fn run(&self, node: usize, args: &[&str]) -> (Option<i32>, String) {
         let mut command = program(&self.net);
-        command.arg("voters").args(args).args(["--url", &address(node).to_string()]);
+        command.args(args).args(["--url", &address(node).to_string()]);
         let output = command.output().expect("run the binary");
         let printed = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
@@ -272,6 +276,53 @@ fn standbys_replace_lost_voters() {
         );
     }
     watch.check(/* no_early_release */ true);
+}
+
+#[test]
+fn drained_standby_stays_drained_and_is_not_promoted() {
+    let (mut cluster, watch) =
+        DynamicCluster::running(3, 5, "standbys: all\nvoters_replace_after: 1s\n");
+    let (code, printed) = cluster.run(3, &["drain"]);
+    assert!(code == Some(0) && printed.starts_with("d is drained; "), "{printed}");
+    cluster.kill(3);
+    cluster.start(3);
+    let status = wait_for("d to restart", || cluster.get(3, "/election/status")).1;
+    assert_eq!(status["drained"], true);
+    cluster.kill(2);
+    cluster.wait_voters(&["a", "b", "e"]);
+
+    let (code, printed) = cluster.run(3, &["resume"]);
+    assert!(code == Some(0) && !printed.contains("may lead"), "{printed}");
+    cluster.kill(1);
+    cluster.wait_voters(&["a", "d", "e"]);
+    watch.check(/* no_early_release */ false);
+}
+
+#[test]
+fn output_distinguishes_witnesses_and_standbys() {
+    let mut cluster = DynamicCluster::new(3, "standbys: all\n");
+    let config = std::fs::read_to_string(cluster.config()).expect("read the configuration");
+    std::fs::write(cluster.config(), config.replace("  c: {", "  c: {priority: never, "))
+        .expect("write the configuration");
+    (0..4).for_each(|node| cluster.start(node));
+    cluster.wait_voters(&HOSTS[..3]);
+    let leader = wait_for("a leader", || cluster.leader());
+    let printed = cluster.command_ok(leader, &[]);
+    let marked: Vec<&str> = printed.lines().filter(|line| line.contains("witness")).collect();
+    assert!(matches!(marked[..], [line] if line.starts_with("c ")), "{printed}");
+    let (code, printed) = cluster.run(2, &["resume"]);
+    assert!(code == Some(0) && !printed.contains("may lead"), "{printed}");
+    let printed = cluster.command_ok(leader, &["remove", "d"]);
+    assert!(printed.starts_with("removed d, which was a standby"), "{printed}");
+    let printed = cluster.command_ok(leader, &["remove", "typo"]);
+    assert!(printed.starts_with("typo is not a member"), "{printed}");
+
+    cluster.kill(0);
+    cluster.kill(1);
+    let advice = wait_for("the rescue command", || {
+        cluster.get(2, "/voters")?.1["rescue"].as_str().map(str::to_owned)
+    });
+    assert!(advice.starts_with("On d: "), "a witness cannot run the rescue: {advice}");
 }
 
 /// A new container with an empty volume has a voter's name but none of its votes.

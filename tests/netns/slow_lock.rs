@@ -1,4 +1,4 @@
-//! Locks over a slow link.
+//! Locks and leadership transfers over slow links.
 
 use core::time::Duration;
 
@@ -6,6 +6,7 @@ use super::Scene;
 use super::network::Network;
 use crate::support::cluster::Timing;
 use crate::support::process::Process;
+use crate::support::{NAMES, poll_until};
 
 /// The command outlasts its TTL, so it finishes only if renewals work.
 #[test]
@@ -21,4 +22,23 @@ fn lock_is_renewed_at_one_second_rtt() {
     let mut holder = Process::start(command, scene.cluster.dir.path(), "holder");
     let status = holder.wait();
     assert!(status.success(), "{status}: {}", holder.log());
+}
+
+/// With five voters, the successor needs two round trips to report that it is ready.
+#[test]
+fn step_down_completes_at_one_second_rtt() {
+    let network = Network::slow(5, Duration::ZERO..Duration::ZERO);
+    let scene = Scene::on(network, 5, Timing { heartbeat_ms: 250, lease_ms: 6_000 });
+    let one_way = Duration::from_millis(500);
+    scene.network.set_delay(one_way..one_way);
+
+    // The first attempts are refused, until the nodes have measured the new round-trip time.
+    let printed = poll_until(Duration::from_secs(60), || {
+        let output =
+            scene.cluster.cli(scene.leader, &["step-down"]).output().expect("run the binary");
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    });
+    let (next, term) = scene.cluster.wait_agreed(&scene.all());
+    assert_ne!(next, scene.leader);
+    assert_eq!(printed, Some(format!("{} leads in term {term}\n", NAMES[next])));
 }
