@@ -22,6 +22,7 @@ use super::{
     DEFAULT_GRACE, MAX_LOCKS, MAX_PENDING, MAX_TTL, SETTLING, STALE_AFTER, UNCONFIRMED_TTL,
     clock_ms, from_millis, millis, millis_u64,
 };
+use crate::latest::push_bounded;
 use crate::time::{Instant, under_drift};
 
 /// The low bits of a fencing token count the grants within a term, and the high bits hold the term.
@@ -96,6 +97,9 @@ pub struct LockManager {
     uncommitted: BTreeMap<(u64, RequestKey), (Request, Decision)>,
     /// The requests in `uncommitted`.
     deferred: BTreeSet<RequestKey>,
+    /// Releases that matched no grant during the quarantine. A late voter's table may have that
+    /// grant.
+    unmatched_releases: VecDeque<Request>,
     /// A lower bound on the next expiry of a grant, the settling period or the quarantine.
     deadline: Instant,
     responses: VecDeque<Response>,
@@ -132,6 +136,7 @@ impl LockManager {
             tokens_issued: (first_term, 0),
             uncommitted: BTreeMap::new(),
             deferred: BTreeSet::new(),
+            unmatched_releases: VecDeque::new(),
             deadline: since,
             responses: VecDeque::new(),
             events: VecDeque::new(),
@@ -227,6 +232,10 @@ impl LockManager {
                 self.renew(cx, replica, &request, token, ttl, worked_ms, report)
             }
             LockOp::Release { report } => {
+                let table = replica.table();
+                if table.flags().quarantined && requesters_grant(table, &request).is_none() {
+                    push_bounded(&mut self.unmatched_releases, MAX_PENDING, request);
+                }
                 self.waiters.end_attempt(&request);
                 successor = self.leases.get(&lock).and_then(|lease| lease.successor);
                 self.release(cx, replica, &request, report)
@@ -283,6 +292,13 @@ impl LockManager {
         }
         for &(lock, run) in &missed.runs {
             is_complete &= jobs::merge_run(cx, replica, lock, run);
+        }
+        // Otherwise a holder that has already left would block its lock, and a job that has
+        // finished would be repeated. The releases are kept for a later merge.
+        for request in self.unmatched_releases.clone() {
+            if let LockOp::Release { report } = request.op {
+                self.release(cx, replica, &request, report);
+            }
         }
         if is_complete {
             self.end_quarantine(cx, replica);
@@ -355,6 +371,9 @@ impl LockManager {
         let quarantined = flags.quarantined && cx.now < self.quarantined_until;
         if (settling, quarantined) != (flags.settling, flags.quarantined) {
             replica.append(cx.term, Change::Flags(TableFlags { settling, quarantined, ..flags }));
+        }
+        if !quarantined {
+            self.unmatched_releases.clear();
         }
         let expired = self.leases.iter().filter(|(_, lease)| lease.expires <= cx.now);
         for (lock, successor) in
