@@ -209,3 +209,44 @@ fn explain_rank(higher: &VoterStatus, lower: &VoterStatus) -> String {
         "they rank equally, so the earlier name wins".to_owned()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixtures::{self, NOW, VOTERS, id};
+    use super::*;
+    use ringrift_proto::node::Status;
+
+    fn priority<'a>(status: &'a mut Status, name: &str) -> &'a mut Priority {
+        &mut status.voters.iter_mut().find(|voter| voter.id == id(name)).unwrap().priority
+    }
+
+    fn not_leading(edit: impl FnOnce(&mut Status)) -> String {
+        let mut status = fixtures::follower();
+        status.election.ineligible = None;
+        edit(&mut status);
+        View::new(&status, NOW).why().not_leading.unwrap()
+    }
+
+    #[test]
+    fn follower_names_the_condition_of_the_leader() {
+        let suspected = not_leading(|status| status.leader_suspected = true);
+        assert!(suspected.contains("is not responding"), "{suspected}");
+        for (eligibility, expected) in
+            [(Eligibility::Drained, "it is drained"), (Eligibility::Unhealthy, "it is unhealthy")]
+        {
+            let why = not_leading(|status| priority(status, VOTERS[0]).eligibility = eligibility);
+            assert!(why.contains(expected) && why.contains("transfers leadership"), "{why}");
+        }
+    }
+
+    #[test]
+    fn rank_is_explained_by_the_deciding_criterion() {
+        let why = not_leading(|status| {
+            let own = priority(status, VOTERS[4]);
+            (own.eligibility, own.ranks_last) = (Eligibility::Unhealthy, true);
+        });
+        assert!(why.contains("temporarily ranks last"), "{why}");
+        let why = not_leading(|status| *priority(status, VOTERS[4]) = *priority(status, VOTERS[0]));
+        assert!(why.contains("the earlier name wins"), "{why}");
+    }
+}

@@ -5,6 +5,7 @@
 mod connections;
 mod locks;
 mod table;
+mod witness;
 
 use core::time::Duration;
 use rustix::process::Signal;
