@@ -17,7 +17,10 @@ impl Node {
             return reason.clone();
         }
         if let Some(reason) = self.no_quorum_reason(now) {
-            return reason;
+            return match &self.rescue_status {
+                Some(RescueStatus::Aborted(aborted)) => format!("{reason}; {aborted}"),
+                _ => reason,
+            };
         }
         let core = self.core();
         if !core.is_voter() {
