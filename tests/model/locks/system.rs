@@ -864,7 +864,8 @@ impl System for Locks {
             Step::MergeLateTable => {
                 let (missed, may_forget_runs) =
                     state.late_table.take().expect("a voter should be late");
-                state.may_forget_runs = may_forget_runs;
+                // A leader that fails before the merge is committed passes on only the quarantine.
+                state.may_forget_runs = may_forget_runs || !state.is_replicating;
                 self.merge_and_run_manager(state, Some(missed), None)?;
             }
             Step::PowerOff(client) => {
