@@ -139,7 +139,7 @@ fn fully_drained_cluster_explains_missing_leader() {
     net.run(LEASE * 2);
     assert_mentions(
         reasons_of(&net, 3).no_leader.as_ref(),
-        &["no reachable voter is eligible to lead", "drained: v1, v2", "resume"],
+        &["no reachable voter is eligible to lead", "drained: v2, v3", "resume` on v2"],
     );
 }
 
@@ -165,10 +165,14 @@ fn priority_never_is_explained() {
 
 #[test]
 fn witnesses_are_not_told_to_resume() {
-    let text = "voters: [v1, v2, v3]\nelection: {heartbeat_interval: 1s, lease: 4s, peer_timeout: 10s}\n\
-                hosts:\n  v1: {address: 10.0.0.1}\n  v2: {address: 10.0.0.2, priority: never}\n  \
-                v3: {address: 10.0.0.3, priority: never}\n";
-    let mut net = Net::with_voters(ringrift_p2p::internals::config::parse(text).unwrap().config, 7);
+    let witnesses = (2..=5).map(|n| format!("  v{n}: {{address: 10.0.0.{n}, priority: never}}\n"));
+    let text = format!(
+        "voters: [v1, v2, v3, v4, v5]\nelection: {{heartbeat_interval: 1s, lease: 4s, \
+         peer_timeout: 10s}}\nhosts:\n  v1: {{address: 10.0.0.1}}\n{}",
+        witnesses.collect::<String>()
+    );
+    let mut net =
+        Net::with_voters(ringrift_p2p::internals::config::parse(&text).unwrap().config, 7);
     net.wait_for_leader();
     net.kill(0);
     net.run(SECOND * 30);
@@ -336,7 +340,7 @@ fn history_records_how_leadership_ended() {
         first.and_then(|election| election.ended).map(|(_, cause)| cause.code)
     };
     assert_eq!(ended(0), Some("step_down"), "as recorded by the leader");
-    assert_eq!(ended(3), Some("leader_released"), "as recorded by a follower");
+    assert_eq!(ended(3), Some("handed_over"), "as recorded by a follower");
     let history = status(&net, 1).election.history;
     let won = history
         .iter()
