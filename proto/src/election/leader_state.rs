@@ -466,8 +466,12 @@ impl LeaderState {
             None
         } else if cx.own_priority(now).eligibility.is_excluded() {
             Some(LossCause::Drained)
-        } else if cx.voters().next == Some(cx.setup.id) && cx.safety.is_confirmed() {
-            // The next leader removes this one from the voters.
+        } else if cx.voters().next == Some(cx.setup.id)
+            && cx.safety.is_confirmed()
+            && !self.voter_changer.is_active()
+        {
+            // The next leader removes this one from the voters. An active change is still checking
+            // that the replacement is reachable, and has not replied to its command.
             Some(LossCause::SteppedDown)
         } else if cx.store.has_detection_delay_elapsed(now) {
             Some(LossCause::StoreFailed)
