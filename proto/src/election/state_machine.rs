@@ -66,6 +66,8 @@ pub struct Election {
     readiness: Option<ReadinessCheck>,
     /// Set from the end of a leadership transfer until another voter leads.
     successor: Option<AwaitedSuccessor>,
+    /// The latest released term whose successor this voter has given a head start.
+    head_start_term: Option<u64>,
     drain: Option<PendingDrain>,
     forwarded: Option<ForwardedElection>,
     discovery: Discovery,
@@ -150,6 +152,7 @@ impl Election {
             deferred_votes: BTreeMap::new(),
             readiness: None,
             successor: None,
+            head_start_term: None,
             drain: None,
             forwarded: None,
             discovery: Discovery::new(now),
@@ -1189,7 +1192,13 @@ impl Election {
         }
         let is_voting = matches!(&self.role, Role::Candidate(campaign) if campaign.is_voting());
         if successor != cx.setup.id {
-            if is_new && !is_voting {
+            // The release may have overtaken this message. A retransmission must not extend the
+            // head start, because the successor may have failed.
+            let is_overtaken = self.head_start_term != Some(term)
+                && cx.term() == term
+                && cx.leader_and_term(now).is_none();
+            if (is_new || is_overtaken) && !is_voting {
+                self.head_start_term = Some(term);
                 cx.gate.close_until(now + head_start(cx));
                 self.end_campaign(now, ElectionLoss::Yielded);
             }

@@ -492,6 +492,15 @@ fn planned_transfer_completes_to_a_current_voter() {
 }
 
 #[test]
+fn transfer_regressions() {
+    // The release overtakes `TimeoutNow`; a replaced leader hands over before it has replied.
+    for seed in [0x108, 0xf0] {
+        let result = run_seed(transfer_completes_to_current_voter, seed, Mutation::None, false);
+        assert_eq!(result, Ok(()));
+    }
+}
+
+#[test]
 fn mutation_ttl_ignores_drift() {
     assert_catches(holder_survives_one_failure, Mutation::TtlIgnoresDrift, "told to stop");
 }
