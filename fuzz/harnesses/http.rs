@@ -57,6 +57,7 @@ fn start() -> Handle {
         address,
         http_port: 8_770,
         data_dir: PathBuf::from("/"),
+        installation: Default::default(),
         work: Default::default(),
         supervisor_pid: None,
         warnings: Vec::new(),

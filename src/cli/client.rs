@@ -17,10 +17,10 @@ use super::terminal::Progress;
 use super::text::sanitize_json;
 use crate::config::scalar::node_url;
 use crate::config::token::{self, READ_VARIABLE, Token};
-use crate::diagnosis::start_command;
 use crate::http::READ_RESTRICTED;
 use crate::peer::client::exchange;
 use crate::peer::dial::Proxy;
+use crate::state::Installation;
 
 /// The timeout for connecting, and for a read request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -209,7 +209,7 @@ pub(super) fn failure(addr: &str, error: &HttpError) -> Failure {
             format!(
                 "no node is listening on {addr}: start one with `{}`, or select another with \
                  --node NAME",
-                start_command(None)
+                Installation::detect(None).start_command
             ),
         ),
         HttpError::Connect(error) => (

@@ -1,9 +1,7 @@
 //! Builds the commands that problems suggest, adapted to this machine and cluster.
 
 use ringrift_wire::NodeId;
-use std::path::Path;
 
-use crate::config::SEARCH_PATHS;
 use crate::state::Snapshot;
 use ringrift_proto::node::format_list;
 
@@ -48,48 +46,24 @@ pub(super) fn sentence(context: &Snapshot<'_>, text: &str) -> String {
     text
 }
 
-/// The environment variable that `ringrift-p2p cluster` sets for the voters that it starts.
-pub const DEMO_VARIABLE: &str = "RINGRIFT_IN_CLUSTER_COMMAND";
-
 /// Returns the remedy for unreachable nodes.
 pub(super) fn unreachable_remedy(context: &Snapshot<'_>, ids: &[NodeId]) -> String {
-    if std::env::var_os(DEMO_VARIABLE).is_some() {
+    let installation = &context.info.installation;
+    if installation.is_demo {
         let commands: Vec<String> = ids.iter().map(|id| format!("`restart {id}`")).collect();
         return format!("Type {} at the `ringrift-p2p cluster` prompt", commands.join(" and "));
     }
     let have = if ids.len() == 1 { "has" } else { "have" };
-    let log_hint =
-        if is_service() { ". If it exits again, see `journalctl -u ringrift-p2p`" } else { "" };
+    let log_hint = if installation.is_service {
+        ". If it exits again, see `journalctl -u ringrift-p2p`"
+    } else {
+        ""
+    };
     format!(
         "Check that {} {have} power and network, then start the node there: `{}`{log_hint}",
         format_list(ids),
-        start_command(context.info.config.path.as_deref())
+        installation.start_command
     )
-}
-
-/// Returns whether the systemd service is installed here. The other machines are assumed to be set
-/// up alike.
-pub(super) fn is_service() -> bool {
-    ["/etc", "/usr/lib", "/lib"]
-        .iter()
-        .any(|dir| Path::new(dir).join("systemd/system/ringrift-p2p.service").exists())
-}
-
-/// Returns the command that starts a node with the configuration file `config` on a machine like
-/// this one.
-#[must_use]
-pub fn start_command(config: Option<&Path>) -> String {
-    if is_service() {
-        return "sudo systemctl start ringrift-p2p".to_owned();
-    }
-    if config.is_none() && !SEARCH_PATHS.iter().any(|default| Path::new(default).exists()) {
-        return "sudo ringrift-p2p setup".to_owned();
-    }
-    let custom_path =
-        config.filter(|path| !SEARCH_PATHS.iter().any(|default| path.ends_with(default)));
-    let option =
-        custom_path.map(|path| format!(" --config {}", path.display())).unwrap_or_default();
-    format!("ringrift-p2p run{option}")
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 //! other during an incident. `/status` has the full text, and each code is a label value of
 //! `ringrift_p2p_problem`.
 //!
+//! The list is a function of one [`Snapshot`]. Nothing here performs I/O or reads a clock.
+//!
 //! Guidelines:
 //! 1. A normal, permanent condition is not a problem: people learn to ignore a list that is never
 //!    empty.
@@ -21,9 +23,7 @@ use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub use advice::{DEMO_VARIABLE, start_command};
-
-use self::advice::{command, is_service, rescue, sentence, unreachable_remedy};
+use self::advice::{command, rescue, sentence, unreachable_remedy};
 use crate::config::FileState;
 use crate::state::{Snapshot, plaintext_warning};
 use crate::telemetry::work::HEALTH_PENDING;
@@ -468,7 +468,11 @@ impl Problems<'_> {
                 }
                 Some(reason) => {
                     text += &format!(". On this node, {reason}");
-                    let log_hint = if is_service() { ": `journalctl -u ringrift-p2p`" } else { "" };
+                    let log_hint = if self.context.info.installation.is_service {
+                        ": `journalctl -u ringrift-p2p`"
+                    } else {
+                        ""
+                    };
                     format!(
                         "Check the log for details{log_hint}. Once it is fixed: `ringrift-p2p resume`"
                     )
@@ -549,16 +553,22 @@ impl Problems<'_> {
             let text = format!(
                 "Leader work failed on this node: {reason}. It may lead again in {remaining}"
             );
-            let log_location =
-                if is_service() { "`journalctl -u ringrift-p2p`" } else { "The node's log" };
+            let log_location = if self.context.info.installation.is_service {
+                "`journalctl -u ringrift-p2p`"
+            } else {
+                "The node's log"
+            };
             let fix = format!(
                 "{log_location} has its output. Once it is fixed, skip the wait with `ringrift-p2p resume`"
             );
             self.add(Kind::WorkFailed, text, fix);
         }
         for reason in &work.hook_failures {
-            let log_location =
-                if is_service() { "`journalctl -u ringrift-p2p`" } else { "The node's log" };
+            let log_location = if self.context.info.installation.is_service {
+                "`journalctl -u ringrift-p2p`"
+            } else {
+                "The node's log"
+            };
             let fix = format!(
                 "{log_location} has its output. This clears when the hook next succeeds, or with `ringrift-p2p resume`"
             );
@@ -648,8 +658,11 @@ impl Problems<'_> {
             FileState::Unchanged | FileState::InvalidKeyFile => {}
             FileState::Changed => {
                 let text = format!("{path} has changed since this node started");
-                let restart_hint =
-                    if is_service() { ": `sudo systemctl restart ringrift-p2p`" } else { "" };
+                let restart_hint = if self.context.info.installation.is_service {
+                    ": `sudo systemctl restart ringrift-p2p`"
+                } else {
+                    ""
+                };
                 let fix = format!("To apply it, restart the nodes one at a time{restart_hint}");
                 self.add(Kind::FileChanged, text, fix);
             }

@@ -31,6 +31,7 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
         http_port: host.http_port,
         config: Arc::new(config),
         data_dir: PathBuf::from("/"),
+        installation: Default::default(),
         work: Default::default(),
         supervisor_pid: Some(41),
         warnings: vec!["gossip is not sealed".to_owned()],

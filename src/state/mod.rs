@@ -4,9 +4,11 @@
 //! in a [`Snapshot`], and never wait for a writer.
 
 mod host_metrics;
+mod installation;
 mod node_info;
 mod snapshot;
 
 pub(crate) use host_metrics::{HostMetrics, HostUsage};
+pub use installation::{DEMO_VARIABLE, Installation};
 pub use node_info::{ForwardLimit, NodeInfo, UnreadablePeers, plaintext_warning};
 pub(crate) use snapshot::Snapshot;

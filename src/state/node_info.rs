@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::Installation;
 use crate::compat::state::Shadow;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
@@ -30,6 +31,7 @@ pub struct NodeInfo {
     pub http_port: u16,
     /// The data directory, whose disk usage `/health` reports.
     pub data_dir: PathBuf,
+    pub installation: Installation,
     /// The state of leader work.
     pub work: ArcSwap<WorkStatus>,
     /// Why this node is unhealthy; `None` while it is healthy.

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::super::client::{NodeUrl, get_with_timeout, parse};
 use crate::config::{Address, Config};
-use crate::diagnosis::DEMO_VARIABLE;
+use crate::state::DEMO_VARIABLE;
 use crate::system::systemd::ENV_VARS;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
