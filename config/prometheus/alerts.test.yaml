@@ -72,6 +72,15 @@ tests:
       - expr: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing"}'
         eval_time: 9m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftAllNodesDown fires when Prometheus has restarted and has no targets
+    interval: 15s
+    input_series:
+      - {series: 'up{job="ringrift",instance="a"}', values: '1 0x4'}
+      - {series: 'ringrift_p2p_build_info{job="ringrift",instance="a",version="0.2.0"}', values: '1 stale'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftAllNodesDown",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
   - name: RingriftAllNodesDown is quiet when one node responds and the other job is not ours
     interval: 15s
     input_series:
@@ -613,21 +622,140 @@ tests:
       - expr: 'ALERTS{alertname="RingriftJobFailed",alertstate="firing"}'
         eval_time: 6m
         exp_samples: []
-  - name: RingriftLocksQuarantined fires
+  - name: RingriftLockHolderSilent fires once for the cluster, and no other alert does
     interval: 15s
     input_series:
-      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="locks_quarantined"}', values: '1x20'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="holder_silent"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="holder_silent"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="holder_silent"}', values: '0x80'}
     promql_expr_test:
-      - expr: 'ALERTS{alertname="RingriftLocksQuarantined",alertstate="firing"}'
-        eval_time: 2m
-        exp_samples: [{labels: 'ALERTS{alertname="RingriftLocksQuarantined",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
-  - name: RingriftLocksQuarantined is quiet after end-quarantine
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftLockHolderSilent",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftLockHolderSilent is quiet after a repair
     interval: 15s
     input_series:
-      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="locks_quarantined"}', values: '1x6 0x20'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="holder_silent"}', values: '1x2 0x20'}
     promql_expr_test:
-      - expr: 'ALERTS{alertname="RingriftLocksQuarantined",alertstate="firing"}'
+      - expr: 'ALERTS{alertname="RingriftLockHolderSilent"}'
+        eval_time: 1m
+        exp_samples: []
+  - name: RingriftCommitsStalled fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="commits_stalled"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="commits_stalled"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="commits_stalled"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftCommitsStalled",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftCommitsStalled is quiet after a repair
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="commits_stalled"}', values: '1x2 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftCommitsStalled"}'
+        eval_time: 1m
+        exp_samples: []
+  - name: RingriftLocksQuarantined fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="locks_quarantined"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="locks_quarantined"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="locks_quarantined"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
         eval_time: 2m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftLocksQuarantined",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftLocksQuarantined is quiet after a repair
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="locks_quarantined"}', values: '1x4 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLocksQuarantined"}'
+        eval_time: 2m
+        exp_samples: []
+  - name: RingriftVoterCannotTakeOver fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="cannot_take_over"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="cannot_take_over"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="cannot_take_over"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftVoterCannotTakeOver",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftVoterCannotTakeOver is quiet after a repair
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="cannot_take_over"}', values: '1x20 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftVoterCannotTakeOver"}'
+        eval_time: 6m
+        exp_samples: []
+  - name: RingriftJobHistoryFull fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="job_history_full"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="job_history_full"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="job_history_full"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftJobHistoryFull",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftJobHistoryFull is quiet after a repair
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="job_history_full"}', values: '1x20 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftJobHistoryFull"}'
+        eval_time: 6m
+        exp_samples: []
+  - name: RingriftSummaryMissing fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="summary_missing"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="summary_missing"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="summary_missing"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftSummaryMissing",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftSummaryMissing is quiet after a repair
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="summary_missing"}', values: '1x20 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftSummaryMissing"}'
+        eval_time: 6m
+        exp_samples: []
+  - name: RingriftProblem is quiet about a failed job, which has its own alert, and about an older leader
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="job_failed"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="summary_incomplete"}', values: '1x80'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 17m
         exp_samples: []
   - name: RingriftTailscaleKeyExpiring fires
     interval: 15s

@@ -43,15 +43,18 @@ groups:
           runbook: docs/runbook.md#no-leader
 
       - alert: RingriftAllNodesDown
-        # In this case the rules above have no data. The second line selects the jobs that scrape ringrift-p2p.
+        # In this case the rules above have no data. The first line selects the jobs that scrape ringrift-p2p. `up` may be
+        # absent rather than 0: if Prometheus restarts during the outage, no node is left to list the targets.
         expr: >-
-          max by (job) (up) == 0
-          and on (job) max by (job) (max_over_time(ringrift_p2p_build_info[7d]))
+          max by (job) (max_over_time(ringrift_p2p_build_info[7d]))
+          unless on (job) up == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: No node of {{ $labels.job }} is responding
-          description: Either every node is down, or Prometheus cannot reach or is not allowed to scrape any of them.
+          description: >-
+            Either every node is down, or Prometheus cannot reach or is not allowed to scrape any of them. If you have
+            removed or renamed the scrape job, silence this alert: it ends after 7 days.
           runbook: docs/runbook.md#a-node-is-down
 
       - alert: RingriftQuorumThin
@@ -252,21 +255,13 @@ groups:
       - alert: RingriftProblem
         # The excluded problems either have their own alert, or reflect an operator's decision.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|tailscale_key_expiring|tailscale_relayed|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|commits_stalled|cannot_take_over|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|no_redundancy|drained|removed|file_changed|configuration"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: 'A node of {{ $labels.job }} reports the problem {{ $labels.problem }}'
           description: '`ringrift-p2p status` describes the problem and its remedy.'
           runbook: docs/runbook.md#a-node-is-down
-      - alert: RingriftLocksQuarantined
-        expr: max by (job) (ringrift_p2p_problem{problem="locks_quarantined"}) == 1
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: 'Locks are quarantined in {{ $labels.job }}, so no lock is granted and no job starts'
-          description: If all earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`.
-          runbook: docs/runbook.md#locks-are-quarantined
       - alert: RingriftTailscaleKeyExpiring
         expr: (ringrift_p2p_tailscale_key_expiry_timestamp_seconds > 0) - time() < 14 * 86400
         labels: {severity: warning}
@@ -282,6 +277,56 @@ groups:
           summary: '{{ $labels.instance }} has been drained for four hours'
           description: Run `ringrift-p2p resume` on that machine to let it lead again.
           runbook: docs/runbook.md#change-the-leader
+
+      # The work. Every node reports these problems, so the rules drop `instance` and fire once per cluster.
+      - alert: RingriftLockHolderSilent
+        expr: max by (job) (ringrift_p2p_problem{problem="holder_silent"}) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'A lock in {{ $labels.job }} is held by a machine that has stopped renewing it'
+          description: Its work may be running nowhere. `ringrift-p2p status` names the lock, the machine and the time until it expires.
+          runbook: docs/runbook.md#a-lock-is-stuck
+      - alert: RingriftCommitsStalled
+        expr: max by (job) (ringrift_p2p_problem{problem="commits_stalled"}) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'No lock can be granted or released in {{ $labels.job }}'
+          description: A majority of the voters cannot store the lock table. `ringrift-p2p status` names them; check their disks.
+          runbook: docs/runbook.md#the-lock-table-cannot-be-written
+      - alert: RingriftLocksQuarantined
+        expr: max by (job) (ringrift_p2p_problem{problem="locks_quarantined"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Locks are quarantined in {{ $labels.job }}, so no lock is granted and no job starts'
+          description: '`ringrift-p2p status` gives the cause. If all earlier lock holders have stopped, run `ringrift-p2p locks end-quarantine`.'
+          runbook: docs/runbook.md#locks-are-quarantined
+      - alert: RingriftVoterCannotTakeOver
+        expr: max by (job) (ringrift_p2p_problem{problem="cannot_take_over"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A voter of {{ $labels.job }} could not replace the leader'
+          description: It cannot run a hook or command, or its lock table is behind. `ringrift-p2p status` names the voter and the cause.
+          runbook: docs/runbook.md#a-voter-could-not-take-over
+      - alert: RingriftJobHistoryFull
+        expr: max by (job) (ringrift_p2p_problem{problem="job_history_full"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The job history of {{ $labels.job }} is nearly full'
+          description: Jobs with new names may soon be refused. Remove retired jobs with `ringrift-p2p jobs forget`.
+          runbook: docs/runbook.md#the-job-history-is-nearly-full
+      - alert: RingriftSummaryMissing
+        expr: max by (job) (ringrift_p2p_problem{problem="summary_missing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A node of {{ $labels.job }} cannot fetch the state of locks and jobs from the leader'
+          description: Its `status` cannot report problems with the work. Check that the nodes can connect to each other over TCP.
+          runbook: docs/runbook.md#the-state-of-the-work-is-not-known
 
       # Jobs of `ringrift-p2p once`. Only the leader exports them, so the rules drop `instance`.
       - alert: RingriftJobFailed
