@@ -64,6 +64,8 @@ fn start() -> Handle {
         keys: Default::default(),
         unhealthy: Default::default(),
         lock_table_error: Default::default(),
+        broken_programs: Default::default(),
+        summary: Default::default(),
         tailscale: ArcSwap::default(),
         unreadable: Default::default(),
         forward_limit: Default::default(),

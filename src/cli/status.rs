@@ -10,6 +10,7 @@ use core::time::Duration;
 use ringrift_client::api::{
     ElectionStatusResponse, ExtendedLocksResponse, Problem, StatusResponse, VoterInfo,
 };
+use serde::Deserialize;
 use std::io::{self, IsTerminal as _};
 use std::thread;
 
@@ -19,6 +20,7 @@ use super::target::{NamedArgs, ShowArgs};
 use super::terminal::{self, Painter, Style};
 use super::text::{INDENT, line, millis, or_dash, seconds, wrap};
 use super::{diagnose, locks};
+use crate::state::summary::{HeldLock, MAX_LISTED_LOCKS, Summary, VirtualIp};
 
 /// The arguments of `status`.
 #[derive(Debug, Args)]
@@ -27,6 +29,9 @@ pub struct StatusArgs {
     #[command(flatten)]
     pub show: ShowArgs,
     /// Exit with status 1 if there is no leader or there is another critical problem
+    ///
+    /// That includes critical problems with the work anywhere in the cluster, such as a silent lock
+    /// holder. To wait only for this node, use `leader`.
     ///
     /// Without this option, the exit status is 0 whenever the node responds. In both cases it is 69
     /// if the node does not respond within 5 seconds.
@@ -101,9 +106,17 @@ pub fn leader(args: &NamedArgs) -> Result<String, Failure> {
     status.leader_id.clone().map(|leader| leader + "\n").ok_or_else(no_leader_error)
 }
 
+/// The parts of `/status` that this command prints.
+#[derive(Deserialize)]
+struct StatusBody {
+    #[serde(flatten)]
+    status: StatusResponse,
+    summary: Option<Summary>,
+}
+
 /// Returns the text to print, and whether the cluster has a leader and no critical problem.
 fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
-    let (json, status) = node.read::<StatusResponse>("/status")?;
+    let (json, StatusBody { status, summary }) = node.read("/status")?;
     let is_critical = status.problems.iter().any(|problem| problem.severity == "critical");
     let is_healthy = status.leader_id.is_some() && !is_critical;
     if args.show.json {
@@ -111,15 +124,9 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
     }
     let mut text = String::new();
     let painter = args.show.color.painter();
-    render(&mut text, &status, painter)?;
-    let table = lock_table(node, &status);
-    if !table.locks.is_empty() {
-        text.push('\n');
-        locks::render(&mut text, &table.locks, painter)?;
-    }
-    // On the leader, the quarantine already appears in the problem list.
-    if let Some(note) = locks::quarantine_note(&table).filter(|_| !status.is_leader) {
-        text += &format!("\n{}\n", wrap(&note, 0));
+    render(&mut text, &status, summary.as_ref(), painter)?;
+    if summary.is_none() {
+        render_lock_table(&mut text, node, &status, painter)?;
     }
     if args.why {
         let (_, election) = node.read::<ElectionStatusResponse>("/election/status")?;
@@ -128,11 +135,57 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
     Ok((text, is_healthy))
 }
 
+/// Writes the held locks if there is no summary, as when the node or the leader runs 0.3.0.
+fn render_lock_table(
+    out: &mut String,
+    node: &NodeUrl,
+    status: &StatusResponse,
+    painter: Painter,
+) -> fmt::Result {
+    let table = lock_table(node, status);
+    let listed = &table.locks[..table.locks.len().min(MAX_LISTED_LOCKS)];
+    if !listed.is_empty() {
+        out.push('\n');
+        locks::render(out, listed, painter)?;
+    }
+    if listed.len() < table.locks.len() {
+        writeln!(out, "{}", more_locks(table.locks.len() - listed.len()))?;
+    }
+    let is_reported = status.problems.iter().any(|problem| problem.code == "locks_quarantined");
+    match locks::quarantine_note(&table).filter(|_| !is_reported) {
+        Some(note) => writeln!(out, "\n{}", wrap(&note, 0)),
+        None => Ok(()),
+    }
+}
+
+fn more_locks(count: usize) -> String {
+    format!("and {count} more; see `ringrift-p2p locks`")
+}
+
+/// Writes the virtual IP and the held locks, each with its machine.
+fn render_work(out: &mut String, summary: &Summary) {
+    if let Some(VirtualIp { address, holder }) = &summary.virtual_ip {
+        let place = holder.as_ref().map_or("is not assigned".to_owned(), |id| format!("on {id}"));
+        out.push_str(&line("address", &format!("{address} {place}")));
+    }
+    let Some(table) = summary.table.as_ref().filter(|table| table.lock_count > 0) else { return };
+    let describe = |held: &HeldLock| {
+        let note = if held.silent_seconds.is_some() { " (not renewed)" } else { "" };
+        format!("{} on {}{note}", held.lock, held.holder)
+    };
+    let mut parts: Vec<String> = table.locks.iter().map(describe).collect();
+    if table.lock_count > parts.len() {
+        parts.push(more_locks(table.lock_count - parts.len()));
+    }
+    out.push_str(&line("locks", &parts.join(", ")));
+}
+
 /// Returns the lock table, which only the leader has. Falls back to the locks in `status` if the
 /// table cannot be fetched.
 fn lock_table(node: &NodeUrl, status: &StatusResponse) -> ExtendedLocksResponse {
     let has_leader = status.leader_id.is_some() && status.leader_lost.is_none();
-    let is_needed = has_leader && !(status.is_leader && status.locks.is_empty());
+    let is_unreachable = status.problems.iter().any(|problem| problem.code == "summary_missing");
+    let is_needed = has_leader && !is_unreachable && !(status.is_leader && status.locks.is_empty());
     let table = is_needed.then(|| node.read("/locks").ok()).flatten();
     table.map(|(_, table)| table).unwrap_or_else(|| {
         let mut table = ExtendedLocksResponse::default();
@@ -141,7 +194,12 @@ fn lock_table(node: &NodeUrl, status: &StatusResponse) -> ExtendedLocksResponse 
     })
 }
 
-fn render(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::Result {
+fn render(
+    out: &mut String,
+    status: &StatusResponse,
+    summary: Option<&Summary>,
+    painter: Painter,
+) -> fmt::Result {
     render_leader(out, status, painter)?;
     if !status.problems.is_empty() {
         out.push('\n');
@@ -168,7 +226,7 @@ fn render(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::R
             .map(|reason_suffix| format!(", because of {reason_suffix}"));
         let reason_suffix = reason_suffix.unwrap_or_default();
         let length = seconds(status.lease_length);
-        let lease = match no_failover_reason(status) {
+        let lease = match no_failover_reason(status, summary) {
             None => format!("a failed leader is replaced within {length}{reason_suffix}"),
             Some(reason) => format!("{length}{reason_suffix}; no failover: {reason}"),
         };
@@ -179,6 +237,9 @@ fn render(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::R
             work.command.as_ref().map(|command| format!("`{command}`: ")).unwrap_or_default();
         out.push_str(&line("work", &(command + &work.state)));
     }
+    if let Some(summary) = summary {
+        render_work(out, summary);
+    }
     let (node, version) = (&status.node_id, &status.version);
     let role =
         if is_bootstrapping && status.voters.contains_key(node) { "voter" } else { &status.role };
@@ -188,7 +249,7 @@ fn render(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::R
     };
     out.push_str(&line("this node", &format!("{node} ({role}), up {up}, version {version}")));
     out.push('\n');
-    terminal::table(out, &voter_rows(status), painter, |column, row| match column {
+    terminal::table(out, &voter_rows(status, summary), painter, |column, row| match column {
         0 if row[0].ends_with(" *") => Some(Style::Bold),
         1 if row[1].contains(',') => Some(Style::Warn),
         1 => painter.state_style(&row[1]),
@@ -198,20 +259,30 @@ fn render(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::R
 
 /// Returns the reason why no other voter could replace the leader now, if there is one. The web
 /// page applies the same rule.
-fn no_failover_reason(status: &StatusResponse) -> Option<&'static str> {
+fn no_failover_reason(status: &StatusResponse, summary: Option<&Summary>) -> Option<&'static str> {
     let is_other = |id: &&String| status.leader_id.as_ref() != Some(id);
-    let others = status.voters.iter().filter(|(id, voter)| is_other(id) && voter.alive);
-    let may_lead =
-        |voter: &VoterInfo| !matches!(voter.ineligible.as_deref(), Some("drained" | "never_leads"));
+    let others = status.voters.iter();
+    let others =
+        others.filter(|(id, voter)| is_other(id) && voter.alive && acknowledges(summary, id));
+    let may_lead = |(id, voter): (&String, &VoterInfo)| {
+        let seen = summary.and_then(|summary| summary.voters.get(id));
+        !matches!(voter.ineligible.as_deref(), Some("drained" | "never_leads"))
+            && seen.is_none_or(|seen| seen.faults.broken_programs.is_empty())
+    };
     if status.voters.len() == 1 {
         Some("the leader is the only voter")
     } else if others.clone().count() < status.voter_quorum_size {
         Some("there is no quorum without the leader")
-    } else if !others.clone().any(|(_, voter)| may_lead(voter)) {
+    } else if !others.clone().any(may_lead) {
         Some("no other reachable voter may lead")
     } else {
         None
     }
+}
+
+fn acknowledges(summary: Option<&Summary>, voter: &str) -> bool {
+    let seen = summary.and_then(|summary| summary.voters.get(voter));
+    seen.is_none_or(|seen| seen.unacknowledged_seconds.is_none())
 }
 
 /// Writes the current leader, and its successor if a preemption is pending.
@@ -256,7 +327,7 @@ fn render_problem(out: &mut String, problem: &Problem, painter: Painter) -> fmt:
 }
 
 /// Returns the voter table, in priority order.
-fn voter_rows(status: &StatusResponse) -> Vec<[String; 5]> {
+fn voter_rows(status: &StatusResponse, summary: Option<&Summary>) -> Vec<[String; 5]> {
     let header = ["VOTER", "STATE", "RTT", "LAST SEEN", "VOTED FOR"];
     let mut voters: Vec<(&String, &VoterInfo)> = status.voters.iter().collect();
     voters.sort_by_key(|(id, voter)| (voter.priority, *id));
@@ -264,6 +335,8 @@ fn voter_rows(status: &StatusResponse) -> Vec<[String; 5]> {
         let mark = if status.leader_id.as_ref() == Some(id) { " *" } else { "" };
         let reason =
             voter.ineligible.as_ref().map(|reason| format!(", {}", reason.replace('_', " ")));
+        let reason =
+            if acknowledges(summary, id) { reason } else { Some(", not counted".to_owned()) };
         let last_seen = voter.last_seen_seconds.map(|ago| format!("{} ago", seconds(ago)));
         [
             format!("{id}{mark}"),
@@ -320,7 +393,7 @@ mod tests {
 
     fn rendered(status: &StatusResponse) -> String {
         let mut text = String::new();
-        render(&mut text, status, Painter::default()).unwrap();
+        render(&mut text, status, None, Painter::default()).unwrap();
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         text
     }
@@ -361,10 +434,10 @@ mod tests {
         status.voters.get_mut("c").unwrap().alive = true;
         assert!(rendered(&status).contains("a failed leader is replaced within 3.5 s"));
         status.voters.get_mut("c").unwrap().ineligible = Some("never_leads".to_owned());
-        assert_eq!(no_failover_reason(&status), Some("no other reachable voter may lead"));
+        assert_eq!(no_failover_reason(&status, None), Some("no other reachable voter may lead"));
         status.voters.retain(|id, _| id == "a");
         (status.voters_alive, status.voter_quorum_size) = (1, 1);
-        assert_eq!(no_failover_reason(&status), Some("the leader is the only voter"));
+        assert_eq!(no_failover_reason(&status, None), Some("the leader is the only voter"));
         let text = rendered(&status);
         assert!(text.contains("(quorum 1)") && !text.contains("is replaced"), "{text}");
     }

@@ -5,16 +5,25 @@ use ringrift_wire::NodeId;
 use crate::state::Snapshot;
 use ringrift_proto::node::format_list;
 
-/// Returns how to run `command` against `node`. Nodes forward commands only if they share a gossip
-/// key or an admin token.
+/// Returns how to run an admin command. With an admin group, as after `setup`, it takes `sudo`.
+pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
+    let sudo = if context.info.config.http.admin_group.is_some() { "sudo " } else { "" };
+    format!("`{sudo}ringrift-p2p {command}`")
+}
+
+/// Returns how to run an admin command against `node`. Nodes forward commands only if they share a
+/// gossip key or an admin token.
 pub(super) fn command(context: &Snapshot<'_>, node: NodeId, command: &str) -> String {
-    if node == context.view.status.node {
-        format!("`ringrift-p2p {command}`")
-    } else if context.info.token.is_none() && context.info.keys.load().keys.is_empty() {
-        format!("On {node}: `ringrift-p2p {command}`")
-    } else {
-        format!("`ringrift-p2p {command} --node {node}`")
+    let can_forward = context.info.token.is_some() || !context.info.keys.load().keys.is_empty();
+    if can_forward && node != context.view.status.node {
+        return admin_command(context, &format!("{command} --node {node}"));
     }
+    on(context, node) + &admin_command(context, command)
+}
+
+/// Returns the prefix of a command that must be typed on `node`, which is empty for this node.
+pub(super) fn on(context: &Snapshot<'_>, node: NodeId) -> String {
+    if node == context.view.status.node { String::new() } else { format!("On {node}: ") }
 }
 
 /// Returns the command that recovers from permanent quorum loss, if there is no quorum.

@@ -17,14 +17,16 @@ pub(crate) mod members;
 mod settings;
 mod tailscale;
 mod unreadable;
+mod work;
 
 use ringrift_client::api::Problem;
 use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::advice::{command, rescue, sentence, unreachable_remedy};
+use self::advice::{admin_command, command, rescue, sentence, unreachable_remedy};
 use crate::config::FileState;
+use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
 use crate::telemetry::work::HEALTH_PENDING;
 use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
@@ -34,7 +36,7 @@ use ringrift_proto::time::format_duration;
 /// The severity of a problem, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
-    /// The cluster is not functioning.
+    /// The cluster, or some of its work, is not functioning.
     Critical,
     /// The cluster is functioning, but another failure may stop it.
     Warning,
@@ -75,11 +77,20 @@ kinds! {
     StoreFailed = "store_failed" Critical: "this node cannot write its vote store",
     LeaderUnhealthy = "leader_unhealthy" Critical:
         "the leader's health check or command is failing, and no healthy voter can take over",
+    CommitsStalled = "commits_stalled" Critical:
+        "a majority of the voters has not stored a change to the lock table for ten seconds",
+    LocksQuarantined = "locks_quarantined" Critical:
+        "the leader grants no locks, because the record of earlier grants may be incomplete",
+    HolderSilent = "holder_silent" Critical: "the holder of a lock has not renewed it for 15 seconds",
     TailscaleDown = "tailscale_down" Warning: "Tailscale is stopped or logged out on this machine, or its daemon is down",
     TailscaleKeyExpiring = "tailscale_key_expiring" Warning: "this machine's Tailscale key expires within two weeks",
-    LockTableFailed = "lock_table_failed" Warning: "this node cannot write its copy of the lock table",
-    LocksQuarantined = "locks_quarantined" Warning:
-        "this leader grants no locks, because the record of earlier grants may be incomplete",
+    LockTableFailed = "lock_table_failed" Warning: "this node or the leader cannot write its copy of the lock table",
+    CannotTakeOver = "cannot_take_over" Warning:
+        "a voter could not replace the leader, because it cannot run a hook or its lock table is behind",
+    JobFailed = "job_failed" Warning: "the latest run of a job failed, was interrupted or was lost",
+    JobHistoryFull = "job_history_full" Warning: "the job history is at least 90% full, in total or for one user",
+    SummaryMissing = "summary_missing" Warning:
+        "this node cannot fetch the state of locks and jobs from the leader",
     WorkFailed = "work_failed" Warning: "a hook has failed on a voter, which temporarily cannot lead",
     HookFailed = "hook_failed" Warning: "the latest run of `on_lose` or `on_leader_change` on this node failed",
     Unhealthy = "unhealthy" Warning:
@@ -91,7 +102,7 @@ kinds! {
         "another node runs an incompatible release; upgrade the older one",
     NameTaken = "name_taken" Warning: "two processes use the same node name",
     VotersMissing = "voters_missing" Warning: "one or more voters are not responding",
-    VoteNotCounted = "vote_not_counted" Warning: "a voter is reachable but cannot vote",
+    VoteNotCounted = "vote_not_counted" Warning: "a voter is reachable, but cannot vote or does not acknowledge the leader",
     VotersUnconnected = "voters_unconnected" Warning:
         "two voters cannot reach each other, although others reach both",
     OtherCluster = "other_cluster" Warning: "a node belongs to another cluster, or still has that cluster's voter set",
@@ -106,7 +117,9 @@ kinds! {
     Configuration = "configuration" Warning:
 "the node warned about its configuration at startup, or its settings differ from another node's",
     TailscaleRelayed = "tailscale_relayed" Info: "Tailscale reaches a voter only through a relay",
-    Drained = "drained" Info: "a voter is drained",
+    SummaryIncomplete = "summary_incomplete" Info:
+        "the leader is new or runs an earlier release, or cannot fetch a voter's faults, so some problems may be missing",
+    Drained = "drained" Info: "a voter or this node is drained",
     Removed = "removed" Info: "an operator has replaced this node or removed it from the voters, but it is still running",
     FileChanged = "file_changed" Info:
         "the configuration file has changed since the node started",
@@ -135,24 +148,35 @@ pub(crate) fn codes(context: &Snapshot<'_>) -> Vec<(&'static str, bool)> {
 /// holds.
 struct Problems<'a> {
     context: &'a Snapshot<'a>,
+    latest: &'a LatestSummary,
+    /// The current leader's summary and its age, if this node has a recent one.
+    summary: Option<(&'a Summary, Duration)>,
     entries: Vec<(Severity, Problem)>,
 }
 
 /// Returns the current problems, most severe first.
 pub(crate) fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
-    let mut problems = Problems { context, entries: Vec::new() };
+    let latest = context.info.summary.load();
+    let summary = latest.get(context.view.leader, context.view.now);
+    let mut problems = Problems { context, latest: &latest, summary, entries: Vec::new() };
     problems.check_leadership();
     problems.check_tailscale();
     problems.check_voters();
     problems.check_peers();
     problems.check_local_node();
-    problems.check_locks();
+    problems.check_lock_table();
+    problems.check_work();
     problems.check_forward_limit();
     problems.entries.sort_by_key(|(severity, _)| *severity);
     problems.entries.into_iter().map(|(_, problem)| problem).collect()
 }
 
-impl Problems<'_> {
+impl<'a> Problems<'a> {
+    /// Returns what the leader's summary says about a voter.
+    fn voter_summary(&self, id: NodeId) -> Option<&'a VoterSummary> {
+        self.summary?.0.voters.get(id.as_str())
+    }
+
     fn add(&mut self, kind: Kind, text: String, fix: impl Into<Option<String>>) {
         let (code, severity, _) = kind.describe();
         let punctuation = if text.ends_with(['.', '?']) { "" } else { "." };
@@ -304,9 +328,9 @@ impl Problems<'_> {
             let mut fix = unreachable_remedy(self.context, &missing);
             let standby = status.standbys.iter().find(|&&id| view.is_reachable(id));
             if let Some((dead_voter, standby)) = missing.first().zip(standby) {
-                fix += &format!(
-                    ". If {dead_voter} is permanently gone: `ringrift-p2p voters replace {dead_voter} {standby}`"
-                );
+                let replace =
+                    admin_command(self.context, &format!("voters replace {dead_voter} {standby}"));
+                fix += &format!(". If {dead_voter} is permanently gone: {replace}");
             }
             self.add(Kind::VotersMissing, text, fix);
         }
@@ -320,13 +344,19 @@ impl Problems<'_> {
                     "has lost its vote store, and will vote again once the leader readmits it",
                     None,
                 ),
+                Some(VoteProblem::Unacknowledged) => {
+                    self.report_unacknowledged(id);
+                    continue;
+                }
                 Some(VoteProblem::Returning) => {
                     ("has a new address, and will vote again once the leader readmits it", None)
                 }
                 Some(VoteProblem::Moved) => (
                     "responds from an address other than its registered one, so it cannot vote",
                     address.map(|address| {
-                        format!("If it has moved: `ringrift-p2p voters add {id}={address}`")
+                        let add =
+                            admin_command(self.context, &format!("voters add {id}={address}"));
+                        format!("If it has moved: {add}")
                     }),
                 ),
                 Some(VoteProblem::Undialled) => (
@@ -363,10 +393,40 @@ impl Problems<'_> {
             );
             self.add(Kind::Drained, text, command(self.context, *first, "resume"));
         }
+        if status.drained && view.voter(status.node).is_none() {
+            let text = format!(
+                "{} is drained: it queues last for locks and jobs until resumed",
+                status.node
+            );
+            self.add(Kind::Drained, text, command(self.context, status.node, "resume"));
+        }
         self.check_health();
         self.check_remote_work_failures();
         self.check_voter_connectivity();
         self.check_redundancy();
+    }
+
+    /// Reports a voter that responds to probes, but not to the leader's heartbeats.
+    fn report_unacknowledged(&mut self, id: NodeId) {
+        let Some(leader) = self.context.view.leader.filter(|&leader| leader != id) else { return };
+        if self.unconnected_voters().contains(&[id.min(leader), id.max(leader)]) {
+            return;
+        }
+        let silence = self.voter_summary(id).and_then(|voter| voter.unacknowledged_seconds);
+        let silence = silence.zip(self.summary).map(|(seconds, (_, age))| duration(seconds) + age);
+        let silence = silence.map(|silence| format!(", for {}", format_duration(silence)));
+        let text = format!(
+            "{id} responds to probes, but has not acknowledged the leader, {leader}{}{}",
+            silence.unwrap_or_default(),
+            self.bare_quorum_warning()
+        );
+        let address = self.context.gossip_address(id).map(|address| format!(", {address}"));
+        let fix = format!(
+            "If a node of another cluster has taken its address{}, stop that node and start {id}. \
+             Otherwise, for the cause: `ringrift-p2p status --why {id}`",
+            address.unwrap_or_default()
+        );
+        self.add(Kind::VoteNotCounted, text, fix);
     }
 
     /// Reports voters that respond again but are still listed as dead, because flap damping has
@@ -474,10 +534,17 @@ impl Problems<'_> {
                         ""
                     };
                     format!(
-                        "Check the log for details{log_hint}. Once it is fixed: `ringrift-p2p resume`"
+                        "Check the log for details{log_hint}. Once it is fixed: {}",
+                        admin_command(self.context, "resume")
                     )
                 }
-                None => format!("For details: `ringrift-p2p status {first}`"),
+                None => {
+                    let seen = self.voter_summary(first);
+                    if let Some(reason) = seen.and_then(|seen| seen.faults.unhealthy.as_ref()) {
+                        text += &format!(". On {first}, {reason}");
+                    }
+                    format!("For details: `ringrift-p2p status {first}`")
+                }
             };
             self.add(kind, text, fix);
         }
@@ -493,8 +560,8 @@ impl Problems<'_> {
         }
     }
 
-    /// Reports pairs of voters that cannot reach each other although other voters reach both.
-    fn check_voter_connectivity(&mut self) {
+    /// Returns the pairs of voters that cannot reach each other although other voters reach both.
+    fn unconnected_voters(&self) -> BTreeSet<[NodeId; 2]> {
         let view = self.context.view;
         let is_listed_alive =
             |id| view.is_reachable(id) && view.status.suppressed_until(id).is_none();
@@ -513,7 +580,11 @@ impl Problems<'_> {
                 unreachable.map(|&(peer, _)| [row.reporter.min(peer), row.reporter.max(peer)]),
             );
         }
-        for [first, second] in pairs {
+        pairs
+    }
+
+    fn check_voter_connectivity(&mut self) {
+        for [first, second] in self.unconnected_voters() {
             let text = format!(
                 "{first} and {second} cannot reach each other, although other voters reach both"
             );
@@ -559,7 +630,8 @@ impl Problems<'_> {
                 "The node's log"
             };
             let fix = format!(
-                "{log_location} has its output. Once it is fixed, skip the wait with `ringrift-p2p resume`"
+                "{log_location} has its output. Once it is fixed, skip the wait with {}",
+                admin_command(context, "resume")
             );
             self.add(Kind::WorkFailed, text, fix);
         }
@@ -570,7 +642,8 @@ impl Problems<'_> {
                 "The node's log"
             };
             let fix = format!(
-                "{log_location} has its output. This clears when the hook next succeeds, or with `ringrift-p2p resume`"
+                "{log_location} has its output. This clears when the hook next succeeds, or with {}",
+                admin_command(context, "resume")
             );
             self.add(Kind::HookFailed, format!("On this node, {reason}"), fix);
         }
@@ -617,13 +690,14 @@ impl Problems<'_> {
         };
         let fix = format!(
             "To retire the machine, disable its services and jobs, then {retire_step}. To make it a voter again: \
-             `ringrift-p2p voters add {node}`"
+             {}",
+            admin_command(self.context, &format!("voters add {node}"))
         );
         self.add(Kind::Removed, text, fix);
     }
 
-    fn check_locks(&mut self) {
-        let Snapshot { view, info, .. } = *self.context;
+    fn check_lock_table(&mut self) {
+        let info = self.context.info;
         if let Some(error) = info.lock_table_error.load().as_deref() {
             let text = format!(
                 "This node cannot write the lock table: {error}. Locks are granted only while a majority of the \
@@ -631,15 +705,6 @@ impl Problems<'_> {
             );
             let fix = format!("Check the disk that holds {}", info.data_dir.display());
             self.add(Kind::LockTableFailed, text, fix);
-        }
-        if let Some(until) = view.lock_table().and_then(|table| table.quarantined_until) {
-            let text = format!(
-                "Locks are quarantined for another {}, because the record of earlier grants may be incomplete",
-                format_duration(view.now.until(until))
-            );
-            let fix =
-                "If all earlier lock holders have stopped: `ringrift-p2p locks end-quarantine`";
-            self.add(Kind::LocksQuarantined, text, fix.to_owned());
         }
     }
 

@@ -9,6 +9,7 @@
 //! | `engine/` | feeds inputs to the node and executes its outputs |
 //! | `key_reload.rs` | loads the gossip keys at startup and on request |
 //! | `receive.rs` | reads incoming datagrams, those from voters first |
+//! | `summary/` | compiles or fetches the state of the work in the whole cluster |
 //!
 //! # Invariants
 //!
@@ -23,6 +24,7 @@ pub mod engine;
 pub mod key_reload;
 pub mod receive;
 pub mod start;
+mod summary;
 
 use core::net::SocketAddr;
 use ringrift_wire::NodeId;

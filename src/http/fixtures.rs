@@ -38,6 +38,8 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
         keys: Default::default(),
         unhealthy: Default::default(),
         lock_table_error: Default::default(),
+        broken_programs: Default::default(),
+        summary: Default::default(),
         tailscale: Default::default(),
         unreadable: Default::default(),
         forward_limit: Default::default(),

@@ -15,9 +15,10 @@ use tokio::time::timeout;
 
 use super::response::{HttpResponse, Payload};
 use super::state::Server;
-use super::{operator, route, status};
+use super::{operator, route, status, summary};
 use crate::config::text::decode_strict;
 use crate::peer::{CommandError, Incoming, Purpose};
+use crate::state::summary::PATH as SUMMARY_PATH;
 
 impl Server {
     /// Forwards a command to another node and returns its response.
@@ -69,6 +70,9 @@ impl Server {
             }
             (Method::GET, "/status") => {
                 Ok(self.with_context(|context| status::page(context, true, false)))
+            }
+            (Method::GET, SUMMARY_PATH) => {
+                Ok(HttpResponse::json(StatusCode::OK, &self.with_context(summary::response)))
             }
             (Method::GET, "/locks") => Ok(self.locks(&parts.uri).await),
             (Method::GET, path) if path == "/jobs" || path.starts_with("/jobs/") => {

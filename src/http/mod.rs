@@ -12,6 +12,7 @@
 //! | `POST /election/drain`, `POST /election/resume` | excludes this node from leadership, or includes it again |
 //! | `POST /keys/reload` | reloads the gossip keyring |
 //! | `GET /leader` | 200 on the leader while its lease is valid, otherwise 503; `?wait=30s` long-polls for a change |
+//! | `GET /summary` | the leader's summary of the work, which nodes fetch from each other |
 //! | `GET /members` | the membership table |
 //! | `GET /voters`, `POST /voters` | lists, adds, removes and replaces voters |
 //! | `POST /join` | admits a machine that presents a join token |
@@ -36,7 +37,7 @@
 //! |---|---|
 //! | threads and listeners | `server`, `accept` |
 //! | dispatch and routing | `dispatch`, `forwarded`, `route` |
-//! | handlers | `status`, `nodes`, `work`, `election`, `members`, `voters`, `probes`, `discovery`, `page`, `operator`, `locks`, `admission`, `leader_wait`, `events` |
+//! | handlers | `status`, `summary`, `nodes`, `work`, `election`, `members`, `voters`, `probes`, `discovery`, `page`, `operator`, `locks`, `admission`, `leader_wait`, `events` |
 //! | server state | `state`, `client`, `access`, `guard`, `context`, `connections`, `event_log`, `reader_quota`, `join_conflicts`, `join_limiter` |
 //! | shared with the driver | `shared`, `known_locks`, `feed`, `limits` |
 //! | basic types | `socket`, `peer`, `response` |
@@ -89,6 +90,7 @@ mod shared;
 mod socket;
 mod state;
 pub(crate) mod status;
+mod summary;
 mod voters;
 mod work;
 

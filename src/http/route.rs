@@ -11,7 +11,7 @@ use super::access::Caller;
 use super::context::RequestContext;
 use super::guard::{self, ConnAddrs};
 use super::response::HttpResponse;
-use super::{discovery, election, members, operator, page, probes, status, voters};
+use super::{discovery, election, members, operator, page, probes, status, summary, voters};
 use crate::compat::http::{fields, orchestrator};
 use crate::diagnosis;
 use crate::peer::{COMMAND_PATH, invitation};
@@ -78,7 +78,7 @@ pub(super) enum Action {
 }
 
 /// The path, required access level and handler of every route.
-const ROUTES: [(&str, Access, Route); 30] = [
+const ROUTES: [(&str, Access, Route); 31] = [
     ("/", Read, expensive(web_page)),
     ("/health", Public, probe(health)),
     ("/ready", Read, probe(|request| probes::ready(request.context))),
@@ -91,6 +91,7 @@ const ROUTES: [(&str, Access, Route); 30] = [
     ),
     ("/members", Read, expensive(|request| fields::members(&members::response(request.context)))),
     ("/voters", Read, expensive(|request| json(&voters::response(request.context)))),
+    ("/summary", Read, expensive(|request| json(&summary::response(request.context)))),
     ("/sd", Read, expensive(|request| json(&discovery::response(request.context)))),
     ("/metrics", Read, expensive(render_metrics)),
     ("/metrics/prometheus", Read, expensive(render_metrics)),

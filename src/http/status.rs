@@ -10,9 +10,10 @@ use serde_json::{Map, Value};
 
 use super::context::{RequestContext, name, names, seconds};
 use super::response::HttpResponse;
-use super::{locks, nodes, work};
+use super::{locks, nodes, summary, work};
 use crate::compat::http::fields::{self, LegacyStatusFields};
 use crate::diagnosis;
+use crate::state::summary::Summary;
 use ringrift_proto::election::auto_lease::LeaseCause;
 use ringrift_proto::election::names_hash;
 use ringrift_proto::node::status::{Health, PastElection};
@@ -25,6 +26,8 @@ struct StatusBody<'a> {
     status: &'a StatusResponse,
     #[serde(flatten)]
     legacy: LegacyStatusFields<'a>,
+    /// The state of the work in the whole cluster; `None` while it is not known.
+    summary: Option<Summary>,
     /// The access settings, which a node started with `--join` adopts.
     #[serde(skip_serializing_if = "Map::is_empty")]
     http: Map<String, Value>,
@@ -44,6 +47,7 @@ pub(crate) fn page(
     let body = StatusBody {
         status: &status,
         legacy: LegacyStatusFields::new(&status),
+        summary: summary::current(context),
         http: info.config.http.access_keys(),
     };
     HttpResponse::json(StatusCode::OK, &fields::merge(&body))

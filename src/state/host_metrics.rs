@@ -1,18 +1,20 @@
 //! Samples the host's disk, memory and CPU usage for `/health`, and watches the configuration file
-//! for changes.
+//! and the programs that a leader needs.
 //!
 //! A hung disk can block a system call indefinitely, so a dedicated thread takes the samples and
 //! responses use the latest one.
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
+use rustix::fs::Access;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::{fs, io, thread};
 
 use super::node_info::NodeInfo;
-use crate::config::{FileState, FileWatch, GossipConfig};
+use crate::config::programs::locate;
+use crate::config::{FileState, FileWatch, GossipConfig, Probe};
 use crate::net::encryption::keyring::Keyring;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -61,6 +63,7 @@ impl HostMetrics {
                 };
                 let disk = disk_usage(&info.data_dir);
                 published.store(Arc::new(HostUsage { disk, memory: memory_usage(), cpu, file }));
+                info.broken_programs.store(Arc::new(broken_programs(&info)));
                 previous = ticks;
                 if stopped.recv_timeout(SAMPLE_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
@@ -73,6 +76,30 @@ impl HostMetrics {
     pub(crate) fn usage(&self) -> HostUsage {
         **self.latest.load()
     }
+}
+
+/// Describes each program that this process would fail to execute as the leader.
+fn broken_programs(info: &NodeInfo) -> Vec<String> {
+    let (config, work) = (&info.config, info.work.load());
+    let health_check = config.health.as_ref().and_then(|health| match &health.probe {
+        Probe::Command(argv) => argv.first(),
+        Probe::Http(_) => None,
+    });
+    let programs = [
+        ("hooks.on_gain", config.hooks.on_gain.as_ref().and_then(|argv| argv.first())),
+        ("hooks.on_lose", config.hooks.on_lose.as_ref().and_then(|argv| argv.first())),
+        ("health.command", health_check),
+        ("the command of `exec`", work.command.as_ref()),
+    ];
+    let describe = |(name, program): (&str, Option<&String>)| {
+        // The mode alone does not show whether this user may execute the file.
+        let result = locate(program?.as_ref()).and_then(|file| {
+            rustix::fs::access(&file, Access::EXEC_OK)
+                .map_err(|error| format!("{}: {}", file.display(), io::Error::from(error)))
+        });
+        Some(format!("cannot run {name}: {}", result.err()?))
+    };
+    programs.into_iter().filter_map(describe).collect()
 }
 
 fn has_unusable_keys(gossip: &GossipConfig) -> bool {

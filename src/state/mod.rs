@@ -7,6 +7,7 @@ mod host_metrics;
 mod installation;
 mod node_info;
 mod snapshot;
+pub mod summary;
 
 pub(crate) use host_metrics::{HostMetrics, HostUsage};
 pub use installation::{DEMO_VARIABLE, Installation};

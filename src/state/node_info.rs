@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Installation;
+use super::summary::{LatestSummary, LocalFaults};
 use crate::compat::state::Shadow;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
@@ -38,6 +39,10 @@ pub struct NodeInfo {
     pub unhealthy: ArcSwapOption<String>,
     /// Why the lock table cannot be written; `None` while it can.
     pub lock_table_error: ArcSwapOption<String>,
+    /// Why programs that a leader needs cannot be executed, one clause each.
+    pub broken_programs: ArcSwap<Vec<String>>,
+    /// The state of the work in the whole cluster, according to the leader.
+    pub summary: ArcSwap<LatestSummary>,
     /// The state of Tailscale, updated by its monitor.
     pub tailscale: ArcSwap<TailscaleHealth>,
     /// The PID of the supervisor process, if there is one.
@@ -90,6 +95,18 @@ pub fn plaintext_warning(keys: &GossipKeys) -> Option<String> {
 }
 
 impl NodeInfo {
+    /// Returns the faults that the leader collects from this node.
+    pub(crate) fn local_faults(&self) -> LocalFaults {
+        /// Bounds the summary, since a reason may quote the output of a health check.
+        const MAX_REASON_CHARS: usize = 400;
+        let truncate = |reason: &String| reason.chars().take(MAX_REASON_CHARS).collect();
+        LocalFaults {
+            broken_programs: self.broken_programs.load().iter().map(truncate).collect(),
+            unhealthy: self.unhealthy.load().as_deref().map(truncate),
+            lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
+        }
+    }
+
     /// Returns the configured IP address or host name of a node.
     pub(crate) fn host(&self, id: NodeId) -> Option<String> {
         self.config.address_of(id).map(ToString::to_string)

@@ -135,13 +135,14 @@ install_release
 unit=ringrift-address@10.88.0.100
 trap 'echo "failed: $BASH_COMMAND"; systemctl status --no-pager "ringrift*"; journalctl --no-pager -u "ringrift*"' ERR
 set -E
+has_no_problems() { [ "$(curl -s localhost:8770/status | jq -c .problems)" = '[]' ]; }
 has_vip() { ip -4 addr show dev eth9 | grep -q 10.88.0.100; }
 wait_until() { for _ in $(seq 300); do if eval "$1"; then return 0; fi; sleep 0.1; done; return 1; }
 
 systemctl enable --now $unit ringrift-p2p
 wait_until has_vip
 grep -E '^CapEff:\s0+3000$' /proc/$(systemctl show -P MainPID $unit)/status
-[ "$(curl -s localhost:8770/status | jq -c .problems)" = '[]' ]
+wait_until has_no_problems
 echo 'held'
 
 systemctl stop ringrift-p2p
@@ -165,7 +166,7 @@ systemctl daemon-reload
 systemctl restart ringrift-p2p
 wait_until has_vip
 [ "$(stat -c %U /proc/$(curl -s localhost:8770/status | jq .pid))" = root ]
-[ "$(curl -s localhost:8770/status | jq -c .problems)" = '[]' ]
+wait_until has_no_problems
 echo 'held for a node that runs as root'
 "#;
 

@@ -614,7 +614,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     /// `pending_events`.
     fn publish(&mut self, now: Instant, pending_events: u64) {
         let included_events = self.handles.events.progress.sent().saturating_add(pending_events);
-        let status = self.node.status(now);
+        let mut status = self.node.status(now);
+        self.handles.info.summary.load().mark_unacknowledged(&mut status);
         self.leaderless.log(now, &status);
         let lease = status.lease.map(|lease| lease.ends_at);
         let valid_until = lease.or_else(|| status.follows.map(|leader| leader.valid_until()));

@@ -168,7 +168,7 @@ families! {
         "Longest pause between a leader and a voter in the last ten days, which determines the \
         automatic lease length.";
     GAUGE ringrift_p2p_drained = |s| s.status.drained,
-        "1 if this voter is drained and will not lead until resumed.";
+        "1 if this node is drained: it does not lead, and queues last for locks, until resumed.";
     COUNTER ringrift_p2p_leader_heartbeats_acknowledged_total =
         |s| s.status.election.counters.heartbeats_acknowledged,
         "Heartbeats sent by this leader that voters acknowledged.";

@@ -32,13 +32,20 @@ pub(super) fn last_finished(job: &Job) -> Option<&Run> {
     job.runs.iter().rfind(|run| run.outcome == Outcome::Finished)
 }
 
-/// Returns whether the latest run has failed. During a run, the previous run still counts as failed
+/// Returns the latest run if it has failed. During a run, the previous run still counts as failed
 /// if it exited non-zero, but not if it was interrupted, since the current run is retrying it.
-pub(super) fn has_failed(job: &Job) -> bool {
-    match job.runs.last().map(|run| run.outcome) {
-        Some(Outcome::Interrupted | Outcome::NotStarted | Outcome::Lost) => true,
-        _ => last_finished(job).and_then(|run| run.exit_status).is_some_and(|status| status != 0),
+pub(crate) fn failed_run(job: &Job) -> Option<&Run> {
+    let latest = job.runs.last()?;
+    match latest.outcome {
+        Outcome::Interrupted | Outcome::NotStarted | Outcome::Lost => Some(latest),
+        Outcome::Running | Outcome::Finished => {
+            last_finished(job).filter(|run| run.exit_status.is_some_and(|status| status != 0))
+        }
     }
+}
+
+pub(super) fn has_failed(job: &Job) -> bool {
+    failed_run(job).is_some()
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 
 pub(crate) mod families;
 pub(crate) mod instruments;
-mod jobs;
+pub(crate) mod jobs;
 mod process;
 
 use core::sync::atomic::AtomicU64;

@@ -1,0 +1,402 @@
+//! Reports problems with the work of the whole cluster, from the leader's summary.
+
+use core::time::Duration;
+use ringrift_proto::time::format_duration;
+use ringrift_wire::{Eligibility, NodeId, UserName};
+
+use super::advice::{admin_command, on};
+use super::{Kind, Problems};
+use crate::state::summary::{
+    CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, Quarantine, TableSummary, duration,
+};
+
+/// How long the first summary of a new leader may take to arrive.
+const FIRST_SUMMARY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The maximum number of locks that one problem names.
+const MAX_NAMED_LOCKS: usize = 5;
+
+impl Problems<'_> {
+    pub(super) fn check_work(&mut self) {
+        self.check_summary();
+        self.check_successors();
+        let Some((summary, age)) = self.summary else { return };
+        if let Some(stall) = &summary.commit_stall {
+            self.report_stall(stall, age);
+        }
+        let Some(table) = &summary.table else { return };
+        if let Some(quarantine) = &table.quarantine {
+            self.report_quarantine(quarantine, age);
+        }
+        self.check_holders(table, age);
+        self.check_jobs(table);
+        if let Some(usage) = &table.full_history {
+            self.report_full_history(usage);
+        }
+    }
+
+    /// Reports what this node cannot see, so that ignorance is not mistaken for health.
+    fn check_summary(&mut self) {
+        let view = self.context.view;
+        // Other problems cover a missing or unresponsive leader.
+        let Some(leader) = view.leader.filter(|_| view.lost_leader().is_none()) else { return };
+        let Some((summary, _)) = self.summary else { return self.report_missing_summary(leader) };
+        if summary.table.is_none() && summary.commit_stall.is_none() {
+            let text = format!(
+                "The leader, {leader}, is recovering the lock table, so the state of locks and jobs is not known yet"
+            );
+            self.add(Kind::SummaryIncomplete, text, None);
+        }
+        for (id, voter) in &summary.voters {
+            let Some(error) = &voter.fetch_error else { continue };
+            let text = format!(
+                "The leader, {leader}, cannot fetch the faults of {id}, so whether {id} could take over is not known: {error}"
+            );
+            let check = on(self.context, leader) + "`ringrift-p2p check --net`";
+            self.add(
+                Kind::SummaryIncomplete,
+                text,
+                format!("Allow TCP from {leader} to {id}. {check}"),
+            );
+        }
+    }
+
+    fn report_missing_summary(&mut self, leader: NodeId) {
+        let since = self.latest.leader.filter(|(id, _)| *id == leader).map(|(_, since)| since);
+        let is_overdue =
+            since.is_some_and(|since| self.context.view.now.since(since) >= FIRST_SUMMARY_TIMEOUT);
+        match since.and(self.latest.error.as_ref()) {
+            Some(FetchError::Unsupported) => {
+                let text = format!(
+                    "The leader, {leader}, runs an earlier release, so problems with locks and jobs are not reported"
+                );
+                let fix = format!(
+                    "Until {leader} is upgraded, see `ringrift-p2p locks` and `ringrift-p2p jobs`"
+                );
+                self.add(Kind::SummaryIncomplete, text, fix);
+            }
+            error if is_overdue => {
+                let cause = match error {
+                    Some(FetchError::Failed(cause)) => format!(": {cause}"),
+                    _ => String::new(),
+                };
+                let text = format!(
+                    "The state of locks and jobs is not known, because this node cannot fetch it from the leader, {leader}{cause}"
+                );
+                let fix = format!(
+                    "Allow TCP from this machine to {leader}. To test it: `ringrift-p2p check --net`"
+                );
+                self.add(Kind::SummaryMissing, text, fix);
+            }
+            _ => {
+                let text = format!(
+                    "The state of locks and jobs has not arrived from the leader, {leader}, yet"
+                );
+                self.add(Kind::SummaryIncomplete, text, None);
+            }
+        }
+    }
+
+    /// Reports voters that are meant to lead if the leader fails, but could not.
+    fn check_successors(&mut self) {
+        let (view, info) = (self.context.view, self.context.info);
+        let stalled = self.summary.and_then(|(summary, _)| summary.commit_stall.as_ref());
+        for voter in &view.status.voters {
+            let id = voter.id;
+            let is_excused = matches!(
+                voter.priority.eligibility,
+                Eligibility::NeverLeads | Eligibility::Drained
+            );
+            if is_excused || !view.status.can_vote(voter) {
+                continue;
+            }
+            let seen = self.voter_summary(id);
+            let broken_programs = match seen {
+                _ if voter.is_self => Vec::clone(&info.broken_programs.load()),
+                Some(seen) => seen.faults.broken_programs.clone(),
+                None => Vec::new(),
+            };
+            if !broken_programs.is_empty() {
+                let consequence = if view.leader == Some(id) {
+                    "could not lead again"
+                } else {
+                    "could not take over"
+                };
+                let text = format!("{id} {consequence}: {}", broken_programs.join("; "));
+                let fix = format!(
+                    "Install the program on {id}, and make it executable by the node's user. No restart is needed"
+                );
+                self.add(Kind::CannotTakeOver, text, fix);
+            }
+            let Some(seen) = seen else { continue };
+            let error = seen.faults.lock_table_error.as_ref();
+            let is_reported = (voter.is_self && info.lock_table_error.load().is_some())
+                || stalled.is_some_and(|stall| stall.voters.iter().any(|name| name == id.as_str()));
+            let (cause, fix) = match (error, seen.lagging_seconds) {
+                _ if is_reported => continue,
+                (Some(error), _) => (
+                    format!("it cannot write the lock table: {error}"),
+                    format!("Repair the disk that holds the data directory of {id}"),
+                ),
+                (None, Some(lag)) => (
+                    format!(
+                        "its lock table has been behind for {}",
+                        format_duration(duration(lag))
+                    ),
+                    format!(
+                        "Check the disk of {id}, and its link to the leader: `ringrift-p2p members --reachability`"
+                    ),
+                ),
+                (None, None) => continue,
+            };
+            if view.leader == Some(id) {
+                let text = format!(
+                    "The leader, {id}, depends on the other voters' disks, because {cause}"
+                );
+                self.add(Kind::LockTableFailed, text, fix);
+            } else {
+                let text = format!("{id} could not take over the locks, because {cause}");
+                self.add(Kind::CannotTakeOver, text, fix);
+            }
+        }
+    }
+
+    fn report_stall(&mut self, stall: &CommitStall, age: Duration) {
+        let have = if stall.voters.len() == 1 { "has" } else { "have" };
+        let voters = join(&stall.voters, stall.voters.len());
+        let mut text = format!(
+            "No lock can be granted or released, and no job can start: {voters} {have} not stored a change to the lock table for {}",
+            format_duration(duration(stall.seconds) + age)
+        );
+        let summaries = self.summary.iter().flat_map(|(summary, _)| &summary.voters);
+        for (id, voter) in summaries.filter(|(id, _)| stall.voters.contains(id)) {
+            if let Some(error) = &voter.faults.lock_table_error {
+                text += &format!(". On {id}: {error}");
+            }
+        }
+        let fix = format!(
+            "Check that the data directory is writable and has free space on {voters}: `df -h`. Avoid a change of leader until then, because it would stop the holders"
+        );
+        self.add(Kind::CommitsStalled, text, fix);
+    }
+
+    fn report_quarantine(&mut self, quarantine: &Quarantine, age: Duration) {
+        let cause = match quarantine.cause.as_str() {
+            "" => "the record of earlier grants may be incomplete",
+            cause => cause,
+        };
+        let text = format!(
+            "Locks are quarantined for another {}, so no lock is granted and no job starts: {cause}",
+            remaining(quarantine.seconds_left, age)
+        );
+        let end = admin_command(self.context, "locks end-quarantine");
+        let fix = format!("If all earlier lock holders have stopped: {end}");
+        self.add(Kind::LocksQuarantined, text, fix);
+    }
+
+    /// Reports the holders that have stopped renewing, with one entry for each machine.
+    fn check_holders(&mut self, table: &TableSummary, age: Duration) {
+        let mut silent: Vec<&HeldLock> =
+            table.locks.iter().filter(|held| held.silent_seconds.is_some()).collect();
+        let unlisted = table.silent_lock_count.saturating_sub(silent.len());
+        silent.sort_by(|a, b| a.holder.cmp(&b.holder));
+        for locks in silent.chunk_by(|a, b| a.holder == b.holder) {
+            self.report_silent_holder(locks, age);
+        }
+        if unlisted > 0 {
+            let holders = if unlisted == 1 { "lock has" } else { "locks have" };
+            let text = format!("{unlisted} more {holders} a silent holder");
+            self.add(Kind::HolderSilent, text, "To list them: `ringrift-p2p locks`".to_owned());
+        }
+    }
+
+    fn report_silent_holder(&mut self, locks: &[&HeldLock], age: Duration) {
+        let Some(last) = locks.iter().max_by(|a, b| a.seconds_left.total_cmp(&b.seconds_left))
+        else {
+            return;
+        };
+        let HeldLock { lock, holder, .. } = last;
+        let is_reachable = holder.parse().is_ok_and(|id| self.context.view.is_reachable(id));
+        let names: Vec<&str> = locks.iter().take(MAX_NAMED_LOCKS).map(|held| &*held.lock).collect();
+        let (are, them, they_expire) = match locks.len() {
+            1 => ("is", "it", "The lock expires in"),
+            _ => ("are", "them", "The locks expire within"),
+        };
+        let state = if is_reachable { "" } else { "is unreachable and " };
+        let text = format!(
+            "{} {are} held by {holder}, which {state}has not renewed {them} for {}. {they_expire} {}",
+            join(&names, locks.len()),
+            format_duration(duration(last.silent_seconds.unwrap_or_default()) + age),
+            remaining(last.seconds_left, age)
+        );
+        // The leader refuses to break the lock of a machine that responds.
+        let fix = if is_reachable {
+            format!(
+                "The node on {holder} responds, so the program that holds {lock} there is frozen or was killed. Resume it, or wait for the lock to expire"
+            )
+        } else {
+            let break_lock = admin_command(self.context, &format!("locks break {lock}"));
+            let others = if locks.len() > 1 { ", and likewise for the others" } else { "" };
+            format!("Wait for that, or if {holder} is switched off for good: {break_lock}{others}")
+        };
+        self.add(Kind::HolderSilent, text, fix);
+    }
+
+    fn check_jobs(&mut self, table: &TableSummary) {
+        let Some((latest, others)) = table.failed_jobs.split_first() else { return };
+        let FailedJob { job, user, node, outcome, exit_status } = latest;
+        let is_root = user == UserName::ROOT.as_str();
+        let owner = if is_root { String::new() } else { format!(" of user {user}") };
+        let result = match (outcome.as_str(), exit_status) {
+            ("finished", Some(status)) => format!("failed on {node} with exit status {status}"),
+            ("not_started", _) => format!("could not be started on {node}"),
+            (outcome, _) => format!("was {outcome} on {node}"),
+        };
+        let mut text = format!("The job {job}{owner} {result}");
+        if !others.is_empty() {
+            let names: Vec<&str> = others.iter().map(|failed| failed.job.as_str()).collect();
+            let count = table.failed_job_count.saturating_sub(1);
+            text += &format!(". Also failing: {}", join(&names, count));
+        }
+        let forget = admin_command(self.context, &format!("jobs forget {job} --user {user}"));
+        let fix = format!(
+            "For its runs: `ringrift-p2p jobs {job}`. To run it again, as {user}: `ringrift-p2p once --force {job} -- COMMAND`. If it is retired: {forget}"
+        );
+        self.add(Kind::JobFailed, text, fix);
+    }
+
+    fn report_full_history(&mut self, usage: &HistoryUsage) {
+        let HistoryUsage { user, jobs, limit } = usage;
+        let owner = user.as_ref().map(|user| format!(" of user {user}")).unwrap_or_default();
+        let text = format!(
+            "The job history{owner} holds {jobs} of at most {limit} names. Once it is full, a job with a new name may be refused"
+        );
+        let forget = admin_command(self.context, "jobs forget NAME");
+        let fix = format!(
+            "Keep dates and IDs out of job names. List the jobs with `ringrift-p2p jobs`, and remove the retired ones: {forget}"
+        );
+        self.add(Kind::JobHistoryFull, text, fix);
+    }
+}
+
+/// Formats the time that is left of `seconds_left` after `age`, in whole seconds.
+fn remaining(seconds_left: f64, age: Duration) -> String {
+    let left = duration(seconds_left).saturating_sub(age);
+    format_duration(Duration::from_secs(left.as_secs().max(1)))
+}
+
+/// Lists the first names of `total`, for example `a, b and 3 more`.
+fn join(names: &[impl AsRef<str>], total: usize) -> String {
+    let mut parts: Vec<String> = names.iter().map(|name| name.as_ref().to_owned()).collect();
+    if total > names.len() {
+        parts.push(format!("{} more", total - names.len()));
+    }
+    match parts.split_last() {
+        Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => parts.concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnosis::problems;
+    use crate::http::fixtures::{context_at, info_of};
+    use crate::state::summary::{LatestSummary, LocalFaults, Summary, VoterSummary};
+    use crate::telemetry::fixtures::{self, NOW};
+    use ringrift_client::api::Problem;
+    use ringrift_proto::node::Status;
+    use std::sync::Arc;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Diagnoses a node that has known its leader for `known` seconds, and whose summary has the
+    /// given age in seconds.
+    fn diagnose(
+        status: &Status,
+        known: u32,
+        summary: Option<(Summary, u32)>,
+        error: Option<FetchError>,
+    ) -> Vec<Problem> {
+        let (info, leader) = (info_of(status), status.leader_at(NOW).unwrap());
+        let summary = summary.map(|(summary, age)| (summary, NOW - SECOND * age));
+        let latest = LatestSummary { leader: Some((leader, NOW - SECOND * known)), summary, error };
+        info.summary.store(Arc::new(latest));
+        let mut problems = problems(&context_at(status, &info, NOW));
+        problems.retain(|problem| problem.code != "configuration");
+        problems
+    }
+
+    fn codes(problems: &[Problem]) -> Vec<&str> {
+        problems.iter().map(|problem| problem.code.as_str()).collect()
+    }
+
+    fn healthy(status: &Status) -> Summary {
+        let leader_id = status.leader_at(NOW).unwrap().to_string();
+        Summary { leader_id, table: Some(TableSummary::default()), ..Summary::default() }
+    }
+
+    #[test]
+    fn missing_or_outdated_summary_is_reported() {
+        let status = fixtures::follower();
+        let failed = || Some(FetchError::Failed("refused".to_owned()));
+        let foreign = Summary { leader_id: "other".to_owned(), ..healthy(&status) };
+        let recovering = Summary { table: None, ..healthy(&status) };
+        for (known, summary, error, expected) in [
+            (30, Some((healthy(&status), 19)), failed(), &[][..]),
+            (30, Some((healthy(&status), 20)), failed(), &["summary_missing"]),
+            (30, Some((foreign, 0)), None, &["summary_missing"]),
+            (30, Some((recovering, 0)), None, &["summary_incomplete"]),
+            (1, None, failed(), &["summary_incomplete"]),
+            (30, None, Some(FetchError::Unsupported), &["summary_incomplete"]),
+        ] {
+            assert_eq!(codes(&diagnose(&status, known, summary, error)), expected);
+        }
+    }
+
+    #[test]
+    fn witness_and_drained_voter_need_not_take_over() {
+        let mut status = fixtures::follower();
+        let leader = status.leader_at(NOW);
+        let index = status
+            .voters
+            .iter()
+            .position(|voter| !voter.is_self && Some(voter.id) != leader)
+            .unwrap();
+        let faults = LocalFaults { broken_programs: vec!["gone".to_owned()], ..Default::default() };
+        let voter = VoterSummary { faults, lagging_seconds: Some(12.0), ..Default::default() };
+        let mut summary = healthy(&status);
+        summary.voters.insert(status.voters[index].id.to_string(), voter);
+        let count = |status: &Status| {
+            let problems = diagnose(status, 30, Some((summary.clone(), 0)), None);
+            codes(&problems).iter().filter(|code| **code == "cannot_take_over").count()
+        };
+        assert_eq!(count(&status), 2);
+        for eligibility in [Eligibility::NeverLeads, Eligibility::Drained] {
+            status.voters[index].priority.eligibility = eligibility;
+            assert_eq!(count(&status), 0, "{eligibility:?}");
+        }
+    }
+
+    #[test]
+    fn break_is_suggested_only_for_an_unreachable_holder() {
+        let status = fixtures::follower();
+        let silent = |holder: &str| HeldLock {
+            lock: format!("on-{holder}"),
+            holder: holder.to_owned(),
+            silent_seconds: Some(20.0),
+            seconds_left: 45.0,
+            ..HeldLock::default()
+        };
+        let locks = vec![silent("gone"), silent(status.node.as_str())];
+        let table = TableSummary { silent_lock_count: 9, locks, ..TableSummary::default() };
+        let summary = Summary { table: Some(table), ..healthy(&status) };
+        let problems = diagnose(&status, 30, Some((summary, 5)), None);
+        assert_eq!(codes(&problems), ["holder_silent"; 3]);
+        assert!(problems[0].text.contains("25 s") && problems[0].text.contains("40 s"));
+        let fixes = problems.iter().filter_map(|problem| problem.fix.as_ref());
+        let breaks: Vec<_> = fixes.filter(|fix| fix.contains("locks break")).collect();
+        assert!(matches!(breaks[..], [fix] if fix.contains("locks break on-gone`")), "{breaks:?}");
+        assert!(problems[2].text.starts_with("7 more"));
+    }
+}

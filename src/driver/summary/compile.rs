@@ -1,0 +1,293 @@
+//! Condenses the leader's status into a summary.
+
+use core::cmp::Reverse;
+use core::net::IpAddr;
+use core::time::Duration;
+use ringrift_proto::locks::{Jobs, MAX_JOBS, MAX_JOBS_PER_USER, STALE_AFTER};
+use ringrift_proto::node::status::{
+    LastResponse, LockStatus, LockTableStatus, Status, VoteProblem, VoterStatus,
+};
+use ringrift_proto::time::Instant;
+use ringrift_wire::{NodeId, UserName};
+use std::collections::BTreeMap;
+
+use super::Fetched;
+use crate::state::summary::{
+    CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, LocalFaults, MAX_LISTED_LOCKS,
+    Quarantine, Summary, TableSummary, VirtualIp, VoterSummary,
+};
+use crate::telemetry::metrics::jobs::failed_run;
+
+const MAX_LISTED_WAITERS: usize = 5;
+const MAX_LISTED_JOBS: usize = 5;
+
+/// How long a commit, a voter's catch-up or fetching its faults may take. A slow disk or a restart
+/// stays below this.
+const STALL_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a voter's acknowledgement may be overdue.
+const UNACKNOWLEDGED_AFTER: Duration = Duration::from_secs(5);
+
+/// The share of a limit, in percent, from which the job history counts as nearly full.
+const NEARLY_FULL_PERCENT: usize = 90;
+
+/// Compiles the summaries of one leadership.
+#[derive(Debug, Default)]
+pub(super) struct Compiler {
+    voters: BTreeMap<NodeId, Observed>,
+}
+
+/// The leader's observations of a reachable voter.
+#[derive(Debug, Default)]
+struct Observed {
+    faults: LocalFaults,
+    fetch_error: Option<String>,
+    unfetched: Condition,
+    unacknowledged: Condition,
+    lagging: Condition,
+}
+
+/// Records since when a condition has held without interruption.
+#[derive(Debug, Default)]
+struct Condition(Option<Instant>);
+
+impl Condition {
+    /// Updates the condition. Returns for how many seconds it has held, if for `threshold` or more.
+    fn update(&mut self, now: Instant, holds: bool, threshold: Duration) -> Option<f64> {
+        self.0 = holds.then(|| self.0.unwrap_or(now));
+        self.0.map(|since| now.since(since)).filter(|held| *held >= threshold).map(seconds)
+    }
+}
+
+impl Compiler {
+    /// Records the result of fetching a voter's faults.
+    pub(super) fn record_fetch(&mut self, voter: NodeId, fetched: Fetched) {
+        let Some(observed) = self.voters.get_mut(&voter) else { return };
+        (observed.faults, observed.fetch_error) = match fetched {
+            Ok(response) => (response.faults, None),
+            Err(FetchError::Unsupported) => (LocalFaults::default(), None),
+            Err(FetchError::Failed(error)) => (observed.faults.clone(), Some(error)),
+        };
+    }
+
+    /// Compiles a summary. `virtual_ip` is the address and whether this machine has it.
+    pub(super) fn compile(
+        &mut self,
+        now: Instant,
+        status: &Status,
+        own_faults: LocalFaults,
+        virtual_ip: Option<(IpAddr, bool)>,
+    ) -> Summary {
+        // Other problems cover a voter that is unreachable or cannot vote.
+        let is_present = |voter: &&VoterStatus| {
+            status.can_vote(voter) || voter.problem == Some(VoteProblem::Unacknowledged)
+        };
+        let followers = status.voters.iter().filter(|voter| !voter.is_self).filter(is_present);
+        self.voters.retain(|id, _| followers.clone().any(|voter| voter.id == *id));
+        let mut voters: BTreeMap<String, VoterSummary> = followers
+            .map(|voter| (voter.id.to_string(), self.summarize_voter(now, status, voter)))
+            .collect();
+        let leader_id = status.node.to_string();
+        let leader = VoterSummary { faults: own_faults, ..VoterSummary::default() };
+        voters.insert(leader_id.clone(), leader);
+        let stall = status.commit_stall.as_ref();
+        Summary {
+            term: status.leader_term_at(now).unwrap_or(status.term),
+            age_seconds: 0.0,
+            virtual_ip: virtual_ip.map(|(address, is_assigned)| VirtualIp {
+                address: address.to_string(),
+                holder: is_assigned.then(|| leader_id.clone()),
+            }),
+            voters,
+            commit_stall: stall.filter(|stall| now.since(stall.since) >= STALL_AFTER).map(
+                |stall| CommitStall {
+                    seconds: seconds(now.since(stall.since)),
+                    voters: names(&stall.voters),
+                },
+            ),
+            table: status.lock_table.as_ref().map(|table| summarize_table(now, status, table)),
+            leader_id,
+        }
+    }
+
+    fn summarize_voter(
+        &mut self,
+        now: Instant,
+        status: &Status,
+        voter: &VoterStatus,
+    ) -> VoterSummary {
+        let observed = self.voters.entry(voter.id).or_default();
+        let is_overdue = !has_acknowledged(now, status, voter);
+        let unacknowledged_seconds =
+            observed.unacknowledged.update(now, is_overdue, UNACKNOWLEDGED_AFTER);
+        if unacknowledged_seconds.is_some() {
+            // Whatever responds at its address may not be this voter.
+            return VoterSummary { unacknowledged_seconds, ..VoterSummary::default() };
+        }
+        let is_lagging = status.lagging_voters.contains(&voter.id);
+        let unfetched = observed.unfetched.update(now, observed.fetch_error.is_some(), STALL_AFTER);
+        VoterSummary {
+            faults: if unfetched.is_some() {
+                LocalFaults::default()
+            } else {
+                observed.faults.clone()
+            },
+            fetch_error: unfetched.and(observed.fetch_error.clone()),
+            unacknowledged_seconds,
+            lagging_seconds: observed.lagging.update(now, is_lagging, STALL_AFTER),
+        }
+    }
+}
+
+/// Returns whether a voter has accepted this leader within half a lease, which is at least two
+/// heartbeat intervals.
+fn has_acknowledged(now: Instant, status: &Status, voter: &VoterStatus) -> bool {
+    use LastResponse::{Acknowledged, PreVoteGranted, Ready, Unready, Voted};
+    voter.last_response.is_some_and(|(at, response)| {
+        matches!(response, Acknowledged | PreVoteGranted | Voted | Ready | Unready(_))
+            && now.since(at) <= status.election.lease_length / 2
+    })
+}
+
+fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> TableSummary {
+    // A job that a 0.2.0 client has finished keeps its lock without needing it.
+    let is_silent =
+        |held: &LockStatus| now.since(held.renewed_at) >= STALE_AFTER && !held.job_finished;
+    let (silent, renewed): (Vec<&LockStatus>, Vec<&LockStatus>) =
+        status.locks.iter().filter(|held| now < held.expires).partition(|held| is_silent(held));
+    let held_lock = |held: &&LockStatus| HeldLock {
+        lock: held.lock.to_string(),
+        holder: held.grant.node.to_string(),
+        token: held.grant.token,
+        since_seconds: seconds(now.since(held.since)),
+        seconds_left: seconds(now.until(held.expires)),
+        silent_seconds: is_silent(held).then(|| seconds(now.since(held.renewed_at))),
+        waiter_count: held.waiting.len(),
+        waiting: names(held.waiting.iter().take(MAX_LISTED_WAITERS)),
+    };
+    let mut failed: Vec<_> =
+        table.jobs.iter().filter_map(|(key, job)| Some((key, failed_run(job)?))).collect();
+    failed.sort_by_key(|(_, run)| Reverse(run.token));
+    let failed_jobs = failed.iter().take(MAX_LISTED_JOBS).map(|(key, run)| FailedJob {
+        job: key.lock.to_string(),
+        user: key.user.to_string(),
+        node: run.node.to_string(),
+        outcome: run.outcome.as_str().to_owned(),
+        exit_status: run.exit_status,
+    });
+    TableSummary {
+        quarantine: table.quarantined_until.filter(|until| now < *until).map(|until| Quarantine {
+            seconds_left: seconds(now.until(until)),
+            cause: table.quarantine_cause.as_ref().map(ToString::to_string).unwrap_or_default(),
+        }),
+        lock_count: silent.len() + renewed.len(),
+        silent_lock_count: silent.len(),
+        locks: silent.iter().chain(&renewed).take(MAX_LISTED_LOCKS).map(held_lock).collect(),
+        failed_job_count: failed.len(),
+        failed_jobs: failed_jobs.collect(),
+        full_history: full_history(&table.jobs),
+    }
+}
+
+/// Returns the limit of the job history that is nearly reached, if any.
+fn full_history(jobs: &Jobs) -> Option<HistoryUsage> {
+    let mut counts: BTreeMap<UserName, usize> = BTreeMap::new();
+    for (key, _) in jobs.iter() {
+        *counts.entry(key.user).or_default() += 1;
+    }
+    let total = (None, counts.values().sum(), MAX_JOBS);
+    let by_user = counts.iter().map(|(user, &count)| (Some(user), count, MAX_JOBS_PER_USER));
+    let mut usages = core::iter::once(total).chain(by_user);
+    let (user, jobs, limit) =
+        usages.find(|(_, jobs, limit)| jobs * 100 >= limit * NEARLY_FULL_PERCENT)?;
+    Some(HistoryUsage { user: user.map(ToString::to_string), jobs, limit })
+}
+
+fn names<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<String> {
+    ids.into_iter().map(ToString::to_string).collect()
+}
+
+/// Converts to seconds, truncated to milliseconds.
+fn seconds(duration: Duration) -> f64 {
+    duration.as_millis() as f64 / 1e3
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::telemetry::fixtures::{self, NOW};
+    use ringrift_proto::locks::MAX_LOCKS;
+    use ringrift_wire::{Grant, Ttl};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn compile(compiler: &mut Compiler, status: &Status, seconds: u32) -> Summary {
+        compiler.compile(NOW + SECOND * seconds, status, LocalFaults::default(), None)
+    }
+
+    /// Returns the index of a working follower.
+    fn follower(status: &Status) -> usize {
+        status.voters.iter().position(|voter| !voter.is_self && status.can_vote(voter)).unwrap()
+    }
+
+    #[test]
+    fn summary_of_a_full_table_is_small_and_lists_silent_holders_first() {
+        let mut status = fixtures::leader();
+        let node = status.node;
+        let lock = |index: usize| LockStatus {
+            lock: format!("lock-{index:04}").parse().unwrap(),
+            grant: Grant {
+                node,
+                attempt: 1,
+                token: 1,
+                ttl: Ttl::Fixed { ms: 60_000 },
+                bound_ms: 60_000,
+                is_short: false,
+            },
+            since: NOW,
+            renewed_at: if index == 4_000 { NOW } else { NOW + SECOND },
+            expires: NOW + SECOND * 60,
+            job_finished: false,
+            holder_removed: false,
+            waiting: vec![node; 100],
+        };
+        status.locks = (0..MAX_LOCKS).map(lock).collect();
+        status.lock_table = Some(LockTableStatus::default());
+        let table = |seconds| compile(&mut Compiler::default(), &status, seconds).table.unwrap();
+        assert_eq!(table(14).silent_lock_count, 0);
+        let silent = table(15);
+        assert_eq!((silent.lock_count, silent.silent_lock_count), (MAX_LOCKS, 1));
+        assert_eq!((&*silent.locks[0].lock, silent.locks[0].seconds_left), ("lock-4000", 45.0));
+        assert!(serde_json::to_vec(&silent).unwrap().len() < 8 << 10);
+        assert_eq!(table(60).lock_count, 0);
+    }
+
+    #[test]
+    fn only_persistent_lag_is_reported() {
+        let (mut status, mut compiler) = (fixtures::leader(), Compiler::default());
+        let index = follower(&status);
+        let id = status.voters[index].id;
+        let mut lag = |is_lagging: bool, seconds: u32| {
+            let now = NOW + SECOND * seconds;
+            status.voters[index].last_response = Some((now, LastResponse::Acknowledged));
+            status.lagging_voters = is_lagging.then_some(id).into_iter().collect();
+            compile(&mut compiler, &status, seconds).voters[id.as_str()].lagging_seconds
+        };
+        assert_eq!([lag(true, 0), lag(true, 9), lag(false, 10), lag(true, 11)], [None; 4]);
+        assert_eq!(lag(true, 21), Some(10.0));
+    }
+
+    #[test]
+    fn other_messages_are_not_acknowledgements() {
+        let (mut status, mut compiler) = (fixtures::leader(), Compiler::default());
+        let index = follower(&status);
+        let id = status.voters[index].id;
+        let mut respond = |response, seconds: u32| {
+            status.voters[index].last_response = Some((NOW + SECOND * seconds, response));
+            compile(&mut compiler, &status, seconds).voters[id.as_str()].unacknowledged_seconds
+        };
+        assert_eq!(respond(LastResponse::Leads, 0), None);
+        assert_eq!(respond(LastResponse::Campaigning, 5), Some(5.0));
+        assert_eq!(respond(LastResponse::Acknowledged, 6), None);
+    }
+}
