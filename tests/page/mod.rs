@@ -131,10 +131,6 @@ fn page_tracks_leader_and_reports_lost_connection() {
         "no lock is in use yet"
     );
     let holder = cluster.cli(page_node, &["lock", "nightly"]).args(["--", "sleep", "600"]).spawn();
-    // While there are no locks the page rarely polls for them, but it always does on load.
-    wait_for("a lock", || {
-        cluster.request(page_node, "GET", "/locks")?.body.contains("nightly").then_some(())
-    });
     for script in ["exit 0", "exit 3"] {
         let mut job = cluster.cli(page_node, &["once", "--force", "backup"]);
         job.args(["--", "sh", "-c", script]).status().expect("failed to run command");
@@ -147,6 +143,7 @@ fn page_tracks_leader_and_reports_lost_connection() {
     let expected_row = format!("nightly {}", NAMES[page_node]);
     let row = "document.getElementById('locks').innerText.replace(/\\s+/g, ' ')";
     browser.wait(&format!("{row}.startsWith('{expected_row}')"));
+    browser.wait("document.getElementById('problems').innerText.includes('The job backup')");
     assert_readable(&browser, "whole");
     let mut holder = holder.expect("failed to spawn");
     holder.kill().and_then(|()| holder.wait()).expect("failed to kill the lock holder");
@@ -163,8 +160,8 @@ fn page_tracks_leader_and_reports_lost_connection() {
     );
     browser.wait(&is_logged);
     let mut errors = browser.errors();
-    // Requests for locks and jobs fail while the leader is down.
-    let needs_leader = |error: &str| error.contains("/locks") || error.contains("/jobs");
+    // Requests for jobs fail while the leader is down.
+    let needs_leader = |error: &str| error.contains("/jobs");
     errors.retain(|error| !needs_leader(error));
     assert!(errors.is_empty(), "console errors: {errors:#?}");
     assert!(
