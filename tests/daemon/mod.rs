@@ -32,6 +32,7 @@ mod supervisor;
 mod transfer;
 mod unauthenticated_datagrams;
 mod voters;
+mod work_status;
 
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 

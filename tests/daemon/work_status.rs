@@ -1,0 +1,400 @@
+//! Problems with the work of the cluster, which every node must report with their cause.
+//!
+//! Each test has three voters and an observer. It injects a fault, and then repairs it.
+
+use core::time::Duration;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::fs;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use crate::netns::network::{Links, Network};
+use crate::support::cluster::{Cluster, Timing};
+use crate::support::harness::needs;
+use crate::support::process::{Process, program};
+use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
+
+const VOTERS: [usize; 3] = [0, 1, 2];
+const OBSERVER: usize = 3;
+const ALL: [usize; 4] = [0, 1, 2, OBSERVER];
+
+/// A lease that is long enough for a virtual IP, and for a busy machine.
+const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 4_000 };
+
+/// How soon every node must report a fault.
+const REPORT_WITHIN: Duration = Duration::from_secs(30);
+
+struct Fixture {
+    cluster: Cluster,
+    network: Network,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let network = Network::new(ALL.len());
+        let cluster = network.cluster(TIMING);
+        let fixture = Self { cluster, network };
+        fixture.edit_config(|text| text.replace(&format!("  - {}\n", NAMES[OBSERVER]), ""));
+        fixture
+    }
+
+    fn edit_config(&self, edit: impl FnOnce(String) -> String) {
+        let text = fs::read_to_string(&self.cluster.config).expect("read the configuration");
+        fs::write(&self.cluster.config, edit(text)).expect("write the configuration");
+    }
+
+    /// Starts every node, and returns the leader and the two followers once all is well.
+    fn start(&mut self) -> [usize; 3] {
+        self.cluster.start_all();
+        self.wait_healthy();
+        self.roles()
+    }
+
+    fn roles(&self) -> [usize; 3] {
+        let (leader, _) = self.cluster.wait_agreed(&VOTERS);
+        [leader, (leader + 1) % 3, (leader + 2) % 3]
+    }
+
+    fn problems(&self, node: usize) -> Vec<Value> {
+        self.cluster.status(node).0["problems"].as_array().cloned().expect("a list of problems")
+    }
+
+    /// Waits until each of `nodes` reports a problem with this code whose text contains all of
+    /// `parts`, and returns the last node's entry.
+    #[track_caller]
+    fn expect(&self, nodes: &[usize], code: &str, parts: &[&str]) -> Value {
+        let matches = |problem: &Value| {
+            let text = problem["text"].as_str().unwrap_or_default();
+            problem["code"] == code && parts.iter().all(|part| text.contains(part))
+        };
+        let found = poll_until(REPORT_WITHIN, || {
+            let entries = nodes.iter().map(|&node| self.problems(node).into_iter().find(matches));
+            entries.collect::<Option<Vec<Value>>>()?.pop()
+        });
+        let found =
+            found.unwrap_or_else(|| panic!("no {code} with {parts:?}: {}", self.dump(nodes)));
+        for &node in nodes {
+            let series = format!("ringrift_p2p_problem{{problem=\"{code}\"}}");
+            assert!(self.cluster.metric(node, &series) > 0.0, "{}: {series}", NAMES[node]);
+        }
+        found
+    }
+
+    /// Waits until no running node reports any problem.
+    #[track_caller]
+    fn wait_healthy(&self) {
+        let running = self.cluster.running();
+        let is_healthy = || running.iter().all(|&node| self.problems(node).is_empty());
+        let result = poll_until(WAIT_TIMEOUT, || is_healthy().then_some(()));
+        assert!(result.is_some(), "problems remain: {}", self.dump(&running));
+    }
+
+    fn dump(&self, nodes: &[usize]) -> String {
+        let entry =
+            |&node: &usize| format!("\n{}: {:#}", NAMES[node], Value::from(self.problems(node)));
+        nodes.iter().map(entry).collect::<Vec<_>>().concat()
+    }
+
+    /// Runs a command, and returns its exit status and its output on one line.
+    fn run(&self, node: usize, command: &str) -> (Option<i32>, String) {
+        let output = program(self.cluster.net(node)).args(command.split(' ')).output();
+        let output = output.expect("run the command");
+        let printed =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        (output.status.code(), printed.split_whitespace().collect::<Vec<_>>().join(" "))
+    }
+
+    fn spawn(&self, node: usize, command: &str) -> Process {
+        let mut client = program(self.cluster.net(node));
+        client.args(command.split(' '));
+        Process::start(client, self.cluster.dir.path(), &format!("client-{node}"))
+    }
+
+    #[track_caller]
+    fn wait_status(&self, node: usize, expected: &str) {
+        wait_for(expected, || self.run(node, "status").1.contains(expected).then_some(()));
+    }
+
+    /// Runs the command of a problem's fix that starts with `prefix`, followed by `suffix`.
+    #[track_caller]
+    fn apply_fix(&self, node: usize, problem: &Value, prefix: &str, suffix: &str) {
+        let fix = problem["fix"].as_str().expect("the problem has a fix");
+        let mut commands = fix.split('`').filter_map(|part| part.strip_prefix("ringrift-p2p "));
+        let command = commands.find(|command| command.starts_with(prefix)).expect(fix);
+        let (code, printed) = self.run(node, &(command.replace("COMMAND", "true") + suffix));
+        assert_eq!(code, Some(0), "{command}: {printed}");
+    }
+
+    fn survives(&self, node: usize) -> Option<u64> {
+        let response = self.cluster.request(node, "GET", "/voters")?;
+        serde_json::from_str::<Value>(&response.body).ok()?["survives"].as_u64()
+    }
+}
+
+#[test]
+fn silent_holder_is_critical_until_it_renews_or_its_lock_is_broken() {
+    let mut fixture = Fixture::new();
+    fixture.cluster.encrypt();
+    let [leader, follower, holder] = fixture.start();
+    let mut client = fixture.spawn(holder, "lock --ttl 10m myapp -- sleep 600");
+    for node in ALL {
+        fixture.wait_status(node, &format!("locks myapp on {}", NAMES[holder]));
+    }
+    let others = [leader, follower, OBSERVER];
+    fixture.network.set(&Links::groups(&[&others, &[holder]]));
+    let problem = fixture.expect(&others, "holder_silent", &["myapp", NAMES[holder], "9 min"]);
+    assert_eq!(problem["severity"], "critical");
+    fixture.expect(&[holder], "no_quorum", &[]);
+    assert_eq!(fixture.run(OBSERVER, "status --check").0, Some(1));
+    // A problem of the work takes no node out of rotation, and does not hold up a rolling restart.
+    assert_eq!(fixture.run(follower, "leader").0, Some(0));
+    for (node, path) in [(leader, "/leader"), (follower, "/ready"), (OBSERVER, "/health")] {
+        assert_eq!(fixture.cluster.request(node, "GET", path).map(|reply| reply.status), Some(200));
+    }
+    fixture.network.heal();
+    fixture.wait_healthy();
+
+    fixture.cluster.kill(holder);
+    let problem = fixture.expect(&others, "holder_silent", &["myapp", "unreachable"]);
+    client.kill();
+    let confirmation = format!(" --yes-these-are-off {}", NAMES[holder]);
+    fixture.apply_fix(OBSERVER, &problem, "locks break", &confirmation);
+    fixture.cluster.start(holder);
+    fixture.wait_healthy();
+}
+
+#[test]
+fn unwritable_tables_stall_commits() {
+    let mut fixture = Fixture::new();
+    // A directory in place of the table's temporary file makes every write fail.
+    let obstacles = [1, 2].map(|node| fixture.cluster.store(node).join("locks.new"));
+    obstacles.iter().for_each(|path| fs::create_dir_all(path).expect("create the directory"));
+    fixture.cluster.start_all();
+    fixture.roles();
+    let _client = fixture.spawn(0, "lock myapp -- sleep 600");
+    let problem = fixture.expect(&ALL, "commits_stalled", &[NAMES[1], NAMES[2], "Is a directory"]);
+    assert_eq!(problem["severity"], "critical");
+
+    // Repair the leader, if it is affected, so that a follower remains.
+    let [repaired, broken] = if fixture.roles()[0] == 2 { [2, 1] } else { [1, 2] };
+    fs::remove_dir(&obstacles[repaired - 1]).expect("remove the directory");
+    let others = [0, repaired, OBSERVER];
+    fixture.expect(&others, "cannot_take_over", &[NAMES[broken], "Is a directory"]);
+    fixture.expect(&[broken], "lock_table_failed", &["Is a directory"]);
+    fs::remove_dir(&obstacles[broken - 1]).expect("remove the directory");
+    fixture.wait_healthy();
+}
+
+#[test]
+fn quarantine_is_critical_until_ended() {
+    let mut fixture = Fixture::new();
+    fixture.start();
+    assert_eq!(fixture.run(0, "lock x -- true").0, Some(0));
+    for node in VOTERS {
+        fixture.cluster.kill(node);
+    }
+    for node in [1, 2] {
+        let file = fs::File::options().write(true).open(fixture.cluster.store(node).join("locks"));
+        file.and_then(|file| file.write_all_at(b"damage", 4_100)).expect("damage the lock table");
+    }
+    for node in VOTERS {
+        fixture.cluster.start(node);
+    }
+    let problem = fixture.expect(&ALL, "locks_quarantined", &["59 min", "damaged"]);
+    assert_eq!(problem["severity"], "critical");
+    fixture.apply_fix(OBSERVER, &problem, "locks end-quarantine", "");
+    fixture.wait_healthy();
+}
+
+fn install_script(path: &Path, mode: u32) {
+    fs::write(path, "#!/bin/sh\n[ $# = 0 ] || exec sleep 600\n").expect("write the script");
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("set permissions");
+}
+
+#[test]
+fn voter_without_its_programs_could_not_take_over() {
+    let mut fixture = Fixture::new();
+    fixture.edit_config(|text| text + "hooks: {on_gain: [promote]}\n");
+    let dirs: [PathBuf; 4] = ALL.map(|node| fixture.cluster.dir.path().join(format!("bin-{node}")));
+    for (node, dir) in dirs.iter().enumerate() {
+        fs::create_dir(dir).expect("create the directory");
+        ["promote", "worker"].iter().for_each(|name| install_script(&dir.join(name), 0o755));
+        let mut command = program(fixture.cluster.net(node));
+        let work: &[&str] = if node == OBSERVER { &[] } else { &["--", "worker", "forever"] };
+        command
+            .args([if work.is_empty() { "run" } else { "exec" }, "--node", NAMES[node]])
+            .args(work);
+        command.env("PATH", format!("{}:/usr/bin:/bin", dir.display()));
+        command.current_dir(fixture.cluster.dir.path());
+        fixture.cluster.start_with(node, command);
+    }
+    fixture.wait_healthy();
+    let [leader, first, second] = fixture.roles();
+    install_script(&dirs[first].join("promote"), 0o644);
+    fs::remove_file(dirs[second].join("worker")).expect("remove the script");
+    // An observer runs neither.
+    fs::remove_dir_all(&dirs[OBSERVER]).expect("remove the directory");
+    fixture.expect(&ALL, "cannot_take_over", &[NAMES[first], "hooks.on_gain", "not executable"]);
+    fixture.expect(&ALL, "cannot_take_over", &[NAMES[second], "`worker` not found"]);
+    fixture.wait_status(leader, "no failover");
+    install_script(&dirs[first].join("promote"), 0o755);
+    install_script(&dirs[second].join("worker"), 0o755);
+    fixture.wait_healthy();
+}
+
+#[test]
+fn missing_address_helper_is_reported_with_the_virtual_ip() {
+    let mut fixture = Fixture::new();
+    fixture.edit_config(|text| text + "address: 10.77.0.100\n");
+    fixture.cluster.start_all();
+    let cause = "ringrift-address@10.77.0.100 is not running";
+    fixture.expect(&ALL, "leader_unhealthy", &[cause]);
+    fixture.expect(&ALL, "unhealthy", &[cause]);
+    fixture.wait_status(OBSERVER, "address 10.77.0.100 is not assigned");
+    let [leader, ..] = fixture.roles();
+    fixture.cluster.net(leader).ip("address add 10.77.0.100/32 dev eth0");
+    fixture.wait_status(OBSERVER, &format!("address 10.77.0.100 on {}", NAMES[leader]));
+}
+
+#[test]
+fn failed_job_is_a_warning_until_rerun_or_forgotten() {
+    let mut fixture = Fixture::new();
+    let [_, follower, _] = fixture.start();
+    for repair in ["once --force", "jobs forget"] {
+        assert_eq!(fixture.run(follower, "once --force report -- false").0, Some(1));
+        let problem = fixture.expect(&ALL, "job_failed", &["report", NAMES[follower], "status 1"]);
+        assert_eq!(fixture.run(OBSERVER, "status --check").0, Some(0));
+        fixture.apply_fix(OBSERVER, &problem, "jobs report", "");
+        fixture.apply_fix(OBSERVER, &problem, repair, "");
+        fixture.wait_healthy();
+    }
+}
+
+#[test]
+fn nearly_full_history_is_a_warning() {
+    needs(&["curl"]);
+    let mut fixture = Fixture::new();
+    let [leader, ..] = fixture.start();
+    // One name more than 90% of a user's limit.
+    let names = "http://localhost:8770/locks/job-[1-692]";
+    for body in [
+        r#"{"attempt":1,"once_within_seconds":600,"ttl_seconds":600}"#,
+        r#"{"attempt":1,"ended":true,"outcome":"finished","exit_status":0}"#,
+    ] {
+        let mut curl = fixture.cluster.net(leader).command("curl");
+        let output = curl.args(["-sS", "--noproxy", "*", "-d", body, names]).output();
+        assert!(output.expect("run curl").status.success());
+        if body.contains("ttl_seconds") {
+            fixture.wait_status(OBSERVER, "and 672 more");
+            assert!(fixture.run(OBSERVER, "status").1.len() < 3_000);
+        }
+    }
+    fixture.expect(&ALL, "job_history_full", &["692 of at most 768"]);
+    assert_eq!(fixture.run(OBSERVER, "jobs forget job-1").0, Some(0));
+    fixture.wait_healthy();
+}
+
+#[test]
+fn node_of_another_cluster_does_not_count_as_a_voter() {
+    let mut fixture = Fixture::new();
+    let [leader, follower, stopped] = fixture.start();
+    let others = [leader, follower, OBSERVER];
+    wait_for("full tolerance", || (fixture.survives(leader) == Some(1)).then_some(()));
+    // The other cluster has the same name and no key. It forms out of this one's sight, on the
+    // machines of the stopped voter and the observer, and then loses the latter.
+    let config = fixture.cluster.dir.path().join("other.yaml");
+    let text = fs::read_to_string(&fixture.cluster.config).expect("read the configuration");
+    let entry = |node: usize| format!("  - {}\n", NAMES[node]);
+    let text = text.replace(&entry(leader), "").replace(&entry(follower), &entry(OBSERVER));
+    fs::write(&config, text.replace("/data\n", "/other-data\n")).expect("write the configuration");
+    let borrowed = [stopped, OBSERVER];
+    fixture.network.set(&Links::groups(&[&[leader, follower], &borrowed]));
+    for node in borrowed {
+        fixture.cluster.kill(node);
+    }
+    for node in borrowed {
+        let mut command = fixture.cluster.command(node);
+        command.arg("--config").arg(&config);
+        fixture.cluster.start_with(node, command);
+    }
+    fixture.cluster.wait_agreed(&borrowed);
+    fixture.cluster.kill(OBSERVER);
+    fixture.cluster.wait_leaderless(&[stopped]);
+    fixture.network.heal();
+    fixture.cluster.start(OBSERVER);
+
+    fixture.expect(&others, "vote_not_counted", &[NAMES[stopped], "has not acknowledged"]);
+    for node in others {
+        assert_eq!(fixture.survives(node), Some(0), "{}", NAMES[node]);
+        assert_eq!(fixture.cluster.status(node).number("voters_alive"), 2, "{}", NAMES[node]);
+    }
+    fixture.cluster.kill(stopped);
+    fixture.cluster.start(stopped);
+    for node in ALL {
+        wait_for("full tolerance", || (fixture.survives(node) == Some(1)).then_some(()));
+    }
+}
+
+#[test]
+fn outdated_summary_is_not_mistaken_for_health() {
+    let mut fixture = Fixture::new();
+    let [leader, first, second] = fixture.start();
+    // The leader still sends heartbeats, but accepts no connections.
+    fixture.cluster.net(leader).nft(
+        "add table inet tcp_cut\n\
+         add chain inet tcp_cut input { type filter hook input priority 0; }\n\
+         add rule inet tcp_cut input iif eth0 tcp dport 8770 drop\n",
+    );
+    fixture.expect(&[first, second, OBSERVER], "summary_missing", &[NAMES[leader]]);
+    assert!(fixture.cluster.status(OBSERVER).0["summary"].is_null());
+    fixture.cluster.net(leader).nft("delete table inet tcp_cut\n");
+    fixture.wait_healthy();
+}
+
+#[test]
+fn busy_locks_and_a_rolling_restart_raise_no_alarm() {
+    const ALARMS: [&str; 5] = [
+        "holder_silent",
+        "commits_stalled",
+        "locks_quarantined",
+        "cannot_take_over",
+        "summary_missing",
+    ];
+    /// Long enough for every threshold to pass after a restart.
+    const MIN_DURATION: Duration = Duration::from_secs(20);
+    let mut fixture = Fixture::new();
+    fixture.start();
+    let holders =
+        ALL.map(|node| fixture.spawn(node, &format!("lock --ttl 5m held-{node} -- sleep 600")));
+    let contenders = [0, OBSERVER].map(|node| {
+        let mut shell = fixture.cluster.net(node).command("sh");
+        let script = "while :; do \"$0\" lock busy -- echo ran; done";
+        shell.args(["-c", script, env!("CARGO_BIN_EXE_ringrift-p2p")]);
+        Process::start(shell, fixture.cluster.dir.path(), &format!("contender-{node}"))
+    });
+    fixture.wait_status(OBSERVER, "held-3");
+    // Returns whether every node has a complete summary.
+    let check = |fixture: &Fixture| {
+        let statuses = ALL.map(|node| fixture.cluster.status(node).0);
+        for problem in statuses.iter().flat_map(|status| status["problems"].as_array()).flatten() {
+            assert!(!ALARMS.iter().any(|code| problem["code"] == *code), "{problem}");
+        }
+        statuses.iter().all(|status| status["summary"]["table"].is_object())
+    };
+    let runs = || contenders.iter().map(|process| process.out().lines().count()).sum::<usize>();
+    for node in ALL {
+        fixture.cluster.signal(node, Signal::TERM);
+        assert_eq!(fixture.cluster.wait_exit(node), Some(0));
+        fixture.cluster.start(node);
+        let runs_before = runs();
+        wait_for("work to resume", || (check(&fixture) && runs() > runs_before).then_some(()));
+    }
+    let restarted_at = Instant::now();
+    wait_for("the thresholds to pass", || {
+        (check(&fixture) && restarted_at.elapsed() > MIN_DURATION).then_some(())
+    });
+    let table = &fixture.cluster.status(OBSERVER).0["summary"]["table"];
+    assert!(table["lock_count"].as_u64() >= Some(holders.len() as u64), "{table}");
+}
