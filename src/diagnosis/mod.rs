@@ -367,10 +367,16 @@ impl<'a> Problems<'a> {
             };
             self.add(Kind::VoteNotCounted, format!("{id} {description}"), fix);
         }
-        if !status.election.foreign.is_empty() {
-            let belong = if status.election.foreign.len() == 1 { "belongs" } else { "belong" };
-            let text =
-                format!("{} {belong} to another cluster", format_list(&status.election.foreign));
+        // The election remembers a foreign node for minutes, even once the real voter is back.
+        let follows_leader = |id: NodeId| {
+            view.leader != Some(id)
+                && self.voter_summary(id).is_some_and(|seen| seen.unacknowledged_seconds.is_none())
+        };
+        let mut foreign = status.election.foreign.clone();
+        foreign.retain(|&id| !follows_leader(id));
+        if !foreign.is_empty() {
+            let belong = if foreign.len() == 1 { "belongs" } else { "belong" };
+            let text = format!("{} {belong} to another cluster", format_list(&foreign));
             let fix = "Decide which cluster to keep. On each machine of the other one: stop the node, delete its data \
                        directory, and start it again";
             self.add(Kind::OtherCluster, text, fix.to_owned());
@@ -408,7 +414,7 @@ impl<'a> Problems<'a> {
 
     /// Reports a voter that responds to probes, but not to the leader's heartbeats.
     fn report_unacknowledged(&mut self, id: NodeId) {
-        let Some(leader) = self.context.view.leader.filter(|&leader| leader != id) else { return };
+        let Some(leader) = self.context.view.leader else { return };
         if self.unconnected_voters().contains(&[id.min(leader), id.max(leader)]) {
             return;
         }

@@ -259,8 +259,14 @@ impl Problems<'_> {
             text += &format!(". Also failing: {}", join(&names, count));
         }
         let forget = admin_command(self.context, &format!("jobs forget {job} --user {user}"));
+        let rerun = format!("once --force {job} -- COMMAND");
+        let rerun = if is_root {
+            admin_command(self.context, &rerun)
+        } else {
+            format!("`ringrift-p2p {rerun}`")
+        };
         let fix = format!(
-            "For its runs: `ringrift-p2p jobs {job}`. To run it again, as {user}: `ringrift-p2p once --force {job} -- COMMAND`. If it is retired: {forget}"
+            "For its runs: `ringrift-p2p jobs {job}`. To run it again, as {user}: {rerun}. If it is retired: {forget}"
         );
         self.add(Kind::JobFailed, text, fix);
     }

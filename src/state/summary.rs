@@ -181,15 +181,13 @@ impl LatestSummary {
     /// `status` leaves them out.
     pub fn mark_unacknowledged(&self, status: &mut Status) {
         let now = status.taken_at;
-        let Some(leader) = status.leader_at(now) else { return };
-        let summary = self.get(Some(leader), now).map(|(summary, _)| summary);
+        let Some((summary, _)) = self.get(status.leader_at(now), now) else { return };
         for index in 0..status.voters.len() {
             let voter = &status.voters[index];
-            let seen = summary.and_then(|summary| summary.voters.get(voter.id.as_str()));
-            // A node of another cluster may even claim to lead, and then supplies the summary.
-            let is_unacknowledged = seen.is_some_and(|seen| seen.unacknowledged_seconds.is_some())
-                || status.election.foreign.contains(&voter.id);
-            if is_unacknowledged && status.can_vote(voter) {
+            let seen = summary.voters.get(voter.id.as_str());
+            if seen.is_some_and(|seen| seen.unacknowledged_seconds.is_some())
+                && status.can_vote(voter)
+            {
                 status.voters[index].problem = Some(VoteProblem::Unacknowledged);
             }
         }

@@ -332,8 +332,12 @@ fn node_of_another_cluster_does_not_count_as_a_voter() {
     }
     fixture.cluster.kill(stopped);
     fixture.cluster.start(stopped);
-    for node in ALL {
+    let is_reported = |problem: &Value| {
+        matches!(problem["code"].as_str(), Some("vote_not_counted" | "other_cluster"))
+    };
+    for node in others {
         wait_for("full tolerance", || (fixture.survives(node) == Some(1)).then_some(()));
+        wait_for("no problem", || (!fixture.problems(node).iter().any(is_reported)).then_some(()));
     }
 }
 
