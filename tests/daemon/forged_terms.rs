@@ -16,6 +16,9 @@ use crate::support::{NAMES, wait_for};
 /// plausible one.
 const FORGED_TERMS: [u64; 3] = [u64::MAX - 1, i64::MAX.unsigned_abs() - 1, 1 << 40];
 
+/// How often an implausible term is sent. On a busy machine, a reply can arrive too late to count.
+const REFUSALS: usize = 3;
+
 #[test]
 fn forged_term_does_not_block_elections() {
     let mut cluster = five();
@@ -26,7 +29,7 @@ fn forged_term_does_not_block_elections() {
         let absent_voter = if leader == 4 { 3 } else { 4 };
         // While a voter restarts, another user on its machine takes over its port.
         cluster.kill(absent_voter);
-        reject_heartbeat(&cluster, absent_voter, attempt, term);
+        reject_heartbeats(&cluster, absent_voter, attempt, term);
         cluster.start(absent_voter);
         let (leader, _) = cluster.wait_agreed(&ALL);
         cluster.kill(leader);
@@ -42,9 +45,9 @@ fn forged_term_does_not_block_elections() {
     watch.check(/* no_early_release */ false);
 }
 
-/// Impersonates `absent_voter` from its own address, and rejects a heartbeat with `term` as the
+/// Impersonates `absent_voter` from its own address, and rejects heartbeats with `term` as the
 /// newer term.
-fn reject_heartbeat(cluster: &Cluster, absent_voter: usize, attempt: u64, term: u64) {
+fn reject_heartbeats(cluster: &Cluster, absent_voter: usize, attempt: u64, term: u64) {
     let voter_id: NodeId = NAMES[absent_voter].parse().expect("the name should be valid");
     let tag = cluster_tag("test");
     let priority = Priority {
@@ -56,7 +59,7 @@ fn reject_heartbeat(cluster: &Cluster, absent_voter: usize, attempt: u64, term: 
         order: 9,
     };
     // A newer boot than any that the leader has seen from this voter.
-    let boot = Boot { sequence: u64::MAX / 2 + attempt, nonce: attempt };
+    let boot = Boot { sequence: u64::MAX / 2 + (attempt << 32), nonce: attempt };
     cluster.net(absent_voter).within(|| {
         let socket = UdpSocket::bind((cluster.address(absent_voter), PORT))
             .expect("the voter's port is free");
@@ -83,13 +86,17 @@ fn reject_heartbeat(cluster: &Cluster, absent_voter: usize, attempt: u64, term: 
             send(Message::VoterSetRequest(VoterSetRequest { set, request_id: 1 }), from);
             None
         });
-        wait_for("a heartbeat to refuse", || {
+        let mut refusals = 0;
+        wait_for("heartbeats to refuse", || {
             let (Message::Heartbeat(heartbeat), leader) = receive()? else { return None };
             let (set, request_id, verdict) =
                 (heartbeat.set, heartbeat.request_id, Verdict::Refused(Refusal::Term));
             let refusal = HeartbeatReply { set, term, request_id, store, priority, verdict };
             send(Message::HeartbeatReply(refusal), leader);
-            Some(())
+            refusals += 1;
+            let is_plausible = term == FORGED_TERMS[2];
+            let is_done = if is_plausible { heartbeat.term > term } else { refusals == REFUSALS };
+            is_done.then_some(())
         });
     });
 }
