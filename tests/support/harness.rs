@@ -28,15 +28,20 @@ const PACKAGES: &str = include_str!("packages.txt");
 /// The most concurrent tests per core. [`admission`] starts fewer while the CPUs are busy.
 const TESTS_PER_CORE: usize = 5;
 
-/// Modules with many tests of 10 s or more. These tests are scheduled in the first half of the run.
-const SLOW_MODULES: [&str; 7] = [
-    "::recipes::",
+/// Modules with tests of 15 s or more. These tests are scheduled in the first half of the run.
+const SLOW_MODULES: &[&str] = &[
+    "::encryption::",
+    "::forged_terms::",
+    "::forward::",
     "::gray::",
+    "::http_guide::",
+    "::lock_api::",
     "::machine_churn::",
-    "::tampered::",
-    "::rolling::",
-    "::voters::",
     "::page::",
+    "::recipes::",
+    "::rolling::",
+    "::tampered::",
+    "::voters::",
 ];
 
 /// The first argument of a child process that runs a single test; see [`run_test_if_requested`].
