@@ -51,7 +51,7 @@ impl Writer {
         match queued {
             Ok(queue) => self.queue = queue.send(text).is_ok().then_some(queue),
             Err(error) => {
-                warn!(file = self.file, %error, "cannot write a file in the data directory")
+                warn!(file = self.file, %error, "cannot write a file in the data directory");
             }
         }
     }

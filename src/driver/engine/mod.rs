@@ -541,7 +541,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             }
             Output::StoreRemovals(list) => self.removals.store(removals::format(&list)),
             Output::StoreLegacyVoters(list) => {
-                self.legacy_voters.store(legacy_voters::format(&list))
+                self.legacy_voters.store(legacy_voters::format(&list));
             }
             Output::Send { to, message } => self.send(to, message),
             Output::Notify(event) => {
