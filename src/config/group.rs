@@ -53,9 +53,10 @@ macro_rules! first {
 }
 
 /// Declares a section. The fields after `with` do not correspond to a single key, and are passed to
-/// `defaults`.
+/// `defaults`. Those after a semicolon start with their `Default` value instead.
 macro_rules! group {
-    ($(#[$attr:meta])* pub struct $Group:ident = $group:literal $(with $($(#[$field_attr:meta])* $more:ident: $More:ty),+)? {$(
+    ($(#[$attr:meta])* pub struct $Group:ident = $group:literal $(with $($(#[$field_attr:meta])* $more:ident: $More:ty),+)?
+     $(; $($(#[$unset_attr:meta])* $unset:ident: $Unset:ty),+)? {$(
         $(#[doc = $doc:literal])+
         $field:ident $(as $key:literal)?: $Type:ty = $read:ident($($arg:expr),*)
             $(, or $default:expr)? $(, to_value $write:expr)? $(, $description:literal)?;
@@ -63,6 +64,7 @@ macro_rules! group {
         $(#[$attr])*
         pub struct $Group {
             $($($(#[$field_attr])* pub $more: $More,)+)?
+            $($($(#[$unset_attr])* pub $unset: $Unset,)+)?
             $($(#[doc = $doc])+ pub $field: $Type,)*
         }
 
@@ -87,6 +89,7 @@ macro_rules! group {
                 pub(in $crate::config) fn defaults($($($more: $More),+)?) -> Self {
                     Self {
                         $($($more,)+)?
+                        $($($unset: Default::default(),)+)?
                         $($field: first!($($default,)? Default::default()),)*
                     }
                 }

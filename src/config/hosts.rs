@@ -25,11 +25,6 @@ group! {
     pub struct Host = "hosts.NAME" with
         /// The primary address.
         address: Address,
-        /// Whether the entry has no address and is not a bootstrap voter. `address` then defaults to
-        /// the host's name; see [`super::Config::address_of`].
-        omits_address: bool,
-        /// Fallback addresses, in order of preference.
-        more_addresses: Vec<IpAddr>,
         /// The HTTP port: the host's `http.port`, else the top-level `http.port`, else the gossip
         /// port.
         http_port: u16,
@@ -38,7 +33,12 @@ group! {
         http_bind: Option<Bind>,
         /// How long to wait at startup for the bind addresses to appear, up to an hour.
         bind_wait: Duration,
-        priority: HostPriority,
+        priority: HostPriority;
+        /// Whether the entry has no address and is not a bootstrap voter. `address` then defaults to
+        /// the host's name; see [`super::Config::address_of`].
+        omits_address: bool,
+        /// Fallback addresses, in order of preference.
+        more_addresses: Vec<IpAddr>,
         /// The value of `tailscale_ip`, shown in `/status`.
         tailscale_ip: Option<String>
     {
@@ -222,7 +222,7 @@ impl Host {
     pub(crate) fn with_address(address: Address, http: &HttpConfig) -> Self {
         let (port, bind) = (http.port.unwrap_or(DEFAULT_PORT), http.bind);
         let wait = Bind::default_wait([None, bind]);
-        Self::defaults(address, false, Vec::new(), port, bind, wait, HostPriority::Unnumbered, None)
+        Self::defaults(address, port, bind, wait, HostPriority::Unnumbered)
     }
 }
 
