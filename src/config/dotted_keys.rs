@@ -44,10 +44,30 @@ pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
 
 /// Rewrites `hosts.NAME: {KEY: VALUE}` as `hosts.NAME.KEY: VALUE`, so that it adds to the host's
 /// entry like any other dotted key. `hosts.NAME: IP` sets the address.
+///
+/// An entry that repeats a setting stays an unknown key, which is ignored with a warning. Release
+/// 0.3.0 ignored all such entries, and an error would keep that node from starting after an upgrade.
 fn split_host_entries(root: &mut Node) {
-    let Value::Map(entries) = &mut root.value else { return };
-    let split = |entry: &(Node, Node)| host_entry(entry).unwrap_or_else(|| vec![entry.clone()]);
-    *entries = Rc::new(entries.iter().flat_map(split).collect());
+    let Value::Map(entries) = &root.value else { return };
+    let split = |entry: &(Node, Node)| {
+        let keys = host_entry(entry).filter(|keys| !keys.iter().any(|(key, _)| is_set(root, key)));
+        keys.unwrap_or_else(|| vec![entry.clone()])
+    };
+    root.value = Value::Map(Rc::new(entries.iter().flat_map(split).collect()));
+}
+
+/// Returns whether the file has the setting that a dotted key names, in either spelling.
+fn is_set(root: &Node, dotted_key: &Node) -> bool {
+    fn child<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
+        node.value.entries().into_iter().find(|(key, _)| key.value.is(name)).map(|(_, value)| value)
+    }
+    let Some(name) = dotted_key.value.text() else { return false };
+    let Some(path) = top_level_path(name) else { return false };
+    // A scalar on the way is the shorthand `NAME: ADDRESS`, which cannot take further keys.
+    let descend = |node, name| {
+        child(node, name).or(node.value.text().filter(|_| !node.value.is_null()).map(|_| node))
+    };
+    child(root, name).is_some() || path.into_iter().try_fold(root, descend).is_some()
 }
 
 /// Returns the dotted keys that a `hosts.NAME` entry stands for, or `None` if it sets none of our

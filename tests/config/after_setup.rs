@@ -30,6 +30,18 @@ fn priorities_apply_to_joined_machines() {
 }
 
 #[test]
+fn repeated_host_setting_is_ignored_with_a_warning() {
+    for hosts in
+        ["hosts: {a: {address: 10.0.0.1}}", "hosts: {a: 10.0.0.1}", "hosts.a.address: 10.0.0.1"]
+    {
+        let loaded = valid(&format!("voters: [a]\n{hosts}\nhosts.a: {{address: 10.0.0.9}}\n"));
+        assert_eq!(address(&loaded.config, "a"), "10.0.0.1", "{hosts}");
+        let warnings: String = loaded.warnings.iter().map(ToString::to_string).collect();
+        assert!(warnings.contains("hosts.a"), "{hosts}: {warnings}");
+    }
+}
+
+#[test]
 fn host_settings_survive_printing_and_joining() {
     let config = edited("hosts.b.priority: 1\nhosts.c.zone: x").config;
     assert_eq!(valid(&config.to_yaml()).config.hosts, config.hosts);
