@@ -60,10 +60,11 @@ fn assert_all_features_work(modes: &[Mode]) {
         .map(|node| {
             let machine = &cluster[node];
             machine.run("! ringrift-p2p voters | grep 192.168");
+            let file = "/etc/ringrift/distributed_hosts.yaml";
+            machine.run(&format!("echo 'forward: {{16379: 6379}}' >>{file}"));
             // The automatic lease is short enough for a busy machine to move leadership.
-            for setting in ["forward: {16379: 6379}", "election: {lease: 2s}"] {
-                machine.run(&format!("echo '{setting}' >>/etc/ringrift/distributed_hosts.yaml"));
-            }
+            machine.run(&format!("sed -i 's/^election: {{/&lease: 2s, /' {file}"));
+            machine.run(&format!("grep 'lease: 2s' {file}"));
             let server = machine.spawn("redis", "redis-server --bind 127.0.0.1 --save ''");
             machine.wait_until(&format!("redis-cli set machine {} | grep OK", machine.name));
             server
