@@ -329,7 +329,9 @@ mod tests {
         let latest = LatestSummary { leader: Some((leader, NOW - SECOND * known)), summary, error };
         info.summary.store(Arc::new(latest));
         let mut problems = problems(&context_at(status, &info, NOW));
-        problems.retain(|problem| problem.code != "configuration");
+        // The fixture has these two regardless of the summary.
+        problems
+            .retain(|problem| !matches!(&*problem.code, "configuration" | "voters_unconnected"));
         problems
     }
 
