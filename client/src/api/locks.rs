@@ -243,8 +243,8 @@ pub struct ExtendedLockInfo {
     /// The time since the holder's last request, or since the leader's election if that is later.
     /// `None` if the node or the leader runs 0.3.0 or earlier.
     pub renewed_seconds: Option<f64>,
-    /// The leader's view of the holder's node: `alive`, `suspect`, `dead`, `left` or `unknown`.
-    /// `None` if the node or the leader runs 0.3.0 or earlier.
+    /// The leader's view of the holder's node: `alive`, `suspect`, `unresponsive`, `dead`, `left`
+    /// or `unknown`. `None` if the node or the leader runs 0.3.0 or earlier.
     pub holder_state: Option<String>,
     /// Whether an operator has removed or replaced the holder's node.
     #[serde(default)]

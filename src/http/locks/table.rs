@@ -159,12 +159,15 @@ fn lock_info(context: &RequestContext<'_>, held: &LockStatus) -> LockInfo {
     }
 }
 
-fn health(context: &RequestContext<'_>, node: NodeId) -> Health {
+fn node_state(context: &RequestContext<'_>, node: NodeId) -> &'static str {
     let status = context.view.status;
-    if node == status.node {
-        return Health::Alive;
+    match status.member(node) {
+        _ if node == status.node => Health::Alive.into_str(),
+        // With few survivors, as after a rescue, a node is declared dead only much later.
+        Some(member) if member.health.is_reachable() && member.is_unresponsive => "unresponsive",
+        Some(member) => member.health.into_str(),
+        None => Health::Unknown.into_str(),
     }
-    status.member(node).map_or(Health::Unknown, |member| member.health)
 }
 
 fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
@@ -176,7 +179,7 @@ fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
         // upper bound.
         info.ttl_seconds = (!held.grant.is_short).then(|| seconds(held.grant.bound_ms.into()));
         info.renewed_seconds = Some(context.seconds_since(held.renewed_at));
-        info.holder_state = Some(health(context, held.grant.node).into_str().to_owned());
+        info.holder_state = Some(node_state(context, held.grant.node).to_owned());
         info.holder_removed = held.holder_removed;
         info
     };

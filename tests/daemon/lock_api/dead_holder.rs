@@ -92,6 +92,26 @@ fn silent_holder_keeps_its_lock_until_its_machine_is_removed() {
 }
 
 #[test]
+fn ending_a_quarantine_lists_the_locks_of_lost_machines() {
+    let (mut cluster, _) = start_cluster();
+    for (node, lock) in [(0, "lost"), (4, "kept")] {
+        tcp_client(&cluster, node).acquire(lock, json!({ "ttl_seconds": 3_600 }));
+    }
+    // Make the survivor lead, so that its copy of the table is certain to be complete.
+    cluster.transfer_to(4);
+    get(&cluster, 4, "/locks");
+    (0..4).for_each(|node| cluster.kill(node));
+    let lost = NAMES[..4].join(",");
+    let rescue = ["voters", "rescue", "--lost", &lost, "--yes-these-are-off", &lost];
+    wait_for("the rescue", || {
+        cluster.cli(4, &rescue).output().ok()?.status.success().then_some(())
+    });
+    cluster.wait_agreed(&[4]);
+    let text = cli(&cluster, 4, &["locks", "end-quarantine"]);
+    assert!(text.contains("`ringrift-p2p locks break lost`") && !text.contains("kept"), "{text}");
+}
+
+#[test]
 fn quarantine_names_its_cause() {
     let (mut cluster, _) = start_cluster();
     tcp_client(&cluster, 0).run_job("backup", 0);
