@@ -127,7 +127,10 @@ fn serves_thousand_clients_up_to_lock_limit() {
     };
     let mut holders = send_all(0, json!({ "attempt": 1, "ttl_seconds": 600 }));
     expect_all(&mut holders, "yours");
-    let mut waiters = send_all(0, json!({ "attempt": 2, "ttl_seconds": 600, "wait_seconds": 60 }));
+    // Without `timeout_seconds`, a request waits only 10 s.
+    let wait =
+        json!({ "attempt": 2, "ttl_seconds": 600, "wait_seconds": 60, "timeout_seconds": 30 });
+    let mut waiters = send_all(0, wait);
     wait_for("a waiter for each lock", || {
         let table = get(&cluster, other, "/locks");
         table["locks"].as_array()?.iter().all(|lock| lock["waiting"] != json!([])).then_some(())
@@ -139,8 +142,10 @@ fn serves_thousand_clients_up_to_lock_limit() {
     expect_all(&mut send_all(0, json!({ "attempt": 1, "ended": true })), "free");
     expect_all(&mut waiters, "yours");
     drop((holders, waiters));
+    // A grant to a waiter lasts only 15 s, which may be too short to fill the table.
+    expect_all(&mut send_all(0, json!({ "attempt": 2, "ended": true })), "free");
 
-    for first in (CLIENTS..MAX_LOCKS).step_by(CLIENTS) {
+    for first in (0..MAX_LOCKS).step_by(CLIENTS) {
         expect_all(&mut send_all(first, json!({ "ttl_seconds": 600 })), "yours");
     }
     let (status, refusal) =
