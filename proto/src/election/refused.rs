@@ -8,7 +8,9 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{LockName, MAX_VOTERS, NodeId};
 
-use crate::locks::{MAX_JOBS, MAX_JOBS_PER_USER, MAX_LOCKS, MAX_RUNS, MAX_WAITERS};
+use crate::locks::{
+    MAX_JOBS, MAX_JOBS_PER_USER, MAX_LOCKS, MAX_RUNS, MAX_UNPRIVILEGED_JOBS, MAX_WAITERS,
+};
 
 /// A duration, displayed to a tenth of a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,8 +155,9 @@ refusals! {
     TooManyLocks = "TOO_MANY", "too many locks are held: the limit is {MAX_LOCKS}";
     TooManyWaiters = "TOO_MANY", "too many clients are waiting for locks: the limit is {MAX_WAITERS}";
     TooManyJobs =
-        "TOO_MANY", "the job history has no room for a new name: it holds at most {MAX_JOBS} jobs, and \
-                     {MAX_JOBS_PER_USER} of any one user. Remove obsolete jobs with `ringrift-p2p jobs forget NAME`";
+        "TOO_MANY", "the job history has no room for a new name: it holds at most {MAX_JOBS} jobs, \
+                     {MAX_JOBS_PER_USER} of any one user, and {MAX_UNPRIVILEGED_JOBS} of users other than root. \
+                     Remove obsolete jobs with `ringrift-p2p jobs forget NAME`";
 
     TooBusy = "TIMEOUT", "too many commands are queued on this node";
 }

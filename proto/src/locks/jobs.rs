@@ -20,7 +20,7 @@ use super::io::{LeaderContext, LockEvent};
 use super::replica::Replica;
 use super::table::{Job, Table};
 use super::waiters::Request;
-use super::{MAX_JOBS, MAX_JOBS_PER_USER, MAX_RUNS, clock_ms, millis_u64};
+use super::{MAX_JOBS, MAX_JOBS_PER_USER, MAX_RUNS, MAX_UNPRIVILEGED_JOBS, clock_ms, millis_u64};
 
 /// An invocation as the leader sees it.
 #[derive(Clone, Copy, Debug)]
@@ -381,8 +381,12 @@ pub(super) fn make_room(
     invocation: &Invocation,
 ) -> bool {
     let jobs = replica.table().jobs();
-    if jobs.get(JobKey::new(lock, invocation)).is_some()
-        || (!jobs.is_full() && jobs.count_for(invocation.user) < MAX_JOBS_PER_USER)
+    if jobs.get(JobKey::new(lock, invocation)).is_some() {
+        return true;
+    }
+    if !jobs.is_full()
+        && jobs.count_for(invocation.user) < MAX_JOBS_PER_USER
+        && (invocation.user == UserName::ROOT || jobs.count_unprivileged() < MAX_UNPRIVILEGED_JOBS)
     {
         return true;
     }

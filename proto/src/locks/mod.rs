@@ -135,6 +135,10 @@ pub const MAX_JOBS: usize = 1_024;
 /// The maximum number of jobs in the history of any one user, including root.
 pub const MAX_JOBS_PER_USER: usize = 768;
 
+/// The maximum number of jobs of all users other than root. One person can have several
+/// identities, such as `anonymous` over TCP, and must not be able to shut out root.
+pub const MAX_UNPRIVILEGED_JOBS: usize = 896;
+
 /// The number of runs that are kept for each job.
 pub const MAX_RUNS: usize = 10;
 

@@ -61,6 +61,12 @@ impl Jobs {
         self.by_name.values().filter(|users| users.contains_key(&user)).count()
     }
 
+    /// Returns the number of histories that do not belong to root.
+    #[must_use]
+    pub fn count_unprivileged(&self) -> usize {
+        self.len - self.count_for(UserName::ROOT)
+    }
+
     #[must_use]
     pub const fn is_full(&self) -> bool {
         self.len >= MAX_JOBS

@@ -453,13 +453,14 @@ fn new_name_replaces_only_its_users_finished_one_off_job() {
         [1, 1, 2, 0, 1]
     );
 
-    for index in MAX_JOBS_PER_USER + 1..MAX_JOBS {
+    for index in MAX_JOBS_PER_USER + 1..MAX_UNPRIVILEGED_JOBS {
         assert_eq!(
             invoke(&mut leader, &format!("job{index}"), "bob", 1_000, Outcome::Finished),
             None
         );
     }
     assert_eq!(invoke(&mut leader, "new", "cat", 9_000, Outcome::Finished), refusal);
+    assert_eq!(invoke(&mut leader, "new", "root", 9_000, Outcome::Finished), None);
     assert_eq!(invoke(&mut leader, "recurring", "ann", 9_000, Outcome::Finished), None);
 }
 

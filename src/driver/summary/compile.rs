@@ -3,7 +3,9 @@
 use core::cmp::Reverse;
 use core::net::IpAddr;
 use core::time::Duration;
-use ringrift_proto::locks::{Jobs, MAX_JOBS, MAX_JOBS_PER_USER, STALE_AFTER};
+use ringrift_proto::locks::{
+    Jobs, MAX_JOBS, MAX_JOBS_PER_USER, MAX_UNPRIVILEGED_JOBS, STALE_AFTER,
+};
 use ringrift_proto::node::status::{
     LastResponse, LockStatus, LockTableStatus, Status, VoteProblem, VoterStatus,
 };
@@ -197,7 +199,8 @@ fn full_history(jobs: &Jobs) -> Option<HistoryUsage> {
     }
     let total = (None, counts.values().sum(), MAX_JOBS);
     let by_user = counts.iter().map(|(user, &count)| (Some(user), count, MAX_JOBS_PER_USER));
-    let mut usages = core::iter::once(total).chain(by_user);
+    let unprivileged = (None, jobs.count_unprivileged(), MAX_UNPRIVILEGED_JOBS);
+    let mut usages = core::iter::once(total).chain(by_user).chain([unprivileged]);
     let (user, jobs, limit) =
         usages.find(|(_, jobs, limit)| jobs * 100 >= limit * NEARLY_FULL_PERCENT)?;
     Some(HistoryUsage { user: user.map(ToString::to_string), jobs, limit })
