@@ -219,13 +219,13 @@ impl LockManager {
             return self.respond(&request, LockResult::Free);
         }
         let version_before = replica.version();
+        if let Some(caller) = from.caller {
+            self.jobs.learn_login(cx, replica, lock, caller);
+        }
         let mut successor = None;
         let decision = match op {
             LockOp::Acquire { .. } | LockOp::Watch { .. } => {
                 self.waiters.remove(&request);
-                if let Some(caller) = from.caller {
-                    self.jobs.learn_login(cx, replica, lock, caller);
-                }
                 self.evaluate(cx, replica, &request)
             }
             LockOp::Renew { token, ttl, worked_ms, report, .. } => {

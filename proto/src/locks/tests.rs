@@ -532,6 +532,17 @@ fn failed_login_lookup_shares_the_history() {
 }
 
 #[test]
+fn report_tells_a_new_leader_the_login() {
+    let mut leader = Leader::new();
+    let job = leader.log_in("ann", 1_000, 1_000);
+    leader.call("a", 7, start_job(job));
+    leader.reelect();
+    leader.call("a", 7, release(Some(Outcome::Finished)));
+    let job = leader.log_in("uid-1000", 1_000, 1_000);
+    assert!(!leader.try_run("b", job));
+}
+
+#[test]
 fn invocations_match_by_their_own_clocks_across_leaders() {
     let mut leader = Leader::new();
     assert!(leader.try_run("a", invocation_at(1_000)));
