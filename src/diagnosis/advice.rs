@@ -29,7 +29,11 @@ pub(super) fn on(context: &Snapshot<'_>, node: NodeId) -> String {
 /// Returns the command that recovers from permanent quorum loss, if there is no quorum.
 pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     let (run_on, lost) = context.view.rescue()?;
-    let prefix = if context.view.is_witness(run_on) {
+    let prefix = if context.view.is_witness(run_on) && context.info.config.local.is_some() {
+        format!(
+            "A witness cannot lead. On {run_on}, run `sudo ringrift-p2p setup --witness=false`, and then: "
+        )
+    } else if context.view.is_witness(run_on) {
         format!(
             "A witness cannot lead. Remove `priority: never` for {run_on}, restart it, and run there: "
         )
@@ -39,7 +43,7 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
         format!("On {run_on}: ")
     };
     let lost: Vec<&str> = lost.iter().map(NodeId::as_str).collect();
-    Some(format!("{prefix}`ringrift-p2p voters rescue --lost {}`", lost.join(",")))
+    Some(prefix + &admin_command(context, &format!("voters rescue --lost {}", lost.join(","))))
 }
 
 /// Capitalizes `text`, unless it starts with a node name or a configuration key.

@@ -162,6 +162,15 @@ impl Problems<'_> {
     }
 
     fn report_stall(&mut self, stall: &CommitStall, age: Duration) {
+        if let Some((summary, _)) = self.summary.filter(|(summary, _)| summary.table.is_none()) {
+            let text = format!(
+                "No lock can be granted or renewed, and no job can start: the leader, {}, has been recovering the lock table for {}",
+                summary.leader_id,
+                format_duration(duration(stall.seconds) + age)
+            );
+            let fix = "A large table takes a while to fetch over slow links. To check them: `ringrift-p2p members --reachability`";
+            return self.add(Kind::CommitsStalled, text, fix.to_owned());
+        }
         let have = if stall.voters.len() == 1 { "has" } else { "have" };
         let voters = join(&stall.voters, stall.voters.len());
         let mut text = format!(

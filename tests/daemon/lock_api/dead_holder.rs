@@ -109,6 +109,11 @@ fn ending_a_quarantine_lists_the_locks_of_lost_machines() {
     cluster.wait_agreed(&[4]);
     let text = cli(&cluster, 4, &["locks", "end-quarantine"]);
     assert!(text.contains("`ringrift-p2p locks break lost`") && !text.contains("kept"), "{text}");
+    let break_lock = ["locks", "break", "lost", "--yes-these-are-off", NAMES[0]];
+    wait_for("the break", || {
+        cluster.cli(4, &break_lock).output().ok()?.status.success().then_some(())
+    });
+    tcp_client(&cluster, 4).acquire("lost", json!({}));
 }
 
 #[test]
