@@ -275,7 +275,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: '{{ $labels.instance }} has been drained for four hours'
-          description: Run `ringrift-p2p resume` on that machine to let it lead again.
+          description: Run `ringrift-p2p resume` on that machine to undo the drain.
           runbook: docs/runbook.md#change-the-leader
 
       # The work. Every node reports these problems, so the rules drop `instance` and fire once per cluster.

@@ -31,7 +31,7 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     let (run_on, lost) = context.view.rescue()?;
     let prefix = if context.view.is_witness(run_on) && context.info.config.local.is_some() {
         format!(
-            "A witness cannot lead. On {run_on}, run `sudo ringrift-p2p setup --witness=false`, and then: "
+            "A witness cannot lead. On {run_on}, run `sudo ringrift-p2p setup --witness=false`, which still finds no leader, and then: "
         )
     } else if context.view.is_witness(run_on) {
         format!(
