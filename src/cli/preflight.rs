@@ -5,6 +5,7 @@ use core::net::IpAddr;
 use ringrift_wire::{NodeId, VoterSet};
 
 use crate::config::local_addrs::machine_has;
+use crate::config::programs::why_denied;
 use crate::config::{self, Bind, Config, Env, Host, is_private, is_tailscale, token};
 use crate::driver::key_reload::read_keyring;
 use crate::net::ports;
@@ -43,6 +44,13 @@ pub(super) fn needs_programs_to_start(config: &Config, me: NodeId) -> bool {
 pub(super) fn program_errors(config: &Config) -> Vec<String> {
     let broken = config.broken_programs().into_iter();
     broken.map(|(key, problem)| format!("cannot run {key}: {problem}")).collect()
+}
+
+/// Returns an error for each hook or health check that exists, but that this user may not execute.
+/// A node starts regardless.
+pub(super) fn permission_errors(config: &Config) -> Vec<String> {
+    let describe = |(key, program)| Some(format!("cannot run {key}: {}", why_denied(program)?));
+    config.programs().filter_map(describe).collect()
 }
 
 /// Returns the voters as of the last run of node `me`, if it has stored any and they can be read.

@@ -1,9 +1,10 @@
 //! Checks in advance that hook and health check programs are executable.
 
+use rustix::fs::Access;
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::{Config, Probe};
 
@@ -36,6 +37,15 @@ pub fn locate(program: &OsStr) -> Result<PathBuf, String> {
         .unwrap_or_else(|| format!("program `{}` not found in PATH", program.display())))
 }
 
+/// Returns why this user may not execute `program`, which [`locate`] finds. The mode alone does not
+/// show that.
+#[must_use]
+pub fn why_denied(program: &str) -> Option<String> {
+    let file = locate(program.as_ref()).ok()?;
+    let error = rustix::fs::access(&file, Access::EXEC_OK).err()?;
+    Some(format!("{}: {}", file.display(), io::Error::from(error)))
+}
+
 fn problem(file: &Path) -> Option<String> {
     let path = file.display();
     match fs::metadata(file) {
@@ -49,10 +59,8 @@ fn problem(file: &Path) -> Option<String> {
 }
 
 impl Config {
-    /// Returns the key and the reason for each hook or health check that cannot be executed on this
-    /// machine.
-    #[must_use]
-    pub fn broken_programs(&self) -> Vec<(&'static str, String)> {
+    /// Returns the key and the program of each hook and of the health check.
+    pub fn programs(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let hooks = &self.hooks;
         let check = self.health.as_ref().and_then(|health| match &health.probe {
             Probe::Command(argv) => Some(argv),
@@ -64,8 +72,14 @@ impl Config {
             ("hooks.on_leader_change", hooks.on_leader_change.as_ref()),
             ("health.command", check),
         ];
-        let find_problem = |(key, argv): (_, Option<&Vec<String>>)| {
-            let program = argv?.first()?;
+        commands.into_iter().filter_map(|(key, argv)| Some((key, argv?.first()?.as_str())))
+    }
+
+    /// Returns the key and the reason for each hook or health check that cannot be executed on this
+    /// machine.
+    #[must_use]
+    pub fn broken_programs(&self) -> Vec<(&'static str, String)> {
+        let find_problem = |(key, program): (_, &str)| {
             let reason = why_not_executable(program)?;
             let reason = match program.split_once(' ') {
                 Some((first, rest)) if why_not_executable(first).is_none() => {
@@ -77,7 +91,7 @@ impl Config {
             };
             Some((key, reason))
         };
-        commands.into_iter().filter_map(find_problem).collect()
+        self.programs().filter_map(find_problem).collect()
     }
 }
 

@@ -6,15 +6,14 @@
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
-use rustix::fs::Access;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::{fs, io, thread};
 
 use super::node_info::NodeInfo;
-use crate::config::programs::locate;
-use crate::config::{FileState, FileWatch, GossipConfig, Probe};
+use crate::config::programs::{why_denied, why_not_executable};
+use crate::config::{FileState, FileWatch, GossipConfig};
 use crate::net::encryption::keyring::Keyring;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -80,26 +79,14 @@ impl HostMetrics {
 
 /// Describes each program that this process would fail to execute as the leader.
 fn broken_programs(info: &NodeInfo) -> Vec<String> {
-    let (config, work) = (&info.config, info.work.load());
-    let health_check = config.health.as_ref().and_then(|health| match &health.probe {
-        Probe::Command(argv) => argv.first(),
-        Probe::Http(_) => None,
-    });
-    let programs = [
-        ("hooks.on_gain", config.hooks.on_gain.as_ref().and_then(|argv| argv.first())),
-        ("hooks.on_lose", config.hooks.on_lose.as_ref().and_then(|argv| argv.first())),
-        ("health.command", health_check),
-        ("the command of `exec`", work.command.as_ref()),
-    ];
-    let describe = |(name, program): (&str, Option<&String>)| {
-        // The mode alone does not show whether this user may execute the file.
-        let result = locate(program?.as_ref()).and_then(|file| {
-            rustix::fs::access(&file, Access::EXEC_OK)
-                .map_err(|error| format!("{}: {}", file.display(), io::Error::from(error)))
-        });
-        Some(format!("cannot run {name}: {}", result.err()?))
+    let work = info.work.load();
+    let configured = info.config.programs().filter(|(key, _)| *key != "hooks.on_leader_change");
+    let command = work.command.as_deref().map(|program| ("the command of `exec`", program));
+    let describe = |(name, program): (&str, &str)| {
+        let reason = why_not_executable(program).or_else(|| why_denied(program))?;
+        Some(format!("cannot run {name}: {reason}"))
     };
-    programs.into_iter().filter_map(describe).collect()
+    configured.chain(command).filter_map(describe).collect()
 }
 
 fn has_unusable_keys(gossip: &GossipConfig) -> bool {

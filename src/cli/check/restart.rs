@@ -148,10 +148,11 @@ pub(super) fn predict(
             None | Some(Ok(_) | Err(StoreError::Io { .. })) => {}
             Some(Err(error)) => errors.push(error.to_string()),
         }
-        (errors, preflight::program_errors(&config))
+        (errors, preflight::program_errors(&config), preflight::permission_errors(&config))
     };
     let user = service.and_then(|service| service.user.as_deref()).filter(|_| env.is_root);
-    (prediction.startup_errors, prediction.program_errors) =
+    let permission_errors;
+    (prediction.startup_errors, prediction.program_errors, permission_errors) =
         user.and_then(|user| as_user(user, preflight)).unwrap_or_else(preflight);
     if service.is_some() {
         prediction.startup_errors.extend(Service::sandbox_errors(&config));
@@ -161,6 +162,10 @@ pub(super) fn predict(
         let mut errors = core::mem::take(&mut prediction.program_errors);
         errors.retain(|error| !prediction.startup_errors.contains(error));
         prediction.startup_errors.extend(errors);
+    }
+    // The permissions of the user who runs `check` say nothing about another user's node.
+    if !is_other_user {
+        prediction.program_errors.extend(permission_errors);
     }
     match bind_addr::resolve(&config, me) {
         Err(error) => prediction.startup_errors.push(error.to_string()),
