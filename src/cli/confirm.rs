@@ -31,5 +31,9 @@ pub(super) fn confirm_off(
     if sorted(&typed) == sorted(lost) {
         return Ok(());
     }
-    Err(Failure::refused("the names do not match; nothing has changed".to_owned()))
+    Err(Failure::refused(format!(
+        "the names do not match; nothing has changed. In a script, confirm with \
+         `--yes-these-are-off {}`",
+        lost.join(",")
+    )))
 }

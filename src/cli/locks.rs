@@ -17,7 +17,7 @@ use super::client::parse;
 use super::confirm::confirm_off;
 use super::exit::Failure;
 use super::operator::post;
-use super::target::{ShowArgs, TargetArgs};
+use super::target::{ShowArgs, TargetArgs, admin_command};
 use super::terminal::{Painter, table, with_header};
 use super::text::{or_dash, seconds, wrap};
 
@@ -257,7 +257,10 @@ fn stale_note(held: &ExtendedLockInfo) -> Option<String> {
         return None;
     }
     let remedy = match is_holder_gone(held) {
-        true => format!("If {holder} is off for good, run `ringrift-p2p locks break {lock}`."),
+        true => format!(
+            "If {holder} is off for good, run {}.",
+            admin_command(&format!("locks break {lock}"))
+        ),
         false => format!("Check the holder's process on {holder}."),
     };
     Some(format!("{} {remedy}", describe_holder(held)))
@@ -269,7 +272,8 @@ pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
     let cause = cause.unwrap_or("the record of earlier grants may be incomplete");
     Some(format!(
         "Locks are quarantined for another {remaining}, because {cause}. If all earlier lock \
-         holders have stopped, run `ringrift-p2p locks end-quarantine`."
+         holders have stopped, run {}.",
+        admin_command("locks end-quarantine")
     ))
 }
 

@@ -7,6 +7,7 @@ use core::time::Duration;
 use ringrift_client::api::StatusResponse;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use super::client::NodeUrl;
 use super::exit::Failure;
@@ -149,6 +150,16 @@ impl TargetArgs {
 /// Exit status 64 if `file` is given and cannot be loaded.
 pub(super) fn local(file: Option<&Path>) -> Result<NodeUrl, Failure> {
     local_in_cluster_of(None, file)
+}
+
+/// Returns how to type an admin command on this machine. With an admin group, as after `setup`, it
+/// takes `sudo`.
+pub(super) fn admin_command(command: &str) -> String {
+    static NEEDS_SUDO: LazyLock<bool> = LazyLock::new(|| {
+        let loaded = config::open_for(None, None, &Env::from_process());
+        loaded.is_ok_and(|loaded| loaded.config.http.admin_group.is_some())
+    });
+    format!("`{}ringrift-p2p {command}`", if *NEEDS_SUDO { "sudo " } else { "" })
 }
 
 fn local_in_cluster_of(node: Option<&str>, file: Option<&Path>) -> Result<NodeUrl, Failure> {

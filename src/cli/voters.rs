@@ -18,7 +18,7 @@ use super::client::{HttpError, NodeUrl, failure, parse, raw_json, request};
 use super::confirm::confirm_off;
 use super::exit::Failure;
 use super::operator::refused;
-use super::target::local;
+use super::target::{admin_command, local};
 use super::terminal::{ColorMode, Painter, Style, table, with_header};
 use super::text::{seconds, wrap};
 use crate::config::yaml::inline;
@@ -175,7 +175,8 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
         text += "`ringrift-p2p status` shows the progress, or why the rescue was aborted.\n\
                  No lock will be granted and no job will run for an hour, because the lost machines\n\
                  may have granted locks that this node does not know of. Once all earlier lock\n\
-                 holders have stopped, or if there were none, run `ringrift-p2p locks end-quarantine`.\n";
+                 holders have stopped, or if there were none, run ";
+        writeln!(text, "{}.", admin_command("locks end-quarantine"))?;
     }
     Ok(text)
 }

@@ -39,7 +39,12 @@ impl fmt::Display for QuarantineCause {
             Self::LostTables { damaged, unread } => {
                 write!(f, "the lock table was missing or damaged on {}", list(damaged))?;
                 if !unread.is_empty() {
-                    write!(f, ", and has not been read from {} yet", list(unread))?;
+                    write!(
+                        f,
+                        ", and has not been read from {0} yet. Start {0} first: the quarantine ends \
+                         by itself if a majority of the tables is intact",
+                        list(unread)
+                    )?;
                 }
                 Ok(())
             }
