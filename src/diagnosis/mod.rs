@@ -29,6 +29,7 @@ use crate::config::FileState;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
 use crate::telemetry::work::HEALTH_PENDING;
+use ringrift_proto::node::RescueStatus;
 use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
 use ringrift_proto::node::{describe_unresponsive, format_list};
 use ringrift_proto::time::format_duration;
@@ -303,7 +304,11 @@ impl<'a> Problems<'a> {
         };
         let is_isolated = view.peers.total() > 0 && view.peers.reachable() == 0;
         let is_offline = is_isolated && self.context.info.tailscale.load().outage.is_some();
-        let fix = if is_offline || self.without_unreadable(missing.clone()).is_empty() {
+        let is_rescuing = matches!(view.status.rescue, Some(RescueStatus::InProgress(_)));
+        let fix = if is_offline
+            || is_rescuing
+            || self.without_unreadable(missing.clone()).is_empty()
+        {
             None
         } else if is_isolated {
             Some(

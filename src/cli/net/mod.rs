@@ -175,7 +175,7 @@ async fn check(
         finding.moved_to = actual_address(&members, finding);
     }
     drop(progress);
-    let disk = disk.map_err(io::Error::from).flatten().map_err(|error| error.to_string());
+    let disk = disk.map_err(io::Error::from).flatten();
     // If the local node holds the ports, it responds to other checks, so that is not a problem.
     if members.is_object() {
         bind_errors.clear();

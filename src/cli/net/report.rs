@@ -4,6 +4,7 @@ use core::fmt::{self, Write as _};
 use core::time::Duration;
 use ringrift_wire::MAX_DATAGRAM;
 use serde_json::{Value, json};
+use std::io;
 
 use super::disk::WriteLatency;
 use super::probe::{Responder, SHORT_PROBES, VoterResult};
@@ -22,7 +23,7 @@ pub(super) struct LocalHost {
     pub(super) port: u16,
     /// The errors from binding the check's ports.
     pub(super) bind_errors: Vec<String>,
-    pub(super) disk: Result<WriteLatency, String>,
+    pub(super) disk: io::Result<WriteLatency>,
     pub(super) tailscale: Option<Tailscale>,
     pub(super) outage: Option<Outage>,
     /// The version and hash of the voter list.
@@ -267,6 +268,9 @@ impl Report<'_> {
         }));
         let lease = self.config.max_lease();
         match &self.local.disk {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => advice.push(format!(
+                "cannot test the disk of the vote store: {error}; run this command with sudo, or as the node's user"
+            )),
             Err(error) => advice.push(format!(
                 "cannot write the vote store: {error}; set data_dir to a writable directory"
             )),
