@@ -91,7 +91,7 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
     let start = Instant::now();
     let mut timeout = MOVE_TIMEOUT;
     // Whether the holder had stopped renewing when the last notice was printed.
-    let mut noticed_stale = None;
+    let mut noticed_state = None;
     while start.elapsed() < timeout {
         let (_, table) = node.read_as_admin::<ExtendedLocksResponse>("/locks")?;
         if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
@@ -100,9 +100,11 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
             }
             let stale_note = stale_note(held);
             let is_stale = stale_note.is_some();
-            if noticed_stale != Some(is_stale) && (is_stale || start.elapsed() >= MOVE_NOTICE_DELAY)
-            {
-                noticed_stale = Some(is_stale);
+            // Report again when an unresponsive holder is declared dead, since its lock can then be
+            // broken.
+            let state = Some(is_stale.then(|| held.holder_state.clone()));
+            if noticed_state != state && (is_stale || start.elapsed() >= MOVE_NOTICE_DELAY) {
+                noticed_state = state;
                 let notice = match stale_note {
                     Some(note) => format!("Waiting for {lock} to expire. {note}"),
                     None => format!("Waiting for {} to stop and release {lock}.", held.base.holder),
