@@ -240,8 +240,9 @@ impl Problems<'_> {
         );
         // The leader refuses to break the lock of a machine that responds.
         let fix = if is_reachable {
+            let break_lock = admin_command(self.context, &format!("locks break {lock}"));
             format!(
-                "The node on {holder} responds, so the program that holds {lock} there is frozen or was killed. Resume it, or wait for the lock to expire"
+                "The node on {holder} responds, so the program that holds {lock} there is frozen, or was lost to a kill or a reboot. Resume it, or wait for the lock to expire. If it is certainly gone, stop the node on {holder}, run {break_lock} on another machine, and start the node again"
             )
         } else {
             let break_lock = admin_command(self.context, &format!("locks break {lock}"));
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn break_is_suggested_only_for_an_unreachable_holder() {
+    fn reachable_holder_must_be_stopped_before_a_break() {
         let status = fixtures::follower();
         let silent = |holder: &str| HeldLock {
             lock: format!("on-{holder}"),
@@ -412,8 +413,14 @@ mod tests {
         assert_eq!(codes(&problems), ["holder_silent"; 3]);
         assert!(problems[0].text.contains("25 s") && problems[0].text.contains("40 s"));
         let fixes = problems.iter().filter_map(|problem| problem.fix.as_ref());
-        let breaks: Vec<_> = fixes.filter(|fix| fix.contains("locks break")).collect();
-        assert!(matches!(breaks[..], [fix] if fix.contains("locks break on-gone`")), "{breaks:?}");
+        for fix in fixes.take(2) {
+            assert!(fix.contains("locks break"), "{fix}");
+            assert_ne!(
+                fix.contains("locks break on-gone`"),
+                fix.contains("stop the node"),
+                "{fix}"
+            );
+        }
         assert!(problems[2].text.starts_with("7 more"));
     }
 }

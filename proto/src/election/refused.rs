@@ -135,9 +135,9 @@ refusals! {
     JobRunning { lock: LockName, by: NodeId } =
         "HELD", "the job {lock} is running on {by}; nothing has changed. Try again once it has finished";
     HolderAlive { lock: LockName, by: NodeId } =
-        "HOLDER_ALIVE", "{by} holds {lock} and is still reachable; nothing has changed. Stop the holder there, or run \
-                         `ringrift-p2p locks move {lock} NODE`. If {by} is powered off, try again once \
-                         `ringrift-p2p members` lists it as dead";
+        "HOLDER_ALIVE", "{by} holds {lock} and is still reachable; nothing has changed. Stop the holder there. \
+                         If it is gone already, as after a reboot, stop the node on {by}. Then try again once \
+                         `ringrift-p2p members` lists {by} as dead or left";
     RecentlyRenewed { lock: LockName, by: NodeId, ago: Seconds } =
         "HOLDER_ALIVE", "{by} may have renewed {lock} as recently as {ago} ago, so its holder may still be running; \
                          nothing has changed. If {by} is powered off, try again in a few seconds";
