@@ -7,7 +7,6 @@ use core::{iter, mem};
 use ringrift_wire::{LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::MAX_PENDING;
 use super::compat::{self, Capability, Releases};
 use super::io::{CommitStall, LeaderContext, LockStatus, LockTableStatus, Requester, Response};
 use super::manager::LockManager;
@@ -15,6 +14,7 @@ use super::replica::Replica;
 use super::replication::{Quorum, Replication};
 use super::service::{Context, Destination, ElectionOutput, Output, OwnLease, ServiceStatus};
 use super::table::Table;
+use super::{MAX_PENDING, STALE_AFTER};
 use crate::latest::push_bounded;
 use crate::time::Instant;
 
@@ -333,9 +333,8 @@ fn refusal(
         LockOp::Acquire { .. } => releases.any_without_locks().map(LockResult::LegacyVoter),
         LockOp::Break { token } => {
             let by = table.grant(request.lock).filter(|grant| grant.token == token)?.node;
-            let is_alive =
-                by == cx.me || (cx.members.is_reachable(by) && !cx.members.is_removed(by));
-            is_alive.then_some(LockResult::HolderAlive { by })
+            let is_gone = cx.members.is_down(by, cx.now - STALE_AFTER) || cx.members.is_removed(by);
+            (by == cx.me || !is_gone).then_some(LockResult::HolderAlive { by })
         }
         _ => None,
     }

@@ -82,6 +82,9 @@ pub struct LastLeader {
 pub trait Members {
     /// Returns whether a node is alive or suspect.
     fn is_reachable(&self, id: NodeId) -> bool;
+    /// Returns whether a node is dead or has left, or is suspect and has not been heard since
+    /// `since`. With few survivors, membership takes a minute to declare a node dead.
+    fn is_down(&self, id: NodeId, since: Instant) -> bool;
     /// Returns whether an operator has removed a node.
     fn is_removed(&self, id: NodeId) -> bool;
     /// Returns the round-trip time to a node, or zero if it is unknown.

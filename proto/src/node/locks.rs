@@ -14,7 +14,7 @@ use crate::locks::{
     self, Availability, CommandResult, Context, Destination, ElectionOutput, Failure, LastLeader,
     OwnLease, ServiceStatus, StoredTable,
 };
-use crate::membership::{Member, Membership, Sender, Trust};
+use crate::membership::{Health, Member, Membership, Sender, Trust};
 use crate::time::Instant;
 
 /// The parts of a node that the lock service may read.
@@ -70,6 +70,14 @@ impl Surroundings<'_> {
 impl locks::Members for Surroundings<'_> {
     fn is_reachable(&self, id: NodeId) -> bool {
         self.membership.member(id).is_some_and(|member| member.health.is_reachable())
+    }
+
+    fn is_down(&self, id: NodeId, since: Instant) -> bool {
+        self.membership.member(id).is_none_or(|member| match member.health {
+            Health::Alive => false,
+            Health::Suspect => member.last_heard.is_none_or(|heard_at| heard_at <= since),
+            Health::Unknown | Health::Dead | Health::Left => true,
+        })
     }
 
     fn is_removed(&self, id: NodeId) -> bool {
