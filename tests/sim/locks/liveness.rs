@@ -2,7 +2,7 @@
 //! nothing passes those.
 //!
 //! Each seed draws the cluster's size, its round-trip time, the lock's TTL and grace period, the
-//! size of the lock table, and one fault. `SIM_RUNS` sets the number of seeds for each check.
+//! size of the lock table, and one fault. `SIM_RUNS` scales the number of seeds for each check.
 //! `LOCKS_SEED=0x2a` runs one seed and prints its timeline.
 
 use core::time::Duration;
@@ -25,6 +25,9 @@ use crate::options::{LinkQuality, MS, Nanos, Options, SECOND, between, chance};
 use crate::world::{Action, World};
 
 const DEFAULT_RUNS: u64 = 10;
+
+/// Each of the checks takes much longer than a sweep seed, so `SIM_RUNS` is divided by this.
+const SWEEP_RUNS_PER_SEED: u64 = 10;
 
 /// How many seeds a check may need to catch a mutation.
 const MUTATION_RUNS: u64 = 40;
@@ -448,7 +451,7 @@ fn run_seed(
 fn assert_holds(check: Check) {
     let single_seed = env_u64("LOCKS_SEED");
     let first = env_u64("SIM_FIRST").unwrap_or(1);
-    let runs = env_u64("SIM_RUNS").unwrap_or(DEFAULT_RUNS);
+    let runs = env_u64("SIM_RUNS").map_or(DEFAULT_RUNS, |runs| runs.div_ceil(SWEEP_RUNS_PER_SEED));
     let seeds = single_seed.map_or(first..first + runs, |seed| seed..seed + 1);
     let failures: Vec<String> = seeds
         .filter_map(|seed| {
