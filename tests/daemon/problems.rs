@@ -131,6 +131,11 @@ fn crash_loop_is_reported() {
         let problem = wait_problem(&cluster, node, "leader_unhealthy");
         assert!(problem.contains("no healthy voter"), "{problem}");
     }
+    // The problem also appears briefly before each handover.
+    wait_for("every voter to have tried the command", || {
+        let has_tried = |node| cluster.status(node).0["work"]["last_exit"]["code"] == 3;
+        ALL.into_iter().all(has_tried).then_some(())
+    });
     let (leader, _) = cluster.wait_agreed(&ALL);
     let problem = wait_problem(&cluster, leader, "leader_unhealthy");
     assert!(problem.contains("`sh` keeps failing with exit status 3"), "{problem}");
