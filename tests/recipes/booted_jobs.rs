@@ -148,6 +148,8 @@ cut -d= -f2 /etc/default/ringrift-p2p >/home/myapp/.ringrift/cluster_auth_token"
     assert_eq!(a.run(&format!("{AS_USER} {once}")), "ran");
     assert_eq!(b.run(&format!("{AS_USER} {once}")), "");
     assert_eq!(history(a, "nightly"), "myapp a finished");
-    assert_eq!(b.run(once), "ran");
+    let printed = b.run(once);
+    assert!(printed.lines().any(|line| line == "ran"), "{printed}");
+    assert!(printed.contains("has already run as myapp"), "{printed}");
     assert_eq!(history(a, "nightly"), "myapp a finished, root b finished");
 }
