@@ -5,6 +5,8 @@
 
 #[cfg(target_os = "linux")]
 mod history;
+mod install;
+mod options;
 #[cfg(target_os = "linux")]
 mod relay;
 #[cfg(target_os = "linux")]
@@ -18,6 +20,7 @@ use ringrift_wire::LockName;
 use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
 
+use self::options::ServiceArgs;
 use super::exit::{Exit, Failure};
 use super::target::TargetArgs;
 use crate::config::programs::locate;
@@ -89,6 +92,7 @@ Exit status: the command's exit status on the machine that runs it, and 0 on the
 /// The arguments of `lock`.
 #[derive(Debug, Args)]
 #[command(after_long_help = LOCK_HELP)]
+#[command(mut_arg("command", |arg| arg.required(false).required_unless_present("addresses")))]
 pub struct LockArgs {
     /// Exit with status 75 instead of waiting if the lock is held
     #[arg(long, short, visible_alias = "nonblock", conflicts_with = "wait")]
@@ -99,9 +103,17 @@ pub struct LockArgs {
     /// Rank among waiters, from 0 to 254; the lowest rank acquires the lock first
     #[arg(long, value_name = "NUMBER", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=254))]
     pub rank: u8,
+    /// Run this command line as the systemd unit ringrift-lock@NAME, now and at boot
+    ///
+    /// Run it again to apply changed options.
+    #[arg(long, conflicts_with_all = ["no_wait", "wait"])]
+    pub install: bool,
     /// The arguments shared with `once`.
     #[command(flatten)]
     pub job: JobArgs,
+    /// The options of a service.
+    #[command(flatten)]
+    pub service: ServiceArgs,
 }
 
 /// The arguments of `once`.
@@ -180,6 +192,9 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// See the exit statuses in the help.
 pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
+    if args.install {
+        return install::run(&args);
+    }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     start(args.job, wait, args.rank, None)
 }
