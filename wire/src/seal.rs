@@ -12,8 +12,9 @@
 //!    verified.
 //! 3. A key never appears in `Debug` output or in an error.
 
-use chacha20poly1305::{AeadInOut, KeyInit, Tag, XChaCha20Poly1305, XNonce};
+use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305, XNonce};
 use core::fmt;
+use core::ops::Range;
 use core::str::FromStr;
 
 use crate::envelope::{
@@ -28,6 +29,8 @@ const COUNTER_LEN: usize = 8;
 const TAG_LEN: usize = 16;
 /// The offset of the ciphertext.
 const BODY_OFFSET: usize = HEADER_LEN + COUNTER_LEN;
+/// The header's checksum. It covers the tag, so the tag is computed with this field set to zero.
+const CHECKSUM: Range<usize> = 10..14;
 
 /// A 256-bit secret that all nodes of a cluster share.
 #[derive(Clone)]
@@ -48,8 +51,7 @@ impl Key {
     #[must_use]
     pub fn id(&self) -> KeyId {
         let nonce = XNonce::from([0xff; 24]);
-        let tag = self.0.encrypt_inout_detached(&nonce, b"id", (&mut [][..]).into());
-        let [a, b, c, d, ..] = tag.unwrap_or_default().0;
+        let [a, b, c, d, ..] = self.encrypt(&nonce, b"id", &mut []);
         KeyId(u32::from_be_bytes([a, b, c, d]))
     }
 
@@ -59,9 +61,26 @@ impl Key {
     pub fn handshake_key(&self) -> [u8; Self::LEN] {
         let mut derived = [0; Self::LEN];
         let nonce = XNonce::from(*b"ringrift noise handshake");
-        let encrypted = self.0.encrypt_inout_detached(&nonce, b"", derived.as_mut_slice().into());
-        encrypted.expect("32 bytes are within the length limit of the cipher");
+        self.encrypt(&nonce, b"", &mut derived);
         derived
+    }
+
+    /// Encrypts `body` in place, and returns the tag.
+    fn encrypt(&self, nonce: &XNonce, associated: &[u8], body: &mut [u8]) -> [u8; TAG_LEN] {
+        let tag = self.0.encrypt_inout_detached(nonce, associated, body.into());
+        tag.expect("the cipher fails only on a plaintext of 256 GiB").into()
+    }
+
+    /// Decrypts `body` in place if the tag is valid, and returns whether it is.
+    #[must_use]
+    fn decrypt(
+        &self,
+        nonce: &XNonce,
+        associated: &[u8],
+        body: &mut [u8],
+        tag: &[u8; TAG_LEN],
+    ) -> bool {
+        self.0.decrypt_inout_detached(nonce, associated, body.into(), tag.into()).is_ok()
     }
 }
 
@@ -93,11 +112,9 @@ impl Key {
     /// Encrypts a blob. `random` must be freshly generated for each call.
     #[must_use]
     pub fn seal_blob(&self, kind: BlobKind, random: [u8; 16], plaintext: &[u8]) -> Vec<u8> {
-        let mut sealed = [&random[..], plaintext].concat();
-        let body = sealed.get_mut(random.len()..).unwrap_or_default();
-        let tag = self.0.encrypt_inout_detached(&blob_nonce(kind, random), b"", body.into());
-        sealed.extend_from_slice(&tag.unwrap_or_default());
-        sealed
+        let mut body = plaintext.to_vec();
+        let tag = self.encrypt(&blob_nonce(kind, random), b"", &mut body);
+        [&random[..], &body, &tag].concat()
     }
 
     /// Decrypts the output of [`Key::seal_blob`]. Returns `None` if it was modified, or was sealed
@@ -105,16 +122,9 @@ impl Key {
     #[must_use]
     pub fn open_blob(&self, kind: BlobKind, sealed: &[u8]) -> Option<Vec<u8>> {
         let (random, rest) = sealed.split_first_chunk::<16>()?;
-        let (plaintext, tag) = rest.split_last_chunk::<TAG_LEN>()?;
-        let mut plaintext = plaintext.to_vec();
-        let nonce = blob_nonce(kind, *random);
-        let opened = self.0.decrypt_inout_detached(
-            &nonce,
-            b"",
-            plaintext.as_mut_slice().into(),
-            &Tag::from(*tag),
-        );
-        opened.is_ok().then_some(plaintext)
+        let (body, tag) = rest.split_last_chunk()?;
+        let mut body = body.to_vec();
+        self.decrypt(&blob_nonce(kind, *random), b"", &mut body, tag).then_some(body)
     }
 }
 
@@ -190,9 +200,10 @@ pub fn is_sealed(datagram: &[u8]) -> bool {
 /// replays.
 #[must_use]
 pub fn peek_nonce_and_counter(datagram: &[u8]) -> Option<(u64, u64)> {
-    let is_complete = is_sealed(datagram) && datagram.len() >= BODY_OFFSET + TAG_LEN;
-    let u64_at = |offset| u64::from_le_bytes(array_at(datagram, offset));
-    is_complete.then(|| (u64_at(HEADER_LEN - 8), u64_at(HEADER_LEN)))
+    let (header, rest) = datagram.split_first_chunk()?;
+    let (counter, rest) = rest.split_first_chunk::<COUNTER_LEN>()?;
+    let is_complete = is_sealed(datagram) && rest.len() >= TAG_LEN;
+    is_complete.then(|| (boot_nonce(header), u64::from_le_bytes(*counter)))
 }
 
 /// Encrypts in place the `length`-byte datagram that [`crate::encode`] wrote to `buffer`. Returns
@@ -217,10 +228,9 @@ pub fn seal(
     buffer[HEADER_LEN..BODY_OFFSET].copy_from_slice(&counter.to_le_bytes());
     let datagram = &mut buffer[..sealed];
     let header = header_without_checksum(datagram, SEALED);
-    let nonce = datagram_nonce(datagram);
+    let nonce = datagram_nonce(boot_nonce(&header), counter);
     let (body, tag) = datagram[BODY_OFFSET..].split_at_mut(length - HEADER_LEN);
-    let computed_tag = key.0.encrypt_inout_detached(&nonce, &header, body.into());
-    tag.copy_from_slice(&computed_tag.map_err(|_| EncodeError::TooLong)?);
+    tag.copy_from_slice(&key.encrypt(&nonce, &header, body));
     finish_header(datagram);
     Ok(sealed)
 }
@@ -240,40 +250,35 @@ pub fn open<'a>(
     if flags == PLAIN {
         return Err(DecodeError::Plaintext);
     }
-    let Some(body_len) = datagram.len().checked_sub(BODY_OFFSET + TAG_LEN) else {
-        return Err(DecodeError::Truncated);
-    };
-    let counter = u64::from_le_bytes(array_at(datagram, HEADER_LEN));
-    let tag = Tag::from(array_at::<TAG_LEN>(datagram, BODY_OFFSET + body_len));
-    let mut header = [0; HEADER_LEN];
-    header.copy_from_slice(&datagram[..HEADER_LEN]);
-    header[10..14].fill(0);
-    let xnonce = datagram_nonce(datagram);
-    for (index, key) in keys.into_iter().enumerate() {
-        let body = &mut datagram[BODY_OFFSET..BODY_OFFSET + body_len];
-        if key.0.decrypt_inout_detached(&xnonce, &header, body.into(), &tag).is_ok() {
-            datagram.copy_within(BODY_OFFSET..BODY_OFFSET + body_len, HEADER_LEN);
-            let length = HEADER_LEN + body_len;
-            let plain = &mut datagram[..length];
-            header_without_checksum(plain, PLAIN);
-            finish_header(plain);
-            return Ok(Decrypted { length, counter, nonce, key: index });
-        }
-    }
-    Err(DecodeError::Seal)
+    let (header, rest) = datagram.split_first_chunk_mut().ok_or(DecodeError::Truncated)?;
+    let (counter, rest) = rest.split_first_chunk_mut().ok_or(DecodeError::Truncated)?;
+    let (body, tag) = rest.split_last_chunk_mut().ok_or(DecodeError::Truncated)?;
+    let counter = u64::from_le_bytes(*counter);
+    let mut header: [u8; HEADER_LEN] = *header;
+    header[CHECKSUM].fill(0);
+    let cipher_nonce = datagram_nonce(nonce, counter);
+    let key = keys.into_iter().position(|key| key.decrypt(&cipher_nonce, &header, body, tag));
+    let key = key.ok_or(DecodeError::Seal)?;
+
+    let body_len = body.len();
+    datagram.copy_within(BODY_OFFSET..BODY_OFFSET + body_len, HEADER_LEN);
+    let length = HEADER_LEN + body_len;
+    let plain = &mut datagram[..length];
+    header_without_checksum(plain, PLAIN);
+    finish_header(plain);
+    Ok(Decrypted { length, counter, nonce, key })
+}
+
+/// Returns the sender's boot nonce, which is the last field of the header.
+const fn boot_nonce(header: &[u8; HEADER_LEN]) -> u64 {
+    let [.., a, b, c, d, e, f, g, h] = *header;
+    u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
 /// Builds the cipher's nonce from the boot nonce, the counter and zero padding.
-fn datagram_nonce(datagram: &[u8]) -> XNonce {
+fn datagram_nonce(boot_nonce: u64, counter: u64) -> XNonce {
     let mut nonce = XNonce::default();
-    nonce[..8].copy_from_slice(&array_at::<8>(datagram, HEADER_LEN - 8));
-    nonce[8..16].copy_from_slice(&array_at::<8>(datagram, HEADER_LEN));
+    nonce[..8].copy_from_slice(&boot_nonce.to_le_bytes());
+    nonce[8..16].copy_from_slice(&counter.to_le_bytes());
     nonce
-}
-
-/// Returns the `N` bytes at `offset`. Callers have checked the bounds; out of bounds, the result is
-/// all zeros.
-fn array_at<const N: usize>(datagram: &[u8], offset: usize) -> [u8; N] {
-    let bytes = datagram.get(offset..).and_then(<[u8]>::first_chunk);
-    bytes.copied().unwrap_or([0; N])
 }
