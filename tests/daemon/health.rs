@@ -38,10 +38,6 @@ fn unhealthy_leader_transfers_unless_no_voter_is_healthy() {
     });
     assert_eq!(cluster.wait_agreed(&ALL).0, last_leader);
     std::fs::remove_file(&unhealthy_markers[past_leaders[1]]).expect("remove the marker file");
-    // A voter whose check failed while it was the leader stays ineligible for ten minutes, unless
-    // an operator resumes it.
-    let resumed = cluster.request(past_leaders[1], "POST", "/election/resume");
-    assert_eq!(resumed.map(|response| response.status), Some(200));
     wait_for("the recovered voter to lead", || {
         (cluster.wait_agreed(&ALL).0 == past_leaders[1]).then_some(())
     });

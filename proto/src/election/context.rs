@@ -546,11 +546,6 @@ impl Context {
 
     /// Returns this voter's current priority. A campaign keeps the value that it started with.
     pub(super) fn own_priority(&self, now: Instant) -> Priority {
-        let loss_penalty = match self.rank.recent_losses(now) {
-            0 => 0,
-            1 | 2 => 2,
-            _ => 4,
-        };
         let is_warming_up = now.since(self.started_at) < WARM_UP;
         Priority {
             eligibility: match self.exclusion_reason(now) {
@@ -561,7 +556,7 @@ impl Context {
                 None => Eligibility::Eligible,
             },
             ranks_last: now < self.ranks_last_until(),
-            stability: loss_penalty + u8::from(is_warming_up),
+            stability: self.rank.instability(now) + u8::from(is_warming_up),
             centrality: self.rank.centrality,
             ..self.configured_priority(self.setup.id)
         }

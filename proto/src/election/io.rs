@@ -63,6 +63,9 @@ pub enum Fact {
     GiveUp { cause: LossCause },
     /// This voter's health has changed.
     SetHealth { is_healthy: bool },
+    /// This voter's probation has started or ended. A voter on probation is healthy again after a
+    /// recent failure as leader, and ranks between the other healthy voters and the unhealthy ones.
+    SetProbation { is_on_probation: bool },
     /// A vote store check has completed or timed out.
     StoreChecked {
         /// An actionable description of the problem; `None` if the check passed.

@@ -92,12 +92,34 @@ pub(super) struct OwnRank {
     /// Set if its health check is failing or has not passed yet, or if leader work could not run
     /// here.
     pub(super) is_unhealthy: bool,
+    /// Set if it is healthy again after a recent failure as leader.
+    is_on_probation: bool,
 }
 
 impl OwnRank {
     pub(super) fn new(params: &Params) -> Self {
         let work = work_backoff(params, Instant::ZERO);
         Self { work, is_unhealthy: params.checks_health, ..Self::default() }
+    }
+
+    pub(super) const fn set_probation(&mut self, is_on_probation: bool) {
+        self.is_on_probation = is_on_probation;
+        if is_on_probation {
+            // The cooldown that began with the failure would rank it below unhealthy voters.
+            self.step_down_cooldown_until = Instant::ZERO;
+        }
+    }
+
+    /// Returns the stability bucket of a voter that has warmed up, which is always even.
+    ///
+    /// Probation is advertised as instability, so that nodes of every release rank it alike.
+    pub(super) fn instability(&self, now: Instant) -> u8 {
+        let loss_penalty = match self.recent_losses(now) {
+            0 => 0,
+            1 | 2 => 2,
+            _ => 4,
+        };
+        if self.is_on_probation { loss_penalty + 6 } else { loss_penalty }
     }
 
     pub(super) fn record_lost_lease(&mut self, now: Instant) {

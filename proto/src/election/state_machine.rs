@@ -280,6 +280,7 @@ impl Election {
             }
             Fact::GiveUp { cause } => self.start_transfer(now, cause, None, None),
             Fact::SetHealth { is_healthy } => self.cx.rank.is_unhealthy = !is_healthy,
+            Fact::SetProbation { is_on_probation } => self.cx.rank.set_probation(is_on_probation),
             Fact::StoreChecked { problem } => self.cx.store_checked(now, problem),
         }
     }

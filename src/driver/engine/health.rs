@@ -11,24 +11,32 @@
 //!    leader's own election make it step down; otherwise a successor that has not caught up yet
 //!    would hand leadership straight back.
 //! 3. A leader-only check counts only while this node leads, and only after the start period.
-//! 4. A failure as leader counts for ten minutes even if the check passes again, because the
-//!    service may fail only under a leader's load. Leadership therefore cycles through the voters
-//!    at most once in that time. `resume` clears the failure.
+//! 4. A failure as leader is remembered for ten minutes, or until `resume`. The voter is unhealthy
+//!    for that long unless its check passes again. It is then *on probation*: it ranks below the
+//!    other healthy voters, but takes over from an unhealthy leader.
+//! 5. A service may fail only under a leader's load, and would then pass leadership around in
+//!    circles. A voter that loses leadership to its check repeatedly is therefore *held down*: it
+//!    stays unhealthy for a time that doubles with each repetition. A check that also fails on a
+//!    follower rules out that cause, and resets the time.
 
+use core::mem;
 use core::time::Duration;
 use std::sync::Arc;
 
 use crate::config::HealthCheck;
 use crate::telemetry::work::{HEALTH_PENDING, STABLE_AFTER, WorkStatus};
 use crate::work::health_check::{CheckResults, CheckStatus};
-use ringrift_proto::election::{Event as ElectionEvent, LossCause};
+use ringrift_proto::election::{Event as ElectionEvent, Fact, LossCause};
 use ringrift_proto::time::Instant;
 
 /// How long a failure as leader counts.
 const FAILURE_MEMORY: Duration = Duration::from_secs(600);
+/// The hold-down after the second consecutive failure as leader. It doubles up to
+/// [`FAILURE_MEMORY`].
+const MIN_HOLD_DOWN: Duration = Duration::from_secs(30);
 
 const CHECK_FAILING: &str = "its health check is failing";
-const CHECK_FAILED_EARLIER: &str = "its health check is passing again, but it stays unhealthy for ten minutes after a failure as leader";
+const HELD_DOWN: &str = "its health check is passing again, but it stays unhealthy for up to ten minutes after repeated failures as leader";
 
 /// Combines check results and failures of leader work into this voter's health.
 #[derive(Debug, Default)]
@@ -39,8 +47,32 @@ pub struct HealthTracker {
     leadership: Option<Leadership>,
     /// The last failure as leader, and when it expires.
     remembered_failure: Option<(String, Instant)>,
+    hold_down: Option<HoldDown>,
     /// The health that was last reported to the node.
     reported_healthy: Option<bool>,
+    reported_on_probation: bool,
+}
+
+/// The period after a lost leadership during which a passing check does not make a voter healthy.
+#[derive(Clone, Copy, Debug)]
+struct HoldDown {
+    since: Instant,
+    length: Duration,
+}
+
+impl HoldDown {
+    /// Starts a hold-down, which is empty unless the `previous` one ended recently.
+    fn after(previous: Option<Self>, now: Instant) -> Self {
+        let previous = previous.filter(|previous| now < previous.end() + FAILURE_MEMORY);
+        let length = previous.map_or(Duration::ZERO, |previous| {
+            (previous.length * 2).clamp(MIN_HOLD_DOWN, FAILURE_MEMORY)
+        });
+        Self { since: now, length }
+    }
+
+    fn end(self) -> Instant {
+        self.since + self.length
+    }
 }
 
 #[derive(Debug)]
@@ -101,14 +133,23 @@ impl HealthTracker {
             self.leadership = None;
             let pending = (verdict.as_deref() == Some(&CheckStatus::Pending))
                 .then(|| HEALTH_PENDING.to_owned());
-            failure.map(|(why, _)| why).or(pending).filter(|_| self.checks_followers())
+            let failure = failure.filter(|_| self.checks_followers());
+            if let Some((_, failing_since)) = failure {
+                self.hold_down.take_if(|hold_down| hold_down.since <= failing_since);
+            }
+            failure.map(|(why, _)| why).or(pending.filter(|_| self.checks_followers()))
         };
         self.remembered_failure.take_if(|(_, until)| *until <= now);
-        // A check's output may tell the operator what to do, so it is shown only while it applies.
-        let has_recovered = verdict.as_deref() == Some(&CheckStatus::Passing);
-        let remembered = self.remembered_failure.as_ref().map(|(why, _)| {
-            let is_outdated = has_recovered && why.starts_with(CHECK_FAILING);
-            if is_outdated { CHECK_FAILED_EARLIER.to_owned() } else { why.clone() }
+        let is_passing = verdict.as_deref() == Some(&CheckStatus::Passing);
+        let is_held_down = !is_leader && self.hold_down.is_some_and(|hold| now < hold.end());
+        let remembered = self.remembered_failure.as_ref().and_then(|(why, _)| {
+            // A passing check says nothing about leader work that kept crashing.
+            let has_recovered = is_passing && why.starts_with(CHECK_FAILING);
+            if has_recovered {
+                is_held_down.then(|| HELD_DOWN.to_owned())
+            } else {
+                Some(why.clone())
+            }
         });
         let failure = current.or(remembered);
         failure.or_else(|| match &**self.address.as_ref()?.status.load() {
@@ -164,33 +205,48 @@ impl HealthTracker {
         current
     }
 
-    /// Remembers the current `problem` if it has just cost this node its leadership.
+    /// Remembers the current `problem` and starts a hold-down, if the problem has just cost this
+    /// node its leadership.
     pub(super) fn on_event(
         &mut self,
         now: Instant,
         event: &ElectionEvent,
         problem: Option<&String>,
     ) {
+        if !matches!(event, ElectionEvent::LeadershipLost { cause: LossCause::Unhealthy, .. }) {
+            return;
+        }
         // Without this memory, a check that passes only on followers would move leadership around
         // forever.
-        if matches!(event, ElectionEvent::LeadershipLost { cause: LossCause::Unhealthy, .. })
-            && self.remembered_failure.is_none()
-            && self.leadership.is_some_and(|leadership| leadership.is_failing)
+        if self.leadership.is_some_and(|leadership| leadership.is_failing)
+            && let Some(why) = problem
         {
-            self.remembered_failure = problem.map(|why| (why.clone(), now + FAILURE_MEMORY));
+            self.remembered_failure = Some((why.clone(), now + FAILURE_MEMORY));
+        }
+        if self.remembered_failure.is_some() {
+            self.hold_down = Some(HoldDown::after(self.hold_down, now));
         }
     }
 
     /// Clears the remembered failure.
     pub(super) fn forget_failure(&mut self) {
         self.remembered_failure = None;
+        self.hold_down = None;
     }
 
-    /// Records the current health, and returns whether the node must be notified of it. Without a
-    /// check, the node initially assumes that it is healthy.
-    pub(super) fn should_report(&mut self, is_healthy: bool) -> bool {
+    /// Records the current health, and returns the changes to report to the node. Without a check,
+    /// the node initially assumes that it is healthy.
+    pub(super) fn changes(&mut self, is_healthy: bool) -> Vec<Fact> {
+        let mut changes = Vec::new();
+        let is_on_probation = is_healthy && self.remembered_failure.is_some();
+        if mem::replace(&mut self.reported_on_probation, is_on_probation) != is_on_probation {
+            changes.push(Fact::SetProbation { is_on_probation });
+        }
         let assumed = self.check.is_none().then_some(true);
-        self.reported_healthy.replace(is_healthy).or(assumed) != Some(is_healthy)
+        if self.reported_healthy.replace(is_healthy).or(assumed) != Some(is_healthy) {
+            changes.push(Fact::SetHealth { is_healthy });
+        }
+        changes
     }
 }
 
@@ -245,6 +301,32 @@ mod tests {
             }
             self.health.problem(self.now, is_leader, &self.work).is_some()
         }
+
+        /// Leads with a passing check, which then fails and costs the voter its leadership.
+        fn fail_as_leader(&mut self) {
+            self.is_unhealthy_after(1, true);
+            self.set_passing();
+            assert!(!self.is_unhealthy_after(1, true));
+            self.set_failing();
+            assert!(self.is_unhealthy_after(1, true));
+            self.resign(LossCause::Unhealthy);
+        }
+
+        /// Lets the check pass, and returns how many seconds the follower stays unhealthy.
+        fn recover(&mut self) -> u32 {
+            self.set_passing();
+            let mut seconds = 0;
+            while self.is_unhealthy_after(u32::from(seconds > 0), false) {
+                seconds += 1;
+            }
+            seconds
+        }
+
+        fn is_on_probation_after(&mut self, seconds: u32, is_leader: bool) -> bool {
+            let is_healthy = !self.is_unhealthy_after(seconds, is_leader);
+            self.health.changes(is_healthy);
+            self.health.reported_on_probation
+        }
     }
 
     #[test]
@@ -263,8 +345,8 @@ mod tests {
         harness.set_failing();
         assert!(harness.is_unhealthy_after(1, true), "the first success ends the start period");
         harness.set_passing();
-        assert!(harness.is_unhealthy_after(10, true));
-        assert!(!harness.is_unhealthy_after(30, true), "the check has passed for half a minute");
+        assert!(harness.is_on_probation_after(10, true));
+        assert!(!harness.is_on_probation_after(30, true), "it has led well for half a minute");
     }
 
     #[test]
@@ -325,29 +407,41 @@ mod tests {
     }
 
     #[test]
-    fn remembered_failure_omits_output_once_check_passes() {
+    fn recovered_voter_is_healthy_but_on_probation() {
         let mut harness = Harness::new(false);
-        harness.is_unhealthy_after(1, true);
-        harness.set_passing();
-        harness.is_unhealthy_after(1, true);
-        harness.set_failing();
-        harness.is_unhealthy_after(1, true);
-        harness.set_passing();
-        let problem = harness.health.problem(harness.now, false, &harness.work);
-        assert_eq!(problem.as_deref(), Some(CHECK_FAILED_EARLIER));
+        harness.fail_as_leader();
+        assert_eq!(harness.recover(), 0);
+        assert!(harness.is_on_probation_after(599, false));
+        assert!(!harness.is_on_probation_after(2, false));
     }
 
     #[test]
-    fn failure_under_load_is_remembered() {
+    fn hold_down_doubles_while_the_check_fails_only_on_the_leader() {
         let mut harness = Harness::new(false);
-        harness.is_unhealthy_after(1, true);
-        harness.set_passing();
-        harness.is_unhealthy_after(1, true);
-        harness.set_failing();
-        assert!(harness.is_unhealthy_after(1, true));
-        harness.set_passing();
-        assert!(harness.is_unhealthy_after(599, false));
-        assert!(!harness.is_unhealthy_after(2, false));
+        let cycle = |harness: &mut Harness| {
+            harness.fail_as_leader();
+            harness.recover()
+        };
+        let hold_downs = [(); 8].map(|()| cycle(&mut harness));
+        assert_eq!(hold_downs, [0, 30, 60, 120, 240, 480, 600, 600]);
+        harness.is_unhealthy_after(600, false);
+        assert_eq!([(); 2].map(|()| cycle(&mut harness)), [0, 30], "after ten quiet minutes");
+        harness.health.forget_failure();
+        assert_eq!(cycle(&mut harness), 0, "after `resume`");
+    }
+
+    #[test]
+    fn check_that_also_fails_on_a_follower_is_not_held_down() {
+        for (only_leader, expected) in [(false, [0, 0, 0]), (true, [0, 30, 60])] {
+            let mut harness = Harness::new(only_leader);
+            let hold_downs = [(); 3].map(|()| {
+                harness.fail_as_leader();
+                harness.set_failing();
+                assert!(harness.is_unhealthy_after(0, false));
+                harness.recover()
+            });
+            assert_eq!(hold_downs, expected, "only_leader: {only_leader}");
+        }
     }
 
     #[test]
@@ -358,7 +452,7 @@ mod tests {
             harness.set_failing();
             harness.resign(cause);
             harness.set_passing();
-            assert_eq!(harness.is_unhealthy_after(599, false), remembered, "{cause:?}");
+            assert_eq!(harness.is_on_probation_after(599, false), remembered, "{cause:?}");
         }
     }
 

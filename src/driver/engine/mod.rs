@@ -755,8 +755,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             }
             self.handles.info.unhealthy.store(problem.map(Arc::new));
         }
-        if self.health.should_report(is_healthy) {
-            self.handle(Input::Fact(Fact::SetHealth { is_healthy }));
+        for fact in self.health.changes(is_healthy) {
+            self.handle(Input::Fact(fact));
         }
     }
 

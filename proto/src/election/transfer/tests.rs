@@ -956,3 +956,21 @@ fn unhealthy_leader_transfers_only_to_healthy_voter() {
     net.run(LEASE * 3);
     assert!(net.leader().is_some());
 }
+
+#[test]
+fn voter_on_probation_ranks_between_healthy_and_unhealthy_voters() {
+    for (is_c_healthy, successor) in [(true, "c"), (false, "a")] {
+        let mut net = TestNetwork::with_leader(&["a", "b", "c"], |_| {});
+        set_health(&mut net, "a", false);
+        net.wait_for_new_leader("a");
+        let probation = Fact::SetProbation { is_on_probation: true };
+        net.with(id("a"), |node, now| node.report(now, probation));
+        set_health(&mut net, "a", true);
+        set_health(&mut net, "c", is_c_healthy);
+        net.run(LEASE * 3);
+        assert_eq!(net.leader(), Some(id("b")));
+        net.kill("b");
+        net.wait_for_new_leader("b");
+        assert_eq!(net.leader(), Some(id(successor)));
+    }
+}
