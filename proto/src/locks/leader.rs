@@ -12,7 +12,7 @@ use super::io::{CommitStall, LeaderContext, LockStatus, LockTableStatus, Request
 use super::manager::LockManager;
 use super::replica::Replica;
 use super::replication::{Quorum, Replication};
-use super::service::{Context, Destination, ElectionOutput, Output, OwnLease, ServiceStatus};
+use super::service::{Context, Destination, ElectionOutput, LockServiceStatus, Output, OwnLease};
 use super::table::Table;
 use super::{MAX_PENDING, STALE_AFTER};
 use crate::latest::push_bounded;
@@ -278,12 +278,12 @@ impl Leader {
         cx: &Context<'_>,
         replica: &Replica,
         legacy_voter: Option<NodeId>,
-    ) -> ServiceStatus {
+    ) -> LockServiceStatus {
         let Some(manager) = &self.manager else {
             let silent = self.stored_indexes(cx, replica).filter(|(_, index)| index.is_none());
             let stall =
                 CommitStall { since: self.since, voters: silent.map(|(id, _)| id).collect() };
-            return ServiceStatus { commit_stall: Some(stall), ..ServiceStatus::default() };
+            return LockServiceStatus { commit_stall: Some(stall), ..LockServiceStatus::default() };
         };
         let commit_stall = self.uncommitted.0.map(|(index, since)| {
             let behind =
@@ -291,7 +291,7 @@ impl Leader {
             CommitStall { since, voters: behind.map(|(id, _)| id).collect() }
         });
         let table = replica.table();
-        ServiceStatus {
+        LockServiceStatus {
             locks: manager
                 .held(table)
                 .map(|held| LockStatus {

@@ -94,8 +94,8 @@ pub use replication::{Quorum, Replication};
 pub use requests::{Availability, CommandResult, Failure, LockCommand};
 pub use rescue::RescueFetch;
 pub use service::{
-    Context, Destination, ElectionOutput, Input, LastLeader, LockService, Members, Output,
-    OwnLease, RescueProgress, Screening, ServiceStatus,
+    Context, Destination, ElectionOutput, Input, LastLeader, LockService, LockServiceStatus,
+    Members, Output, OwnLease, RescueProgress, Screening,
 };
 pub use table::{Job, Jobs, Table};
 

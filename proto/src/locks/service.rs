@@ -166,7 +166,7 @@ pub enum RescueProgress {
 
 /// The state of the lock service. It is empty unless this node is the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServiceStatus {
+pub struct LockServiceStatus {
     pub locks: Vec<LockStatus>,
     /// Set once the table has been recovered.
     pub table: Option<LockTableStatus>,
@@ -301,7 +301,7 @@ impl LockService {
     }
 
     #[must_use]
-    pub fn status(&self, cx: &Context<'_>) -> ServiceStatus {
+    pub fn status(&self, cx: &Context<'_>) -> LockServiceStatus {
         let leader = self.leader.as_ref().filter(|_| cx.lease.is_some());
         let legacy_voter = self.legacy_voter();
         leader.map(|leader| leader.status(cx, &self.replica, legacy_voter)).unwrap_or_default()

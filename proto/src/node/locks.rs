@@ -12,7 +12,7 @@ use super::{Event, Node, Output, Refused, Reply};
 use crate::election::Election;
 use crate::locks::{
     self, Availability, CommandResult, Context, Destination, ElectionOutput, Failure, LastLeader,
-    OwnLease, ServiceStatus, StoredTable,
+    LockServiceStatus, OwnLease, StoredTable,
 };
 use crate::membership::{Health, Member, Membership, Sender, Trust};
 use crate::time::Instant;
@@ -113,7 +113,7 @@ impl Node {
         is_at_own_addr && (self.is_trusted(sender.id) || self.voters.contains(sender.id))
     }
 
-    pub(super) fn lock_status(&self, now: Instant) -> ServiceStatus {
+    pub(super) fn lock_status(&self, now: Instant) -> LockServiceStatus {
         let Self { election, membership, standbys, voters, .. } = self;
         let surroundings =
             Surroundings { election, membership, removals: &standbys.removals, voters };
