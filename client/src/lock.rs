@@ -177,6 +177,7 @@ impl LockOptions {
             ttl: self.ttl,
             grace: self.grace,
             rank: 0,
+            service: None,
             job: None,
         })?;
         let limits = Limits { wait: self.wait, connect: Duration::ZERO };

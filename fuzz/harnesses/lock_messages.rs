@@ -2,10 +2,11 @@
 //! values.
 
 use ringrift_wire::{
-    Batch, Caller, Change, Entry, Grant, Invocation, JobKey, JobRequest, LOCK_REVISION,
-    LegacyLockOp, LockClaim, LockName, LockOp, LockReply, LockRequest, LockResponse, LockResult,
-    LockState, Message, Outcome, Payload, Position, ReplicaHealth, ReplicaStatus, Report, Run,
-    TableFlags, TableSync, TableVersion, Transfer, Ttl, UserName,
+    Addresses, Batch, Caller, Candidate, Change, Entry, Grant, Health, Invocation, JobKey,
+    JobRequest, LOCK_REVISION, LegacyLockOp, LockClaim, LockName, LockOp, LockReply, LockRequest,
+    LockResponse, LockResult, LockState, Message, Outcome, Payload, Position, Reason,
+    ReplicaHealth, ReplicaStatus, Report, Run, ServiceRequest, TableFlags, TableSync, TableVersion,
+    Transfer, Ttl, UserName,
 };
 
 use super::bytes::Bytes;
@@ -27,6 +28,10 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
             };
             match kind {
                 3 => Message::JobRequest(Box::new(JobRequest { caller: caller(bytes), request })),
+                2 => Message::ServiceRequest(Box::new(ServiceRequest {
+                    candidate: candidate(bytes),
+                    request,
+                })),
                 _ => Message::LockRequest(Box::new(request)),
             }
         }
@@ -155,6 +160,20 @@ fn user(bytes: &mut Bytes<'_>) -> UserName {
     let login = "alice".parse().unwrap();
     let users = [UserName::ROOT, UserName::ANONYMOUS, UserName::from_uid(1), login];
     bytes.pick(&users).unwrap_or(UserName::ROOT)
+}
+
+fn candidate(bytes: &mut Bytes<'_>) -> Candidate {
+    let healths = [Health::Unchecked, Health::Passing, Health::Failing, Health::Unable];
+    let addresses = [[10, 0, 0, 100].into()];
+    Candidate {
+        health: healths[bytes.below(healths.len())],
+        reason: Reason::default(),
+        healthy_ms: edge_u32(bytes),
+        failed_recently: bytes.bool(),
+        preference: bytes.bool().then(|| bytes.below(3) as u8),
+        has_program: bytes.bool(),
+        addresses: Addresses::new(&addresses[..bytes.below(2)]).unwrap_or_default(),
+    }
 }
 
 fn caller(bytes: &mut Bytes<'_>) -> Caller {

@@ -96,6 +96,7 @@ pub(crate) fn describe(message: &Message) -> Option<String> {
         | Message::LockReply(_) => None,
         Message::LockRequest(_)
         | Message::JobRequest(_)
+        | Message::ServiceRequest(_)
         | Message::LockResponse(_)
         | Message::TableSync(_)
         | Message::Bulletin(_) => Some(format!("{message:?}")),

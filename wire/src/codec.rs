@@ -150,6 +150,7 @@ impl Message {
             | Self::LockReply(_)
             | Self::LockRequest(_)
             | Self::JobRequest(_)
+            | Self::ServiceRequest(_)
             | Self::LockResponse(_)
             | Self::TableSync(_)
             | Self::Bulletin(_) => &[],

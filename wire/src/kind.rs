@@ -135,7 +135,8 @@ kinds! {
      26 LockResponse    "lock_response"     Locks      OneWay
      27 TableSync       "table_sync"        Locks      OneWay
      28 Bulletin        "bulletin"          Membership OneWay
-    29 JobRequest      "job_request"       Locks      OneWay
+     29 JobRequest      "job_request"       Locks      OneWay
+     30 ServiceRequest  "service_request"   Locks      OneWay
 }
 
 #[cfg(test)]

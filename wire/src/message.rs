@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::{
     Boot, Bulletin, JobRequest, LockClaim, LockReply, LockRequest, LockResponse, NodeId, Priority,
-    TableSync, Updates, VoterNotice, VoterSet, VoterSetId,
+    ServiceRequest, TableSync, Updates, VoterNotice, VoterSet, VoterSetId,
 };
 
 /// A message from one node to another.
@@ -78,6 +78,8 @@ pub enum Message {
     Bulletin(Box<Bulletin>),
     /// A [`LockRequest`] for a job, with the user who sent it.
     JobRequest(Box<JobRequest>),
+    /// A [`LockRequest`] for a service, with the health of its sender.
+    ServiceRequest(Box<ServiceRequest>),
 }
 
 /// SWIM's ping [SWIM §3.1].

@@ -175,6 +175,10 @@ pub struct ExtendedLockRequest {
     /// With `outcome`: the command's exit status.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exit_status: Option<u8>,
+    /// Set if the lock guards a service. Send it with every request, and send a new request
+    /// whenever the health changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<super::ServiceReport>,
 }
 
 /// The response to `POST /locks/NAME`: a [`LockResponse`] with the fields added after 0.2.0.
@@ -201,6 +205,9 @@ pub struct ExtendedLockResponse {
     /// too wide.
     #[serde(skip_serializing_if = "is_false")]
     pub repeated: bool,
+    /// The node has understood the `service` of the request. Releases before 0.4.0 ignore it.
+    #[serde(skip_serializing_if = "is_false")]
+    pub is_service: bool,
 }
 
 /// The response to `GET /locks`: a [`LocksResponse`] with the fields added after 0.2.0.

@@ -40,6 +40,7 @@ mod members;
 mod old;
 mod operator;
 mod probes;
+mod services;
 mod status;
 mod voters;
 
@@ -66,6 +67,7 @@ pub use operator::{
     TriggerResponse,
 };
 pub use probes::{HealthResponse, LeaderResponse, ReadyResponse, StateEvent, TargetGroup};
+pub use services::{Health, ServiceReport};
 pub use status::{
     AdvertisedAddress, CommandExit, ComparedField, ConfigVersion, GossipKeys, KnownPeer,
     LeaderConsensus, LeadershipConsistency, LostLeader, NextLeader, NodeSummary, PartitionInfo,

@@ -3,9 +3,10 @@
 use core::time::Duration;
 
 use super::{
-    Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session, duration, elapsed, pace,
+    Condition, Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session, duration, elapsed,
+    pace,
 };
-use crate::api::{ExtendedLockRequest, ExtendedLockResponse};
+use crate::api::{ExtendedLockRequest, ExtendedLockResponse, Health};
 use crate::leadership::boot_clock;
 
 const LONG_POLL: Duration = Duration::from_secs(60);
@@ -41,7 +42,7 @@ pub enum Acquired {
 pub enum AcquireError {
     /// The node never replied, or it rejected the request.
     Request(RequestError),
-    /// The cluster has too many locks or waiters.
+    /// The cluster has too many locks or waiters, or the node does not support services.
     Limit(String),
     /// The lock was not available in time, for this reason.
     Timeout(String),
@@ -83,7 +84,22 @@ impl Session {
             // Set if the reply does not say whether the lock is free.
             let mut is_undecided = false;
             let mut delay = RETRY_INTERVAL;
-            match self.send(&request).await {
+            let health_changed = self.reporter.changed();
+            let reply = tokio::select! {
+                biased;
+                reply = self.send(&request) => reply,
+                // The next request replaces this one in the queue, or collects its grant.
+                () = health_changed => continue,
+            };
+            match reply {
+                Ok(response) if ignores_service(&request, &response) => {
+                    self.cancel().await;
+                    return Err(AcquireError::Limit(format!(
+                        "the node at {} runs an earlier release, which has no addresses, health \
+                         checks or preferences for locks: upgrade it",
+                        self.config.node
+                    )));
+                }
                 Ok(response) => {
                     has_replied = true;
                     if let Some(offer) = Grant::from_response(&self.config, sent_at, &response) {
@@ -102,8 +118,9 @@ impl Session {
                         return Ok(Acquired::Skipped(Box::new(response)));
                     } else {
                         let base = response.base;
-                        waiting.reason =
-                            base.error.unwrap_or_else(|| "the leader has changed".to_owned());
+                        waiting.reason = (base.error)
+                            .or_else(|| self.why_unable())
+                            .unwrap_or_else(|| "the leader has changed".to_owned());
                         let code = base.error_code.as_deref();
                         if code == Some("TOO_MANY") {
                             return Err(AcquireError::Limit(waiting.reason));
@@ -138,8 +155,14 @@ impl Session {
         }
     }
 
+    /// Returns why this machine is not given the lock even if it is free.
+    fn why_unable(&self) -> Option<String> {
+        let Condition { health, reason } = self.reporter.condition();
+        reason.filter(|_| health == Health::Unable)
+    }
+
     fn acquire_request(
-        &self,
+        &mut self,
         waited: Duration,
         limit: Option<Duration>,
         long_poll: bool,
@@ -160,6 +183,11 @@ impl Session {
         }
         request
     }
+}
+
+/// Returns whether a leader has answered a request whose `service` the node has dropped.
+const fn ignores_service(request: &ExtendedLockRequest, response: &ExtendedLockResponse) -> bool {
+    request.service.is_some() && !response.is_service && !response.base.state.is_empty()
 }
 
 fn is_permanent(error: &RequestError, has_replied: bool) -> bool {

@@ -7,6 +7,7 @@
 mod acquire;
 mod release;
 mod renew;
+mod service;
 #[cfg(test)]
 mod tests;
 mod timing;
@@ -14,6 +15,7 @@ mod timing;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use std::io;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::api::{ExtendedLockRequest, ExtendedLockResponse, RefusalResponse};
@@ -24,6 +26,8 @@ use crate::token::Token;
 pub use acquire::{AcquireError, Acquired, Limits, Waiting};
 pub use release::{Outcome, RELEASE_TIMEOUT, Report};
 pub use renew::Status;
+use service::Reporter;
+pub use service::{Condition, MAX_ADDRESSES, Service};
 pub use timing::{FAILOVER, KILL_MARGIN};
 
 const MIN_TTL: Duration = Duration::from_secs(2);
@@ -56,6 +60,8 @@ pub struct Config {
     pub rank: u8,
     /// Set if the lock guards a run of a job.
     pub job: Option<Job>,
+    /// Set if the lock guards a service.
+    pub service: Option<Service>,
 }
 
 /// An invocation of a job that should run once across the cluster.
@@ -170,6 +176,7 @@ pub struct Session {
     grant: Option<Grant>,
     acquired_at: Duration,
     connection: Option<Connection>,
+    reporter: Reporter,
 }
 
 impl Session {
@@ -181,7 +188,14 @@ impl Session {
         config.validate().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         // JSON numbers are exact below 2^53.
         let attempt = Attempt::new(getrandom::u64()? >> 11);
-        Ok(Self { config, attempt, grant: None, acquired_at: Duration::ZERO, connection: None })
+        Ok(Self {
+            config,
+            attempt,
+            grant: None,
+            acquired_at: Duration::ZERO,
+            connection: None,
+            reporter: Reporter::default(),
+        })
     }
 
     /// Returns the state for [`Session::resume`] and closes the connection. The caller must stop
@@ -206,7 +220,19 @@ impl Session {
         if !is_held {
             attempt.end();
         }
-        Self { config, attempt, grant, acquired_at, connection: None }
+        Self {
+            config,
+            attempt,
+            grant,
+            acquired_at,
+            connection: None,
+            reporter: Reporter::default(),
+        }
+    }
+
+    /// Reports the health of the service from now on. Without this it is unchecked.
+    pub fn report(&mut self, condition: watch::Receiver<Condition>) {
+        self.reporter.follow(condition);
     }
 
     /// Returns the configuration.
@@ -221,13 +247,14 @@ impl Session {
     }
 
     /// Builds a request with the fields that every operation shares.
-    fn request(&self, leader_timeout: Duration) -> ExtendedLockRequest {
+    fn request(&mut self, leader_timeout: Duration) -> ExtendedLockRequest {
         let Config { ttl, grace, .. } = self.config;
         let grace = ttl.map(|ttl| self.config.grace_for(ttl)).or(grace);
         let mut request = ExtendedLockRequest {
             ttl_seconds: ttl.map(|ttl| ttl.as_secs_f64()),
             grace_seconds: grace.map(|grace| grace.as_secs_f64()),
             timeout_seconds: Some(leader_timeout.as_secs_f64()),
+            service: self.config.service.as_ref().map(|service| self.reporter.report(service)),
             ..ExtendedLockRequest::default()
         };
         request.base.attempt = Some(self.attempt.id());

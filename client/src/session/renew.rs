@@ -26,7 +26,10 @@ impl Session {
         let mut delay = renewal_interval(grant.ttl);
         let mut sent_at = self.acquired_at;
         loop {
-            pace(sent_at, delay).await;
+            tokio::select! {
+                () = pace(sent_at, delay) => {}
+                () = self.reporter.changed() => {}
+            }
             sent_at = boot_clock();
             let Some(status) = self.renew(|_| {}).await else { return };
             delay = match &status {

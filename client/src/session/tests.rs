@@ -85,7 +85,16 @@ impl FakeNode {
 
 pub(super) fn config(name: &str) -> Config {
     let (node, name) = (String::new(), name.to_owned());
-    Config { node, admin_token: None, name, ttl: None, grace: None, rank: 0, job: None }
+    Config {
+        node,
+        admin_token: None,
+        name,
+        ttl: None,
+        grace: None,
+        rank: 0,
+        job: None,
+        service: None,
+    }
 }
 
 fn yours(ttl: f64, delay: f64) -> Value {

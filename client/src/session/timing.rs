@@ -22,6 +22,9 @@ pub(super) fn renewal_interval(ttl: Duration) -> Duration {
 
 impl Config {
     pub(super) fn grace_for(&self, ttl: Duration) -> Duration {
+        if self.service.as_ref().is_some_and(|service| !service.has_program) {
+            return Duration::ZERO;
+        }
         self.grace.unwrap_or(DEFAULT_GRACE.min(ttl / 4))
     }
 }

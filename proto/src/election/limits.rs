@@ -77,6 +77,7 @@ pub(crate) const fn set_and_term(message: &Message) -> (Option<VoterSetId>, Opti
         | Message::LockReply(_)
         | Message::LockRequest(_)
         | Message::JobRequest(_)
+        | Message::ServiceRequest(_)
         | Message::LockResponse(_)
         | Message::TableSync(_)
         | Message::Bulletin(_) => (None, None),

@@ -263,6 +263,7 @@ impl Election {
             | Message::LockReply(_)
             | Message::LockRequest(_)
             | Message::JobRequest(_)
+            | Message::ServiceRequest(_)
             | Message::LockResponse(_)
             | Message::TableSync(_)
             | Message::Bulletin(_) => {}

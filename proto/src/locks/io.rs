@@ -2,9 +2,9 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_wire::{Caller, Grant, JobKey, LockName, LockResult, NodeId, Outcome};
+use ringrift_wire::{Caller, Candidate, Grant, JobKey, LockName, LockResult, NodeId, Outcome};
 
-use super::{Jobs, QuarantineCause};
+use super::{Jobs, QuarantineCause, TtlCause};
 use crate::time::Instant;
 
 /// The leader's state at the time of a call.
@@ -38,6 +38,8 @@ pub struct Requester {
     pub is_legacy: bool,
     /// The user behind a request for a job. Releases before 0.4.0 do not send it.
     pub caller: Option<Caller>,
+    /// Set if the lock guards a service.
+    pub candidate: Option<Candidate>,
     /// The round-trip time between the leader and the node.
     pub round_trip: Duration,
 }
@@ -46,7 +48,14 @@ impl Requester {
     /// Returns an unidentified client on `node`, whose responses are not sent over the network.
     #[must_use]
     pub const fn local(node: NodeId) -> Self {
-        Self { node, address: None, is_legacy: false, caller: None, round_trip: Duration::ZERO }
+        Self {
+            node,
+            address: None,
+            is_legacy: false,
+            caller: None,
+            candidate: None,
+            round_trip: Duration::ZERO,
+        }
     }
 }
 
@@ -118,10 +127,39 @@ pub struct LockStatus {
     pub waiting: Vec<NodeId>,
 }
 
+/// A lock with virtual IPs, a health check or preferred machines, which is held or waited for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceStatus {
+    pub lock: LockName,
+    pub holder: Option<NodeId>,
+    /// The holder, if it has reported to this leader, and then the reachable waiters in queue
+    /// order.
+    pub candidates: Vec<CandidateStatus>,
+    /// The holder's TTL.
+    pub ttl: Option<Duration>,
+    /// Why the default TTL of a virtual IP exceeds its minimum.
+    pub ttl_cause: Option<TtlCause>,
+}
+
+/// A client of a service, as of its latest request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CandidateStatus {
+    pub node: NodeId,
+    pub is_holder: bool,
+    pub is_drained: bool,
+    /// Whether it has been healthy for long enough to be preferred.
+    pub is_settled: bool,
+    pub rank: u8,
+    /// The default, if the client has none of the options of a service.
+    pub candidate: Candidate,
+}
+
 /// The lock table, as the leader knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockTableStatus {
     pub jobs: Jobs,
+    /// Sorted by name.
+    pub services: Vec<ServiceStatus>,
     /// No lock is granted before this, because a 0.2.0 leader may have left grants that are not
     /// recorded.
     pub settling_until: Option<Instant>,

@@ -301,6 +301,7 @@ impl Leader {
                 .collect(),
             table: Some(LockTableStatus {
                 jobs: table.jobs().clone(),
+                services: manager.services(cx.now, table),
                 settling_until: manager.settling_until(table),
                 quarantined_until: manager.quarantined_until(table),
                 quarantine_cause: self.replication.quarantine_cause(),

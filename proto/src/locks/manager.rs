@@ -6,13 +6,16 @@
 //! Rule numbers refer to the list in [`crate::locks`].
 
 use ringrift_wire::{
-    Change, Grant, Invocation, LAST_RANK, Limit, LockName, LockOp, LockRequest, LockResult, NodeId,
-    Outcome, Report, Run, TableFlags, Ttl,
+    Change, Grant, Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId, Outcome,
+    Report, Run, TableFlags, Ttl,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::io::{LeaderContext, LockEvent, LockStatus, Requester, Response};
+use super::io::{
+    CandidateStatus, LeaderContext, LockEvent, LockStatus, Requester, Response, ServiceStatus,
+};
 use super::jobs::{self, JobTracker, PendingInvocation};
+use super::placement::{self, Standing};
 use super::quarantine::MissedChanges;
 use super::replica::Replica;
 use super::table::Table;
@@ -89,6 +92,8 @@ pub struct LockManager {
     quarantined_until: Instant,
     /// One entry per grant in the table.
     leases: BTreeMap<LockName, Lease>,
+    /// The latest request of each holder of a service, and the duration that it was given.
+    service_holders: BTreeMap<LockName, (Request, GrantDuration)>,
     waiters: Waiters,
     jobs: JobTracker,
     /// The latest term in which tokens were issued, and the number issued in that term.
@@ -131,6 +136,7 @@ impl LockManager {
             settling_until: since + SETTLING,
             quarantined_until: since + MAX_TTL,
             leases: replica.table().grants().map(lease).collect(),
+            service_holders: BTreeMap::new(),
             waiters: Waiters::default(),
             jobs: JobTracker::default(),
             tokens_issued: (first_term, 0),
@@ -194,6 +200,40 @@ impl LockManager {
                 waiting,
             })
         })
+    }
+
+    /// Returns the locks that a candidate holds or waits for, sorted by name.
+    #[must_use]
+    pub fn services(&self, now: Instant, table: &Table) -> Vec<ServiceStatus> {
+        let has_candidate = |&lock: &LockName| {
+            self.waiters.acquirers(lock).any(|waiter| waiter.from.candidate.is_some())
+        };
+        let mut locks: BTreeSet<LockName> = self.waiters.locks().filter(has_candidate).collect();
+        locks.extend(self.service_holders.keys());
+        let status = |request: &Request, is_holder| CandidateStatus {
+            node: request.from.node,
+            is_holder,
+            is_drained: Standing::of(request).fitness.is_drained,
+            is_settled: placement::is_settled(now, request),
+            rank: Standing::of(request).rank,
+            candidate: request.from.candidate.unwrap_or_default(),
+        };
+        let service = |lock| {
+            let (holder, duration) = self.service_holders.get(&lock).map(|(r, d)| (r, d)).unzip();
+            let waiters = self.waiters.acquirers(lock).map(|waiter| status(waiter, false));
+            ServiceStatus {
+                lock,
+                holder: table.grant(lock).map(|grant| grant.node),
+                candidates: holder
+                    .map(|holder| status(holder, true))
+                    .into_iter()
+                    .chain(waiters)
+                    .collect(),
+                ttl: duration.map(|duration| duration.length),
+                ttl_cause: duration.and_then(|duration| duration.cause),
+            }
+        };
+        locks.into_iter().map(service).collect()
     }
 
     /// Handles a new request. The response may be deferred.
@@ -434,6 +474,7 @@ impl LockManager {
                 (is_superseded
                     && self.leases.get(&request.lock).is_some_and(|lease| !lease.accepts_retry))
                     || self.waiters.has_ended(request)
+                    || (request.from.candidate.is_some() && self.waiters.is_replaced(request))
             }
             LockOp::Release { report: None } => is_superseded,
             LockOp::Renew { report: None, .. } => {
@@ -453,9 +494,8 @@ impl LockManager {
     ) {
         let mut waiters: Vec<Request> = self.waiters.reachable(lock).copied().collect();
         if successor.is_some() {
-            waiters.sort_by_key(|waiter| {
-                waiter.rank().is_none() || Some(waiter.from.node) != successor
-            });
+            waiters
+                .sort_by_key(|waiter| !waiter.is_acquire() || Some(waiter.from.node) != successor);
         }
         for waiter in waiters {
             let decision = self.evaluate(cx, replica, &waiter);
@@ -616,7 +656,7 @@ impl LockManager {
                 {
                     return Decision::Commit(skip);
                 }
-                if state != LockResult::Free {
+                if state != LockResult::Free || Standing::of(request).fitness.is_unable {
                     return Decision::Wait(state);
                 }
                 if job.is_some_and(|job| !jobs::make_room(cx, replica, lock, &job.invocation)) {
@@ -668,7 +708,7 @@ impl LockManager {
             replica.table().grant(request.lock).is_none(),
             "rule 6: a grant ends before its lock is granted again"
         );
-        let GrantDuration { length, bound_ms, is_short } = self.duration(cx, request, ttl);
+        let GrantDuration { length, bound_ms, is_short, .. } = self.duration(cx, request, ttl);
         let grant = Grant {
             node: request.from.node,
             attempt: request.attempt,
@@ -685,7 +725,7 @@ impl LockManager {
 
     /// Returns the duration of a grant in response to `request`.
     fn duration(&self, cx: LeaderContext, request: &Request, ttl: Ttl) -> GrantDuration {
-        let mut duration = GrantDuration::new(cx, self.drift_ppm, request.from.round_trip, ttl);
+        let mut duration = GrantDuration::new(cx, self.drift_ppm, &request.from, ttl);
         // Limit the recorded bound too, or the next leader would give a dead waiter the full TTL.
         if request.was_queued {
             duration.bound_ms = duration.bound_ms.min(millis(UNCONFIRMED_TTL));
@@ -768,11 +808,12 @@ impl LockManager {
         let grant =
             requesters_grant(replica.table(), &request).filter(|grant| grant.token == token);
         let Some(grant) = grant else { return self.respond(&request, LockResult::Free) };
-        let (ttl, is_drained) = match request.op {
-            LockOp::Renew { ttl, yields, .. } => (ttl.unwrap_or(grant.ttl), yields),
-            _ => (grant.ttl, false),
+        let ttl = match request.op {
+            LockOp::Renew { ttl: Some(ttl), .. } => ttl,
+            _ => grant.ttl,
         };
-        let GrantDuration { length, bound_ms, is_short } = self.duration(cx, &request, ttl);
+        let duration = self.duration(cx, &request, ttl);
+        let GrantDuration { length, bound_ms, is_short, .. } = duration;
         let Some(lease) = self.leases.get_mut(&lock) else {
             return self.respond(&request, LockResult::Free);
         };
@@ -795,6 +836,9 @@ impl LockManager {
         lease.expires = lease.expires.max(deadline);
         if lease.last_request.is_none_or(|id| !request.precedes(id)) {
             lease.last_request = Some(request.id);
+            if request.from.candidate.is_some() {
+                self.service_holders.insert(lock, (request, duration));
+            }
         }
         let Lease { index, successor, .. } = *lease;
         if index > cx.commit_index {
@@ -808,16 +852,12 @@ impl LockManager {
                 .is_some_and(|grant| grant.bound_ms >= millis(granted_length)),
             "rule 7: the recorded bound covers every deadline"
         );
-        let can_take_over = |waiter: &Request| {
-            Some(waiter.from.node) == successor
-                || (is_drained && waiter.rank() < Some(LAST_RANK) && waiter.from.node != grant.node)
-        };
+        let waiters = self.waiters.acquirers(lock);
         let result = LockResult::Granted {
             token,
             valid_ms: millis(under_drift(request.sent_at.until(deadline), self.drift_ppm)),
             ttl_ms: millis(length),
-            yields: (successor.is_some() || is_drained)
-                && self.waiters.acquirers(lock).any(can_take_over),
+            yields: placement::should_yield(cx.now, &request, successor, waiters),
             limited_by: cx.legacy_voter,
         };
         self.respond(&request, result);
@@ -852,6 +892,7 @@ impl LockManager {
         lock: LockName,
         outcome: Outcome,
     ) -> Option<Grant> {
+        self.service_holders.remove(&lock);
         let lease = self.leases.remove(&lock)?;
         let grant = replica.table().grant(lock)?;
         let is_running = |run: &&Run| (run.token, run.outcome) == (grant.token, Outcome::Running);
@@ -871,7 +912,7 @@ impl LockManager {
     }
 
     /// Asks the holder to hand the lock to the node `to`, provided that the node is reachable
-    /// and a client there is waiting for it.
+    /// and a client there is waiting for it and could keep it.
     fn start_handoff(
         &mut self,
         cx: LeaderContext,
@@ -879,7 +920,11 @@ impl LockManager {
         lock: LockName,
         to: NodeId,
     ) -> Decision {
-        let is_waiting = self.waiters.acquirers(lock).any(|waiter| waiter.from.node == to);
+        let holder = self.service_holders.get(&lock).map(|(request, _)| request);
+        let is_waiting = self
+            .waiters
+            .acquirers(lock)
+            .any(|waiter| waiter.from.node == to && placement::can_move(holder, waiter));
         Decision::Reply(match self.leases.get_mut(&lock) {
             Some(lease) if is_waiting => {
                 lease.successor = Some(to);

@@ -17,6 +17,7 @@
 //! | `quarantine`, `rescue` | recovery from lost tables, and from lost voters |
 //! | `manager`, `io` | grants, renewals and expiry |
 //! | `waiters`, `ttl`, `jobs` | parts of the manager: wait queues, grant durations and job runs |
+//! | `placement` | the order of waiters, and when a holder yields to one |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
 //! | `compat` | nodes of earlier releases |
 //!
@@ -72,6 +73,7 @@ mod io;
 mod jobs;
 mod leader;
 mod manager;
+mod placement;
 mod quarantine;
 mod replica;
 mod replication;
@@ -85,9 +87,11 @@ mod waiters;
 use core::time::Duration;
 
 pub use io::{
-    CommitStall, LeaderContext, LockEvent, LockStatus, LockTableStatus, Requester, Response,
+    CandidateStatus, CommitStall, LeaderContext, LockEvent, LockStatus, LockTableStatus, Requester,
+    Response, ServiceStatus,
 };
 pub use manager::LockManager;
+pub use placement::{FAILBACK_DELAY, FAILURE_MEMORY};
 pub use quarantine::{MissedChanges, QuarantineCause};
 pub use replica::{Replica, StoredTable, TableWrite};
 pub use replication::{Quorum, Replication};
@@ -98,6 +102,7 @@ pub use service::{
     Members, Output, OwnLease, RescueProgress, Screening,
 };
 pub use table::{Job, Jobs, Table};
+pub use ttl::{ADDRESS_MARGIN, TtlCause};
 
 /// The shortest TTL.
 pub const MIN_TTL: Duration = Duration::from_secs(2);

@@ -1,15 +1,17 @@
 //! The lock requests of this node's clients, which are retransmitted until a leader responds.
 //!
-//! The node keeps nothing between requests, so it can restart while its clients hold locks.
+//! No lock depends on anything that the node keeps between requests, so it can restart while its
+//! clients hold locks.
 
 use core::time::Duration;
 use ringrift_wire::{
-    Caller, JobRequest, LAST_RANK, LegacyLockOp, LockName, LockOp, LockRequest, LockResult,
-    LockState, Message, NodeId,
+    Caller, Candidate, JobRequest, LAST_RANK, LegacyLockOp, LockName, LockOp, LockRequest,
+    LockResult, LockState, Message, NodeId, ServiceRequest,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::compat::{self, Capability};
+use super::placement::RecentFailures;
 use super::{MAX_PENDING, MAX_TTL, MAX_WAIT, from_millis, millis};
 use crate::time::Instant;
 
@@ -44,6 +46,8 @@ pub struct LockCommand {
     pub op: LockOp,
     /// The local user, if the command starts a job or reports its outcome.
     pub caller: Option<Caller>,
+    /// Set if the lock guards a service.
+    pub candidate: Option<Candidate>,
     /// How long to keep trying to reach a leader, in addition to the time that the operation may
     /// wait in the leader's queue.
     pub timeout: Duration,
@@ -132,6 +136,7 @@ pub(super) struct Requests {
     queued_count: usize,
     target: Option<Target>,
     availability: Availability,
+    failures: RecentFailures,
     actions: VecDeque<Action>,
 }
 
@@ -146,6 +151,7 @@ impl Requests {
             queued_count: 0,
             target: None,
             availability: Availability::Available,
+            failures: RecentFailures::new(),
             actions: VecDeque::new(),
         }
     }
@@ -182,7 +188,10 @@ impl Requests {
     }
 
     /// Accepts a command, or fails it if too many are outstanding.
-    pub(super) fn submit(&mut self, now: Instant, number: u64, command: LockCommand) {
+    pub(super) fn submit(&mut self, now: Instant, number: u64, mut command: LockCommand) {
+        if let Some(candidate) = &mut command.candidate {
+            self.failures.apply(now, command.lock, command.op, candidate);
+        }
         self.supersede(&command);
         if self.pending.len() >= MAX_PENDING {
             return self.actions.push_back(Action::Reply { number, result: Err(Failure::TooBusy) });
@@ -209,7 +218,8 @@ impl Requests {
         for number in same_attempt.map(|&(.., number)| number).collect::<Vec<_>>() {
             let Some(mut earlier) = self.remove(number) else { continue };
             let is_obsolete = match (earlier.command.op, op) {
-                (LockOp::Acquire { .. }, LockOp::Acquire { .. }) => {
+                // A candidate's earlier request has outdated health, so it must not be resent.
+                (LockOp::Acquire { .. }, LockOp::Acquire { .. }) if command.candidate.is_none() => {
                     earlier.is_replaced = true;
                     false
                 }
@@ -377,7 +387,7 @@ impl PendingRequest {
         availability: Availability,
     ) -> Result<Action, CommandResult> {
         let Target { leader, term, capability, revision, .. } = target;
-        let LockCommand { lock, attempt, mut op, caller, .. } = self.command;
+        let LockCommand { lock, attempt, mut op, caller, candidate, .. } = self.command;
         if self.command.term.is_some_and(|client_term| client_term != term) {
             return Err(Ok((term, None)));
         }
@@ -388,18 +398,30 @@ impl PendingRequest {
             LockOp::Renew { yields, .. } => *yields |= availability == Availability::Drained,
             _ => {}
         }
+        let unsupported = Err(Failure::Unsupported { leader });
+        // A leader of an earlier release treats a service as a plain lock, so express health in its
+        // terms: only healthy candidates wait, and an unhealthy holder yields to any of them.
+        let is_old_leader = revision == Some(0) || capability == Some(Capability::InMemory);
+        if is_old_leader && candidate.is_some_and(|candidate| !candidate.health.is_healthy()) {
+            match &mut op {
+                LockOp::Acquire { .. } => return Err(unsupported),
+                LockOp::Renew { yields, .. } => *yields = true,
+                _ => {}
+            }
+        }
         let age_ms = millis(now.since(self.received_at));
         let request = LockRequest { term, id, age_ms, lock, attempt, op };
         let is_new_op = matches!(op, LockOp::Break { .. } | LockOp::ForgetJob { .. });
-        let unsupported = Err(Failure::Unsupported { leader });
-        let message = match (capability, revision, caller) {
+        let needs_revision = is_new_op || caller.is_some() || candidate.is_some();
+        let message = match (capability, revision, caller, candidate) {
             (None, ..) => return Ok(Action::Probe),
-            (Some(Capability::Table), None, _) if is_new_op || caller.is_some() => {
-                return Ok(Action::Probe);
-            }
-            (Some(Capability::Table), Some(0), _) if is_new_op => return Err(unsupported),
-            (Some(Capability::Table), Some(1..), Some(caller)) => {
+            (Some(Capability::Table), None, ..) if needs_revision => return Ok(Action::Probe),
+            (Some(Capability::Table), Some(0), ..) if is_new_op => return Err(unsupported),
+            (Some(Capability::Table), Some(1..), Some(caller), _) => {
                 Message::JobRequest(Box::new(JobRequest { caller, request }))
+            }
+            (Some(Capability::Table), Some(1..), _, Some(candidate)) => {
+                Message::ServiceRequest(Box::new(ServiceRequest { candidate, request }))
             }
             (Some(Capability::Table), ..) => Message::LockRequest(Box::new(request)),
             (Some(Capability::InMemory), ..) => {

@@ -10,9 +10,8 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{
-    Caller, JobRequest, LOCK_REVISION, LegacyLockOp, LockClaim, LockReply, LockRequest,
-    LockResponse, Message, NodeId, PreVoteReply, PreVoteResult, ReplicaHealth, TableSync, Verdict,
-    VoterSet, VoterSetId,
+    LOCK_REVISION, LegacyLockOp, LockClaim, LockReply, LockResponse, Message, NodeId, PreVoteReply,
+    PreVoteResult, ReplicaHealth, TableSync, Verdict, VoterSet, VoterSetId,
 };
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -95,7 +94,7 @@ pub trait Members {
 #[derive(Debug)]
 pub enum Input<'a> {
     /// The request of a local client.
-    Command { number: u64, command: LockCommand },
+    Command { number: u64, command: &'a LockCommand },
     /// A datagram of any kind from a node that may use locks.
     Message { sender: Sender, message: &'a Message },
     /// A voter has advertised its lock support.
@@ -242,7 +241,7 @@ impl LockService {
     /// Handles an input. Call [`LockService::tick`] afterwards.
     pub fn handle(&mut self, cx: &Context<'_>, input: Input<'_>) {
         match input {
-            Input::Command { number, command } => self.requests.submit(cx.now, number, command),
+            Input::Command { number, command } => self.requests.submit(cx.now, number, *command),
             Input::Message { sender, message } => self.on_message(cx, sender, message),
             Input::Capability { sender, capability } => self.set_capability(cx, sender, capability),
             Input::Member { id, is_alive, has_restarted } => {
@@ -343,7 +342,7 @@ impl LockService {
     fn on_message(&mut self, cx: &Context<'_>, sender: Sender, message: &Message) {
         self.releases.on_message(sender.id, sender.boot.nonce);
         match message {
-            Message::LockRequest(_) | Message::JobRequest(_) => {
+            Message::LockRequest(_) | Message::JobRequest(_) | Message::ServiceRequest(_) => {
                 self.on_request(cx, sender.id, Some(sender.from), message);
             }
             Message::LockClaim(claim) if claim.op == LegacyLockOp::Settle => {
@@ -376,19 +375,26 @@ impl LockService {
         message: &Message,
     ) {
         let Some(leader) = &mut self.leader else { return };
-        let (request, caller): (Option<LockRequest>, Option<Caller>) = match message {
-            Message::LockRequest(request) => (Some(**request), None),
+        let round_trip = cx.members.round_trip(node);
+        let mut from = Requester { address, round_trip, ..Requester::local(node) };
+        let request = match message {
+            Message::LockRequest(request) => Some(**request),
             Message::JobRequest(job) => {
-                let JobRequest { caller, request } = **job;
-                (Some(request), Some(caller))
+                from.caller = Some(job.caller);
+                Some(job.request)
             }
-            Message::LockClaim(claim) => (compat::request_from_claim(claim, cx.unix_ms), None),
-            _ => (None, None),
+            Message::ServiceRequest(service) => {
+                from.candidate = Some(service.candidate);
+                Some(service.request)
+            }
+            Message::LockClaim(claim) => {
+                from.is_legacy = true;
+                compat::request_from_claim(claim, cx.unix_ms)
+            }
+            _ => None,
         };
         if let Some(request) = request {
-            let is_legacy = matches!(message, Message::LockClaim(_));
-            let round_trip = cx.members.round_trip(node);
-            leader.on_request(Requester { node, address, is_legacy, caller, round_trip }, request);
+            leader.on_request(from, request);
         }
     }
 

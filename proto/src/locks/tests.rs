@@ -1,10 +1,12 @@
 //! Behaviour that the model in `tests/model` does not check: timing, queueing, limits and job
 //! matching.
 
+mod services;
+
 use core::time::Duration;
 use ringrift_wire::{
-    Caller, Change, Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId, Outcome,
-    ReplicaHealth, Report, TableFlags, TableVersion, Ttl, UserName,
+    Caller, Candidate, Change, Invocation, Limit, LockName, LockOp, LockRequest, LockResult,
+    NodeId, Outcome, ReplicaHealth, Report, TableFlags, TableVersion, Ttl, UserName,
 };
 
 use super::*;
@@ -22,6 +24,7 @@ struct Leader {
     next_id: u64,
     lock: LockName,
     caller: Option<Caller>,
+    candidate: Option<Candidate>,
 }
 
 impl Leader {
@@ -40,7 +43,16 @@ impl Leader {
         let replica = Replica::new(StoredTable::default());
         let manager = LockManager::new(now, 1, 0, &replica);
         let lock = "x".parse().unwrap();
-        Self { cx, replica, manager, auto_commit: true, next_id: 0, lock, caller: None }
+        Self {
+            cx,
+            replica,
+            manager,
+            auto_commit: true,
+            next_id: 0,
+            lock,
+            caller: None,
+            candidate: None,
+        }
     }
 
     fn reelect(&mut self) {
@@ -64,7 +76,11 @@ impl Leader {
 
     fn send(&mut self, node: &str, attempt: u64, op: LockOp) -> Vec<(String, LockResult)> {
         self.next_id += 1;
-        let from = Requester { caller: self.caller, ..Requester::local(id(node)) };
+        let from = Requester {
+            caller: self.caller,
+            candidate: self.candidate,
+            ..Requester::local(id(node))
+        };
         let request = LockRequest {
             term: self.cx.term,
             id: self.next_id,

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use ringrift_wire::Ttl;
 
-use super::io::LeaderContext;
+use super::io::{LeaderContext, Requester};
 use super::{MAX_TTL, MIN_TTL, SETTLING, compat, from_millis, millis};
 use crate::time::before_drift;
 
@@ -26,47 +26,102 @@ const FAILOVER_ROUND_TRIPS: u32 = 10;
 /// change of the TTL costs a table write.
 const TTL_STEP_SECONDS: u64 = 5;
 
+/// How long before its grant expires a virtual IP may be gone. The kernel removes addresses late,
+/// so the address helper ends their lifetime early.
+pub const ADDRESS_MARGIN: Duration = Duration::from_millis(1_370);
+
+/// The shortest grant that the address helper turns into a kernel lifetime of two seconds.
+/// Lifetimes are whole seconds, and one would expire if the helper were briefly delayed.
+const MIN_ADDRESS_GRANT: Duration = Duration::from_millis(3_330);
+
+/// Like [`FAILOVER_MARGIN`], for a virtual IP. It covers only an election that succeeds at the
+/// first attempt, because clients wait for the whole TTL when the holder's machine is lost.
+const ADDRESS_FAILOVER_MARGIN: Duration = Duration::from_millis(500);
+
+/// Why the default TTL of a virtual IP exceeds its minimum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum TtlCause {
+    /// The address must outlast this lease.
+    Lease(Duration),
+    /// A failover takes several round trips of this length.
+    RoundTrip(Duration),
+    /// `election.clock_drift` is above its default.
+    ClockDrift,
+}
+
 /// The duration of a grant from now, and the limits to record for it in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct GrantDuration {
     pub(super) length: Duration,
     /// An upper bound on the time from any renewal to its deadline. A new leader waits this long.
     pub(super) bound_ms: u32,
     /// Whether the grant is short enough that a 0.2.0 leader would wait for it to expire.
     pub(super) is_short: bool,
+    pub(super) cause: Option<TtlCause>,
 }
 
 impl GrantDuration {
-    /// Chooses the duration for a holder that is `round_trip` away from the leader.
-    pub(super) fn new(cx: LeaderContext, drift_ppm: u32, round_trip: Duration, ttl: Ttl) -> Self {
-        let ttl = match ttl {
-            Ttl::Fixed { ms } => from_millis(ms),
+    pub(super) fn new(cx: LeaderContext, drift_ppm: u32, holder: &Requester, ttl: Ttl) -> Self {
+        let lease = cx.lease.max(cx.now.until(cx.lease_end));
+        let round_trip = holder.round_trip.max(cx.round_trip);
+        let is_only_address = (holder.candidate.as_ref())
+            .is_some_and(|candidate| !candidate.has_program && !candidate.addresses.is_empty());
+        let (ttl, cause) = match ttl {
+            Ttl::Fixed { ms } => (from_millis(ms), None),
+            Ttl::Auto { .. } if is_only_address => address_ttl(lease, round_trip, drift_ppm),
             Ttl::Auto { grace_ms } => {
-                default_ttl(cx, drift_ppm, round_trip.max(cx.round_trip), from_millis(grace_ms))
+                (default_ttl(lease, round_trip, drift_ppm, from_millis(grace_ms)), None)
             }
-        }
-        .clamp(MIN_TTL, MAX_TTL);
+        };
+        let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
         if cx.legacy_voter.is_none() {
-            return Self { length: ttl, bound_ms: millis(ttl), is_short: false };
+            return Self { length: ttl, bound_ms: millis(ttl), is_short: false, cause };
         }
         let length = ttl.min(compat::longest_grant(cx.now, cx.lease_end));
-        Self { length, bound_ms: millis(ttl.min(SETTLING)), is_short: true }
+        Self { length, bound_ms: millis(ttl.min(SETTLING)), is_short: true, cause }
     }
 }
 
 /// Returns a TTL with which a holder survives a failover, and still has its grace period left.
-fn default_ttl(
-    cx: LeaderContext,
-    drift_ppm: u32,
-    round_trip: Duration,
-    grace: Duration,
-) -> Duration {
-    let failover_time = cx.lease.max(cx.now.until(cx.lease_end))
-        + FAILOVER_MARGIN
-        + round_trip.saturating_mul(FAILOVER_ROUND_TRIPS).min(MAX_TTL);
+fn default_ttl(lease: Duration, round_trip: Duration, drift_ppm: u32, grace: Duration) -> Duration {
+    let failover_time = lease + FAILOVER_MARGIN + failover_round_trips(round_trip);
     let rounded =
         Duration::from_secs((failover_time.as_secs() + 1).next_multiple_of(TTL_STEP_SECONDS));
     let ttl = grace + if failover_time <= DEFAULT_TTL { DEFAULT_TTL } else { rounded };
     // The holder deducts the drift from the whole TTL, including the grace period.
     let with_drift = before_drift(ttl - COVERED_DRIFT, drift_ppm).min(MAX_TTL);
     if with_drift <= ttl { ttl } else { Duration::from_secs(with_drift.as_secs() + 1) }
+}
+
+/// Returns the shortest TTL with which the kernel keeps a virtual IP through a failover, and why it
+/// exceeds the minimum.
+fn address_ttl(
+    lease: Duration,
+    round_trip: Duration,
+    drift_ppm: u32,
+) -> (Duration, Option<TtlCause>) {
+    let round_up = |ttl: Duration, step_ms: u32| {
+        from_millis(millis(ttl).div_ceil(step_ms).saturating_mul(step_ms))
+    };
+    let covering = |delay: Duration| {
+        let needed = delay + ADDRESS_FAILOVER_MARGIN + ADDRESS_MARGIN;
+        // The last renewal may be one interval old: a twentieth of the TTL, and at most a second.
+        before_drift(needed + (needed / 18).min(Duration::from_secs(1)), drift_ppm)
+    };
+    let shortest = round_up(before_drift(MIN_ADDRESS_GRANT, drift_ppm), 100);
+    let needed = covering(lease + failover_round_trips(round_trip));
+    if needed <= shortest {
+        let is_raised = shortest > MIN_ADDRESS_GRANT + Duration::from_millis(100);
+        return (shortest, is_raised.then_some(TtlCause::ClockDrift));
+    }
+    let cause = match covering(lease) > shortest {
+        true => TtlCause::Lease(lease),
+        false => TtlCause::RoundTrip(round_trip),
+    };
+    // Each change of the TTL costs a table write.
+    (round_up(needed, 500), Some(cause))
+}
+
+fn failover_round_trips(round_trip: Duration) -> Duration {
+    round_trip.saturating_mul(FAILOVER_ROUND_TRIPS).min(MAX_TTL)
 }

@@ -6,6 +6,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::io::Requester;
+use super::placement::Standing;
 use super::{MAX_WAIT, MAX_WAITERS, UNCONFIRMED_TTL, clock_ms, from_millis};
 use crate::latest::push_bounded;
 use crate::time::Instant;
@@ -16,9 +17,9 @@ const MAX_ENDED_ATTEMPTS: usize = 256;
 /// Identifies a request by its node and its ID.
 pub(super) type RequestKey = (NodeId, u64);
 
-/// Orders the waiters of a lock: by rank, and then by age. Watchers come last, so that they see the
-/// new holder rather than a lock that is briefly free.
-type QueuePosition = (bool, Option<u8>, i64, RequestKey);
+/// Orders the waiters of a lock: by standing, and then by age. Watchers come last, so that they see
+/// the new holder rather than a lock that is briefly free.
+type QueuePosition = (bool, Standing, i64, RequestKey);
 
 /// The lock, node, attempt ID and request ID of an acquire.
 type AttemptKey = (LockName, NodeId, u64, u64);
@@ -72,17 +73,16 @@ impl Request {
         if self.was_queued { ttl.min(UNCONFIRMED_TTL) } else { ttl }
     }
 
-    /// Returns the rank of an acquire, or `None` for any other operation.
-    pub(super) const fn rank(&self) -> Option<u8> {
-        if let LockOp::Acquire { rank, .. } = self.op { Some(rank) } else { None }
+    pub(super) const fn is_acquire(&self) -> bool {
+        matches!(self.op, LockOp::Acquire { .. })
     }
 
     pub(super) const fn key(&self) -> RequestKey {
         (self.from.node, self.id)
     }
 
-    const fn queue_position(&self) -> QueuePosition {
-        (self.rank().is_none(), self.rank(), self.invoked_ms, self.key())
+    fn queue_position(&self) -> QueuePosition {
+        (!self.is_acquire(), Standing::of(self), self.invoked_ms, self.key())
     }
 
     const fn attempt_key(&self) -> AttemptKey {
@@ -122,14 +122,14 @@ impl Waiters {
     }
 
     /// Returns the waiters of a lock on reachable nodes, in queue order.
-    pub(super) fn reachable(&self, lock: LockName) -> impl Iterator<Item = &Request> {
+    pub(super) fn reachable(&self, lock: LockName) -> impl Iterator<Item = &Request> + Clone {
         let keys = self.queues.get(&lock).into_iter().flatten().map(|(.., key)| key);
         keys.filter(|(node, _)| self.is_reachable(*node)).filter_map(|key| self.requests.get(key))
     }
 
     /// Returns the acquire requests for a lock on reachable nodes, in queue order.
-    pub(super) fn acquirers(&self, lock: LockName) -> impl Iterator<Item = &Request> {
-        self.reachable(lock).take_while(|waiter| waiter.rank().is_some())
+    pub(super) fn acquirers(&self, lock: LockName) -> impl Iterator<Item = &Request> + Clone {
+        self.reachable(lock).take_while(|waiter| waiter.is_acquire())
     }
 
     /// Returns when the first waiter times out.
@@ -144,7 +144,7 @@ impl Waiters {
             return false;
         }
         self.queues.entry(request.lock).or_default().insert(request.queue_position());
-        self.attempts.extend(request.rank().map(|_| request.attempt_key()));
+        self.attempts.extend(request.is_acquire().then(|| request.attempt_key()));
         self.deadlines.insert((request.deadline(), request.key()));
         self.requests.insert(request.key(), Request { was_queued: true, ..request });
         true
@@ -176,13 +176,22 @@ impl Waiters {
         if matches!(request.op, LockOp::Watch { .. }) {
             return;
         }
-        let (lock, node, attempt, _) = request.attempt_key();
-        let same_attempt =
-            self.attempts.range((lock, node, attempt, 0)..=(lock, node, attempt, u64::MAX));
-        let ids: Vec<u64> = same_attempt.map(|&(.., id)| id).collect();
+        let ids: Vec<u64> = self.same_attempt(request).collect();
         for id in ids.into_iter().filter(|&id| !request.precedes(id)) {
-            self.take((node, id));
+            self.take((request.from.node, id));
         }
+    }
+
+    /// Returns whether a later acquire of the same attempt is waiting.
+    pub(super) fn is_replaced(&self, request: &Request) -> bool {
+        self.same_attempt(request).any(|id| request.precedes(id))
+    }
+
+    /// Returns the IDs of the waiting acquires of the attempt that sent `request`.
+    fn same_attempt(&self, request: &Request) -> impl Iterator<Item = u64> {
+        let (lock, node, attempt, _) = request.attempt_key();
+        let keys = self.attempts.range((lock, node, attempt, 0)..=(lock, node, attempt, u64::MAX));
+        keys.map(|&(.., id)| id)
     }
 
     pub(super) fn remove_node(&mut self, node: NodeId) {

@@ -240,7 +240,8 @@ fn start(
     }
     let admin_token = ringrift_client::token::find()?;
     let node = target.find()?.authority();
-    let config = Config { node, admin_token, name: name.to_string(), ttl, grace, rank, job };
+    let config =
+        Config { node, admin_token, name: name.to_string(), ttl, grace, rank, job, service: None };
     config.validate().map_err(Failure::usage)?;
     #[cfg(target_os = "linux")]
     return run::run(config, wait, command);

@@ -446,6 +446,7 @@ fn lock_commands_neither_use_admin_capacity_nor_publish() {
         term: None,
         op,
         caller: None,
+        candidate: None,
         timeout,
     };
     let mut replies = Vec::new();

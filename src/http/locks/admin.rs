@@ -81,8 +81,15 @@ impl Server {
         lock: LockName,
         op: LockOp,
     ) -> Result<(u64, Option<LockResult>), HttpResponse> {
-        let command =
-            LockCommand { lock, attempt: 0, term: None, op, timeout: TIMEOUT, caller: None };
+        let command = LockCommand {
+            lock,
+            attempt: 0,
+            term: None,
+            op,
+            timeout: TIMEOUT,
+            caller: None,
+            candidate: None,
+        };
         self.shared.lock_command(command).await.map_err(unavailable)
     }
 

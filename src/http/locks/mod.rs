@@ -6,6 +6,7 @@ mod admin;
 mod holder;
 mod request;
 mod response;
+mod service;
 mod submit;
 mod table;
 mod watch;
@@ -68,6 +69,7 @@ impl Server {
             false => None,
         };
         let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
+        let command = service::describe(command, &request, shared.info.node)?;
         if matches!(command.op, LockOp::Move { .. }) {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
         }

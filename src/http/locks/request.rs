@@ -54,7 +54,7 @@ pub(super) fn command(
         // Allow at least 50 ms: a shorter timeout could expire before the node has sent the
         // request.
         let timeout = timeout.max(Duration::from_millis(50));
-        Ok(LockCommand { lock, attempt, term, op, timeout, caller })
+        Ok(LockCommand { lock, attempt, term, op, timeout, caller, candidate: None })
     };
     translate().map_err(HttpResponse::bad_request)
 }
@@ -197,7 +197,7 @@ fn worked_ms(request: &ExtendedLockRequest) -> Result<u64, String> {
     Ok(parse_seconds("worked_seconds", request.base.worked_seconds)?.map_or(0, millis_u64))
 }
 
-fn parse_seconds(field: &str, seconds: Option<f64>) -> Result<Option<Duration>, String> {
+pub(super) fn parse_seconds(field: &str, seconds: Option<f64>) -> Result<Option<Duration>, String> {
     let invalid = |_| format!("`{field}` must be a number of seconds from 0 to 2^64");
     seconds.map(Duration::try_from_secs_f64).transpose().map_err(invalid)
 }

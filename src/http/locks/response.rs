@@ -20,6 +20,7 @@ pub(super) fn from_result(
     let LockCommand { lock, attempt, op, .. } = *command;
     let mut body = ExtendedLockResponse::default();
     body.base = LockResponse { lock: lock.to_string(), attempt, term, ..LockResponse::default() };
+    body.is_service = command.candidate.is_some();
     if let LockOp::Move { to } = op {
         let refusal = match result {
             Some(LockResult::Held { by, .. }) if by != to => Refused::NotWaiting { lock, by, to },

@@ -122,6 +122,7 @@ impl Shared {
                 term: None,
                 op,
                 caller: None,
+                candidate: None,
                 timeout: RECOVERY_TIMEOUT,
             };
             let _ = self.lock_command(command).await;

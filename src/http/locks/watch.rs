@@ -131,6 +131,7 @@ impl Shared {
             term: None,
             op,
             caller: None,
+            candidate: None,
             timeout: DEFAULT_TIMEOUT,
         };
         Some(match self.lock_command(command).await.ok()?.1? {

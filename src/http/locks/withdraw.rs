@@ -26,7 +26,13 @@ pub(super) struct Arrival {
 impl Shared {
     /// Withdraws an abandoned `acquire`, and releases the lock if it was granted in the meantime.
     pub(super) async fn withdraw(self, acquire: LockCommand, arrival: Arrival) {
-        let command = |op| LockCommand { op, timeout: WITHDRAW_TIMEOUT, caller: None, ..acquire };
+        let command = |op| LockCommand {
+            op,
+            timeout: WITHDRAW_TIMEOUT,
+            caller: None,
+            candidate: None,
+            ..acquire
+        };
         if !self.submit_if_abandoned(command(LockOp::Withdraw), None).await {
             return;
         }

@@ -6,7 +6,7 @@ use ringrift_proto::election::Reply;
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::locks::UNCONFIRMED_TTL;
 use ringrift_proto::node::Command;
-use ringrift_wire::{Invocation, LockName, LockOp, LockResult, Outcome, Report, Ttl};
+use ringrift_wire::{Candidate, Invocation, LockName, LockOp, LockResult, Outcome, Report, Ttl};
 
 use crate::host::duration;
 use crate::options::{MS, Nanos, SECOND};
@@ -47,6 +47,7 @@ pub(crate) struct Client {
     pub(crate) lock: LockName,
     pub(crate) ttl: Ttl,
     pub(crate) job: Option<Invocation>,
+    pub(crate) candidate: Option<Candidate>,
     /// How long the client's work takes.
     pub(crate) work_duration: Nanos,
     pub(crate) phase: Phase,
@@ -89,6 +90,7 @@ impl Client {
             lock: lock.parse().expect("invalid lock name"),
             ttl,
             job: None,
+            candidate: None,
             work_duration,
             phase: Phase::Waiting,
             outcome: None,
@@ -219,7 +221,15 @@ impl Client {
             Phase::Released(_) | Phase::Skipped | Phase::Dead => return,
         };
         let (lock, attempt) = (self.lock, self.attempt.id());
-        let command = LockCommand { lock, attempt, term, op, caller: None, timeout: TIMEOUT };
+        let command = LockCommand {
+            lock,
+            attempt,
+            term,
+            op,
+            caller: None,
+            candidate: self.candidate,
+            timeout: TIMEOUT,
+        };
         let request_id = world.command(self.host, Command::Lock(Box::new(command)));
         (self.outstanding, self.last_sent_at) =
             (Some(PendingRequest { request_id, epoch, local_sent_at }), world.now);

@@ -172,7 +172,15 @@ impl Cluster {
     #[track_caller]
     pub(super) fn operate_on_lock(&mut self, lock: LockName, op: LockOp) -> Reply {
         let timeout = duration(5 * SECOND);
-        let command = LockCommand { lock, attempt: 0, term: None, op, caller: None, timeout };
+        let command = LockCommand {
+            lock,
+            attempt: 0,
+            term: None,
+            op,
+            caller: None,
+            candidate: None,
+            timeout,
+        };
         let id = self.world.command(self.leader(), Command::Lock(Box::new(command)));
         self.wait(6 * SECOND, "reply", |_, world| world.lock_replies.contains_key(&id));
         self.world.lock_replies.remove(&id).expect("the reply has arrived")

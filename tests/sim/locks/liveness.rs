@@ -8,10 +8,12 @@
 use core::time::Duration;
 use ringrift_client::session::KILL_MARGIN;
 use ringrift_proto::election::{Reply, VoterChange};
-use ringrift_proto::locks::{MAX_JOBS, MAX_RUNS, StoredTable};
+use ringrift_proto::locks::{ADDRESS_MARGIN, MAX_JOBS, MAX_RUNS, StoredTable};
 use ringrift_proto::node::status::Health;
 use ringrift_proto::rng::Rng;
-use ringrift_wire::{Change, Grant, LockOp, NodeId, Outcome, Run, TableVersion, Ttl};
+use ringrift_wire::{
+    Addresses, Candidate, Change, Grant, LockOp, NodeId, Outcome, Run, TableVersion, Ttl,
+};
 use std::collections::BTreeMap;
 
 use super::Workload;
@@ -238,6 +240,31 @@ fn holder_survives_one_failure(trial: &mut Trial) -> Result<(), String> {
     let has_recovered = trial.run_until(120 * SECOND, is_over);
     trial.check_holder(&format!("{failure:?}"))?;
     has_recovered.then_some(()).ok_or_else(|| format!("no renewal after {failure:?}"))
+}
+
+/// Losing one other machine, even the leader's, does not interrupt a virtual IP.
+fn address_survives_one_failure(trial: &mut Trial) -> Result<(), String> {
+    let host = trial.draw_holder();
+    let client = trial.cluster.request(host, LOCK, trial.default_ttl());
+    let addresses = Addresses::new(&[[10, 0, 0, 100].into()]).expect("one address is allowed");
+    trial.cluster.workload.clients[client].candidate =
+        Some(Candidate { addresses, ..Candidate::default() });
+    let delay = trial.few_seconds() + between(&mut trial.rng, 0, 2 * SECOND);
+    trial.cluster.run_for(delay);
+    let (leader, follower) = (trial.cluster.leader(), trial.followers()[1]);
+    let victim = pick(&mut trial.rng, &[leader, leader, leader, follower]);
+    trial.cluster.power_off([victim]);
+    let failed_at = trial.cluster.world.now;
+    trial.run_until(120 * SECOND, |workload, _| {
+        let client = &workload.clients[client];
+        client.token().is_none() || client.last_renewal.0 > failed_at + 40 * SECOND
+    });
+    let client = trial.cluster.client(client);
+    if client.token().is_some() && client.min_time_left > ADDRESS_MARGIN {
+        return Ok(());
+    }
+    let role = if victim == leader { "the leader" } else { "a follower" };
+    Err(format!("the address expired after losing {role}: {:.1?} left", client.min_time_left))
 }
 
 /// A free lock reaches a live, connected waiter within a few seconds. Each dead waiter ahead of it
@@ -477,6 +504,11 @@ fn assert_catches(check: Check, mutation: Mutation, expected: &str) {
 #[test]
 fn default_holder_survives_one_failure() {
     assert_holds(holder_survives_one_failure);
+}
+
+#[test]
+fn default_address_survives_one_failure() {
+    assert_holds(address_survives_one_failure);
 }
 
 #[test]

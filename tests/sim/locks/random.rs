@@ -127,8 +127,15 @@ fn end_quarantine(world: &mut World, workload: &mut Workload) -> bool {
         ..Workload::default()
     };
     let (op, timeout) = (LockOp::EndQuarantine, duration(5 * SECOND));
-    let command =
-        LockCommand { lock: LockName::ANY, attempt: 0, term: None, op, caller: None, timeout };
+    let command = LockCommand {
+        lock: LockName::ANY,
+        attempt: 0,
+        term: None,
+        op,
+        caller: None,
+        candidate: None,
+        timeout,
+    };
     let request_id = world.command(leader, Command::Lock(Box::new(command)));
     workload.run_until(world, 6 * SECOND, |_, world| world.lock_replies.contains_key(&request_id));
     matches!(world.lock_replies.get(&request_id), Some(Reply::Lock { .. }))

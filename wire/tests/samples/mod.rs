@@ -9,11 +9,14 @@ use ringrift_wire::{
     VoterSetId, VoterSetReply, VoterSetRequest,
 };
 use ringrift_wire::{
+    Addresses, Bulletin, Caller, Candidate, Health, JobRequest, Reason, Removal, RemovalState,
+    ServiceRequest,
+};
+use ringrift_wire::{
     Batch, Change, Entry, Grant, Invocation, JobKey, LockOp, LockRequest, LockResponse, LockResult,
     Outcome, Payload, Position, ReplicaHealth, ReplicaStatus, Report, Run, TableFlags, TableSync,
     TableVersion, Transfer, Ttl, UserName,
 };
-use ringrift_wire::{Bulletin, Caller, JobRequest, Removal, RemovalState};
 use std::sync::Arc;
 
 /// The cluster tag of the samples.
@@ -390,7 +393,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The messages that revision 1 of the lock protocol has added.
-fn lock_revision_1() -> [(&'static str, Message); 7] {
+fn lock_revision_1() -> [(&'static str, Message); 8] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -398,6 +401,19 @@ fn lock_revision_1() -> [(&'static str, Message); 7] {
     let response = |result| Message::LockResponse(LockResponse { term, id: request_id, result });
     let job_request = JobRequest {
         caller: Caller { user, uid: Some(5_001) },
+        request: request(LockOp::Release { report: None }),
+    };
+    let addresses = ["10.0.0.100", "fd00::100"].map(|ip| ip.parse().expect("valid address"));
+    let service_request = ServiceRequest {
+        candidate: Candidate {
+            health: Health::Failing,
+            reason: Reason::new("connection refused"),
+            healthy_ms: 0,
+            failed_recently: false,
+            preference: Some(1),
+            has_program: true,
+            addresses: Addresses::new(&addresses).expect("few enough addresses"),
+        },
         request: request(LockOp::Release { report: None }),
     };
     [
@@ -408,6 +424,7 @@ fn lock_revision_1() -> [(&'static str, Message); 7] {
         ("lock_broken", response(LockResult::Broken)),
         ("lock_holder_alive", response(LockResult::HolderAlive { by })),
         ("lock_recently_renewed", response(LockResult::RecentlyRenewed { by, ago_ms: 900 })),
+        ("service_request", Message::ServiceRequest(Box::new(service_request))),
     ]
 }
 

@@ -1,4 +1,4 @@
-use ringrift_wire::{Invocation, Ttl, UserName};
+use ringrift_wire::{Health, Invocation, Ttl, UserName};
 
 use super::*;
 
@@ -30,7 +30,16 @@ impl Node {
 
     fn submit(&mut self, number: u64, op: LockOp, caller: Option<Caller>) {
         let (lock, timeout) = (LockName::ANY, SECOND);
-        let command = LockCommand { lock, attempt: 1, term: None, op, caller, timeout };
+        let command =
+            LockCommand { lock, attempt: 1, term: None, op, caller, candidate: None, timeout };
+        self.requests.submit(self.now, number, command);
+    }
+
+    fn report(&mut self, number: u64, op: LockOp, health: Health) {
+        let candidate = Some(Candidate { health, has_program: true, ..Candidate::default() });
+        let (lock, timeout) = (LockName::ANY, SECOND);
+        let command =
+            LockCommand { lock, attempt: 1, term: None, op, caller: None, candidate, timeout };
         self.requests.submit(self.now, number, command);
     }
 
@@ -142,4 +151,52 @@ fn new_messages_go_only_to_a_leader_that_has_announced_them() {
         first_action(Some(0), break_lock, None),
         Action::Reply { result: Err(Failure::Unsupported { .. }), .. }
     ));
+}
+
+const RENEW: LockOp =
+    LockOp::Renew { token: 1, ttl: None, worked_ms: 0, yields: false, report: None };
+
+#[test]
+fn failure_as_holder_is_remembered_for_ten_minutes() {
+    let mut node = Node::new();
+    let failed_recently = |node: &mut Node, number| {
+        node.report(number, acquire(0, None), Health::Unchecked);
+        node.run(20).into_iter().any(|action| {
+            matches!(action, Action::Send(Message::ServiceRequest(service))
+                if service.candidate.failed_recently)
+        })
+    };
+    assert!(!failed_recently(&mut node, 1));
+    node.report(2, RENEW, Health::Failing);
+    node.now = node.now + SECOND * 599;
+    assert!(failed_recently(&mut node, 3));
+    assert!(!failed_recently(&mut node, 4));
+}
+
+#[test]
+fn outdated_health_is_not_resent_to_a_new_leader() {
+    let mut node = Node::new();
+    node.report(1, acquire(60_000, None), Health::Passing);
+    node.queue(1);
+    node.report(2, acquire(60_000, None), Health::Failing);
+    node.target.term += 1;
+    let health = |action| match action {
+        Action::Send(Message::ServiceRequest(service)) => Some(service.candidate.health),
+        _ => None,
+    };
+    assert_eq!(node.run(1).into_iter().filter_map(health).collect::<Vec<_>>(), [Health::Failing]);
+}
+
+#[test]
+fn earlier_leader_sees_health_as_a_drain() {
+    let mut node = Node::new();
+    node.target.revision = Some(0);
+    node.report(1, RENEW, Health::Failing);
+    assert!(matches!(node.sent(1)[0].op, LockOp::Renew { yields: true, .. }));
+    node.run(20);
+    node.report(2, acquire(60_000, None), Health::Failing);
+    let refusal = Err(Failure::Unsupported { leader: node.target.leader });
+    assert_eq!(node.run(1), [Action::Reply { number: 2, result: refusal }]);
+    node.report(3, acquire(60_000, None), Health::Passing);
+    assert_eq!(node.sent(1).len(), 1);
 }

@@ -1,0 +1,49 @@
+//! The `service` object of `POST /locks/NAME`.
+
+use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
+
+/// Whether a client can provide its service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    /// There is no health check, or it applies only to the holder. This counts as healthy.
+    #[default]
+    Unchecked,
+    /// The health check passes.
+    Passing,
+    /// The health check fails. The client gets the lock only if no healthy one wants it.
+    Failing,
+    /// The machine cannot hold an address, so the client is not given the lock.
+    Unable,
+}
+
+impl Health {
+    /// Returns whether the client counts as healthy.
+    #[must_use]
+    pub const fn is_healthy(self) -> bool {
+        matches!(self, Self::Unchecked | Self::Passing)
+    }
+}
+
+/// The options and the current health of a client whose lock guards a service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServiceReport {
+    /// The virtual IPs that the holder assigns; at most four.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<IpAddr>,
+    /// The preferred nodes, best first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub prefer: Vec<String>,
+    /// Whether the holder runs a program. With addresses and no program, the default TTL is short.
+    pub has_program: bool,
+    /// The client's health.
+    pub health: Health,
+    /// Why the client is not healthy. The whole cluster can read the first 160 bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// How long the client has been healthy during this attempt.
+    pub healthy_seconds: f64,
+}

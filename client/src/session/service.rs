@@ -1,0 +1,80 @@
+//! Reports the health of a service with each lock request.
+
+use core::net::IpAddr;
+use core::time::Duration;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::elapsed;
+use crate::api::{Health, ServiceReport};
+use crate::leadership::boot_clock;
+
+/// The maximum number of virtual IPs of one service.
+pub const MAX_ADDRESSES: usize = 4;
+
+/// The options of a lock that guards a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// The virtual IPs that the holder assigns.
+    pub addresses: Vec<IpAddr>,
+    /// The preferred nodes, best first.
+    pub prefer: Vec<String>,
+    /// Whether the holder runs a program, which needs a grace period to stop.
+    pub has_program: bool,
+}
+
+/// The health of this machine's service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Condition {
+    /// The state that the leader acts on.
+    pub health: Health,
+    /// Why it is not healthy. The whole cluster can read this.
+    pub reason: Option<String>,
+}
+
+/// Follows the condition that the owner of a session publishes.
+#[derive(Debug, Default)]
+pub(super) struct Reporter {
+    updates: Option<watch::Receiver<Condition>>,
+    /// The health in the last report.
+    reported: Health,
+    healthy_since: Option<Duration>,
+}
+
+impl Reporter {
+    pub(super) fn follow(&mut self, updates: watch::Receiver<Condition>) {
+        self.updates = Some(updates);
+    }
+
+    pub(super) fn condition(&self) -> Condition {
+        self.updates.as_ref().map(|updates| updates.borrow().clone()).unwrap_or_default()
+    }
+
+    /// Returns the report for the next request.
+    pub(super) fn report(&mut self, service: &Service) -> ServiceReport {
+        let Condition { health, reason } = self.condition();
+        self.reported = health;
+        self.healthy_since =
+            health.is_healthy().then(|| self.healthy_since.unwrap_or_else(boot_clock));
+        ServiceReport {
+            addresses: service.addresses.clone(),
+            prefer: service.prefer.clone(),
+            has_program: service.has_program,
+            health,
+            reason,
+            healthy_seconds: self.healthy_since.map_or(0.0, |since| elapsed(since).as_secs_f64()),
+        }
+    }
+
+    /// Completes when the health differs from the last report. A new reason alone waits for the
+    /// next request.
+    pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let (updates, reported) = (self.updates.clone(), self.reported);
+        async move {
+            let Some(mut updates) = updates else { return core::future::pending().await };
+            if updates.wait_for(|condition| condition.health != reported).await.is_err() {
+                core::future::pending::<()>().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The order of candidates, handovers between them, and the TTL of a virtual IP.
+
+use ringrift_wire::{Addresses, Health, LAST_RANK};
+
+use super::*;
+
+const WAIT: LockOp = acquire(AUTO_TTL, 60_000);
+const DRAINED_WAIT: LockOp =
+    LockOp::Acquire { ttl: AUTO_TTL, rank: LAST_RANK, waited_ms: 0, wait_ms: 60_000, job: None };
+
+fn with(health: Health) -> Candidate {
+    Candidate { health, ..Candidate::default() }
+}
+
+fn preferred(position: u8, healthy_seconds: u32) -> Candidate {
+    let healthy_ms = healthy_seconds * 1_000;
+    Candidate { preference: Some(position), healthy_ms, ..with(Health::Passing) }
+}
+
+impl Leader {
+    /// Returns a leader whose lock is held by `a`.
+    fn with_holder() -> Self {
+        let mut leader = Self::new();
+        leader.report("a", with(Health::Passing), WAIT);
+        leader
+    }
+
+    fn report(&mut self, node: &str, candidate: Candidate, op: LockOp) -> LockResult {
+        self.candidate = Some(candidate);
+        self.call(node, 1, op)
+    }
+
+    /// Renews the lock of `a`, and returns whether it is asked to yield.
+    fn yields(&mut self, candidate: Candidate, is_drained: bool) -> bool {
+        let token = self.replica.table().grant(self.lock).unwrap().token;
+        let op = LockOp::Renew { token, ttl: None, worked_ms: 0, yields: is_drained, report: None };
+        match self.report("a", candidate, op) {
+            LockResult::Granted { yields, .. } => yields,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Releases the lock of `a`, and returns the next holder.
+    fn hand_over(&mut self) -> Option<String> {
+        self.send("a", 1, release(None));
+        self.holder()
+    }
+
+    fn service(&self) -> ServiceStatus {
+        self.manager.services(self.cx.now, self.replica.table()).remove(0)
+    }
+}
+
+#[test]
+fn drain_outranks_health() {
+    use Health::{Failing, Passing, Unable, Unchecked};
+    // The holder's health and drain, the waiter's, and whether the holder yields.
+    for case in [
+        (Passing, false, Passing, false, false),
+        (Failing, false, Passing, false, true),
+        (Failing, false, Unchecked, false, true),
+        (Failing, false, Failing, false, false),
+        (Failing, false, Passing, true, false),
+        (Passing, true, Failing, false, true),
+        (Passing, true, Passing, true, false),
+        (Failing, true, Passing, true, true),
+        (Passing, true, Unable, false, false),
+        (Unable, false, Failing, true, true),
+        (Unable, true, Unable, false, false),
+    ] {
+        let (holder, is_drained, waiter, waiter_is_drained, expected) = case;
+        let mut leader = Leader::with_holder();
+        leader.report("b", with(waiter), if waiter_is_drained { DRAINED_WAIT } else { WAIT });
+        assert_eq!(leader.yields(with(holder), is_drained), expected, "{case:?}");
+    }
+}
+
+#[test]
+fn health_outranks_preference_in_the_queue() {
+    let mut leader = Leader::with_holder();
+    let failed = Candidate { health: Health::Unchecked, failed_recently: true, ..preferred(1, 0) };
+    leader.report("unable", Candidate { health: Health::Unable, ..preferred(0, 0) }, WAIT);
+    leader.report("drained", preferred(0, 0), DRAINED_WAIT);
+    leader.report("failing", Candidate { health: Health::Failing, ..preferred(0, 0) }, WAIT);
+    leader.report("failed", failed, WAIT);
+    leader.report("third", preferred(3, 90), WAIT);
+    leader.report("second", preferred(2, 0), WAIT);
+    let nodes: Vec<String> =
+        leader.service().candidates.iter().map(|status| status.node.to_string()).collect();
+    assert_eq!(nodes, ["a", "second", "third", "failed", "failing", "drained", "unable"]);
+    assert_eq!(leader.hand_over().as_deref(), Some("second"));
+}
+
+#[test]
+fn lock_returns_after_a_healthy_minute() {
+    let mut leader = Leader::with_holder();
+    leader.report("c", preferred(1, 600), WAIT);
+    leader.report("b", preferred(0, 50), WAIT);
+    leader.advance(SECOND * 9);
+    assert!(!leader.yields(preferred(2, 600), false), "the lock would go to b, which must wait");
+    leader.advance(SECOND);
+    assert!(leader.yields(preferred(2, 600), false));
+    assert!(!leader.yields(preferred(0, 0), false), "the holder is equally preferred");
+    assert!(!leader.yields(with(Health::Passing), false), "the holder has no preference");
+}
+
+#[test]
+fn recent_failure_delays_only_the_return() {
+    let mut leader = Leader::with_holder();
+    let failed = Candidate { health: Health::Unchecked, failed_recently: true, ..preferred(0, 90) };
+    leader.report("b", failed, WAIT);
+    assert!(!leader.yields(preferred(1, 90), false));
+    assert!(leader.yields(Candidate { health: Health::Failing, ..preferred(1, 0) }, false));
+}
+
+#[test]
+fn unable_waiter_is_not_granted_a_free_lock() {
+    let mut leader = Leader::with_holder();
+    leader.report("b", with(Health::Unable), WAIT);
+    assert_eq!(leader.hand_over(), None);
+    assert_eq!(leader.service().candidates.len(), 1);
+    assert!(matches!(leader.report("b", with(Health::Failing), WAIT), LockResult::Granted { .. }));
+}
+
+#[test]
+fn delayed_request_does_not_restore_earlier_health() {
+    let mut leader = Leader::with_holder();
+    leader.next_id = 10;
+    leader.report("b", with(Health::Failing), WAIT);
+    leader.next_id = 5;
+    leader.report("b", with(Health::Passing), WAIT);
+    leader.next_id = 20;
+    assert!(!leader.yields(with(Health::Failing), false));
+}
+
+#[test]
+fn move_to_a_less_healthy_machine_is_refused() {
+    let mut leader = Leader::with_holder();
+    let op = LockOp::Move { to: id("b") };
+    leader.report("b", with(Health::Failing), WAIT);
+    assert!(matches!(leader.call("x", 0, op), LockResult::Held { .. }));
+    leader.report("b", with(Health::Passing), WAIT);
+    assert_eq!(leader.call("x", 0, op), LockResult::Moving);
+    assert!(leader.yields(preferred(0, 90), false));
+}
+
+#[test]
+fn address_ttl_grows_with_the_lease() {
+    let addresses = Addresses::new(&[[10, 0, 0, 100].into()]).unwrap();
+    let ttl = |has_program, lease_ms, round_trip_ms, drift_ppm| {
+        let mut leader = Leader::new();
+        leader.manager = LockManager::new(leader.cx.now, 1, drift_ppm, &leader.replica);
+        leader.cx.lease = Duration::from_millis(lease_ms);
+        leader.cx.round_trip = Duration::from_millis(round_trip_ms);
+        leader.advance(Duration::ZERO);
+        leader.report("a", Candidate { addresses, has_program, ..Candidate::default() }, WAIT);
+        let ServiceStatus { ttl, ttl_cause, .. } = leader.service();
+        (ttl.unwrap().as_millis(), ttl_cause)
+    };
+    assert_eq!(ttl(false, 700, 1, 10_000), (3_400, None));
+    assert_eq!(ttl(false, 10_000, 1, 10_000), (13_000, Some(TtlCause::Lease(SECOND * 10))));
+    assert_eq!(ttl(false, 700, 100, 10_000), (4_000, Some(TtlCause::RoundTrip(SECOND / 10))));
+    assert_eq!(ttl(false, 700, 1, 50_000), (3_700, Some(TtlCause::ClockDrift)));
+    assert_eq!(ttl(true, 700, 1, 10_000), (15_000, None));
+}

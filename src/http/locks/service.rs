@@ -1,0 +1,101 @@
+//! Translates the `service` object of a lock request.
+
+use ringrift_client::api::{self, ExtendedLockRequest, ServiceReport};
+use ringrift_proto::locks::LockCommand;
+use ringrift_wire::{
+    Addresses, Candidate, Health, LAST_RANK, LockOp, MAX_ADDRESSES, NodeId, Reason,
+};
+
+use super::request::{concerns_job, millis_u32, parse_seconds};
+use crate::http::response::HttpResponse;
+
+/// The preference of the machines that `prefer` does not list.
+const UNLISTED: u8 = LAST_RANK - 1;
+
+/// Adds the request's service, if it has one, to a command of the node `me`.
+///
+/// # Errors
+/// Returns a 400 response that names the invalid field.
+pub(super) fn describe(
+    mut command: LockCommand,
+    request: &ExtendedLockRequest,
+    me: NodeId,
+) -> Result<LockCommand, HttpResponse> {
+    let Some(service) = &request.service else { return Ok(command) };
+    if concerns_job(request) {
+        return Err(HttpResponse::bad_request("`service` cannot be combined with a job"));
+    }
+    if request.base.rank != 0 && !service.prefer.is_empty() {
+        return Err(HttpResponse::bad_request("`service.prefer` cannot be combined with `rank`"));
+    }
+    let candidate = candidate(service, me).map_err(HttpResponse::bad_request)?;
+    // A leader of an earlier release sees only the rank.
+    if let (LockOp::Acquire { rank, .. }, Some(preference)) =
+        (&mut command.op, candidate.preference)
+    {
+        *rank = preference;
+    }
+    Ok(LockCommand { candidate: Some(candidate), ..command })
+}
+
+fn candidate(service: &ServiceReport, me: NodeId) -> Result<Candidate, String> {
+    let addresses = Addresses::new(&service.addresses)
+        .ok_or_else(|| format!("`service.addresses` can have at most {MAX_ADDRESSES} entries"))?;
+    let healthy_for = parse_seconds("service.healthy_seconds", Some(service.healthy_seconds))?;
+    let position = (0..UNLISTED).zip(&service.prefer).find(|(_, name)| *name == me.as_str());
+    Ok(Candidate {
+        health: match service.health {
+            api::Health::Unchecked => Health::Unchecked,
+            api::Health::Passing => Health::Passing,
+            api::Health::Failing => Health::Failing,
+            api::Health::Unable => Health::Unable,
+        },
+        reason: Reason::new(service.reason.as_deref().unwrap_or_default()),
+        healthy_ms: healthy_for.map_or(0, millis_u32),
+        failed_recently: false,
+        preference: (!service.prefer.is_empty())
+            .then(|| position.map_or(UNLISTED, |(position, _)| position)),
+        has_program: service.has_program,
+        addresses,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::request::command;
+    use super::*;
+    use crate::http::operator;
+    use ringrift_wire::LockName;
+    use std::time::UNIX_EPOCH;
+
+    fn parse(body: &str) -> Result<LockCommand, HttpResponse> {
+        let request: ExtendedLockRequest = operator::parse(body.as_bytes())?;
+        let command = command(LockName::ANY, 1, &request, None, UNIX_EPOCH)?;
+        describe(command, &request, "b".parse().unwrap())
+    }
+
+    #[test]
+    fn preference_is_the_position_of_this_node() {
+        let preference = |prefer: &str| {
+            let command = parse(&format!(r#"{{"service":{{"prefer":{prefer}}}}}"#)).unwrap();
+            command.candidate.unwrap().preference
+        };
+        assert_eq!(preference("[]"), None);
+        assert_eq!(preference(r#"["b","a"]"#), Some(0));
+        assert_eq!(preference(r#"["a","b"]"#), Some(1));
+        assert_eq!(preference(r#"["a"]"#), Some(UNLISTED));
+    }
+
+    #[test]
+    fn invalid_field_is_named() {
+        for (body, field) in [
+            (r#"{"service":{},"once_within_seconds":1}"#, "`service`"),
+            (r#"{"service":{"prefer":["a"]},"rank":1}"#, "`rank`"),
+            (r#"{"service":{"healthy_seconds":-1}}"#, "`service.healthy_seconds`"),
+            (r#"{"service":{"addresses":["::1","::2","::3","::4","::5"]}}"#, "`service.addresses`"),
+        ] {
+            let response = parse(body).unwrap_err();
+            assert!(response.status == 400 && response.body.contains(field), "{response:?}");
+        }
+    }
+}
