@@ -1,4 +1,4 @@
-# One Redis primary, with a replica on every other voter that may lead: see docs/recipes.md.
+# One Redis primary, with a replica on every other voter that may lead: see docs/redis.md.
 #
 # Add these keys to the configuration of every node. If it already has `forward`, `hooks` or `health`, merge them: a key
 # may occur only once. Add these lines to every redis.conf. With port 0, Redis starts read-only and detached, and

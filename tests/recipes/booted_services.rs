@@ -234,9 +234,10 @@ fn redis_recipe_keeps_existing_data() {
         );
     }
     b.run("redis-cli set existing 1");
-    let commands = recipe("Redis", "sh").replace("sudo apt install", ": ");
-    let page = include_str!("../../docs/recipes.md");
+    let page = include_str!("../../docs/redis.md");
     let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let install = blocks.next().expect("the docs should have a block that installs Redis");
+    let commands = install.replace("sudo apt install", ": ");
     let configure = blocks
         .find(|block| block.contains("redis.yaml"))
         .expect("the docs should have a block that installs redis.yaml");
