@@ -30,7 +30,7 @@ pub(super) const AFTER_HELP: &str = "Run `ringrift-p2p help COMMAND` for details
 pub(super) const AFTER_LONG_HELP: &str = concat!(
     "The configuration file is the one given with --config, or else the first of:\n",
     config_search_order!(),
-    " Durations in the file are whole seconds, or have a unit: 250ms, 1.5s, 2m.
+    " Durations in the file are in seconds, or have a unit: 250ms, 1.5s, 2m.
 
 Exit status:
    0  Success, or the node shut down cleanly
