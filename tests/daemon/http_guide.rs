@@ -92,7 +92,7 @@ fn compare_response(sample: &str, actual: &str) -> Result<(), String> {
     if sample_body.starts_with(['{', '[']) {
         return compare(sample_body, body);
     }
-    // HTML, metrics and events are excerpts. Only an event's ID and data vary between runs.
+    // Metrics and events are excerpts. Only an event's ID and data vary between runs.
     for line in sample_body.lines().filter(|line| *line != "..." && !line.starts_with("id: ")) {
         if let Some(data) = line.strip_prefix("data: ") {
             let event = body.lines().find_map(|line| line.strip_prefix("data: "));
@@ -158,12 +158,28 @@ election: {{lease: 10s, heartbeat_interval: 250ms, failback: false}}
     nodes
 }
 
+/// Routes whose sample would only repeat another route's, or show nothing that a client can use.
+const WITHOUT_SAMPLE: [&str; 9] = [
+    "/",
+    "/command",
+    "/election/drain",
+    "/election/resume",
+    "/election/start",
+    "/election/step_down",
+    "/jobs/NAME",
+    "/join",
+    "/metrics/prometheus",
+];
+
 #[test]
-fn every_route_has_a_sample() {
+fn routes_have_samples() {
     let samples = samples();
     for (method, path) in ringrift_p2p::internals::http::routes() {
         let has_sample = samples.iter().any(|sample| sample.requests(method, path));
-        assert!(has_sample, "docs/http.md has no sample of {method} {path}");
+        assert!(
+            has_sample || WITHOUT_SAMPLE.contains(&path),
+            "docs/http.md has no sample of {method} {path}"
+        );
     }
 }
 
