@@ -54,7 +54,7 @@ fn start(cluster: &Cluster, node: usize) -> (Process, PathBuf) {
 fn cron_job_runs_once_across_machines() {
     needs_root();
     needs(&["cron", "faketime"]);
-    let page = include_str!("../../docs/recipes.md");
+    let page = include_str!("../../docs/jobs.md");
     assert!(
         RECIPE.lines().last().is_some_and(|line| page.contains(line)),
         "the docs differ from the example"
