@@ -6,6 +6,7 @@ mod booted_services;
 mod celery;
 mod cron;
 pub mod machine;
+mod notification;
 mod ray;
 mod redis;
 mod redis_machines;
