@@ -1,11 +1,11 @@
-//! `locks`: lists locks with their holders and waiters, and moves or breaks a lock.
+//! `locks`: lists locks and services with their holders and waiters, and moves or breaks a lock.
 
 use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
 use core::time::Duration;
 use ringrift_client::api::{
     ErrorResponse, ExtendedLockInfo, ExtendedLocksResponse, LockRequest, LockResponse,
-    LocksRequest, OperatorResponse,
+    LocksRequest, OperatorResponse, ServiceInfo,
 };
 use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::node::Refused;
@@ -17,9 +17,11 @@ use super::client::parse;
 use super::confirm::confirm_off;
 use super::exit::Failure;
 use super::operator::post;
+use super::services;
 use super::target::{ShowArgs, TargetArgs, admin_command};
 use super::terminal::{Painter, table, with_header};
 use super::text::{or_dash, seconds, wrap};
+use crate::state::services::{candidate_fault, is_healthy_name};
 
 /// The arguments of `locks`.
 #[derive(Debug, Args)]
@@ -41,6 +43,9 @@ pub enum LockAction {
     /// The holder's command gets SIGTERM, and SIGKILL after the grace period (15s unless the holder
     /// was started with --grace). A running `once` job is not moved, and a holder whose machine is
     /// lost keeps the lock until its TTL expires or you run `locks break`.
+    ///
+    /// A service does not leave a healthy machine for an unhealthy one, and with --prefer it returns
+    /// to a preferred machine.
     Move {
         /// Name of the lock
         lock: LockName,
@@ -86,7 +91,10 @@ const MOVE_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Failure> {
     let request = LockRequest { move_to: Some(to.to_string()), ..LockRequest::default() };
-    post(node, false, &format!("/locks/{lock}"), &request, |_: LockResponse| String::new())?;
+    // Read it first, because the former holder is no candidate for a moment after the move.
+    let service = find_service(lock, node);
+    post(node, false, &format!("/locks/{lock}"), &request, |_: LockResponse| String::new())
+        .map_err(|failure| explain_refusal(failure, service.as_ref(), to))?;
     let node = node.find()?;
     let start = Instant::now();
     let mut timeout = MOVE_TIMEOUT;
@@ -96,6 +104,9 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
         let (_, table) = node.read_as_admin::<ExtendedLocksResponse>("/locks")?;
         if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
             if held.base.holder == to.as_str() {
+                if let Some(note) = service.and_then(|service| failback_note(&service, to)) {
+                    eprintln!("{}", wrap(&note, 0));
+                }
                 return Ok(format!("{to} holds {lock}\n"));
             }
             let stale_note = stale_note(held);
@@ -124,6 +135,41 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
         "{to} does not hold {lock} yet: the holder may be a `once` job, which is not moved, or \
          unreachable, in which case the lock has to expire; see `ringrift-p2p locks`"
     )))
+}
+
+fn find_service(lock: LockName, node: &TargetArgs) -> Option<ServiceInfo> {
+    let (_, table) = node.find().ok()?.read_as_admin::<ExtendedLocksResponse>("/locks").ok()?;
+    table.services.into_iter().find(|service| service.lock == lock.as_str())
+}
+
+/// Gives the real reason for a refused move. The leader treats an unhealthy target as not waiting.
+fn explain_refusal(failure: Failure, service: Option<&ServiceInfo>, to: NodeId) -> Failure {
+    let is_about_target =
+        ["NOT_WAITING", "NOT_HELD"].iter().any(|code| failure.message.starts_with(code));
+    let Some(service) = service.filter(|_| is_about_target) else { return failure };
+    let mut on_target = service.candidates.iter().filter(|candidate| candidate.node == to.as_str());
+    if on_target.clone().any(|candidate| is_healthy_name(&candidate.health)) {
+        return failure;
+    }
+    on_target.find_map(candidate_fault).map_or(failure, |fault| {
+        Failure::refused(format!("cannot move {}: {fault}; nothing has changed", service.lock))
+    })
+}
+
+/// Returns a note if `--prefer` will take the service away from `to` again.
+fn failback_note(service: &ServiceInfo, to: NodeId) -> Option<String> {
+    let candidates = service.candidates.iter();
+    let target = candidates.clone().find(|candidate| candidate.node == to.as_str())?;
+    let ranked = candidates.filter(|candidate| !candidate.drained);
+    let (rank, preferred) = ranked.filter_map(|c| Some((c.preference?, &c.node))).min()?;
+    (rank < target.preference?).then(|| {
+        format!(
+            "--prefer will bring {} back to {preferred} once that has been healthy for a minute. To \
+             keep it away, run {} there.",
+            service.lock,
+            admin_command("drain")
+        )
+    })
 }
 
 fn break_lock(lock: LockName, confirmed: &[String], node: &TargetArgs) -> Result<String, Failure> {
@@ -202,6 +248,10 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
         writeln!(out, "no lock is known to be held")?;
     } else {
         writeln!(out, "no lock is held")?;
+    }
+    if !table.services.is_empty() {
+        out.push('\n');
+        services::render(&mut out, &table.services, args.show.color.painter())?;
     }
     for note in table.locks.iter().filter_map(stale_note).chain(notes(&table)) {
         writeln!(out, "\n{}", wrap(&note, 0))?;

@@ -26,6 +26,7 @@ pub mod net;
 pub mod operator;
 mod preflight;
 pub mod run;
+mod services;
 pub mod setup;
 pub mod status;
 pub mod target;

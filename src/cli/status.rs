@@ -19,8 +19,8 @@ use super::exit::{Exit, Failure};
 use super::target::{NamedArgs, ShowArgs};
 use super::terminal::{self, Painter, Style};
 use super::text::{INDENT, line, millis, or_dash, seconds, wrap};
-use super::{diagnose, locks};
-use crate::state::summary::{HeldLock, MAX_LISTED_LOCKS, Summary, VirtualIp};
+use super::{diagnose, locks, services};
+use crate::state::summary::{HeldLock, MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
 
 /// The arguments of `status`.
 #[derive(Debug, Args)]
@@ -31,7 +31,7 @@ pub struct StatusArgs {
     /// Exit with status 1 if there is no leader or there is another critical problem
     ///
     /// That includes critical problems with the work anywhere in the cluster, such as a silent lock
-    /// holder. To wait only for this node, use `leader`.
+    /// holder or a service with no healthy machine. To wait only for this node, use `leader`.
     ///
     /// Without this option, the exit status is 0 whenever the node responds. In both cases it is 69
     /// if the node does not respond within 5 seconds.
@@ -164,8 +164,12 @@ fn more_locks(count: usize) -> String {
 
 /// Writes the virtual IP and the held locks, each with its machine.
 fn render_work(out: &mut String, summary: &Summary) {
-    if let Some(VirtualIp { address, holder }) = &summary.virtual_ip {
-        let place = holder.as_ref().map_or("is not assigned".to_owned(), |id| format!("on {id}"));
+    if let Some(VirtualIp { address, holder, is_pending }) = &summary.virtual_ip {
+        let place = match holder {
+            Some(holder) => format!("on {holder}"),
+            None if *is_pending => format!("is moving to {}", summary.leader_id),
+            None => "is not assigned".to_owned(),
+        };
         out.push_str(&line("address", &format!("{address} {place}")));
     }
     let Some(table) = summary.table.as_ref().filter(|table| table.lock_count > 0) else { return };
@@ -178,6 +182,21 @@ fn render_work(out: &mut String, summary: &Summary) {
         parts.push(more_locks(table.lock_count - parts.len()));
     }
     out.push_str(&line("locks", &parts.join(", ")));
+}
+
+/// Writes the table of services and the note on their TTL, followed by a blank line.
+fn render_services(out: &mut String, summary: &ServicesSummary, painter: Painter) -> fmt::Result {
+    if summary.listed.is_empty() {
+        return Ok(());
+    }
+    services::render(out, &summary.listed, painter)?;
+    if summary.count > summary.listed.len() {
+        writeln!(out, "{}", more_locks(summary.count - summary.listed.len()))?;
+    }
+    if let Some(note) = &summary.ttl_note {
+        write!(out, "\n{}", line("note", note))?;
+    }
+    writeln!(out)
 }
 
 /// Returns the lock table, which only the leader has. Falls back to the locks in `status` if the
@@ -249,6 +268,9 @@ fn render(
     };
     out.push_str(&line("this node", &format!("{node} ({role}), up {up}, version {version}")));
     out.push('\n');
+    if let Some(table) = summary.and_then(|summary| summary.table.as_ref()) {
+        render_services(out, &table.services, painter)?;
+    }
     terminal::table(out, &voter_rows(status, summary), painter, |column, row| match column {
         0 if row[0].ends_with(" *") => Some(Style::Bold),
         1 if row[1].contains(',') => Some(Style::Warn),

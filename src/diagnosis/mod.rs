@@ -14,6 +14,7 @@
 
 pub(crate) mod advice;
 pub(crate) mod members;
+mod services;
 mod settings;
 mod tailscale;
 mod unreadable;
@@ -83,6 +84,11 @@ kinds! {
     LocksQuarantined = "locks_quarantined" Critical:
         "the leader grants no locks, because the record of earlier grants may be incomplete",
     HolderSilent = "holder_silent" Critical: "the holder of a lock has not renewed it for 15 seconds",
+    ServiceDown = "service_down" Critical: "a service has had no healthy machine for ten seconds",
+    ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
+    ServiceAddressesDiffer = "service_addresses_differ" Warning: "the machines of a service disagree about its addresses",
+    ServiceAddressShared = "service_address_shared" Warning:
+        "two services, or a service and the leader, claim the same address",
     TailscaleDown = "tailscale_down" Warning: "Tailscale is stopped or logged out on this machine, or its daemon is down",
     TailscaleKeyExpiring = "tailscale_key_expiring" Warning: "this machine's Tailscale key expires within two weeks",
     LockTableFailed = "lock_table_failed" Warning: "this node or the leader cannot write its copy of the lock table",

@@ -29,6 +29,7 @@ impl Problems<'_> {
             self.report_quarantine(quarantine, age);
         }
         self.check_holders(table, age);
+        self.check_services(&table.services);
         self.check_jobs(table);
         if let Some(usage) = &table.full_history {
             self.report_full_history(usage);
@@ -302,7 +303,7 @@ fn remaining(seconds_left: f64, age: Duration) -> String {
 }
 
 /// Lists the first names of `total`, for example `a, b and 3 more`.
-fn join(names: &[impl AsRef<str>], total: usize) -> String {
+pub(super) fn join(names: &[impl AsRef<str>], total: usize) -> String {
     let mut parts: Vec<String> = names.iter().map(|name| name.as_ref().to_owned()).collect();
     if total > names.len() {
         parts.push(format!("{} more", total - names.len()));

@@ -279,7 +279,8 @@ fn status_page(request: &PageRequest<'_>) -> HttpResponse {
 
 fn render_metrics(request: &PageRequest<'_>) -> HttpResponse {
     let context = request.context;
-    let text = request.metrics.render(&context.view, &diagnosis::codes(context));
+    let services = summary::services(context);
+    let text = request.metrics.render(&context.view, &diagnosis::codes(context), &services);
     HttpResponse::text(StatusCode::OK, metrics::CONTENT_TYPE, text)
 }
 

@@ -6,6 +6,7 @@
 mod host_metrics;
 mod installation;
 mod node_info;
+pub(crate) mod services;
 mod snapshot;
 pub mod summary;
 

@@ -7,6 +7,7 @@
 //! These types are exchanged between releases, so every field has a default.
 
 use core::time::Duration;
+use ringrift_client::api::ServiceInfo;
 use ringrift_proto::node::status::{Status, VoteProblem};
 use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
@@ -16,7 +17,7 @@ use std::collections::BTreeMap;
 /// The route at which a node serves its [`SummaryResponse`].
 pub const PATH: &str = "/summary";
 
-/// The maximum number of locks that a summary lists.
+/// The maximum number of locks, and of services, that a summary lists.
 pub const MAX_LISTED_LOCKS: usize = 20;
 
 /// The age at which a summary is discarded. Twice the longest interval between fetches.
@@ -65,6 +66,8 @@ pub struct VirtualIp {
     pub address: String,
     /// The leader, if the address is assigned to its machine.
     pub holder: Option<String>,
+    /// Whether the address is unassigned only because the leader is new.
+    pub is_pending: bool,
 }
 
 /// A voter as the leader sees it. Transient conditions are left out.
@@ -104,6 +107,44 @@ pub struct TableSummary {
     pub failed_jobs: Vec<FailedJob>,
     /// Set if the job history is close to one of its limits.
     pub full_history: Option<HistoryUsage>,
+    pub services: ServicesSummary,
+}
+
+/// The services, and their faults. Transient faults are left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServicesSummary {
+    pub count: usize,
+    /// The first services, those with a fault first. They include all that the next three fields
+    /// name.
+    pub listed: Vec<ServiceInfo>,
+    /// The services that have no healthy machine.
+    pub down: Affected<String>,
+    /// The services that work, but that no other machine could take over.
+    pub no_failover: Affected<String>,
+    /// The services whose candidates disagree about the addresses.
+    pub addresses_differ: Affected<String>,
+    pub shared_addresses: Affected<SharedAddress>,
+    /// Why an automatic TTL exceeds the minimum and how to shorten it, in full sentences.
+    pub ttl_note: Option<String>,
+}
+
+/// The number of items that have some fault, and the first few of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Affected<T> {
+    pub count: usize,
+    pub first: Vec<T>,
+}
+
+/// An address that has more than one claimant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedAddress {
+    pub address: String,
+    pub services: Affected<String>,
+    /// Whether it is also the leader's virtual IP.
+    pub is_leaders: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -19,6 +19,7 @@ mod machine_churn;
 mod mesh;
 pub mod network;
 mod restarts;
+pub mod service_status;
 mod slow_lock;
 mod soak;
 mod tcp_fallback;

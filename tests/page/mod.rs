@@ -4,6 +4,7 @@
 
 mod browser;
 mod large_cluster;
+mod services;
 
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::harness::needs;

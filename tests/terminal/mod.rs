@@ -28,17 +28,21 @@ fn recorded_events() -> Vec<String> {
 /// A request for `/events` without `Last-Event-ID` gets a state snapshot with the ID of the
 /// third-to-last event, followed by the last two events.
 fn serve() -> SocketAddr {
+    serve_from("recorded")
+}
+
+fn serve_from(directory: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         for stream in listener.incoming() {
-            thread::spawn(move || respond(stream.unwrap()));
+            thread::spawn(move || respond(stream.unwrap(), directory));
         }
     });
     address
 }
 
-fn respond(stream: TcpStream) {
+fn respond(stream: TcpStream, directory: &str) {
     let (mut path, mut last_event_id) = (String::new(), None);
     for line in BufReader::new(&stream).lines().map_while(Result::ok) {
         if let Some(rest) = line.strip_prefix("GET /") {
@@ -69,7 +73,7 @@ fn respond(stream: TcpStream) {
         stream.write_all(format!("{head}{body}").as_bytes())
     } else {
         let body =
-            std::fs::read_to_string(test_dir().join(format!("recorded/{path}.json"))).unwrap();
+            std::fs::read_to_string(test_dir().join(format!("{directory}/{path}.json"))).unwrap();
         let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
         stream.write_all(format!("{head}{body}").as_bytes())
     };
@@ -112,17 +116,30 @@ const COMMANDS: [(&str, &[&str]); 8] = [
 #[test]
 fn output_matches_golden_files() {
     for (name, args) in COMMANDS {
-        let actual = stdout_of(args).replace('\u{1b}', "\u{241b}");
-        let file = test_dir().join(format!("golden/{name}.txt"));
-        if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(&file, &actual).unwrap();
-        }
-        let expected = std::fs::read_to_string(&file).unwrap_or_default();
-        assert_eq!(
-            actual, expected,
-            "{name}: review the difference, then run UPDATE=1 cargo test --test processes terminal"
-        );
+        assert_golden(name, &stdout_of(args));
     }
+}
+
+#[test]
+fn faulty_services_match_golden_files() {
+    for name in ["status", "locks"] {
+        let output = command(&[name], serve_from("recorded/services")).output().unwrap();
+        assert_golden(&format!("{name}-services"), &String::from_utf8(output.stdout).unwrap());
+    }
+}
+
+#[track_caller]
+fn assert_golden(name: &str, output: &str) {
+    let actual = output.replace('\u{1b}', "\u{241b}");
+    let file = test_dir().join(format!("golden/{name}.txt"));
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(&file, &actual).unwrap();
+    }
+    let expected = std::fs::read_to_string(&file).unwrap_or_default();
+    assert_eq!(
+        actual, expected,
+        "{name}: review the difference, then run UPDATE=1 cargo test --test processes terminal"
+    );
 }
 
 #[test]

@@ -235,6 +235,55 @@ pub struct ExtendedLocksResponse {
     /// outlasts the time for which a new 0.2.0 leader waits. Such grants are not renewed while
     /// `limited_by` is set, so a rollback to 0.2.0 waits until this is `None`.
     pub long_grants_seconds: Option<f64>,
+    /// The services, sorted by name, including those that have no holder. Empty if the node or the
+    /// leader runs 0.3.0 or earlier.
+    #[serde(default)]
+    pub services: Vec<ServiceInfo>,
+}
+
+/// A service: a lock whose clients have addresses, a health check or a preference.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ServiceInfo {
+    /// The name of the lock.
+    pub lock: String,
+    /// The virtual IPs of the first candidate.
+    pub addresses: Vec<String>,
+    /// The holder's node.
+    pub holder: Option<String>,
+    /// The holder's [health](CandidateInfo::health). `None` if there is no holder, or the leader
+    /// has no recent report from it.
+    pub health: Option<String>,
+    /// The healthy node that could take over if the holder's machine were lost.
+    pub successor: Option<String>,
+    /// Why there is no `successor`, as a human-readable clause.
+    pub no_failover_reason: Option<String>,
+    /// The holder, followed by the reachable waiters in queue order. `/status` lists only a few.
+    pub candidates: Vec<CandidateInfo>,
+    /// The number of candidates, including any that are not listed.
+    pub candidate_count: usize,
+}
+
+/// A client that holds a service or is waiting for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CandidateInfo {
+    /// The client's node.
+    pub node: String,
+    /// `passing`, `failing`, `unchecked`, or `unable` if it cannot hold an address now.
+    pub health: String,
+    /// The client's own explanation of its health. Treat it as untrusted text.
+    pub reason: Option<String>,
+    /// Whether it is unchecked, and has failed as the holder in the last ten minutes.
+    pub failed_recently: bool,
+    /// Whether its node is drained.
+    pub drained: bool,
+    /// Its rank by `--prefer`, where the lowest is best. `None` without that option.
+    pub preference: Option<u8>,
+    /// The virtual IPs that it holds with the lock.
+    pub addresses: Vec<String>,
 }
 
 /// A lock that is held: a [`LockInfo`] with the fields added after 0.2.0.

@@ -52,8 +52,9 @@ pub use election::{
 };
 pub use jobs::{JobInfo, JobRun, JobsRequest, JobsResponse};
 pub use locks::{
-    ExtendedLockInfo, ExtendedLockRequest, ExtendedLockResponse, ExtendedLocksResponse, LockInfo,
-    LockRequest, LockResponse, LocksRequest, LocksResponse,
+    CandidateInfo, ExtendedLockInfo, ExtendedLockRequest, ExtendedLockResponse,
+    ExtendedLocksResponse, LockInfo, LockRequest, LockResponse, LocksRequest, LocksResponse,
+    ServiceInfo,
 };
 pub use members::{
     Accusation, LinkInfo, MemberInfo, MembersResponse, ProbeCounts, RefutationInfo, SuspicionInfo,

@@ -14,6 +14,7 @@ use ringrift_wire::{NodeId, UserName};
 use std::collections::BTreeMap;
 
 use super::Fetched;
+use super::services::Tracker;
 use crate::state::summary::{
     CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, LocalFaults, MAX_LISTED_LOCKS,
     Quarantine, Summary, TableSummary, VirtualIp, VoterSummary,
@@ -30,13 +31,26 @@ const STALL_AFTER: Duration = Duration::from_secs(10);
 /// How long a voter's acknowledgement may be overdue.
 const UNACKNOWLEDGED_AFTER: Duration = Duration::from_secs(5);
 
+/// How long a new leader may take to assign its virtual IP.
+const UNASSIGNED_AFTER: Duration = Duration::from_secs(10);
+
 /// The share of a limit, in percent, from which the job history counts as nearly full.
 const NEARLY_FULL_PERCENT: usize = 90;
 
 /// Compiles the summaries of one leadership.
 #[derive(Debug, Default)]
 pub(super) struct Compiler {
+    leader: LeaderSetup,
+    started: Condition,
     voters: BTreeMap<NodeId, Observed>,
+    services: Tracker,
+}
+
+/// The parts of the leader's configuration that the summary depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LeaderSetup {
+    pub(super) virtual_ip: Option<IpAddr>,
+    pub(super) has_work: bool,
 }
 
 /// The leader's observations of a reachable voter.
@@ -51,17 +65,21 @@ struct Observed {
 
 /// Records since when a condition has held without interruption.
 #[derive(Debug, Default)]
-struct Condition(Option<Instant>);
+pub(super) struct Condition(Option<Instant>);
 
 impl Condition {
     /// Updates the condition. Returns for how many seconds it has held, if for `threshold` or more.
-    fn update(&mut self, now: Instant, holds: bool, threshold: Duration) -> Option<f64> {
+    pub(super) fn update(&mut self, now: Instant, holds: bool, threshold: Duration) -> Option<f64> {
         self.0 = holds.then(|| self.0.unwrap_or(now));
         self.0.map(|since| now.since(since)).filter(|held| *held >= threshold).map(seconds)
     }
 }
 
 impl Compiler {
+    pub(super) fn new(leader: LeaderSetup) -> Self {
+        Self { leader, ..Self::default() }
+    }
+
     /// Records the result of fetching a voter's faults.
     pub(super) fn record_fetch(&mut self, voter: NodeId, fetched: Fetched) {
         let Some(observed) = self.voters.get_mut(&voter) else { return };
@@ -72,13 +90,13 @@ impl Compiler {
         };
     }
 
-    /// Compiles a summary. `virtual_ip` is the address and whether this machine has it.
+    /// Compiles a summary. `is_assigned` is whether this machine has the leader's virtual IP.
     pub(super) fn compile(
         &mut self,
         now: Instant,
         status: &Status,
         own_faults: LocalFaults,
-        virtual_ip: Option<(IpAddr, bool)>,
+        is_assigned: bool,
     ) -> Summary {
         // Other problems cover a voter that is unreachable or cannot vote.
         let is_present = |voter: &&VoterStatus| {
@@ -90,15 +108,18 @@ impl Compiler {
             .map(|voter| (voter.id.to_string(), self.summarize_voter(now, status, voter)))
             .collect();
         let leader_id = status.node.to_string();
+        let is_new = self.started.update(now, true, UNASSIGNED_AFTER).is_none();
+        let is_pending = !is_assigned && is_new && own_faults.unhealthy.is_none();
         let leader = VoterSummary { faults: own_faults, ..VoterSummary::default() };
         voters.insert(leader_id.clone(), leader);
         let stall = status.commit_stall.as_ref();
         Summary {
             term: status.leader_term_at(now).unwrap_or(status.term),
             age_seconds: 0.0,
-            virtual_ip: virtual_ip.map(|(address, is_assigned)| VirtualIp {
+            virtual_ip: self.leader.virtual_ip.map(|address| VirtualIp {
                 address: address.to_string(),
                 holder: is_assigned.then(|| leader_id.clone()),
+                is_pending,
             }),
             voters,
             commit_stall: stall.filter(|stall| now.since(stall.since) >= STALL_AFTER).map(
@@ -107,7 +128,10 @@ impl Compiler {
                     voters: names(&stall.voters),
                 },
             ),
-            table: status.lock_table.as_ref().map(|table| summarize_table(now, status, table)),
+            table: status.lock_table.as_ref().map(|table| TableSummary {
+                services: self.services.summarize(now, status, &table.services, self.leader),
+                ..summarize_table(now, status, table)
+            }),
             leader_id,
         }
     }
@@ -188,6 +212,7 @@ fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> Ta
         failed_job_count: failed.len(),
         failed_jobs: failed_jobs.collect(),
         full_history: full_history(&table.jobs),
+        ..TableSummary::default()
     }
 }
 
@@ -225,7 +250,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn compile(compiler: &mut Compiler, status: &Status, seconds: u32) -> Summary {
-        compiler.compile(NOW + SECOND * seconds, status, LocalFaults::default(), None)
+        compiler.compile(NOW + SECOND * seconds, status, LocalFaults::default(), false)
     }
 
     /// Returns the index of a working follower.
@@ -263,6 +288,16 @@ mod tests {
         assert_eq!((&*silent.locks[0].lock, silent.locks[0].seconds_left), ("lock-4000", 45.0));
         assert!(serde_json::to_vec(&silent).unwrap().len() < 8 << 10);
         assert_eq!(table(60).lock_count, 0);
+    }
+
+    #[test]
+    fn virtual_ip_is_pending_only_under_a_new_leader() {
+        let status = fixtures::leader();
+        let virtual_ip = Some([10, 0, 0, 100].into());
+        let mut compiler = Compiler::new(LeaderSetup { virtual_ip, has_work: true });
+        let mut is_pending =
+            |seconds| compile(&mut compiler, &status, seconds).virtual_ip.unwrap().is_pending;
+        assert_eq!([is_pending(0), is_pending(9), is_pending(10)], [true, true, false]);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! the leader's load does not grow with the number of nodes.
 
 mod compile;
+mod services;
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
@@ -18,7 +19,7 @@ use std::{io, thread};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::compile::Compiler;
+use self::compile::{Compiler, LeaderSetup};
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
 use crate::state::NodeInfo;
@@ -104,7 +105,9 @@ impl Updater {
 
     /// Compiles the summary until the future is dropped.
     async fn lead(&self) {
-        let mut compiler = Compiler::default();
+        let virtual_ip = self.info.config.virtual_ip;
+        let has_work = self.info.work.load().configured;
+        let mut compiler = Compiler::new(LeaderSetup { virtual_ip, has_work });
         let mut fetches = JoinSet::new();
         let mut fetch_at = Instant::ZERO;
         loop {
@@ -119,9 +122,8 @@ impl Updater {
                     fetches.spawn(async move { (voter, fetch(&peers, voter).await) });
                 }
             }
-            let virtual_ip = self.info.config.virtual_ip;
-            let virtual_ip = virtual_ip.map(|ip| (ip, machine_has(ip)));
-            let summary = compiler.compile(now, &status, self.info.local_faults(), virtual_ip);
+            let is_assigned = virtual_ip.is_some_and(machine_has);
+            let summary = compiler.compile(now, &status, self.info.local_faults(), is_assigned);
             self.publish(Ok((summary, now)));
             sleep(TICK).await;
         }
@@ -150,7 +152,10 @@ impl Updater {
                 let missing = || FetchError::Failed("it has no summary".to_owned());
                 response.summary.filter(is_current).ok_or_else(missing)
             });
-            let is_complete = result.as_ref().is_ok_and(|summary| summary.table.is_some());
+            let is_complete = result.as_ref().is_ok_and(|summary| {
+                summary.table.is_some()
+                    && summary.virtual_ip.as_ref().is_none_or(|ip| !ip.is_pending)
+            });
             let delay = match &result {
                 Err(FetchError::Unsupported) if source == leader => UNSUPPORTED_INTERVAL,
                 _ if is_complete => interval,

@@ -21,6 +21,7 @@ use crate::http::known_locks::Unavailable;
 use crate::http::response::HttpResponse;
 use crate::http::shared::{LockCall, Shared};
 use crate::http::state::Server;
+use crate::state::services;
 
 /// How long a new leader may take to recover the table.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -194,6 +195,7 @@ fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
     view.quarantine_cause = table.quarantine_cause.as_ref().map(ToString::to_string);
     view.limited_by = legacy_voter.map(|voter| voter.to_string());
     view.long_grants_seconds = long_grants.map(|held| held.expires).max().map(seconds_until);
+    view.services = services::describe_all(&context.view)?;
     Some(view)
 }
 

@@ -5,10 +5,11 @@
 
 use core::time::Duration;
 use prometheus::proto::MetricType;
+use ringrift_client::api::ServiceInfo;
 use ringrift_wire::NodeId;
 
 use super::instruments::{AtomicValue, IntoSamples, Sample, SampleValue, samples_by_label};
-use super::{Metrics, jobs, process};
+use super::{Metrics, jobs, process, services};
 use crate::telemetry::view::{Partition, View};
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{Health, MemberStatus};
@@ -68,6 +69,7 @@ pub(crate) struct Scrape<'a> {
     pub(super) totals: &'a Totals,
     /// Every problem code, and whether it is active.
     pub(super) problems: &'a [(&'static str, bool)],
+    pub(super) services: &'a [ServiceInfo],
     pub(super) process: process::ProcStatus,
 }
 
@@ -274,6 +276,15 @@ families! {
         "1 for each lock that is held. Only the leader exports it.";
     COUNTER ringrift_p2p_lock_changes_total = |s| &s.totals.locks_granted,
         "Locks that this node has granted as leader.";
+    // Services.
+    GAUGE ringrift_p2p_service_healthy{lock} = |s| services::healthy(s.services),
+        "1 if the service has a holder that passes its health check or is unchecked.";
+    GAUGE ringrift_p2p_service_can_fail_over{lock} = |s| services::can_fail_over(s.services),
+        "1 if another healthy machine could take over the service.";
+    GAUGE ringrift_p2p_service_holder{lock, holder} = |s| services::holders(s.services),
+        "1 for the node that holds the service.";
+    GAUGE ringrift_p2p_service_address{lock, address} = |s| services::addresses(s.services),
+        "1 for each virtual IP of the service.";
     // Jobs, which only the leader exports.
     GAUGE ringrift_p2p_job_failed{name, user} =
         |s| jobs::samples(s.view, |job| Some(jobs::has_failed(job))),

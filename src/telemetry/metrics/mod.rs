@@ -13,6 +13,7 @@ pub(crate) mod families;
 pub(crate) mod instruments;
 pub(crate) mod jobs;
 mod process;
+mod services;
 
 use core::sync::atomic::AtomicU64;
 use core::sync::atomic::Ordering::Relaxed;
@@ -20,6 +21,7 @@ use core::time::Duration;
 use prometheus::TextEncoder;
 pub use prometheus::proto::MetricType;
 use prometheus::proto::{LabelPair, MetricFamily};
+use ringrift_client::api::ServiceInfo;
 use ringrift_wire::{DecodeError, Kind, NodeId};
 use std::sync::Arc;
 use tracing::warn;
@@ -175,13 +177,19 @@ impl Metrics {
     /// Renders the Prometheus text format. `problems` lists every problem code and whether it is
     /// active.
     #[must_use]
-    pub fn render(&self, view: &View<'_>, problems: &[(&'static str, bool)]) -> String {
+    pub fn render(
+        &self,
+        view: &View<'_>,
+        problems: &[(&'static str, bool)],
+        services: &[ServiceInfo],
+    ) -> String {
         let scrape = Scrape {
             view,
             status: view.status,
             metrics: self,
             totals: &self.totals,
             problems,
+            services,
             process: process::ProcStatus::now(),
         };
         let current = FAMILIES.iter().map(|family| {

@@ -14,7 +14,27 @@ fn metrics(status: &Status) -> Metrics {
 }
 
 fn text(metrics: &Metrics, status: &Status, now: Instant) -> String {
-    metrics.render(&View::new(status, now), &[("no_leader", true)])
+    metrics.render(
+        &View::new(status, now),
+        &[("no_leader", true)],
+        &[service("web", "a", "fd00::1")],
+    )
+}
+
+fn service(lock: &str, holder: &str, address: &str) -> ServiceInfo {
+    let mut service = ServiceInfo::default();
+    (service.lock, service.holder) = (lock.to_owned(), Some(holder.to_owned()));
+    service.addresses = vec![address.to_owned()];
+    service
+}
+
+#[test]
+fn text_from_a_peer_is_not_a_label() {
+    let status = fixtures::follower();
+    let services = [service("bad text", "a", "10.0.0.1"), service("web", "bad text", "bad text")];
+    let text = metrics(&status).render(&View::new(&status, NOW), &[], &services);
+    assert!(!text.contains("bad text"), "{text}");
+    assert_eq!(value(&text, "ringrift_p2p_service_healthy{lock=\"web\"}"), 0.0);
 }
 
 /// Returns the value of the single line that starts with `series`.

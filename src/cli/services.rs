@@ -1,0 +1,40 @@
+//! The table of services that `status` and `locks` print.
+
+use core::fmt;
+use ringrift_client::api::ServiceInfo;
+
+use super::terminal::{Painter, Style, table, with_header};
+use super::text::or_dash;
+use crate::state::services::{candidate_fault, is_healthy_name};
+
+const HEADER: [&str; 6] = ["SERVICE", "ADDRESS", "HOLDER", "HEALTH", "FAILOVER", "DETAILS"];
+
+/// The number of candidates whose faults one row describes.
+const MAX_FAULTS: usize = 3;
+
+pub(super) fn render(out: &mut String, services: &[ServiceInfo], painter: Painter) -> fmt::Result {
+    let rows = with_header(HEADER, services.iter().map(row));
+    table(out, &rows, painter, |column, row| match (HEADER[column], row[column].as_str()) {
+        ("HEALTH", "unknown") | ("FAILOVER", "none") => Some(Style::Warn),
+        ("HEALTH", "passing") => Some(Style::Good),
+        ("HEALTH", health) if !is_healthy_name(health) => Some(Style::Bad),
+        _ => None,
+    })
+}
+
+fn row(service: &ServiceInfo) -> [String; 6] {
+    let ServiceInfo { lock, addresses, holder, health, successor, candidates, .. } = service;
+    let mut details: Vec<String> =
+        candidates.iter().filter_map(candidate_fault).take(MAX_FAULTS).collect();
+    if details.is_empty() {
+        details.extend(service.no_failover_reason.clone());
+    }
+    [
+        lock.clone(),
+        or_dash(Some(addresses.join(",")).filter(|list| !list.is_empty())),
+        or_dash(holder.as_ref()),
+        or_dash(holder.as_ref().map(|_| health.as_deref().unwrap_or("unknown"))),
+        successor.as_ref().map_or("none".to_owned(), |node| format!("to {node}")),
+        details.join("; "),
+    ]
+}

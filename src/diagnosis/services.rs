@@ -1,0 +1,142 @@
+//! Reports problems with services, from the leader's summary.
+
+use ringrift_client::api::{CandidateInfo, ServiceInfo};
+use ringrift_wire::{Health, NodeId};
+
+use super::advice::command;
+use super::work::join;
+use super::{Kind, Problems};
+use crate::state::services::{candidate_fault, is_healthy_name};
+use crate::state::summary::{Affected, ServicesSummary, SharedAddress};
+
+const CHANGE_OPTIONS: &str =
+    "To change the options of an installed service, repeat its command with --install";
+
+impl Problems<'_> {
+    pub(super) fn check_services(&mut self, services: &ServicesSummary) {
+        let named = |affected: &Affected<String>| -> Vec<&ServiceInfo> {
+            services.listed.iter().filter(|info| affected.first.contains(&info.lock)).collect()
+        };
+        for service in named(&services.down) {
+            self.report_down(service);
+        }
+        self.report_rest(Kind::ServiceDown, &services.down, "Services with no healthy machine");
+        for service in named(&services.no_failover) {
+            self.report_no_failover(service);
+        }
+        let what = "Services that no other machine could take over";
+        self.report_rest(Kind::ServiceNoFailover, &services.no_failover, what);
+        for service in named(&services.addresses_differ) {
+            self.report_disagreement(service);
+        }
+        let what = "Services whose machines disagree about the addresses";
+        self.report_rest(Kind::ServiceAddressesDiffer, &services.addresses_differ, what);
+        for shared in &services.shared_addresses.first {
+            self.report_shared(shared);
+        }
+        let what = "Addresses that are claimed more than once";
+        self.report_rest(Kind::ServiceAddressShared, &services.shared_addresses, what);
+    }
+
+    /// Counts the cases that the summary does not name.
+    fn report_rest<T>(&mut self, kind: Kind, affected: &Affected<T>, what: &str) {
+        let rest = affected.count.saturating_sub(affected.first.len());
+        if rest > 0 {
+            let fix = "To list the services: `ringrift-p2p locks`".to_owned();
+            self.add(kind, format!("{what}: {rest} more"), fix);
+        }
+    }
+
+    fn report_down(&mut self, service: &ServiceInfo) {
+        let ServiceInfo { lock, candidates, .. } = service;
+        let place = match &service.holder {
+            Some(holder) => format!("It stays on {holder} for now"),
+            None => "No machine holds it".to_owned(),
+        };
+        let faults = faults(candidates.iter());
+        let text = format!("The service {lock} has no healthy machine: {faults}. {place}");
+        let mut fix = repair(lock, candidates.iter());
+        let drained = candidates.iter().find(|c| c.drained && is_healthy_name(&c.health));
+        if let Some(node) = drained.and_then(|drained| drained.node.parse::<NodeId>().ok()) {
+            let resume = command(self.context, node, "resume");
+            let separator = if resume.starts_with('`') { ':' } else { '.' };
+            fix += &format!(". Or end the drain of {node}{separator} {resume}");
+        }
+        self.add(Kind::ServiceDown, text, fix);
+    }
+
+    fn report_no_failover(&mut self, service: &ServiceInfo) {
+        let ServiceInfo { lock, holder: Some(holder), no_failover_reason: Some(reason), .. } =
+            service
+        else {
+            return;
+        };
+        let mut text = format!(
+            "If {holder} fails, no other machine could take over the service {lock}, because {reason}"
+        );
+        let others = service.candidates.iter().filter(|other| other.node != *holder);
+        let fix = match others.clone().next() {
+            None => format!(
+                "Run the same lock command on another machine. Where it is already installed: `sudo systemctl start ringrift-lock@{lock}`"
+            ),
+            Some(next) if is_healthy_name(&next.health) => {
+                "Start or resume the other voters, or add one if there are fewer than three. To list them: `ringrift-p2p voters`"
+                .to_owned()
+            }
+            Some(_) => {
+                text += &format!(": {}", faults(others.clone()));
+                repair(lock, others)
+            }
+        };
+        self.add(Kind::ServiceNoFailover, text, fix);
+    }
+
+    fn report_disagreement(&mut self, service: &ServiceInfo) {
+        let Some((first, others)) = service.candidates.split_first() else { return };
+        let Some(other) = others.iter().find(|other| other.addresses != first.addresses) else {
+            return;
+        };
+        let claim = |CandidateInfo { node, addresses, .. }: &CandidateInfo| match addresses.len() {
+            0 => format!("{node} has none"),
+            count => format!("{node} has {}", join(addresses, count)),
+        };
+        let text = format!(
+            "The machines of the service {} disagree about its addresses, so a failover would change them: {}, but {}",
+            service.lock,
+            claim(first),
+            claim(other)
+        );
+        let fix = format!("Use the same --address options on every machine. {CHANGE_OPTIONS}");
+        self.add(Kind::ServiceAddressesDiffer, text, fix);
+    }
+
+    fn report_shared(&mut self, shared: &SharedAddress) {
+        let SharedAddress { address, services: Affected { count, first }, is_leaders } = shared;
+        let text = format!(
+            "{address} is claimed by {}the service{} {}, so two machines may compete for it",
+            if *is_leaders { "the leader's `address` and by " } else { "" },
+            if *count == 1 { "" } else { "s" },
+            join(first, *count)
+        );
+        let fix = format!("Give each service an address of its own. {CHANGE_OPTIONS}");
+        self.add(Kind::ServiceAddressShared, text, fix);
+    }
+}
+
+fn faults<'a>(candidates: impl Iterator<Item = &'a CandidateInfo>) -> String {
+    candidates.filter_map(candidate_fault).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns how to make one of `candidates` healthy.
+fn repair<'a>(lock: &str, candidates: impl Iterator<Item = &'a CandidateInfo>) -> String {
+    let mut faulty: Vec<&CandidateInfo> =
+        candidates.filter(|c| !is_healthy_name(&c.health) || c.failed_recently).collect();
+    faulty.dedup_by_key(|candidate| &candidate.node);
+    let is_network = faulty.iter().all(|candidate| candidate.health == Health::Unable.as_str());
+    let subject = if is_network { "network link or the address" } else { "service" };
+    let nodes: Vec<&str> = faulty.iter().map(|candidate| candidate.node.as_str()).collect();
+    format!(
+        "Repair the {subject} on {}. If it was started with --install, its log there is `journalctl -u ringrift-lock@{lock}`",
+        nodes.join(" or ")
+    )
+}

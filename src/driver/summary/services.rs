@@ -1,0 +1,221 @@
+//! Finds the lasting faults of services, and condenses the services for the summary.
+
+use core::cmp::Reverse;
+use core::net::IpAddr;
+use core::time::Duration;
+use ringrift_client::api::ServiceInfo;
+use ringrift_proto::locks::{ServiceStatus, TtlCause};
+use ringrift_proto::node::Status;
+use ringrift_proto::time::{Instant, format_duration};
+use ringrift_wire::LockName;
+use std::collections::BTreeMap;
+
+use super::compile::{Condition, LeaderSetup};
+use crate::state::services::Service;
+use crate::state::summary::{Affected, MAX_LISTED_LOCKS, ServicesSummary, SharedAddress};
+
+/// How long a service may be without a healthy machine, as while its first checks run.
+const DOWN_AFTER: Duration = Duration::from_secs(10);
+
+/// How long the other faults may last, as while a former holder restarts and queues again.
+const DEGRADED_AFTER: Duration = Duration::from_secs(15);
+
+/// How long a missing candidate is remembered. The leader has no record of a waiter between two of
+/// its long polls.
+const POLL_GAP: Duration = Duration::from_secs(1);
+
+/// The number of services that are named for each kind of fault.
+const MAX_NAMED: usize = 3;
+
+/// The number of candidates that are listed from the head of each queue.
+const MAX_LISTED_CANDIDATES: usize = 3;
+
+/// The shortest lease worth suggesting, and the same for a leader that holds a virtual IP.
+const SHORT_LEASE: Duration = Duration::from_millis(700);
+const SHORT_LEASE_WITH_ADDRESS: Duration = Duration::from_secs(4);
+
+/// The number of round trips between voters that a fixed lease should cover.
+const LEASE_ROUND_TRIPS: u32 = 8;
+
+/// Tracks the services of one leadership.
+#[derive(Debug, Default)]
+pub(super) struct Tracker {
+    services: BTreeMap<LockName, Tracked>,
+    /// The addresses that have several claimants.
+    shared: BTreeMap<IpAddr, Condition>,
+}
+
+#[derive(Debug)]
+struct Tracked {
+    record: ServiceStatus,
+    recorded_at: Instant,
+    down: Condition,
+    no_failover: Condition,
+    addresses_differ: Condition,
+}
+
+impl Tracker {
+    pub(super) fn summarize(
+        &mut self,
+        now: Instant,
+        status: &Status,
+        records: &[ServiceStatus],
+        leader: LeaderSetup,
+    ) -> ServicesSummary {
+        self.record(now, records);
+        let mut summary = ServicesSummary { count: self.services.len(), ..Default::default() };
+        let mut services = Vec::with_capacity(summary.count);
+        for Tracked { record, down, no_failover, addresses_differ, .. } in
+            self.services.values_mut()
+        {
+            let service = Service::new(now, status, record);
+            let is_down = service.is_down();
+            let is_alone = !is_down && record.holder.is_some() && service.successor().is_err();
+            let differs = service.first_disagreement().is_some();
+            let mut is_named = false;
+            for (lasted, affected) in [
+                (down.update(now, is_down, DOWN_AFTER), &mut summary.down),
+                (no_failover.update(now, is_alone, DEGRADED_AFTER), &mut summary.no_failover),
+                (
+                    addresses_differ.update(now, differs, DEGRADED_AFTER),
+                    &mut summary.addresses_differ,
+                ),
+            ] {
+                is_named |= lasted.is_some() && add(affected, || record.lock.to_string());
+            }
+            services.push(((!is_named, !is_down, !is_alone && !differs), service));
+        }
+        services.sort_by_key(|(rank, _)| *rank);
+        let services = services.iter().map(|(_, service)| *service);
+        summary.listed = services.clone().take(MAX_LISTED_LOCKS).map(describe_briefly).collect();
+        summary.shared_addresses = find_shared(&mut self.shared, now, services.clone(), leader);
+        summary.ttl_note = explain_ttl(status, services.map(|service| service.record), leader);
+        summary
+    }
+
+    fn record(&mut self, now: Instant, records: &[ServiceStatus]) {
+        for record in records {
+            let tracked = self.services.entry(record.lock).or_insert_with(|| Tracked {
+                record: record.clone(),
+                recorded_at: now,
+                down: Condition::default(),
+                no_failover: Condition::default(),
+                addresses_differ: Condition::default(),
+            });
+            let has_lost_waiter = record.holder == tracked.record.holder
+                && record.candidates.len() < tracked.record.candidates.len();
+            if !has_lost_waiter || now.since(tracked.recorded_at) >= POLL_GAP {
+                (tracked.record, tracked.recorded_at) = (record.clone(), now);
+            }
+        }
+        self.services.retain(|_, tracked| now.since(tracked.recorded_at) < POLL_GAP);
+    }
+}
+
+/// Counts one more item, and returns whether there was room to name it.
+fn add<T>(affected: &mut Affected<T>, item: impl FnOnce() -> T) -> bool {
+    affected.count += 1;
+    let has_room = affected.first.len() < MAX_NAMED;
+    affected.first.extend(has_room.then(item));
+    has_room
+}
+
+/// Describes a service with only the candidates that its problems may have to name.
+fn describe_briefly(service: Service<'_>) -> ServiceInfo {
+    let mut info = service.describe();
+    let named = [service.first_disagreement(), service.next_in_queue()];
+    let candidates = info.candidates.into_iter().enumerate();
+    let is_listed = |index: usize| index < MAX_LISTED_CANDIDATES || named.contains(&Some(index));
+    info.candidates = candidates.filter(|(index, _)| is_listed(*index)).map(|(_, c)| c).collect();
+    info
+}
+
+/// Finds the addresses that several services, or a service and the leader, have claimed for a while.
+fn find_shared<'a>(
+    conditions: &mut BTreeMap<IpAddr, Condition>,
+    now: Instant,
+    services: impl Iterator<Item = Service<'a>>,
+    leader: LeaderSetup,
+) -> Affected<SharedAddress> {
+    let mut claims: BTreeMap<IpAddr, Vec<LockName>> = BTreeMap::new();
+    for service in services {
+        for address in service.claimed_addresses() {
+            claims.entry(address).or_default().push(service.record.lock);
+        }
+    }
+    claims.retain(|&address, locks| locks.len() > 1 || leader.virtual_ip == Some(address));
+    conditions.retain(|address, _| claims.contains_key(address));
+    let mut shared = Affected::default();
+    for (address, mut locks) in claims {
+        if conditions.entry(address).or_default().update(now, true, DEGRADED_AFTER).is_none() {
+            continue;
+        }
+        add(&mut shared, || {
+            locks.sort_unstable();
+            let first = locks.iter().take(MAX_NAMED).map(ToString::to_string).collect();
+            SharedAddress {
+                address: address.to_string(),
+                services: Affected { count: locks.len(), first },
+                is_leaders: leader.virtual_ip == Some(address),
+            }
+        });
+    }
+    shared
+}
+
+/// Explains the longest automatic TTL, if it exceeds the minimum.
+fn explain_ttl<'a>(
+    status: &Status,
+    records: impl Iterator<Item = &'a ServiceStatus>,
+    leader: LeaderSetup,
+) -> Option<String> {
+    let extended = records.filter_map(|record| Some((record.lock, record.ttl?, record.ttl_cause?)));
+    let (lock, ttl, cause) = extended.min_by_key(|(_, ttl, _)| Reverse(*ttl))?;
+    let cause = match cause {
+        TtlCause::Lease(lease) => format!(
+            "it must outlast the leader's lease of {}. {}",
+            format_duration(lease),
+            lease_advice(lease, voter_round_trip(status), leader)
+        ),
+        TtlCause::RoundTrip(round_trip) => {
+            format!("a round trip between the nodes takes {}", format_duration(round_trip))
+        }
+        TtlCause::ClockDrift => "it must allow for `election.clock_drift`".to_owned(),
+    };
+    let ttl = format_duration(ttl);
+    Some(format!("The TTL of {lock} is {ttl}, which is above the minimum because {cause}."))
+}
+
+fn voter_round_trip(status: &Status) -> Duration {
+    let round_trips = status.voters.iter().filter_map(|voter| status.member(voter.id)?.round_trip);
+    round_trips.max().unwrap_or_default()
+}
+
+/// Suggests the shortest fixed lease that suits the cluster, or says why there is no shorter one.
+fn lease_advice(lease: Duration, round_trip: Duration, leader: LeaderSetup) -> String {
+    let has_address = leader.virtual_ip.is_some();
+    let floor = if has_address { SHORT_LEASE_WITH_ADDRESS } else { SHORT_LEASE };
+    let suggested_ms =
+        floor.max(round_trip.saturating_mul(LEASE_ROUND_TRIPS)).as_millis().next_multiple_of(100);
+    if suggested_ms < lease.as_millis() {
+        let caveat = if leader.has_work {
+            ". Any outage that outlasts that lease then restarts the leader's work"
+        } else {
+            ""
+        };
+        let suggested = match suggested_ms % 1_000 {
+            0 => format!("{}s", suggested_ms / 1_000),
+            _ => format!("{suggested_ms}ms"),
+        };
+        format!(
+            "For faster failover, set `election.lease: {suggested}` on every voter, without a `heartbeat_interval`, and restart the voters one at a time{caveat}"
+        )
+    } else if has_address && floor >= lease {
+        "The leader's own `address` needs a lease that long, so hold that address with `lock --address` instead".to_owned()
+    } else {
+        "The round trips between the voters need a lease that long".to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,159 @@
+use super::*;
+use crate::telemetry::fixtures::{self, NOW, VOTERS, id};
+use ringrift_proto::locks::{CandidateStatus, MAX_LOCKS};
+use ringrift_wire::Health::{Failing, Passing, Unable, Unchecked};
+use ringrift_wire::{Addresses, Candidate, Eligibility, Health, Reason};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a service with a candidate on each of the first voters. The leader holds it.
+fn service(lock: &str, healths: &[Health]) -> ServiceStatus {
+    let candidate = |(index, &health): (usize, &Health)| CandidateStatus {
+        node: id(VOTERS[index % VOTERS.len()]),
+        is_holder: index == 0,
+        is_drained: false,
+        is_settled: false,
+        rank: 0,
+        candidate: Candidate { health, ..Candidate::default() },
+    };
+    ServiceStatus {
+        lock: lock.parse().unwrap(),
+        holder: Some(id(VOTERS[0])),
+        candidates: healths.iter().enumerate().map(candidate).collect(),
+        ttl: None,
+        ttl_cause: None,
+    }
+}
+
+fn with(mut service: ServiceStatus, edit: impl Fn(usize, &mut CandidateStatus)) -> ServiceStatus {
+    service.candidates.iter_mut().enumerate().for_each(|(index, entry)| edit(index, entry));
+    service
+}
+
+fn summarize(tracker: &mut Tracker, records: &[ServiceStatus], at: Duration) -> ServicesSummary {
+    tracker.summarize(NOW + at, &fixtures::leader(), records, LeaderSetup::default())
+}
+
+/// Returns the summary once `records` have not changed for a while.
+fn lasting(status: &Status, records: &[ServiceStatus], leader: LeaderSetup) -> ServicesSummary {
+    let mut tracker = Tracker::default();
+    let first = tracker.summarize(NOW, status, records, leader);
+    let counts = [&first.down, &first.no_failover, &first.addresses_differ].map(|list| list.count);
+    assert_eq!((counts, first.shared_addresses.count), ([0; 3], 0), "a new fault is transient");
+    tracker.summarize(NOW + DEGRADED_AFTER, status, records, leader)
+}
+
+#[test]
+fn service_is_down_unless_a_healthy_machine_has_it_or_will_get_it() {
+    let web = |healths: &[Health]| service("web", healths);
+    let drain =
+        |service, drained| with(service, |index, entry| entry.is_drained = index == drained);
+    let unheld = |service| ServiceStatus {
+        holder: None,
+        ..with(service, |_, entry| entry.is_holder = false)
+    };
+    let retrying = with(web(&[Unchecked; 2]), |_, entry| entry.candidate.failed_recently = true);
+    let unreported = with(web(&[Failing]), |_, entry| {
+        (entry.is_holder, entry.node) = (false, id(VOTERS[1]));
+    });
+    // Each case has the expected counts of `down` and `no_failover`.
+    for (record, expected) in [
+        (web(&[Passing, Unchecked]), (0, 0)),
+        (web(&[Failing, Passing]), (0, 0)),
+        (web(&[Passing]), (0, 1)),
+        (web(&[Passing, Failing, Unable]), (0, 1)),
+        (web(&[Failing, Failing]), (1, 0)),
+        (unheld(web(&[Unable, Unable])), (1, 0)),
+        (drain(web(&[Passing, Passing]), 1), (0, 0)),
+        (drain(web(&[Failing, Passing]), 1), (1, 0)),
+        (drain(web(&[Passing, Failing, Passing]), 2), (0, 1)),
+        (retrying, (1, 0)),
+        (unreported, (0, 1)),
+    ] {
+        let summary =
+            lasting(&fixtures::leader(), core::slice::from_ref(&record), LeaderSetup::default());
+        assert_eq!((summary.down.count, summary.no_failover.count), expected, "{record:?}");
+    }
+}
+
+#[test]
+fn failover_needs_a_leader_without_the_holder() {
+    let reason = |status: &Status| {
+        let summary = lasting(status, &[service("web", &[Passing; 2])], LeaderSetup::default());
+        summary.listed[0].no_failover_reason.clone().unwrap_or_default()
+    };
+    let mut status = fixtures::leader();
+    assert_eq!(reason(&status), "");
+    for voter in status.voters.iter_mut().filter(|voter| !voter.is_self) {
+        voter.priority.eligibility = Eligibility::NeverLeads;
+    }
+    assert!(reason(&status).contains("may lead"));
+    status.quorum = status.voters.len();
+    assert!(reason(&status).contains("no quorum"));
+}
+
+#[test]
+fn gap_between_long_polls_changes_nothing() {
+    let records = [service("down", &[Unable]), service("web", &[Passing; 2])];
+    let in_gap = [service("web", &[Passing])];
+    let mut tracker = Tracker::default();
+    summarize(&mut tracker, &records, Duration::ZERO);
+    let before = summarize(&mut tracker, &records, DOWN_AFTER);
+    assert_eq!(before.down.first, ["down"]);
+    assert_eq!(summarize(&mut tracker, &in_gap, DOWN_AFTER + SECOND / 2), before);
+    let after = summarize(&mut tracker, &in_gap, DOWN_AFTER + POLL_GAP);
+    assert_eq!((after.count, after.down.count, after.listed[0].candidate_count), (1, 0, 1));
+}
+
+#[test]
+fn leaders_address_conflicts_with_a_service() {
+    let address: IpAddr = [10, 0, 0, 100].into();
+    let records = [with(service("web", &[Passing; 2]), |_, entry| {
+        entry.candidate.addresses = Addresses::new(&[address]).unwrap();
+    })];
+    let shared = |virtual_ip| {
+        let leader = LeaderSetup { virtual_ip, has_work: true };
+        lasting(&fixtures::leader(), &records, leader).shared_addresses.first
+    };
+    assert_eq!(shared(None), []);
+    assert!(shared(Some(address))[0].is_leaders);
+}
+
+#[test]
+fn summary_of_thousands_is_small_and_lists_what_it_names() {
+    let record = |index: usize| {
+        let health = if index >= 4_000 { Failing } else { Passing };
+        with(service(&format!("{index:063}"), &[health; 8]), |position, entry| {
+            let differs = position == 7 && index >= 3_000;
+            let address = |last: u16| {
+                IpAddr::from([0xfd00, 0xffff, 0xffff, 0xffff, 1, 1, u16::from(differs), last])
+            };
+            entry.candidate.addresses = Addresses::new(&[1, 2, 3, 4].map(address)).unwrap();
+            entry.candidate.reason = Reason::new(&"x".repeat(1_000));
+        })
+    };
+    let records: Vec<_> = (0..MAX_LOCKS).map(record).collect();
+    let summary = lasting(&fixtures::leader(), &records, LeaderSetup::default());
+    assert_eq!((summary.count, summary.listed.len()), (MAX_LOCKS, MAX_LISTED_LOCKS));
+    assert_eq!((summary.down.count, summary.addresses_differ.count), (96, 1_096));
+    assert_eq!(summary.shared_addresses.count, 8);
+    for name in summary.down.first.iter().chain(&summary.addresses_differ.first) {
+        let listed = summary.listed.iter().find(|listed| listed.lock == *name).unwrap();
+        assert_ne!(listed.candidates.last().unwrap().addresses, listed.addresses);
+    }
+    assert!(serde_json::to_vec(&summary).unwrap().len() < 48 << 10);
+}
+
+#[test]
+fn suggested_lease_respects_its_floors() {
+    let advice = |lease_ms, round_trip_ms, has_address: bool| {
+        let virtual_ip = has_address.then_some([10, 0, 0, 100].into());
+        let [lease, round_trip] = [lease_ms, round_trip_ms].map(Duration::from_millis);
+        lease_advice(lease, round_trip, LeaderSetup { virtual_ip, has_work: has_address })
+    };
+    assert!(advice(3_800, 1, false).contains("`election.lease: 700ms`"));
+    assert!(advice(3_800, 130, false).contains("`election.lease: 1100ms`"));
+    assert!(advice(11_000, 1, true).contains("`election.lease: 4s`"));
+    assert!(advice(3_800, 1, true).contains("`lock --address`"));
+    assert!(!advice(2_000, 300, false).contains("election.lease"));
+}

@@ -1,0 +1,171 @@
+//! Evaluates the leader's record of each service, for `GET /locks`, the summary and the metrics.
+
+use core::net::IpAddr;
+use ringrift_client::api::{CandidateInfo, ServiceInfo};
+use ringrift_proto::locks::{CandidateStatus, STALE_AFTER, ServiceStatus};
+use ringrift_proto::node::Status;
+use ringrift_proto::time::Instant;
+use ringrift_wire::{Eligibility, Health, NodeId};
+use std::collections::BTreeSet;
+
+use crate::telemetry::View;
+
+/// Describes every service if this node leads and has recovered the lock table.
+pub(crate) fn describe_all(view: &View<'_>) -> Option<Vec<ServiceInfo>> {
+    let services = view.lock_table()?.services.iter();
+    Some(services.map(|service| Service::new(view.now, view.status, service).describe()).collect())
+}
+
+/// A service at one instant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Service<'a> {
+    status: &'a Status,
+    pub(crate) record: &'a ServiceStatus,
+    /// The holder's report. `None` also if it has none, or has stopped renewing.
+    holder: Option<&'a CandidateStatus>,
+}
+
+impl<'a> Service<'a> {
+    /// Evaluates `record` against the leader's `status`.
+    pub(crate) fn new(now: Instant, status: &'a Status, record: &'a ServiceStatus) -> Self {
+        let index = status.locks.binary_search_by_key(&record.lock, |held| held.lock);
+        let is_silent =
+            index.is_ok_and(|index| now.since(status.locks[index].renewed_at) >= STALE_AFTER);
+        let holder = record.candidates.iter().find(|entry| entry.is_holder && !is_silent);
+        Self { status, record, holder }
+    }
+
+    /// Returns whether the service neither works nor is about to move to a machine where it would.
+    pub(crate) fn is_down(self) -> bool {
+        // A program that fails everywhere keeps moving, and is unchecked whenever it starts.
+        let is_promising = |entry: &CandidateStatus| {
+            entry.candidate.health.is_healthy() && !entry.candidate.failed_recently
+        };
+        if self.record.holder.is_some() && self.holder.is_none() {
+            // It has yet to renew with this leader, or else it is reported as a silent holder.
+            return false;
+        }
+        // Drain outranks health, so a drained machine does not relieve an unhealthy one.
+        let has_undrained = self
+            .record
+            .candidates
+            .iter()
+            .any(|entry| !entry.is_drained && entry.candidate.health != Health::Unable);
+        let mut eligible = self.record.candidates.iter();
+        !eligible.any(|entry| is_promising(entry) && !(entry.is_drained && has_undrained))
+    }
+
+    /// Returns the machine that would take over if the holder's were lost.
+    pub(crate) fn successor(self) -> Result<NodeId, Obstacle> {
+        let holder = self.record.holder;
+        let next = &self.record.candidates[self.next_in_queue().ok_or(Obstacle::NoCandidate)?];
+        if !next.candidate.health.is_healthy() {
+            return Err(Obstacle::Unhealthy);
+        }
+        let voters = self.status.voters.iter();
+        let mut survivors =
+            voters.filter(|voter| Some(voter.id) != holder && self.status.can_vote(voter));
+        if survivors.clone().count() < self.status.quorum {
+            return Err(Obstacle::NoQuorum);
+        }
+        let may_lead =
+            |eligibility| !matches!(eligibility, Eligibility::NeverLeads | Eligibility::Drained);
+        if holder == Some(self.status.node)
+            && !survivors.any(|voter| may_lead(voter.priority.eligibility))
+        {
+            return Err(Obstacle::NoLeader);
+        }
+        Ok(next.node)
+    }
+
+    /// Returns the index of the first candidate on a machine other than the holder's.
+    pub(crate) fn next_in_queue(self) -> Option<usize> {
+        self.record.candidates.iter().position(|entry| Some(entry.node) != self.record.holder)
+    }
+
+    /// Returns the index of the first candidate whose addresses differ from the first candidate's.
+    pub(crate) fn first_disagreement(self) -> Option<usize> {
+        let expected = addresses(self.record.candidates.first()?);
+        self.record.candidates.iter().position(|entry| addresses(entry) != expected)
+    }
+
+    /// Returns the addresses that any candidate claims.
+    pub(crate) fn claimed_addresses(self) -> BTreeSet<IpAddr> {
+        self.record.candidates.iter().flat_map(|entry| entry.candidate.addresses.iter()).collect()
+    }
+
+    pub(crate) fn describe(self) -> ServiceInfo {
+        let ServiceStatus { lock, holder, candidates, .. } = self.record;
+        let successor = self.successor();
+        let mut info = ServiceInfo::default();
+        info.lock = lock.to_string();
+        info.holder = holder.map(|holder| holder.to_string());
+        info.health = self.holder.map(|holder| holder.candidate.health.as_str().to_owned());
+        info.successor = successor.ok().map(|node| node.to_string());
+        info.no_failover_reason = successor.err().map(|obstacle| obstacle.as_str().to_owned());
+        info.candidates = candidates.iter().map(describe_candidate).collect();
+        info.candidate_count = candidates.len();
+        info.addresses =
+            info.candidates.first().map(|first| first.addresses.clone()).unwrap_or_default();
+        info
+    }
+}
+
+/// Why no other machine could take over a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    NoCandidate,
+    Unhealthy,
+    NoQuorum,
+    NoLeader,
+}
+
+impl Obstacle {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoCandidate => "no other machine is waiting for it",
+            Self::Unhealthy => "no healthy machine is next in its queue",
+            Self::NoQuorum => "there is no quorum without its holder",
+            Self::NoLeader => "no voter but its holder may lead",
+        }
+    }
+}
+
+fn addresses(entry: &CandidateStatus) -> BTreeSet<IpAddr> {
+    entry.candidate.addresses.iter().collect()
+}
+
+fn describe_candidate(entry: &CandidateStatus) -> CandidateInfo {
+    let report = &entry.candidate;
+    let mut info = CandidateInfo::default();
+    info.node = entry.node.to_string();
+    report.health.as_str().clone_into(&mut info.health);
+    info.reason = Some(report.reason.as_str().to_owned()).filter(|reason| !reason.is_empty());
+    info.failed_recently = report.failed_recently;
+    info.drained = entry.is_drained;
+    info.preference = report.preference;
+    info.addresses = addresses(entry).iter().map(ToString::to_string).collect();
+    info
+}
+
+/// Returns whether a candidate passes its check, or has none.
+pub(crate) fn is_healthy_name(health: &str) -> bool {
+    health == Health::Passing.as_str() || health == Health::Unchecked.as_str()
+}
+
+/// Describes what is wrong with a candidate as a clause, for example `b is drained`.
+pub(crate) fn candidate_fault(candidate: &CandidateInfo) -> Option<String> {
+    let CandidateInfo { node, health, reason, .. } = candidate;
+    let state = if health == Health::Unable.as_str() {
+        "cannot hold it"
+    } else if !is_healthy_name(health) {
+        "is unhealthy"
+    } else if candidate.failed_recently {
+        "failed recently"
+    } else {
+        return candidate.drained.then(|| format!("{node} is drained"));
+    };
+    // Backticks mark commands in our own text, and the reason is a peer's.
+    let reason = reason.as_ref().map(|reason| format!(" ({})", reason.replace('`', "'")));
+    Some(format!("{node} {state}{}", reason.unwrap_or_default()))
+}

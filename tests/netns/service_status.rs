@@ -1,0 +1,241 @@
+//! What `status`, `locks` and the metrics say about services, on three voters and an observer.
+//!
+//! The candidates are sessions of the client library, so that a test can choose their health.
+
+use core::time::Duration;
+use ringrift_client::api::Health;
+use ringrift_client::session::{Condition, Config, Limits, Service, Session, Status};
+use serde_json::Value;
+use std::sync::Arc;
+use std::{fs, thread};
+use tokio::sync::{Notify, watch};
+
+use super::network::Network;
+use crate::support::cluster::{Cluster, Timing};
+use crate::support::process::program;
+use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
+
+const VOTERS: [usize; 3] = [0, 1, 2];
+const OBSERVER: usize = 3;
+const ALL: [usize; 4] = [0, 1, 2, OBSERVER];
+
+/// A lease that survives a busy machine, and that lengthens the TTL of an address.
+const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 4_000 };
+
+/// A client of a service that obeys the leader, but assigns no address. Dropping it stops it.
+pub struct Candidate(watch::Sender<Condition>);
+
+impl Candidate {
+    pub fn start(
+        cluster: &Cluster,
+        node: usize,
+        name: &str,
+        addresses: &[&str],
+        condition: Condition,
+    ) -> Self {
+        let service = Service {
+            addresses: addresses.iter().map(|text| text.parse().expect("an address")).collect(),
+            prefer: vec![NAMES[0].to_owned(), NAMES[1].to_owned()],
+            has_program: false,
+        };
+        let config = Config {
+            node: cluster.http(node).to_string(),
+            admin_token: None,
+            name: name.to_owned(),
+            ttl: None,
+            grace: None,
+            rank: 0,
+            job: None,
+            service: Some(service),
+        };
+        let (sender, conditions) = watch::channel(condition);
+        let net = Arc::clone(cluster.net(node));
+        thread::spawn(move || {
+            net.enter();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.expect("start the runtime").block_on(compete(config, conditions));
+        });
+        Self(sender)
+    }
+
+    fn report(&self, condition: Condition) {
+        self.0.send_replace(condition);
+    }
+}
+
+async fn compete(config: Config, mut conditions: watch::Receiver<Condition>) {
+    while conditions.has_changed().is_ok() {
+        let mut session = Session::new(config.clone()).expect("a valid configuration");
+        session.report(conditions.clone());
+        let yields = Notify::new();
+        let hold = async {
+            let _ = session.acquire(Limits { wait: None, connect: WAIT_TIMEOUT }, |_| {}).await;
+            let on_renewal = |status| {
+                if matches!(status, Status::Renewed(grant) if grant.yields) {
+                    yields.notify_one();
+                }
+            };
+            session.keep_alive(on_renewal).await;
+        };
+        tokio::select! {
+            () = hold => {}
+            () = yields.notified() => {}
+            _ = conditions.wait_for(|_| false) => {}
+        }
+        session.release(None).await;
+    }
+}
+
+pub const PASSING: Condition = Condition { health: Health::Passing, reason: None };
+
+pub fn failing(reason: &str) -> Condition {
+    Condition { health: Health::Failing, reason: Some(reason.to_owned()) }
+}
+
+fn no_carrier() -> Condition {
+    Condition { health: Health::Unable, reason: Some("eth0 has no carrier".to_owned()) }
+}
+
+struct Fixture {
+    cluster: Cluster,
+    _network: Network,
+}
+
+impl Fixture {
+    fn start() -> Self {
+        let network = Network::new(ALL.len());
+        let mut cluster = network.cluster(TIMING);
+        let text = fs::read_to_string(&cluster.config).expect("read the configuration");
+        let text = text.replace(&format!("  - {}\n", NAMES[OBSERVER]), "");
+        fs::write(&cluster.config, text).expect("write the configuration");
+        cluster.encrypt();
+        cluster.start_all();
+        cluster.wait_agreed(&VOTERS);
+        Self { cluster, _network: network }
+    }
+
+    fn candidate(&self, node: usize, name: &str, address: &str, condition: Condition) -> Candidate {
+        Candidate::start(&self.cluster, node, name, &[address], condition)
+    }
+
+    /// Runs a command, and returns its exit status and its output on one line.
+    fn run(&self, node: usize, command: &str) -> (Option<i32>, String) {
+        let output = program(self.cluster.net(node)).args(command.split(' ')).output();
+        let output = output.expect("run the command");
+        let printed = [output.stdout, output.stderr].concat();
+        let words: Vec<_> = str::from_utf8(&printed).expect("UTF-8").split_whitespace().collect();
+        (output.status.code(), words.join(" "))
+    }
+
+    #[track_caller]
+    fn wait_printed(&self, node: usize, command: &str, expected: &str) {
+        let has_printed = || self.run(node, command).1.contains(expected).then_some(());
+        let found = poll_until(WAIT_TIMEOUT, has_printed);
+        assert!(found.is_some(), "no {expected:?} in: {}", self.run(node, command).1);
+    }
+
+    fn service_problems(&self, node: usize) -> Vec<Value> {
+        let mut problems = self.cluster.status(node).0["problems"].as_array().cloned().unwrap();
+        problems.retain(|problem| problem["code"].as_str().unwrap().starts_with("service_"));
+        problems
+    }
+
+    /// Waits until every node reports a problem with this code whose text contains `part`, and
+    /// returns it.
+    #[track_caller]
+    fn expect(&self, code: &str, part: &str) -> Value {
+        let matches = |problem: &Value| {
+            problem["code"] == code && problem["text"].as_str().unwrap().contains(part)
+        };
+        let found = poll_until(WAIT_TIMEOUT, || {
+            let entries = ALL.map(|node| self.service_problems(node).into_iter().find(matches));
+            entries.into_iter().collect::<Option<Vec<Value>>>()?.pop()
+        });
+        found.unwrap_or_else(|| panic!("no {code} with {part:?}: {:#?}", self.service_problems(0)))
+    }
+
+    fn metrics(&self, node: usize) -> String {
+        self.cluster.request(node, "GET", "/metrics").expect("no response").body
+    }
+}
+
+#[test]
+fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
+    let fixture = Fixture::start();
+    let [a, b, c, ..] = NAMES;
+    let refused = || failing("connection `refused\u{1b}[2J");
+    assert_eq!(fixture.run(1, "drain").0, Some(0));
+    let web = [(0, refused()), (1, PASSING)]
+        .map(|(node, condition)| fixture.candidate(node, "web", "10.77.0.100", condition));
+    let dns = [0, 2].map(|node| fixture.candidate(node, "dns", "10.77.0.101", no_carrier()));
+    let _api = fixture.candidate(0, "api", "10.77.0.102", PASSING);
+    fixture.wait_printed(0, "locks", &format!("api 10.77.0.102 {a} passing none"));
+    let misconfigured = fixture.candidate(2, "api", "10.77.0.100", failing("status 503"));
+
+    let web_down = fixture.expect("service_down", &format!("web has no healthy machine: {a} is"));
+    assert_eq!(web_down["severity"], "critical");
+    fixture.expect("service_down", &format!("{c} cannot hold it (eth0 has no carrier)"));
+    fixture.expect("service_no_failover", &format!("{c} is unhealthy (status 503)"));
+    fixture.expect("service_addresses_differ", &format!("but {c} has 10.77.0.100"));
+    fixture.expect("service_address_shared", "10.77.0.100 is claimed by the services api and web");
+    let (code, printed) = fixture.run(OBSERVER, "status --check");
+    assert!(code == Some(1) && !printed.contains('\u{1b}'), "{printed}");
+    assert!(printed.contains("dns 10.77.0.101 - - none"), "{printed}");
+    for metrics in ALL.map(|node| fixture.metrics(node)) {
+        for series in [
+            "ringrift_p2p_problem{problem=\"service_down\"} 1",
+            "ringrift_p2p_service_healthy{lock=\"dns\"} 0",
+            "ringrift_p2p_service_healthy{lock=\"api\"} 1",
+            "ringrift_p2p_service_can_fail_over{lock=\"api\"} 0",
+            "ringrift_p2p_service_address{lock=\"api\",address=\"10.77.0.102\"} 1",
+            &format!("ringrift_p2p_service_holder{{lock=\"web\",holder=\"{a}\"}} 1"),
+        ] {
+            assert!(metrics.contains(series), "no {series} in\n{metrics}");
+        }
+    }
+    let refusal = format!("cannot move api: {c} is unhealthy (status 503)");
+    fixture.wait_printed(OBSERVER, &format!("locks move api {c}"), &refusal);
+    fixture.wait_printed(OBSERVER, &format!("locks move dns {c}"), "eth0 has no carrier");
+
+    let fix = web_down["fix"].as_str().expect("the problem has a fix");
+    let resume = fix.split('`').find_map(|part| part.strip_prefix("ringrift-p2p ")).expect(fix);
+    assert_eq!(fixture.run(OBSERVER, resume).0, Some(0), "{resume}");
+    fixture.wait_printed(OBSERVER, "status", &format!("web 10.77.0.100 {b} passing none"));
+    web[0].report(PASSING);
+    dns.iter().for_each(|candidate| candidate.report(PASSING));
+    drop(misconfigured);
+    let _api_waiter = fixture.candidate(1, "api", "10.77.0.102", PASSING);
+    wait_for("the problems to clear", || {
+        ALL.iter().all(|&node| fixture.service_problems(node).is_empty()).then_some(())
+    });
+    let (code, printed) = fixture.run(OBSERVER, "status --check");
+    assert!(code == Some(0) && printed.contains("outlast the leader's lease"), "{printed}");
+}
+
+#[test]
+fn start_handover_and_election_raise_no_problem() {
+    let fixture = Fixture::start();
+    let [a, b, ..] = NAMES;
+    let wait_placed = |holder: &str, successor: &str| {
+        let row = format!("web 10.77.0.100 {holder} passing to {successor}");
+        for node in ALL {
+            wait_for(&row, || {
+                let problems = ALL.map(|node| fixture.service_problems(node)).concat();
+                assert!(problems.is_empty(), "{problems:#?}");
+                thread::sleep(Duration::from_millis(100));
+                fixture.run(node, "status").1.contains(&row).then_some(())
+            });
+        }
+    };
+    let first = fixture.candidate(0, "web", "10.77.0.100", failing("not checked yet"));
+    fixture.wait_printed(OBSERVER, "status", &format!("web 10.77.0.100 {a} failing none"));
+    first.report(PASSING);
+    let _second = fixture.candidate(1, "web", "10.77.0.100", PASSING);
+    wait_placed(a, b);
+    let (code, printed) = fixture.run(OBSERVER, &format!("locks move web {b}"));
+    assert_eq!(code, Some(0), "{printed}");
+    assert!(printed.contains(&format!("--prefer will bring web back to {a}")), "{printed}");
+    wait_placed(b, a);
+    fixture.cluster.step_down(fixture.cluster.wait_agreed(&VOTERS).0);
+    wait_placed(b, a);
+}

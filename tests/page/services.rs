@@ -1,0 +1,30 @@
+//! The table of services.
+
+use super::{assert_readable, open, start_cluster};
+use crate::netns::service_status::{Candidate, PASSING, failing};
+use crate::support::NAMES;
+
+#[test]
+fn services_are_listed_and_reasons_stay_text() {
+    let (cluster, browser) = start_cluster(|_| {});
+    let markup = "<img src=x onerror=alert(1)> status 503";
+    let addresses = ["10.0.0.100", "2001:db8:aaaa:bbbb:cccc:dddd:eeee:100"];
+    let _web = [0, 1].map(|node| Candidate::start(&cluster, node, "web", &addresses, PASSING));
+    let _api = [0, 1]
+        .map(|node| Candidate::start(&cluster, node, "api", &["10.0.0.101"], failing(markup)));
+    open(&cluster, &browser, 4);
+    browser
+        .wait("document.querySelector('#problems .critical')?.innerText.includes('service api')");
+    let rows = "[...document.querySelectorAll('#services tr')].map(row => row.innerText.replace(/\\s+/g, ' '))";
+    let node = format!("({}|{})", NAMES[0], NAMES[1]);
+    browser.wait(&format!("/^web 10.0.0.100 2001:\\S+ {node} passing to {node}/.test({rows}[1])"));
+    browser.wait(&format!("{rows}[0].includes('failing {markup} none')"));
+    assert_eq!(browser.evaluate("document.querySelectorAll('main img').length"), 0);
+    assert!(
+        browser.text("ttl-note").contains("outlast the leader's lease"),
+        "{}",
+        browser.text("ttl-note")
+    );
+    assert_readable(&browser, "services");
+    assert!(browser.errors().is_empty(), "{:?}", browser.errors());
+}
