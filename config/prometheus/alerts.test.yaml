@@ -643,6 +643,90 @@ tests:
       - expr: 'ALERTS{alertname="RingriftLockHolderSilent"}'
         eval_time: 1m
         exp_samples: []
+  - name: RingriftServiceDown fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_down"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="service_down"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="service_down"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftServiceDown",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftServiceDown is quiet if the problem is brief
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_down"}', values: '1x0 0x20'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
+  - name: RingriftServiceNoFailover fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_no_failover"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="service_no_failover"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="service_no_failover"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftServiceNoFailover",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftServiceNoFailover is quiet if the problem is brief
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_no_failover"}', values: '1x16 0x20'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
+  - name: RingriftServiceAddressesDiffer fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_addresses_differ"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="service_addresses_differ"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="service_addresses_differ"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftServiceAddressesDiffer",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftServiceAddressesDiffer is quiet if the problem is brief
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_addresses_differ"}', values: '1x16 0x20'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
+  - name: RingriftServiceAddressShared fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_address_shared"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="service_address_shared"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="service_address_shared"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 2m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftServiceAddressShared",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftServiceAddressShared is quiet if the problem is brief
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_address_shared"}', values: '1x2 0x20'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
   - name: RingriftCommitsStalled fires once for the cluster, and no other alert does
     interval: 15s
     input_series:

@@ -255,7 +255,7 @@ groups:
       - alert: RingriftProblem
         # The excluded problems either have their own alert, or reflect an operator's decision.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|commits_stalled|cannot_take_over|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|commits_stalled|cannot_take_over|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|no_redundancy|drained|removed|file_changed|configuration"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -287,6 +287,38 @@ groups:
           summary: 'A lock in {{ $labels.job }} is held by a machine that has stopped renewing it'
           description: Its work may be running nowhere. `ringrift-p2p status` names the lock, the machine and the time until it expires.
           runbook: docs/runbook.md#a-lock-is-stuck
+      - alert: RingriftServiceDown
+        expr: max by (job) (ringrift_p2p_problem{problem="service_down"}) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'A service of {{ $labels.job }} has no healthy machine'
+          description: '`ringrift-p2p status` names the service, and gives the reason for each machine.'
+          runbook: docs/runbook.md#a-service-has-no-healthy-machine
+      - alert: RingriftServiceNoFailover
+        expr: max by (job) (ringrift_p2p_problem{problem="service_no_failover"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'No other machine could take over a service of {{ $labels.job }}'
+          description: It stops if its holder fails. `ringrift-p2p status` names the service and the cause.
+          runbook: docs/runbook.md#a-service-could-not-fail-over
+      - alert: RingriftServiceAddressesDiffer
+        expr: max by (job) (ringrift_p2p_problem{problem="service_addresses_differ"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The machines of a service of {{ $labels.job }} disagree about its addresses'
+          description: A failover would change its addresses. `ringrift-p2p status` names the service and the machines.
+          runbook: docs/runbook.md#the-addresses-of-services-conflict
+      - alert: RingriftServiceAddressShared
+        expr: max by (job) (ringrift_p2p_problem{problem="service_address_shared"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A virtual IP of {{ $labels.job }} is claimed more than once'
+          description: Two machines may compete for it. `ringrift-p2p status` names the address and the services.
+          runbook: docs/runbook.md#the-addresses-of-services-conflict
       - alert: RingriftCommitsStalled
         expr: max by (job) (ringrift_p2p_problem{problem="commits_stalled"}) == 1
         for: 30s
