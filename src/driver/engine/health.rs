@@ -151,11 +151,15 @@ impl HealthTracker {
                 Some(why.clone())
             }
         });
-        let failure = current.or(remembered);
-        failure.or_else(|| match &**self.address.as_ref()?.status.load() {
+        current.or(remembered).or_else(|| self.address_problem())
+    }
+
+    /// Returns why this machine cannot hold the virtual IP. That is never remembered.
+    fn address_problem(&self) -> Option<String> {
+        match &**self.address.as_ref()?.status.load() {
             CheckStatus::Failing { why, .. } => Some(why.clone()),
             CheckStatus::Pending | CheckStatus::Passing => None,
-        })
+        }
     }
 
     /// Evaluates this node's health as the leader. A lasting failure is stored in
@@ -223,7 +227,7 @@ impl HealthTracker {
         {
             self.remembered_failure = Some((why.clone(), now + FAILURE_MEMORY));
         }
-        if self.remembered_failure.is_some() {
+        if self.remembered_failure.is_some() && self.address_problem().is_none() {
             self.hold_down = Some(HoldDown::after(self.hold_down, now));
         }
     }
@@ -428,6 +432,20 @@ mod tests {
         assert_eq!([(); 2].map(|()| cycle(&mut harness)), [0, 30], "after ten quiet minutes");
         harness.health.forget_failure();
         assert_eq!(cycle(&mut harness), 0, "after `resume`");
+    }
+
+    #[test]
+    fn lost_carrier_does_not_prolong_the_hold_down() {
+        let mut harness = Harness::new(false);
+        let address = Arc::<CheckResults>::default();
+        harness.health.address = Some(Arc::clone(&address));
+        harness.fail_as_leader();
+        harness.recover();
+        let no_carrier = CheckStatus::Failing { why: "no carrier".to_owned(), since: harness.now };
+        address.status.store(Arc::new(no_carrier));
+        harness.resign(LossCause::Unhealthy);
+        address.status.store(Arc::new(CheckStatus::Passing));
+        assert_eq!(harness.recover(), 0);
     }
 
     #[test]
