@@ -1,8 +1,246 @@
-//! `lock --install`: runs a `lock` command line as a systemd unit.
+//! `lock --install`: runs a `lock` command line as an instance of `ringrift-lock@.service`.
+//!
+//! The command line goes into a drop-in, so upgrades can replace the template, and the
+//! administrator can add other drop-ins. Every check precedes the first change.
 
+mod drop_in;
+
+use core::time::Duration;
+use ringrift_client::api::StatusResponse;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::{Instant, SystemTime};
+use std::{env, fs, io, thread};
+
+use self::drop_in::{Directory, DropIn};
 use super::super::exit::{Exit, Failure};
+use super::super::setup::lock_unit::LockUnit;
+use super::super::setup::service::{failure_since, unit_property};
+use super::super::setup::steps::{command, write};
+use super::super::terminal::print;
+use super::super::text::sanitize;
 use super::LockArgs;
 
-pub(super) fn run(_args: &LockArgs) -> Result<Exit, Failure> {
-    Err(Failure::unavailable("--install is not implemented yet"))
+/// How long the unit may take to report its status.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long the unit must then keep running to count as started.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Installs the command line of this process, whose arguments have been validated.
+///
+/// # Errors
+/// Exit status 75 if nothing can be installed, and 69 if the unit does not start.
+pub(super) fn run(args: &LockArgs) -> Result<Exit, Failure> {
+    if !Path::new("/run/systemd/system").exists() {
+        return Err(refuse(
+            "--install requires systemd, which is not running. Have your service manager run this \
+             command without --install",
+        ));
+    }
+    if !rustix::process::geteuid().is_root() {
+        return Err(refuse("--install requires root: run the command with sudo"));
+    }
+    let node = args.job.target.find()?;
+    let unit = LockUnit::new(&args.job.name);
+    if unit_property(&unit.name, "NeedDaemonReload") == "yes" {
+        systemctl(&["daemon-reload"])?;
+    }
+    let template = find_template(&unit)?;
+    let old_text = unit.installed_text();
+    if let Some(conflict) = conflict(&unit, args, old_text.is_some()) {
+        return Err(refuse(&format!(
+            "{} is configured by other means than --install: {conflict}. Undo that, or choose \
+             another name for the lock",
+            unit.name
+        )));
+    }
+    let drop_in = settings(args, installed_binary(&template)?)?;
+    let text = drop_in.render()?;
+
+    let has_changed = old_text.as_ref() != Some(&text);
+    let has_moved = !args.job.command.is_empty()
+        && old_text.as_deref().map(working_directory) != Some(working_directory(&text));
+    let must_restart = has_moved || !is_running(&unit, &drop_in.command_line);
+    if has_changed {
+        // Arguments may be secret, so keep them out of reach of tools that copy `/etc` without root.
+        write(&unit.drop_in, text.as_bytes(), 0o600, None, true).map_err(|error| {
+            Failure::unavailable(format!("cannot write {}: {error}", unit.drop_in.display()))
+        })?;
+        systemctl(&["daemon-reload"])?;
+    }
+    systemctl(&["enable", &unit.name])?;
+    let outcome = if must_restart {
+        restart(&unit)?;
+        "has started"
+    } else if has_changed {
+        "keeps running; its new PATH or working directory applies after its next restart"
+    } else {
+        "is already up to date"
+    };
+    let status = sanitize(&unit_property(&unit.name, "StatusText"));
+    print(&format!("{} {outcome}.\nStatus: {status}\n\n{}\n", unit.name, instructions(&unit)))?;
+    if let Err(failure) = node.read::<StatusResponse>("/status") {
+        eprintln!("warning: the unit cannot acquire the lock until its node responds: {failure}");
+    }
+    Ok(Exit::Success)
+}
+
+fn refuse(reason: &str) -> Failure {
+    Failure::refused(format!("{reason}. Nothing has changed"))
+}
+
+fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
+    let words = [&["systemctl"], arguments].concat();
+    command(&words, "")
+        .map_err(|error| Failure::unavailable(format!("`{}` failed: {error}", words.join(" "))))
+}
+
+/// Returns the path of `ringrift-lock@.service`, unless the unit is not based on it.
+fn find_template(unit: &LockUnit) -> Result<PathBuf, Failure> {
+    let name = &unit.name;
+    if unit_property(name, "LoadState") == "masked" {
+        return Err(refuse(&format!("{name} is masked: `systemctl unmask {name}` undoes that")));
+    }
+    let path = PathBuf::from(unit_property(name, "FragmentPath"));
+    match path.file_name() {
+        Some(file) if file == "ringrift-lock@.service" => Ok(path),
+        Some(_) => Err(refuse(&format!(
+            "{name} has its own unit file, {}. Remove it, or choose another name for the lock",
+            path.display()
+        ))),
+        None => Err(refuse(
+            "ringrift-lock@.service is not installed: run `ringrift-p2p setup` first, or install \
+             the package",
+        )),
+    }
+}
+
+/// Describes what shows that someone else has configured the unit.
+fn conflict(unit: &LockUnit, args: &LockArgs, is_installed: bool) -> Option<String> {
+    let drop_ins = unit_property(&unit.name, "DropInPaths");
+    let mut others = drop_ins.split_whitespace().filter(|path| unit.drop_in != Path::new(path));
+    if let Some(path) = others.find(|path| exec_start(Path::new(path)).is_some()) {
+        return Some(format!("{path} sets ExecStart="));
+    }
+    if is_installed {
+        return None;
+    }
+    let program = PathBuf::from(format!("/etc/ringrift/locks/{}", args.job.name));
+    if let Some(path) =
+        [&program, &unit.drop_in].iter().find(|path| path.symlink_metadata().is_ok())
+    {
+        Some(format!("{} exists", path.display()))
+    } else if unit_property(&unit.name, "UnitFileState").starts_with("enabled") {
+        Some("it is enabled".to_owned())
+    } else if !matches!(&*unit_property(&unit.name, "ActiveState"), "inactive" | "failed") {
+        Some("it is running".to_owned())
+    } else {
+        None
+    }
+}
+
+/// Returns the last value of `ExecStart=` in a unit file or drop-in.
+fn exec_start(path: &Path) -> Option<String> {
+    let bytes = fs::read(path).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let mut settings = text.lines().filter_map(|line| line.split_once('='));
+    settings.rfind(|(key, _)| key.trim() == "ExecStart").map(|(_, value)| value.trim().to_owned())
+}
+
+/// Returns the binary that the template runs. Unlike this process's own, which may be a download in
+/// a home directory, it stays in place and is upgraded with the node.
+fn installed_binary(template: &Path) -> Result<OsString, Failure> {
+    let line = exec_start(template).unwrap_or_default();
+    let binary = line.split_whitespace().next().filter(|word| word.ends_with("/ringrift-p2p"));
+    let binary = binary.ok_or_else(|| {
+        refuse(&format!("{} has been edited to run another program", template.display()))
+    })?;
+    if command(&[binary, "lock", "--install", "--help"], "").is_err() {
+        return Err(refuse(&format!(
+            "the unit would run {binary}, which is missing or from an earlier release: upgrade \
+             this machine first"
+        )));
+    }
+    Ok(binary.into())
+}
+
+/// Captures this process's command line without `--install`, and the context that it depends on.
+fn settings(args: &LockArgs, binary: OsString) -> Result<DropIn, Failure> {
+    let mut command_line: Vec<OsString> =
+        [binary].into_iter().chain(env::args_os().skip(1)).collect();
+    // The first occurrence is the option. Any other is an argument of the command.
+    if let Some(index) = command_line.iter().position(|word| word == "--install") {
+        command_line.remove(index);
+    }
+    let has_command = !args.job.command.is_empty();
+    let has_shell_check =
+        args.service.health.as_deref().is_some_and(|check| !check.starts_with("http://"));
+    let is_required =
+        has_command || args.job.target.config.as_deref().is_some_and(Path::is_relative);
+    let directory = if is_required || has_shell_check {
+        let path = env::current_dir()
+            .map_err(|error| refuse(&format!("cannot determine the current directory: {error}")))?;
+        Some(Directory { path, is_required })
+    } else {
+        None
+    };
+    let search_path = env::var_os("PATH").filter(|_| has_command || has_shell_check);
+    Ok(DropIn { command_line, directory, search_path, grace: args.job.grace })
+}
+
+fn working_directory(drop_in: &str) -> Option<&str> {
+    drop_in.lines().find(|line| line.starts_with("WorkingDirectory="))
+}
+
+/// Returns whether the unit is running this command line. The drop-in does not tell, because an
+/// earlier run may have been interrupted between writing it and restarting the unit.
+fn is_running(unit: &LockUnit, command_line: &[OsString]) -> bool {
+    let expected = command_line.iter().flat_map(|word| word.as_encoded_bytes().iter().chain(&[0]));
+    let actual = fs::read(format!("/proc/{}/cmdline", unit_property(&unit.name, "MainPID")));
+    unit_property(&unit.name, "ActiveState") == "active"
+        && actual.is_ok_and(|actual| actual.iter().eq(expected))
+}
+
+/// Starts or restarts the unit, and waits until it has kept running for a while.
+fn restart(unit: &LockUnit) -> Result<(), Failure> {
+    let started = SystemTime::now();
+    let result = command(&["systemctl", "restart", &unit.name], "").and_then(|()| settle(unit));
+    result.map_err(|error| {
+        Failure::unavailable(format!(
+            "{} is installed, but did not start: {}\nsystemd keeps retrying. To correct the \
+             options, run this command again.\n\n{}",
+            unit.name,
+            failure_since(&unit.name, started).unwrap_or_else(|| error.to_string()),
+            instructions(unit)
+        ))
+    })
+}
+
+fn settle(unit: &LockUnit) -> io::Result<()> {
+    let property = |name| unit_property(&unit.name, name);
+    let (pid, started) = (property("MainPID"), Instant::now());
+    // An administrator's drop-in may have turned the status off, so its absence is not an error.
+    let mut deadline = started + START_TIMEOUT;
+    while Instant::now() < deadline {
+        thread::sleep(POLL_INTERVAL);
+        if pid == "0" || property("MainPID") != pid {
+            return Err(io::Error::other("it has exited"));
+        }
+        if !property("StatusText").is_empty() {
+            deadline = deadline.min(Instant::now() + SETTLE_TIME);
+        }
+    }
+    Ok(())
+}
+
+fn instructions(unit: &LockUnit) -> String {
+    let name = &unit.name;
+    format!(
+        "All machines:  ringrift-p2p locks\n\
+         Log:           sudo journalctl -u {name}\n\
+         Remove:        sudo systemctl disable --now {name} && sudo systemctl revert {name}"
+    )
 }

@@ -5,17 +5,22 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 
 use super::super::exit::Failure;
-use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, is_read_only};
+use super::layout::{
+    BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit, is_read_only,
+};
 use super::steps::{DesiredFile, Manifest, Step, checksum, command, write};
 use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
 
 const UNIT: &str = include_str!("../../../config/systemd/ringrift-p2p.service");
 const LOCK_UNIT: &str = include_str!("../../../config/systemd/ringrift-lock@.service");
+const ADDRESS_UNIT: &str = include_str!("../../../config/systemd/ringrift-address@.service");
 const SYSUSERS: &str = include_str!("../../../config/systemd/ringrift-p2p.sysusers");
 
 /// Checksums of the units installed by the `install.sh` of earlier releases. Any other unit has
 /// been edited, and is kept.
-const RELEASED_UNITS: [&str; 4] = [
+const RELEASED_UNITS: [&str; 6] = [
+    "112d106c78127a8493b42a7d241e0135c4fb5672431c5f252b752024746c247b",
+    "24f554bbe699a106ccbf0c967aff9fb03a8477dbfe93442cb3df44ce6f94c4b6",
     "2a4c969224677a97cf51f871ef84c762e1ecbeaf5faf65e0273005bbbf29bb56",
     "844803fc4d054ca3481640f0cb81c1e92c70b30d721f136f88351cdae0218636",
     "4daf1e5152e927347e1e09e718ad730f4a78c68741c4afd3454dc98aac930168",
@@ -59,6 +64,7 @@ pub(super) fn steps(
         }
         StartMethod::Root => {
             steps.extend(DesiredFile::new(&layout.binary, this_binary, 0o755).step(manifest)?);
+            steps.extend(link_address_helper(layout));
         }
         StartMethod::SetupUnit => {
             steps.extend(DesiredFile::new(&layout.binary, this_binary, 0o755).step(manifest)?);
@@ -68,6 +74,13 @@ pub(super) fn steps(
                     DesiredFile::new(path, adapt_unit(unit, &layout.binary), 0o644)
                         .step(manifest)?,
                 );
+            }
+            // A helper from a package or from the administrator stays in charge.
+            let path = layout.address_unit();
+            if manifest.lists(&path) || !has_address_unit() {
+                let unit = adapt_unit(ADDRESS_UNIT, &layout.binary);
+                steps.extend(DesiredFile::new(&path, unit, 0o644).step(manifest)?);
+                steps.extend(link_address_helper(layout));
             }
         }
     }
@@ -80,7 +93,8 @@ pub(super) fn steps(
 
 /// Adapts a unit from the package, which installs the binary elsewhere and includes man pages.
 fn adapt_unit(unit: &str, program: &Path) -> String {
-    let unit = unit.replace(PACKAGED_BINARY, &program.to_string_lossy());
+    let prefix = program.with_file_name("ringrift-");
+    let unit = unit.replace("/usr/bin/ringrift-", &prefix.to_string_lossy());
     unit.split_inclusive('\n').filter(|line| !line.starts_with("Documentation=man:")).collect()
 }
 
@@ -117,6 +131,13 @@ fn make_directory_accessible(directory: &Path) -> Option<Step> {
             fs::set_permissions(directory, fs::Permissions::from_mode(mode))
         })
     })
+}
+
+/// Makes the binary available as the virtual IP helper, unless that name is taken.
+fn link_address_helper(layout: &Layout) -> Option<Step> {
+    let (link, target) = layout.address_link();
+    let text = format!("link {}", link.display());
+    fs::symlink_metadata(&link).is_err().then(|| Step::new(text, move |_| symlink(target, link)))
 }
 
 /// Makes `sudo ringrift-p2p` work where sudo's `secure_path` omits `/usr/local/bin`, as on RHEL.
@@ -157,9 +178,10 @@ mod tests {
 
     #[test]
     fn installed_units_refer_only_to_what_setup_installs() {
-        for unit in [UNIT, LOCK_UNIT] {
+        for unit in [UNIT, LOCK_UNIT, ADDRESS_UNIT] {
             let unit = adapt_unit(unit, Path::new(BINARY_PATHS[1]));
-            assert!(unit.contains(BINARY_PATHS[1]) && !unit.contains("=man:"), "{unit}");
+            assert!(unit.contains("/opt/bin/ringrift-"), "{unit}");
+            assert!(!unit.contains("/usr/bin") && !unit.contains("=man:"), "{unit}");
         }
     }
 }

@@ -20,6 +20,9 @@ pub(super) const BINARY_PATHS: [&str; 2] = ["/usr/local/bin/ringrift-p2p", "/opt
 /// The path at which the package and `install.sh` install the binary.
 pub(super) const PACKAGED_BINARY: &str = "/usr/bin/ringrift-p2p";
 
+/// The name under which the binary acts as the virtual IP helper.
+const ADDRESS_HELPER: &str = "ringrift-address";
+
 /// The file that holds the node's name, which 0.2.0 also reads.
 pub(super) const NODE_ID_FILE: &str = "/etc/ringrift/node-id";
 
@@ -103,6 +106,17 @@ impl Layout {
         )
     }
 
+    /// Returns the path of the link that makes the binary act as the virtual IP helper, and the
+    /// link's target.
+    pub(super) fn address_link(&self) -> (PathBuf, &'static Path) {
+        (self.binary.with_file_name(ADDRESS_HELPER), Path::new("ringrift-p2p"))
+    }
+
+    /// Returns the path at which `setup` installs the unit of the virtual IP helper.
+    pub(super) fn address_unit(&self) -> PathBuf {
+        self.unit.with_file_name(format!("{ADDRESS_HELPER}@.service"))
+    }
+
     /// Returns the configuration directory.
     pub(super) fn directory(&self) -> &Path {
         self.config.parent().unwrap_or(&self.config)
@@ -145,6 +159,13 @@ impl Layout {
     pub(super) fn setup_hint(&self, options: &str) -> String {
         format!("`{}{} setup {options}`", self.sudo_prefix(), self.command())
     }
+}
+
+/// Returns whether anyone has installed a unit for the virtual IP helper.
+pub(super) fn has_address_unit() -> bool {
+    let path = |prefix| format!("{prefix}/systemd/system/{ADDRESS_HELPER}@.service");
+    let mut paths = ["/etc", "/usr/local/lib", "/usr/lib", "/lib"].map(path).into_iter();
+    paths.any(|path| fs::symlink_metadata(path).is_ok())
 }
 
 /// Determines how the service was installed, if at all.

@@ -14,6 +14,7 @@
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
 //! | `service` | controls the systemd service, and reads its errors |
+//! | `lock_unit` | identifies the units that `lock --install` has created |
 //! | `replace` | takes the place of another machine |
 //! | `summary` | waits until the cluster has settled, and describes it |
 //! | `remove` | undoes all of this |
@@ -23,6 +24,7 @@ mod configure;
 mod install;
 mod join;
 mod layout;
+pub(super) mod lock_unit;
 mod machine;
 mod plan;
 mod proxy;
@@ -30,7 +32,7 @@ mod reconfigure;
 mod remove;
 pub(super) mod replace;
 pub(super) mod service;
-mod steps;
+pub(super) mod steps;
 mod summary;
 
 use core::net::SocketAddr;

@@ -14,7 +14,8 @@ use super::super::exit::Failure;
 use super::super::terminal::print;
 use super::args::SetupArgs;
 use super::install::has_admin_group;
-use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod};
+use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit};
+use super::lock_unit::LockUnit;
 use super::service;
 use super::steps::{Manifest, Step, command, execute, temporary_files};
 use crate::config::identity::identify;
@@ -46,6 +47,10 @@ pub(super) fn run(
     }
     let data_dirs = data_dirs(layout);
     let mut steps = Vec::new();
+    if layout.is_service() {
+        // These go first, because they release their locks through the node.
+        steps.extend(LockUnit::all_installed().into_iter().map(uninstall));
+    }
     if layout.is_service()
         && (layout.unit.exists() || layout.start_method == StartMethod::PackageUnit)
     {
@@ -59,9 +64,13 @@ pub(super) fn run(
             Ok(())
         }));
     }
+    let owns_address_unit = manifest.lists(&layout.address_unit());
+    // The helpers run as the service's user, which cannot be removed while it has processes.
+    if (owns_address_unit || (args.purge && owns_service(layout))) && has_address_unit() {
+        steps.push(stop_address_helpers());
+    }
     if args.purge {
-        steps.extend(stop_address_helpers(layout));
-        steps.extend(purged_paths(layout, &data_dirs).into_iter().map(delete));
+        steps.extend(purged_paths(layout, &data_dirs, owns_address_unit).into_iter().map(delete));
     }
     let temporary = files.iter().chain([&layout.key_file]).flat_map(|file| temporary_files(file));
     let mut leftovers: BTreeSet<PathBuf> = temporary.collect();
@@ -85,6 +94,12 @@ pub(super) fn run(
         && manifest.lists(&layout.unit)
     {
         steps.push(delete(PACKAGED_BINARY.into()));
+    }
+    let (link, target) = layout.address_link();
+    if (owns_address_unit || layout.start_method == StartMethod::Root)
+        && fs::read_link(&link).is_ok_and(|actual| actual == target)
+    {
+        steps.push(delete(link));
     }
     steps.extend(binary.into_iter().map(dispose));
     let has_nothing_to_do = steps.is_empty();
@@ -224,25 +239,27 @@ fn owns_service(layout: &Layout) -> bool {
         && !fs::symlink_metadata(PACKAGED_BINARY).is_ok_and(|metadata| metadata.is_file())
 }
 
-/// Returns the step that disables the virtual IP helpers, if there are any. They run as the
-/// service's user, which cannot be removed while it has processes.
-fn stop_address_helpers(layout: &Layout) -> Option<Step> {
-    let units = layout.unit.parent().filter(|_| owns_service(layout))?;
-    let is_installed =
-        [units, Path::new("/usr/lib/systemd/system"), Path::new("/lib/systemd/system")]
-            .iter()
-            .any(|directory| directory.join("ringrift-address@.service").exists());
-    is_installed.then(|| {
-        Step::new("stop and disable the virtual IP helpers", |_| {
-            command(&["systemctl", "stop", "ringrift-address@*"], "")?;
-            // Disabling a template disables all its instances.
-            command(&["systemctl", "disable", "ringrift-address@.service"], "")
-        })
+/// Returns the step that undoes `lock --install`. The administrator's drop-ins are kept.
+fn uninstall(unit: LockUnit) -> Step {
+    Step::new(format!("stop and remove {}", unit.name), move |_| {
+        command(&["systemctl", "disable", "--now", &unit.name], "")?;
+        let _not_failed = command(&["systemctl", "reset-failed", &unit.name], "");
+        fs::remove_file(&unit.drop_in)?;
+        let _in_use = unit.drop_in.parent().map(fs::remove_dir);
+        Ok(())
+    })
+}
+
+fn stop_address_helpers() -> Step {
+    Step::new("stop and disable the virtual IP helpers", |_| {
+        command(&["systemctl", "stop", "ringrift-address@*"], "")?;
+        // Disabling a template disables all its instances.
+        command(&["systemctl", "disable", "ringrift-address@.service"], "")
     })
 }
 
 /// Returns what `--purge` deletes outside the configuration directory.
-fn purged_paths(layout: &Layout, data_dirs: &[PathBuf]) -> Vec<PathBuf> {
+fn purged_paths(layout: &Layout, data_dirs: &[PathBuf], owns_address_unit: bool) -> Vec<PathBuf> {
     let mut paths = data_dirs.to_vec();
     if matches!(layout.start_method, StartMethod::SetupUnit | StartMethod::Root) {
         paths.extend(BINARY_PATHS.map(|program| PathBuf::from(format!("{program}.old"))));
@@ -250,13 +267,18 @@ fn purged_paths(layout: &Layout, data_dirs: &[PathBuf]) -> Vec<PathBuf> {
     if owns_service(layout) {
         let units = layout.unit.parent().unwrap_or(&layout.unit);
         let is_ours = |name: &OsStr| {
-            is_lock_unit(name) || name.as_encoded_bytes().starts_with(b"ringrift-p2p.service.")
+            let starts_with = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+            is_lock_unit(name)
+                || starts_with("ringrift-p2p.service.")
+                || (owns_address_unit && starts_with("ringrift-address@"))
         };
         for directory in [units.to_owned(), units.join("multi-user.target.wants")] {
             let entries = children(&directory).into_iter();
             paths.extend(entries.filter(|path| path.file_name().is_some_and(is_ours)));
         }
-        paths.retain(|path| *path != units.join("ringrift-lock@.service"));
+        paths.retain(|path| {
+            *path != units.join("ringrift-lock@.service") && *path != layout.address_unit()
+        });
         paths.push("/etc/default/ringrift-p2p".into());
     }
     paths.retain(|path| fs::symlink_metadata(path).is_ok());

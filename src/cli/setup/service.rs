@@ -21,8 +21,13 @@ pub(super) fn control(verb: &str) -> io::Result<()> {
 
 /// Returns a property of the service, or an empty string without systemd.
 pub(in crate::cli) fn property(name: &str) -> String {
+    unit_property(SERVICE, name)
+}
+
+/// Returns a property of any unit, or an empty string without systemd.
+pub(in crate::cli) fn unit_property(unit: &str, name: &str) -> String {
     // Use `-p` with `--value`, because the shorter `-P` needs systemd 246.
-    output(&["systemctl", "show", "-p", name, "--value", SERVICE]).trim().to_owned()
+    output(&["systemctl", "show", "-p", name, "--value", unit]).trim().to_owned()
 }
 
 fn output(words: &[&str]) -> String {
@@ -60,28 +65,35 @@ pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
     steps.push(Step::new("start the service", move |_| {
         command(&["systemctl", "daemon-reload"], "")?;
         control("enable")?;
+        if must_restart {
+            // The virtual IP helpers may run the same binary.
+            command(&["systemctl", "try-restart", "ringrift-address@*"], "")?;
+        }
         let started = SystemTime::now();
-        control(if must_restart { "restart" } else { "start" }).map_err(|error| {
-            let journal = journal_since(started);
-            let lines: Vec<&str> = journal.lines().collect();
-            let tail = lines[lines.len().saturating_sub(JOURNAL_LINES)..].join("\n");
-            let reason = last_error(&journal).unwrap_or(tail);
-            if reason.is_empty() { error } else { io::Error::other(reason) }
-        })
+        control(if must_restart { "restart" } else { "start" })
+            .map_err(|error| failure_since(SERVICE, started).map_or(error, io::Error::other))
     }));
     steps
 }
 
 /// Returns the error with which the node has exited since `start`, if it has.
 pub(super) fn error_since(start: SystemTime) -> Option<String> {
-    last_error(&journal_since(start))
+    last_error(&journal_since(SERVICE, start))
 }
 
-fn journal_since(start: SystemTime) -> String {
+/// Returns why `unit` has failed since `start`: its last error, or else the end of its journal.
+pub(in crate::cli) fn failure_since(unit: &str, start: SystemTime) -> Option<String> {
+    let journal = journal_since(unit, start);
+    let lines: Vec<&str> = journal.lines().collect();
+    let tail = lines[lines.len().saturating_sub(JOURNAL_LINES)..].join("\n");
+    Some(last_error(&journal).unwrap_or(tail)).filter(|reason| !reason.is_empty())
+}
+
+fn journal_since(unit: &str, start: SystemTime) -> String {
     let start = start.duration_since(UNIX_EPOCH).unwrap_or_default();
     let since = format!("--since=@{}.{:06}", start.as_secs(), start.subsec_micros());
     output(&["journalctl", "--sync"]);
-    output(&["journalctl", "--unit", SERVICE, &since, "--output=cat", "--quiet", "--no-pager"])
+    output(&["journalctl", "--unit", unit, &since, "--output=cat", "--quiet", "--no-pager"])
 }
 
 /// Returns the node's last `error:` line, with its indented continuation lines.

@@ -1,0 +1,121 @@
+//! Renders the drop-in that makes an instance of `ringrift-lock@.service` run a command line.
+//!
+//! See systemd.syntax(7) for quoting, systemd.unit(5) for `%` and systemd.service(5) for `$`.
+
+use core::time::Duration;
+use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
+
+use crate::cli::exit::Failure;
+use crate::cli::setup::lock_unit::MARKER;
+
+/// The template's `TimeoutStopSec=`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A shell script that expands the octal escapes in its arguments, then executes them. The dot
+/// protects trailing newlines from the command substitution.
+const UNESCAPE: &str =
+    r#"for word; do shift; word=$(printf %b. "$word"); set -- "$@" "${word%.}"; done; exec "$@""#;
+
+/// The settings of an installed unit.
+pub(super) struct DropIn {
+    /// The binary and its arguments.
+    pub(super) command_line: Vec<OsString>,
+    pub(super) directory: Option<Directory>,
+    /// The value of `PATH`, if it matters.
+    pub(super) search_path: Option<OsString>,
+    pub(super) grace: Option<Duration>,
+}
+
+/// The working directory of a unit.
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    /// Whether the unit fails without the directory, instead of running in `/`.
+    pub(super) is_required: bool,
+}
+
+impl DropIn {
+    /// Returns the text of the drop-in.
+    ///
+    /// # Errors
+    /// Exit status 64 if a unit file cannot express the working directory or `PATH`.
+    pub(super) fn render(&self) -> Result<String, Failure> {
+        let mut text = format!(
+            "{MARKER}\
+             # Running it again replaces this file. Add your own settings with `systemctl edit`.\n\
+             [Service]\n\
+             ExecStart=\n\
+             ExecStart={}\n\
+             Environment=RINGRIFT_LOCK_STATUS=1\n\
+             NotifyAccess=main\n",
+            exec_start(&self.command_line)
+        );
+        if let Some(Directory { path, is_required }) = &self.directory {
+            // This setting supports neither quotes nor escapes.
+            let is_literal =
+                |path: &&str| !path.contains(char::is_control) && !path.ends_with([' ', '\\']);
+            let path = as_text(path.as_os_str()).filter(is_literal).ok_or_else(|| {
+                Failure::usage(
+                    "systemd does not accept the name of the current directory: run this from \
+                     another one. Nothing has changed",
+                )
+            })?;
+            let prefix = if *is_required { "" } else { "-" };
+            text += &format!("WorkingDirectory={prefix}{}\n", path.replace('%', "%%"));
+        }
+        if let Some(search_path) = &self.search_path {
+            let search_path = as_text(search_path).ok_or_else(|| {
+                Failure::usage("systemd requires PATH to be valid UTF-8. Nothing has changed")
+            })?;
+            text += &format!("Environment={}\n", quote(&format!("PATH={search_path}")));
+        }
+        if let Some(grace) = self.grace {
+            // Processes that the command leaves behind get a second grace period.
+            text += &format!("TimeoutStopSec={}\n", (grace * 2 + STOP_TIMEOUT).as_secs());
+        }
+        Ok(text)
+    }
+}
+
+/// Formats the value of `ExecStart=`.
+fn exec_start(command_line: &[OsString]) -> String {
+    let as_is = command_line.iter().map(|word| as_text(word).map(str::to_owned));
+    let words = as_is.collect::<Option<Vec<_>>>().unwrap_or_else(|| {
+        // systemd would pass on `\xff` as a byte, but `systemctl status` would then fail, because
+        // D-Bus carries only text.
+        let shell = ["/bin/sh", "-c", UNESCAPE, "sh"].map(str::to_owned);
+        shell.into_iter().chain(command_line.iter().map(|word| escape_for_printf(word))).collect()
+    });
+    let words: Vec<_> = words.iter().map(|word| quote(&word.replace('$', "$$"))).collect();
+    words.join(" ")
+}
+
+/// Returns `word` if systemd considers it valid UTF-8, which excludes Unicode's noncharacters.
+fn as_text(word: &OsStr) -> Option<&str> {
+    let is_noncharacter =
+        |c: char| matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe;
+    word.to_str().filter(|text| !text.contains(is_noncharacter))
+}
+
+fn escape_for_printf(word: &OsStr) -> String {
+    let escape = |&byte: &u8| match byte {
+        b'\\' | 0x80.. => format!("\\0{byte:03o}"),
+        _ => char::from(byte).to_string(),
+    };
+    word.as_encoded_bytes().iter().map(escape).collect()
+}
+
+/// Protects one word from splitting, unescaping and specifier expansion.
+fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        '%' => "%%".to_owned(),
+        _ if c.is_ascii_control() => format!("\\x{:02x}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    format!("\"{}\"", word.chars().map(escape).collect::<String>())
+}
