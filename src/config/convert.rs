@@ -47,7 +47,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
     let membership =
         MembershipConfig::from_section(top.group("membership"), &election, &gossip, hosts.len());
     // Other programs that share the file may use these keys for something else.
-    top.skip_if_foreign("address", virtual_ip::is_ours);
+    virtual_ip::skip_if_unusable(&mut top);
     top.skip_if_foreign("forward", forward::is_ours);
     top.skip_if_foreign("health", health::is_ours);
     let has_address = top.peek("address").is_some();

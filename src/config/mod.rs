@@ -98,6 +98,7 @@ pub use ringrift_client::text;
 pub use scheduling::Scheduling;
 pub use schema::{documented_keys, known_keys};
 pub use trust::{SERVICE_USER, may_run_hooks, uid_and_gid};
+pub use virtual_ip::{ignores_virtual_ip, parse_virtual_ip};
 pub use watch::{FileState, FileWatch};
 
 /// A validated configuration and the diagnostics from loading it.

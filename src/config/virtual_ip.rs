@@ -1,7 +1,9 @@
-//! The `address` key: a virtual IP that follows the leader.
+//! The `address` key, a virtual IP that follows the leader, and the notation that it shares with
+//! `lock --address`.
 
 use core::net::IpAddr;
 use core::time::Duration;
+use ipnet::IpNet;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
@@ -10,12 +12,88 @@ use super::raw::Value;
 use super::scalar::{strip_quotes, trimmed};
 use super::section::Section;
 use super::yaml::format_duration;
-use super::{Address, ElectionConfig, Host};
+use super::{Address, ElectionConfig, Host, Warning};
 use ringrift_proto::election::lease::{guard, under_drift};
 
 /// The longest time by which the address can expire ahead of the lease: `KERNEL_DELAY` in
-/// `address/src/service.rs`, plus 250 ms for a slow round trip.
+/// `address/src/lifetime.rs`, plus 250 ms for a slow round trip.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(1_500);
+
+/// The start of the warning about a virtual IP that the node does not use.
+const IGNORED: &str = "the virtual IP is ignored";
+
+const ONE_ADDRESS: &str =
+    "the leader holds one address; for more, use `ringrift-p2p lock NAME --address IP`";
+
+/// Why a text is not a usable virtual IP.
+#[derive(Debug, thiserror::Error)]
+enum Invalid {
+    #[error("`{0}` is not an IP address")]
+    Syntax(String),
+    #[error("`{0}` lists several addresses")]
+    Several(String),
+    #[error("`{0}` has options after the address, as in keepalived.conf")]
+    Options(String, IpAddr),
+    #[error("`{0}` is a network, not an address in it")]
+    Network(String, IpAddr),
+    #[error("{0} cannot move between machines")]
+    Immovable(IpAddr),
+}
+
+impl Invalid {
+    /// Returns the remedy, which is `for_several` if there is more than one address.
+    fn remedy(&self, for_several: &str) -> String {
+        match self {
+            Self::Syntax(_) | Self::Network(..) => {
+                "use an unused address on the machines' subnet, such as 10.0.0.100".to_owned()
+            }
+            Self::Several(_) => for_several.to_owned(),
+            Self::Options(_, ip) => {
+                format!("write only `{ip}`: the interface is the one on that address's subnet")
+            }
+            Self::Immovable(_) => "use `forward`, which works on any network".to_owned(),
+        }
+    }
+}
+
+/// Parses the value of `lock --address`.
+///
+/// # Errors
+/// Returns the problem and its remedy.
+pub fn parse_virtual_ip(text: &str) -> Result<IpAddr, String> {
+    parse(text)
+        .map_err(|invalid| format!("{invalid}; {}", invalid.remedy("repeat --address for each")))
+}
+
+fn parse(text: &str) -> Result<IpAddr, Invalid> {
+    let mut words = words(text);
+    let Some((ip, prefix_len)) = words.next().and_then(parse_word) else {
+        return Err(Invalid::Syntax(text.to_owned()));
+    };
+    match words.next() {
+        Some(word) if parse_word(word).is_some() => Err(Invalid::Several(text.to_owned())),
+        Some(_) => Err(Invalid::Options(text.to_owned(), ip)),
+        None if is_immovable(ip) => Err(Invalid::Immovable(ip)),
+        None if is_network(ip, prefix_len) => Err(Invalid::Network(text.to_owned(), ip)),
+        None => Ok(ip),
+    }
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split([' ', '\t', '\n', ',']).filter(|word| !word.is_empty())
+}
+
+/// Parses an address with an optional prefix length, as printed by `ip address`.
+fn parse_word(word: &str) -> Option<(IpAddr, u8)> {
+    let (ip, prefix_len) = word.split_once('/').unwrap_or((word, "0"));
+    Some((ip.parse().ok()?, prefix_len.parse().ok()?))
+}
+
+fn is_network(ip: IpAddr, prefix_len: u8) -> bool {
+    // Both addresses of a point-to-point subnet are usable.
+    IpNet::new(ip, prefix_len)
+        .is_ok_and(|net| net.network() == ip && prefix_len + 1 < net.max_prefix_len())
+}
 
 /// Returns whether the address survives one lost heartbeat. The kernel counts its lifetime in whole
 /// seconds.
@@ -26,14 +104,31 @@ fn outlasts_a_lost_heartbeat(election: &ElectionConfig) -> bool {
     Duration::from_secs(lifetime) > 2 * election.heartbeat_interval
 }
 
-/// Returns whether an `address` value is meant for this program. Another program that shares the
-/// file may use the key for a postal address, for example.
-pub(super) fn is_ours(value: &Value) -> bool {
-    match value {
-        Value::Plain(text) | Value::Quoted(text) => !trimmed(text).contains(' '),
+/// Discards an `address` value that contains a space or is a mapping, with a warning. Another
+/// program that shares the file may use the key for a postal address, for example.
+///
+/// Nodes have always started with such a value, so it is not an error even if it begins with an IP
+/// address. `check` rejects it then: see [`ignores_virtual_ip`].
+pub(super) fn skip_if_unusable(top: &mut Section<'_>) {
+    let has_space = |text: &str| trimmed(text).contains(' ');
+    let text = top.peek("address").and_then(Value::text).filter(|text| has_space(text));
+    if let Some(Err(invalid @ (Invalid::Several(_) | Invalid::Options(..)))) =
+        text.map(|text| parse(strip_quotes(trimmed(text))))
+    {
+        top.take("address");
+        top.warn("address", format!("{IGNORED}, because {invalid}"), invalid.remedy(ONE_ADDRESS));
+    }
+    top.skip_if_foreign("address", |value| match value {
+        Value::Plain(text) | Value::Quoted(text) => !has_space(text),
         Value::List(_) => true,
         Value::Map(_) => false,
-    }
+    });
+}
+
+/// Returns whether `warning` is about a virtual IP that the node would not use.
+#[must_use]
+pub fn ignores_virtual_ip(warning: &Warning) -> bool {
+    matches!(warning, Warning::Key(finding) if finding.problem.starts_with(IGNORED))
 }
 
 /// Parses and validates the virtual IP.
@@ -42,15 +137,22 @@ pub(super) fn read(
     election: &ElectionConfig,
     hosts: &BTreeMap<NodeId, Host>,
 ) -> Option<IpAddr> {
-    let text = top.text("address")?;
-    // Accept a prefix length, as printed by `ip address`.
-    let text = strip_quotes(text);
-    let (ip, prefix_len) = text.split_once('/').unwrap_or((text, "0"));
-    let ip: Option<IpAddr> = ip.parse().ok().filter(|_| prefix_len.parse::<u8>().is_ok());
-    let Some(ip) = ip else {
-        let remedy = "use an unused address on the voters' subnet, such as 10.0.0.100";
-        top.error("address", format!("`{text}` is not an IP address"), remedy);
+    if matches!(top.peek("address"), Some(Value::List(items)) if items.len() > 1) {
+        top.take("address");
+        top.error("address", "expected one address, got a list", ONE_ADDRESS);
         return None;
+    }
+    let ip = match parse(strip_quotes(top.text("address")?)) {
+        Ok(ip) => ip,
+        // Linux can assign such an address, so an existing cluster may depend on it.
+        Err(invalid @ Invalid::Network(_, ip)) => {
+            top.warn("address", invalid.to_string(), invalid.remedy(ONE_ADDRESS));
+            ip
+        }
+        Err(invalid) => {
+            top.error("address", invalid.to_string(), invalid.remedy(ONE_ADDRESS));
+            return None;
+        }
     };
     let uses_ip =
         |host: &Host| host.address == Address::Ip(ip) || host.more_addresses.contains(&ip);
@@ -58,10 +160,6 @@ pub(super) fn read(
     if let Some((id, _)) = owner {
         let problem = format!("{ip} is already the address of {id}");
         top.error("address", problem, "choose an address that no machine uses");
-    } else if is_immovable(ip) {
-        let problem = format!("{ip} cannot move between machines");
-        let remedy = "use `forward`, which works on any network";
-        top.error("address", problem, remedy);
     }
     if election.lease.is_fixed() && !outlasts_a_lost_heartbeat(election) {
         let problem = format!(
@@ -90,6 +188,7 @@ fn is_immovable(ip: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::{ignores_virtual_ip, parse_virtual_ip};
     use crate::config::{Config, parse};
 
     fn parse_with(text: &str) -> Result<Config, String> {
@@ -108,6 +207,8 @@ mod tests {
         for (invalid, expected) in [
             ("address: ten", "not an IP address"),
             ("address: 10.0.0.100/x", "not an IP address"),
+            ("address: [10.0.0.100, 'fd00::5']", "lock NAME --address"),
+            ("address: 10.0.0.100,10.0.0.101", "lock NAME --address"),
             ("address: 10.0.0.1", "the address of a"),
             ("address: 100.100.1.1", "use `forward`"),
             ("address: 'fd7a:115c:a1e0::1'", "use `forward`"),
@@ -120,6 +221,38 @@ mod tests {
             ),
         ] {
             let error = parse_with(invalid).unwrap_err();
+            assert!(error.contains(expected), "{invalid}: {error}");
+        }
+    }
+
+    #[test]
+    fn value_that_earlier_releases_accepted_is_a_warning_with_the_cause() {
+        for (value, cause, ip) in [
+            ("10.0.0.100/24 dev eth0", "write only `10.0.0.100`", None),
+            ("10.0.0.100 fd00::5", "lock NAME --address", None),
+            ("10.0.0.100, 10.0.0.101", "lock NAME --address", None),
+            ("10.0.0.0/24", "is a network", "10.0.0.0".parse().ok()),
+        ] {
+            let loaded = parse(&format!("voters: [a, b, c]\naddress: {value}\n")).unwrap();
+            assert_eq!(loaded.config.virtual_ip, ip, "{value}");
+            let warning = loaded.warnings.iter().find(|found| found.to_string().contains(cause));
+            assert_eq!(warning.map(ignores_virtual_ip), Some(ip.is_none()), "{value}");
+        }
+    }
+
+    #[test]
+    fn option_names_the_cause() {
+        for valid in ["10.0.0.4", "10.0.0.4/24", "10.0.0.4/31", "10.0.0.4/32"] {
+            assert_eq!(parse_virtual_ip(valid), Ok([10, 0, 0, 4].into()));
+        }
+        for (invalid, expected) in [
+            ("", "not an IP address"),
+            ("10.0.0.100/24 dev eth0", "keepalived"),
+            ("10.0.0.100,fd00::5", "repeat --address"),
+            ("fd00::/64", "is a network"),
+            ("100.100.1.1", "cannot move"),
+        ] {
+            let error = parse_virtual_ip(invalid).unwrap_err();
             assert!(error.contains(expected), "{invalid}: {error}");
         }
     }

@@ -109,6 +109,9 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
             errors.join("\n  ")
         )))
     };
+    let ignored = loaded.warnings.iter().filter(|warning| config::ignores_virtual_ip(warning));
+    let ignored: Vec<String> = ignored.map(ToString::to_string).collect();
+    fail_on(&ignored, "the leader would have no virtual IP")?;
     let cluster = Cluster::new(config, hooks, me, &env, running.filter(|_| running_id == me));
     if let Some(Prediction { startup_errors, program_errors, .. }) = &prediction {
         let is_required = me.is_some_and(|me| cluster.requires_programs(config, me));
