@@ -64,8 +64,6 @@ jobs:
           sudo apt-get install -qy --no-install-recommends "${missing[@]}"
       - run: tests/upgrade/releases
       - run: cargo test --locked
-      - run: cargo test --locked --package ringrift-p2p-address --bin ringrift-address
-      - run: cargo build --locked --package ringrift-p2p-address --profile test
       - run: cargo test --locked --test slow --test flood
 
   sweep:

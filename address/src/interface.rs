@@ -1,168 +1,51 @@
-//! Netlink operations: finding the interface for an address, adding and removing the address, and
-//! detecting duplicates.
+//! Finds the interface for a virtual IP.
 
 use core::net::IpAddr;
-use core::time::Duration;
-use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage,
-    NetlinkPayload,
-};
-use netlink_packet_route::address::{
-    AddressAttribute, AddressHeaderFlags, AddressMessage, CacheInfo,
-};
-use netlink_packet_route::link::{LinkAttribute, LinkLayerType, LinkMessage};
-use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::protocols::NETLINK_ROUTE;
-use netlink_sys::{Socket, SocketAddr};
-use std::net::UdpSocket;
-use std::{fs, io, thread};
+use nix::ifaddrs::getifaddrs;
+use nix::libc::ARPHRD_ETHER;
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::LinkAddr;
+use std::{fs, io};
 
-/// The number of duplicate address probes, and the timeout for each. A host on the same Ethernet
-/// responds within a millisecond. Both are small, because every new leader waits for all probes
-/// before it assigns the address.
-const PROBES: u32 = 2;
-const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
+use crate::frame::Mac;
 
-/// How often the neighbor table is polled for a response.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// An Ethernet interface.
-pub(super) struct Interface {
-    pub(super) name: String,
-    index: u32,
-    pub(super) mac: [u8; 6],
+/// An Ethernet interface that has a carrier.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    pub(crate) index: u32,
+    pub(crate) mac: Mac,
+    /// The socket address for sending frames through this interface.
+    pub(crate) link: LinkAddr,
 }
 
 impl Interface {
     /// Returns the interface on whose subnet `ip` lies.
     ///
     /// # Errors
-    /// Fails if there is no such interface, or if it is not Ethernet, which a virtual IP requires.
-    pub(super) fn for_address(ip: IpAddr) -> io::Result<Self> {
+    /// Fails if there is no such interface, if it is not Ethernet, or if it has no carrier.
+    pub(crate) fn for_address(ip: IpAddr) -> io::Result<Self> {
         let table = if ip.is_ipv4() { "/proc/net/route" } else { "/proc/net/ipv6_route" };
         let name = longest_match(&fs::read_to_string(table)?, ip).ok_or_else(|| {
-            io::Error::other(format!("no interface of this machine is on the subnet of {ip}"))
+            io::Error::other(format!("no interface that is up is on the subnet of {ip}"))
         })?;
-        let mut request = LinkMessage::default();
-        request.attributes.push(LinkAttribute::IfName(name.clone()));
-        let response = netlink_request(RouteNetlinkMessage::GetLink(request), 0)?;
-        let Some(RouteNetlinkMessage::NewLink(link)) = response else {
-            return Err(io::Error::other(format!(
-                "the kernel returned no link information for {name}"
-            )));
-        };
-        let mac = link.attributes.into_iter().find_map(|attribute| match attribute {
-            LinkAttribute::Address(mac) => mac.try_into().ok(),
-            _ => None,
+        let ethernet = getifaddrs()?.find_map(|entry| {
+            let link = *entry.address?.as_link_addr()?;
+            let is_match = entry.interface_name == name && link.hatype() == ARPHRD_ETHER;
+            is_match.then_some((link, link.addr()?, entry.flags))
         });
-        match mac.filter(|_| link.header.link_layer_type == LinkLayerType::Ether) {
-            Some(mac) => Ok(Self { name, index: link.header.index, mac }),
-            None => Err(io::Error::other(format!(
+        let (link, mac, flags) = ethernet.ok_or_else(|| {
+            io::Error::other(format!(
                 "{name} is not an Ethernet interface, so it cannot hold a virtual IP"
-            ))),
+            ))
+        })?;
+        // The kernel keeps the routes of such a link. `IFF_RUNNING` also covers a port that awaits
+        // authentication, but can lag behind `IFF_LOWER_UP`.
+        if !flags.contains(InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_LOWER_UP) {
+            return Err(io::Error::other(format!("{name} has no carrier")));
         }
+        Ok(Self { name, index: link.ifindex() as u32, mac: Mac(mac), link })
     }
-
-    /// Adds the address, or refreshes it, with a lifetime of `seconds`.
-    ///
-    /// # Errors
-    /// Fails if the kernel rejects the request.
-    pub(super) fn add(&self, ip: IpAddr, seconds: u32) -> io::Result<()> {
-        let mut message = self.address(ip);
-        // The preferred lifetime stays zero, so outgoing connections keep using the machine's own
-        // address.
-        let mut lifetime = CacheInfo::default();
-        lifetime.ifa_valid = seconds;
-        message.attributes.push(AddressAttribute::CacheInfo(lifetime));
-        // Skip duplicate address detection, because another machine may have held the address a
-        // moment ago.
-        message.header.flags = AddressHeaderFlags::Nodad;
-        netlink_request(
-            RouteNetlinkMessage::NewAddress(message),
-            NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE,
-        )
-        .map(drop)
-    }
-
-    /// Removes the address, if it is assigned.
-    ///
-    /// # Errors
-    /// Fails if the kernel rejects the request.
-    pub(super) fn remove(&self, ip: IpAddr) -> io::Result<()> {
-        match netlink_request(RouteNetlinkMessage::DelAddress(self.address(ip)), NLM_F_ACK) {
-            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Ok(()),
-            result => result.map(drop),
-        }
-    }
-
-    /// Returns the MAC address of another host that holds `ip`, by having the kernel run ARP or
-    /// neighbor discovery. Errors are treated as no response.
-    pub(super) fn find_duplicate(&self, ip: IpAddr) -> Option<String> {
-        let flush =
-            || netlink_request(RouteNetlinkMessage::DelNeighbour(self.neighbour(ip)), NLM_F_ACK);
-        let responder_mac = (0..PROBES).find_map(|_| {
-            // The cached entry may be stale.
-            let _absent = flush();
-            let mut request = self.neighbour(ip);
-            request.header.flags = NeighbourFlags::Use;
-            netlink_request(RouteNetlinkMessage::NewNeighbour(request), NLM_F_ACK | NLM_F_CREATE)
-                .ok()?;
-            (0..PROBE_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis()).find_map(|_| {
-                thread::sleep(POLL_INTERVAL);
-                let entry =
-                    netlink_request(RouteNetlinkMessage::GetNeighbour(self.neighbour(ip)), 0)
-                        .ok()??;
-                let RouteNetlinkMessage::NewNeighbour(entry) = entry else { return None };
-                entry.attributes.into_iter().find_map(|attribute| match attribute {
-                    NeighbourAttribute::LinkLayerAddress(mac) => Some(mac),
-                    _ => None,
-                })
-            })
-        });
-        let _absent = flush();
-        responder_mac.filter(|mac| *mac != self.mac).map(|mac| format_mac(&mac))
-    }
-
-    fn neighbour(&self, ip: IpAddr) -> NeighbourMessage {
-        let mut message = NeighbourMessage::default();
-        message.header.family = family(ip);
-        message.header.ifindex = self.index;
-        message.attributes = vec![NeighbourAttribute::Destination(ip.into())];
-        message
-    }
-
-    fn address(&self, ip: IpAddr) -> AddressMessage {
-        let mut message = AddressMessage::default();
-        message.header.family = family(ip);
-        // A host prefix makes the address independent of the others on its subnet.
-        message.header.prefix_len = address_bits(ip);
-        message.header.index = self.index;
-        message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
-        message
-    }
-}
-
-/// Returns whether `ip` is assigned to this machine, in which case it is the source address of the
-/// route to itself.
-pub(super) fn is_assigned(ip: IpAddr) -> bool {
-    let unspecified: IpAddr = if ip.is_ipv4() { [0; 4].into() } else { [0_u16; 8].into() };
-    let socket = UdpSocket::bind((unspecified, 0));
-    let source =
-        socket.and_then(|socket| socket.connect((ip, 1)).and_then(|()| socket.local_addr()));
-    source.is_ok_and(|source| source.ip() == ip)
-}
-
-fn format_mac(mac: &[u8]) -> String {
-    mac.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
-}
-
-const fn family(ip: IpAddr) -> AddressFamily {
-    if ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
-}
-
-const fn address_bits(ip: IpAddr) -> u8 {
-    if ip.is_ipv4() { 32 } else { 128 }
 }
 
 /// Returns the interface of the longest directly connected prefix that matches `ip`, given the text
@@ -189,27 +72,6 @@ fn longest_match(table: &str, ip: IpAddr) -> Option<String> {
     // On a tie, take the first route, as the kernel does.
     let networks: Vec<_> = networks.collect();
     networks.into_iter().rev().max_by_key(|(length, _)| *length).map(|(_, name)| name)
-}
-
-/// Sends a netlink request and returns the response, or `None` for a plain acknowledgment.
-fn netlink_request(
-    message: RouteNetlinkMessage,
-    flags: u16,
-) -> io::Result<Option<RouteNetlinkMessage>> {
-    let mut packet = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::from(message));
-    packet.header.flags = NLM_F_REQUEST | flags;
-    packet.finalize();
-    let mut bytes = vec![0; packet.buffer_len()];
-    packet.serialize(&mut bytes);
-    let socket = Socket::new(NETLINK_ROUTE)?;
-    socket.send_to(&bytes, &SocketAddr::new(0, 0), 0)?;
-    let (response, _) = socket.recv_from_full()?;
-    let response = NetlinkMessage::<RouteNetlinkMessage>::deserialize(&response);
-    match response.map_err(io::Error::other)?.payload {
-        NetlinkPayload::Error(error) if error.code.is_some() => Err(error.to_io()),
-        NetlinkPayload::InnerMessage(response) => Ok(Some(response)),
-        _ => Ok(None),
-    }
 }
 
 #[cfg(test)]

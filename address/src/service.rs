@@ -1,12 +1,11 @@
-//! Serves the node's requests, and keeps the virtual IP assigned for as long as the node's lease
-//! allows.
+//! Serves a client's requests, and keeps the virtual IP assigned for as long as its lease allows.
 //!
-//! The node connects when it becomes leader. It sends one request per line, and receives one line
-//! in response, which is empty on success:
+//! The client is the node or `lock`. It sends one request per line, and receives one line in
+//! response, which is empty on success:
 //!
 //! - `hold N` keeps the address until the boot clock reads N nanoseconds. It is sent on every lease
 //!   renewal.
-//! - `check N` tests whether this machine could hold the address. N is the node's current boot
+//! - `check N` tests whether this machine could hold the address. N is the client's current boot
 //!   clock time.
 //! - `release` removes the address on behalf of all earlier connections.
 //!
@@ -14,127 +13,97 @@
 //! 1. The address is assigned only while the connection that holds it is open, and never past that
 //!    connection's deadline.
 //! 2. This process removes the address on time, even after SIGSTOP: see [`Alarm`].
-//! 3. The kernel removes it on time if this process is dead or frozen. Kernel lifetimes are whole
-//!    seconds, and longer timers are coarser, so the address is assigned for a few seconds at a
-//!    time, however long the lease is.
+//! 3. The kernel removes it on time if this process is dead or frozen: see [`Lifetime`].
 //! 4. After `release`, no earlier connection can bring the address back. This matters because a
-//!    `hold` on an earlier connection may still be unread when another node is already leader.
-//! 5. The address is never taken from another host. When a node becomes leader, the previous lease
-//!    has expired, so no host should have it.
-//! 6. Only connections from root and from this process's own user are served.
+//!    `hold` on an earlier connection may still be unread when another machine has taken over.
+//! 5. The address is never taken from another host. When a lease starts, the previous one has
+//!    expired, so no host should have it.
+//! 6. The address is assigned only while its link has a carrier. Losing the carrier ends the hold,
+//!    so the next `hold` that succeeds probes and announces again.
 
 use core::net::IpAddr;
 use core::time::Duration;
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::PeerCredentials;
-use nix::time::{ClockId, clock_gettime};
-use nix::unistd::{Uid, geteuid};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 
-use super::alarm::Alarm;
-use super::announcement::announce;
-use super::interface::{Interface, is_assigned};
+use crate::alarm::{Alarm, now, wait_readable};
+use crate::announcer::Announcer;
+use crate::interface::Interface;
+use crate::lifetime::Lifetime;
+use crate::neighbors::{Duplicate, Neighbors};
+use crate::netlink::{self, LinkChanges};
 
-/// How late the kernel may remove an address whose lifetime is at most [`LIFETIME`]. It checks once
-/// a second, its timers are coarse, and its worker may be delayed on a busy machine.
-const KERNEL_DELAY: Duration = Duration::from_millis(1_250);
-
-/// The maximum kernel lifetime of the address. Longer timers fire up to half a second late, and
-/// several seconds late beyond 16 s.
-const LIFETIME: Duration = Duration::from_secs(4);
-
-/// How often the kernel lifetime is refreshed.
-const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Announcements are repeated so that a host that was partitioned during the move learns of it.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The second announcement follows sooner, in case the first was lost.
-const SECOND_ANNOUNCE_DELAY: Duration = Duration::from_millis(500);
-
-/// No lease is longer than this. A later deadline means that the node uses a different clock.
+/// No lease is longer than this. A later deadline means that the client uses a different clock.
 const MAX_LEASE: Duration = Duration::from_secs(3_600);
 
-/// The maximum age of a `check` request for which the node can still be waiting.
+/// The maximum age of a `check` request for which the client can still be waiting.
 const MAX_REQUEST_AGE: Duration = Duration::from_secs(2);
 
-/// The state shared by all connections.
+/// The state shared by all connections. The address is changed and announced only under its lock.
 #[derive(Default)]
 struct State {
-    /// The ID of the connection that holds the address.
-    holder: Option<u64>,
+    holder: Option<Holder>,
     /// The highest ID of a connection that has sent `release`.
     last_release_id: u64,
-    /// The MAC address of another host that was found to have the address.
-    duplicate: Option<String>,
+    /// Another host that had the address at a time when only this machine was entitled to it.
+    duplicate: Option<Duplicate>,
 }
 
-type SharedState = Arc<Mutex<State>>;
+/// The connection that holds the address.
+struct Holder {
+    id: u64,
+    deadline: Duration,
+}
 
-/// Serves connections until the process is terminated.
-///
-/// # Errors
-/// Fails if another instance is running, or if this process cannot change addresses.
-pub(super) fn run(ip: IpAddr) -> io::Result<()> {
-    // An abstract socket is scoped to the network namespace, as the address is.
-    let name = SocketAddr::from_abstract_name(format!("ringrift-address/{ip}"))?;
-    let listener = UnixListener::bind_addr(&name)
-        .map_err(|error| io::Error::other(format!("another process holds {ip}: {error}")))?;
-    // An earlier instance may have left the address behind.
-    if let Ok(interface) = Interface::for_address(ip) {
-        interface.remove(ip).map_err(|error| {
-            let hint = "run it as root, or with CAP_NET_ADMIN and CAP_NET_RAW";
-            io::Error::other(format!("this process cannot change addresses: {error}; {hint}"))
-        })?;
+impl State {
+    fn is_held_by(&self, id: u64) -> bool {
+        self.holder.as_ref().is_some_and(|holder| holder.id == id && now() < holder.deadline)
     }
-    let state = SharedState::default();
-    for (id, stream) in (1..).zip(listener.incoming()) {
-        let mut stream = stream?;
-        let user = Uid::from_raw(getsockopt(&stream, PeerCredentials)?.uid());
-        if user != geteuid() && !user.is_root() {
-            let _ = stream.write_all(b"ringrift-address and the node run as different users\n");
-            continue;
-        }
-        let state = Arc::clone(&state);
-        thread::Builder::new()
-            .spawn(move || Connection { ip, id, state, held: None }.serve(&stream))?;
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct SharedState(Arc<Mutex<State>>);
+
+impl SharedState {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    Ok(())
+
+    /// Removes the address, and keeps every connection from adding it again.
+    pub(crate) fn close(&self, ip: IpAddr) -> io::Result<()> {
+        let mut state = self.lock();
+        state.last_release_id = u64::MAX;
+        state.holder.take().map_or(Ok(()), |_| netlink::remove_virtual(ip))
+    }
 }
 
-/// Returns the time since boot, including time spent suspended. The node uses the same clock.
-fn now() -> Duration {
-    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
-}
-
-/// A connection from the node.
-struct Connection {
+/// A connection from a client.
+pub(crate) struct Connection {
     ip: IpAddr,
     id: u64,
     state: SharedState,
     held: Option<Hold>,
 }
 
-/// The timers of a connection that holds the address.
+/// The resources of a connection that holds the address.
 struct Hold {
-    /// The time by which the address must be gone.
-    until: Duration,
-    /// The time at which its kernel lifetime expires.
-    expires: Duration,
-    next_renewal: Duration,
-    next_announcement: Duration,
+    interface: Interface,
+    lifetime: Lifetime,
     alarm: Alarm,
+    link_changes: LinkChanges,
+    announcer: Option<Announcer>,
 }
 
 impl Connection {
-    fn serve(mut self, stream: &UnixStream) -> io::Result<()> {
+    /// Creates a connection. Later connections must have higher IDs.
+    pub(crate) fn new(ip: IpAddr, id: u64, state: &SharedState) -> Self {
+        Self { ip, id, state: state.clone(), held: None }
+    }
+
+    /// Serves requests until the client closes `stream`.
+    pub(crate) fn serve(mut self, stream: &UnixStream) -> io::Result<()> {
         stream.set_nonblocking(true)?;
         let mut lines = BufReader::new(stream);
         let mut responses = stream;
@@ -150,27 +119,35 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait(stream)?,
                 Err(error) => return Err(error),
             }
-            self.handle_timers();
+            if let Err(error) = self.renew() {
+                eprintln!("cannot keep {}: {error}", self.ip);
+            }
         }
     }
 
-    /// Waits for a request, for the next timer, or for this process to be resumed after a stop.
-    fn wait(&self, stream: &UnixStream) -> io::Result<()> {
-        let mut poll_fds = vec![PollFd::new(stream.as_fd(), PollFlags::POLLIN)];
-        if let Some(held) = &self.held {
-            held.alarm.set(held.until.min(held.next_renewal).min(held.next_announcement))?;
-            poll_fds.push(PollFd::new(held.alarm.as_fd(), PollFlags::POLLIN));
+    /// Waits for a request, for the next timer, or for a link to change.
+    fn wait(&mut self, stream: &UnixStream) -> io::Result<()> {
+        let Some(held) = &self.held else {
+            return wait_readable([stream.as_fd()], None).map(drop);
+        };
+        held.alarm.set(held.lifetime.next_check(now()))?;
+        let fds = [stream.as_fd(), held.alarm.as_fd(), held.link_changes.as_fd()];
+        if let [_, _, true] = wait_readable(fds, None)? {
+            held.link_changes.clear();
+            match Interface::for_address(self.ip) {
+                Ok(interface) if interface == held.interface => return Ok(()),
+                Ok(interface) => eprintln!("{} has changed", interface.name),
+                Err(error) => eprintln!("cannot keep {}: {error}", self.ip),
+            }
+            self.end_hold();
         }
-        match poll(&mut poll_fds, PollTimeout::NONE) {
-            Ok(_) | Err(Errno::EINTR) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        Ok(())
     }
 
     fn handle_request(&mut self, line: &str) -> io::Result<()> {
         let time = |text: &str| text.parse().map(Duration::from_nanos).map_err(io::Error::other);
         match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["hold", until] => self.hold(time(until)?),
+            ["hold", deadline] => self.hold(time(deadline)?),
             ["check"] => self.check(),
             ["check", sent_at] => {
                 let (sent_at, now) = (time(sent_at)?, now());
@@ -180,10 +157,10 @@ impl Connection {
                 self.check()
             }
             ["release"] => {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 state.last_release_id = state.last_release_id.max(self.id);
-                if state.holder.take_if(|holder| *holder < self.id).is_some() {
-                    Interface::for_address(self.ip)?.remove(self.ip)?;
+                if state.holder.take_if(|holder| holder.id < self.id).is_some() {
+                    netlink::remove_virtual(self.ip)?;
                     eprintln!("released {}", self.ip);
                 }
                 Ok(())
@@ -194,27 +171,48 @@ impl Connection {
 
     /// Checks whether this machine could hold the address.
     fn check(&self) -> io::Result<()> {
+        let interface = self.usable_interface()?;
+        // Probe only if a duplicate was seen. An unconditional probe would mistake the current
+        // holder for one.
+        let Some(duplicate) = self.state.lock().duplicate else { return Ok(()) };
+        // If the same host has since been granted the address, its hold ID has changed.
+        if Neighbors::open(self.ip, &interface)?.find_duplicate()? == Some(duplicate) {
+            return Err(duplicate_error(self.ip, duplicate));
+        }
+        self.state.lock().duplicate.take_if(|current| *current == duplicate);
+        Ok(())
+    }
+
+    /// Returns the interface for the address, unless something else has assigned the address.
+    fn usable_interface(&self) -> io::Result<Interface> {
         let ip = self.ip;
         let interface = Interface::for_address(ip)?;
-        let (is_held, duplicate) = {
-            let state = self.state();
-            (state.holder.is_some(), state.duplicate.clone())
-        };
-        if !is_held && is_assigned(ip) {
+        if netlink::addresses(ip)?.iter().any(|own| own.ip == ip && !own.is_virtual()) {
             return Err(io::Error::other(format!(
                 "{ip} is already assigned to this machine, so it cannot move: remove it with `ip \
                  address del`"
             )));
         }
-        // Probe only if a duplicate was seen while this node was leading. An unconditional probe
-        // would mistake the current leader for a duplicate.
-        if let Some(mac) = duplicate {
-            if interface.find_duplicate(ip).as_ref() == Some(&mac) {
-                return Err(duplicate_error(ip, &mac));
-            }
-            self.state().duplicate = None;
+        Ok(interface)
+    }
+
+    /// Keeps the address assigned until `deadline`, and no longer.
+    fn hold(&mut self, deadline: Duration) -> io::Result<()> {
+        if deadline > now() + MAX_LEASE {
+            return Err(clock_mismatch());
         }
-        Ok(())
+        let shared = self.state.clone();
+        let mut state = shared.lock();
+        self.ensure_not_released(&state)?;
+        let Some(held) = self.held.as_mut().filter(|_| state.is_held_by(self.id)) else {
+            drop(state);
+            self.end_hold();
+            return self.assign(deadline).inspect_err(|_| self.end_hold());
+        };
+        held.set_deadline(deadline)?;
+        state.holder = Some(Holder { id: self.id, deadline });
+        drop(state);
+        self.renew()
     }
 
     /// Fails if a later connection has released the address (invariant 4).
@@ -225,136 +223,121 @@ impl Connection {
         Ok(())
     }
 
-    /// Keeps the address assigned until the deadline `until`, and no longer.
-    fn hold(&mut self, until: Duration) -> io::Result<()> {
-        self.ensure_not_released(&self.state())?;
-        let interface = Interface::for_address(self.ip)?;
-        if self.held.is_none() && self.state().holder.is_none() {
-            let duplicate = interface.find_duplicate(self.ip);
-            self.state().duplicate.clone_from(&duplicate);
-            if let Some(mac) = duplicate {
-                return Err(duplicate_error(self.ip, &mac));
-            }
+    /// Probes for a duplicate, and then adds and announces the address.
+    fn assign(&mut self, deadline: Duration) -> io::Result<()> {
+        let ip = self.ip;
+        // Subscribe first, so that no change after the lookup is missed.
+        let link_changes = LinkChanges::subscribe()?;
+        let interface = self.usable_interface()?;
+        let neighbors = Neighbors::open(ip, &interface)?;
+        let duplicate = neighbors.find_duplicate()?;
+        // The carrier may have been lost while probing.
+        if Interface::for_address(ip)? != interface {
+            return Err(io::Error::other(format!("{} has changed", interface.name)));
         }
+        let (lifetime, alarm) = (Lifetime::default(), Alarm::new()?);
+        let mut held = Hold { interface, lifetime, alarm, link_changes, announcer: None };
+        held.set_deadline(deadline)?;
+
         // Hold the lock until the address is announced, so that a release waits for the whole
         // operation.
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        // A release may have arrived while probing for duplicates.
+        let mut state = self.state.lock();
+        // If the lease has ended in the meantime, the probe may have found the rightful holder.
         self.ensure_not_released(&state)?;
-        let start = now();
-        if until > start + MAX_LEASE {
-            return Err(clock_mismatch());
+        if held.lifetime.due(now()).is_none_or(|seconds| seconds == 0) {
+            return Err(expiring());
         }
-        let is_new = self.held.is_none();
-        let held = match &mut self.held {
-            Some(held) => held,
-            none => none.insert(Hold {
-                until,
-                expires: Duration::ZERO,
-                next_renewal: start,
-                next_announcement: start + SECOND_ANNOUNCE_DELAY,
-                alarm: Alarm::new()?,
-            }),
-        };
-        held.until = until;
-        held.alarm.wake_process_at(until)?;
-        let renewed = held.renew(self.ip, &interface);
-        if is_new && held.expires.is_zero() {
-            self.held = None;
-            return renewed.and_then(|()| Err(io::Error::other("the lease is about to expire")));
+        state.duplicate = duplicate;
+        if let Some(duplicate) = duplicate {
+            return Err(duplicate_error(ip, duplicate));
         }
-        state.holder = Some(self.id);
-        if is_new {
-            eprintln!("assigned {} to {}", self.ip, interface.name);
-            announce(self.ip, &interface);
-        }
-        renewed
+        state.holder = Some(Holder { id: self.id, deadline });
+        held.update_lifetime(ip)?;
+        announce(ip, &neighbors);
+        drop(state);
+        eprintln!("assigned {ip} to {}", held.interface.name);
+
+        let (id, state) = (self.id, self.state.clone());
+        held.announcer = Some(Announcer::start(neighbors, move |neighbors, duplicate| {
+            let mut state = state.lock();
+            if !state.is_held_by(id) {
+                return;
+            }
+            state.duplicate = duplicate;
+            match duplicate {
+                // An announcement would divert that host's clients.
+                Some(duplicate) => eprintln!("{}", duplicate_error(ip, duplicate)),
+                None => announce(ip, neighbors),
+            }
+        })?);
+        self.held = Some(held);
+        Ok(())
     }
 
-    /// Removes the address once its deadline has passed. Until then, refreshes its lifetime and
-    /// repeats the announcement.
-    fn handle_timers(&mut self) {
-        let now = now();
-        if self.held.take_if(|held| held.until <= now).is_some() {
-            self.remove();
+    /// Refreshes the kernel lifetime if that is due. Ends the hold at its deadline, or on failure.
+    fn renew(&mut self) -> io::Result<()> {
+        let Some(held) = &mut self.held else { return Ok(()) };
+        let state = self.state.lock();
+        let result = state.is_held_by(self.id).then(|| held.update_lifetime(self.ip));
+        drop(state);
+        if !matches!(result, Some(Ok(()))) {
+            self.end_hold();
         }
-        let Some(held) = &mut self.held else { return };
-        if held.next_renewal > now && held.next_announcement > now {
-            return;
-        }
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        // Look up the interface each time, because its MAC address may have changed.
-        let interface =
-            Interface::for_address(self.ip).ok().filter(|_| state.holder == Some(self.id));
-        if held.next_renewal <= now {
-            held.next_renewal = now + RENEW_INTERVAL;
-            if let Some(Err(error)) =
-                interface.as_ref().map(|interface| held.renew(self.ip, interface))
-            {
-                eprintln!("cannot renew {}: {error}", self.ip);
+        result.unwrap_or_else(|| Err(io::Error::other("the lease has ended")))
+    }
+
+    /// Removes the address, unless another connection already holds it.
+    fn end_hold(&mut self) {
+        let mut state = self.state.lock();
+        if state.holder.take_if(|holder| holder.id == self.id).is_some() {
+            match netlink::remove_virtual(self.ip) {
+                Ok(()) => eprintln!("removed {}", self.ip),
+                Err(error) => eprintln!("cannot remove {}, leaving it to expire: {error}", self.ip),
             }
         }
-        if held.next_announcement <= now {
-            held.next_announcement = now + ANNOUNCE_INTERVAL;
-            drop(state);
-            if let Some(interface) = interface {
-                self.announce_again(&interface);
-            }
-        }
+        self.held = None;
     }
+}
 
-    /// Repeats the announcement, unless another host now has the address too. Announcing would then
-    /// divert that host's clients.
-    fn announce_again(&self, interface: &Interface) {
-        let duplicate = interface.find_duplicate(self.ip);
-        match &duplicate {
-            Some(mac) => eprintln!("{}", duplicate_error(self.ip, mac)),
-            None => announce(self.ip, interface),
-        }
-        self.state().duplicate = duplicate;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Removes the address, unless a newer connection already holds it.
-    fn remove(&self) {
-        let mut state = self.state();
-        if state.holder.take_if(|holder| *holder == self.id).is_none() {
-            return;
-        }
-        match Interface::for_address(self.ip).and_then(|interface| interface.remove(self.ip)) {
-            Ok(()) => eprintln!("removed {}", self.ip),
-            Err(error) => eprintln!("cannot remove {}, leaving it to expire: {error}", self.ip),
-        }
+/// Removes the address when the connection closes, because the client has given it up or has died.
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.end_hold();
     }
 }
 
 impl Hold {
-    /// Sets the address's kernel lifetime to the longest safe value, up to [`LIFETIME`].
-    fn renew(&mut self, ip: IpAddr, interface: &Interface) -> io::Result<()> {
-        let start = now();
-        let lifetime = self.until.saturating_sub(start + KERNEL_DELAY).min(LIFETIME).as_secs();
-        let expires = start + Duration::from_secs(lifetime);
-        // Check that the current kernel lifetime still ends in time, since a shorter lease may have
-        // replaced a longer one.
-        let is_safe = self.expires + KERNEL_DELAY <= self.until;
-        if is_safe && (lifetime == 0 || expires <= self.expires) {
-            return Ok(());
+    fn set_deadline(&mut self, deadline: Duration) -> io::Result<()> {
+        self.lifetime.deadline = deadline;
+        self.alarm.wake_process_at(deadline)
+    }
+
+    /// Sets the kernel lifetime if that is due. After an error, the address must be removed.
+    fn update_lifetime(&mut self, ip: IpAddr) -> io::Result<()> {
+        let mut due = self.lifetime.due(now());
+        while let Some(seconds) = due {
+            if seconds == 0 {
+                return Err(expiring());
+            }
+            netlink::add(ip, self.interface.index, seconds)?;
+            // This process may have been paused since it read the clock, so that the lifetime ends
+            // too late and has to be shortened.
+            let now = now();
+            self.lifetime.record(now, seconds);
+            due = self.lifetime.due(now);
         }
-        if lifetime > 0 {
-            interface.add(ip, u32::try_from(lifetime).unwrap_or(1))?;
-        }
-        // This process may have been paused since it read the clock.
-        if lifetime == 0 || now() + Duration::from_secs(lifetime) + KERNEL_DELAY > self.until {
-            interface.remove(ip)?;
-            self.expires = Duration::ZERO;
-            return Err(io::Error::other("the lease was about to expire"));
-        }
-        self.expires = expires;
         Ok(())
     }
+}
+
+fn announce(ip: IpAddr, neighbors: &Neighbors) {
+    if let Err(error) = neighbors.announce() {
+        eprintln!("cannot announce {ip}: {error}");
+    }
+}
+
+fn expiring() -> io::Error {
+    io::Error::other("the lease is about to expire")
 }
 
 fn clock_mismatch() -> io::Error {
@@ -363,18 +346,10 @@ fn clock_mismatch() -> io::Error {
     )
 }
 
-fn duplicate_error(ip: IpAddr, mac: &str) -> io::Error {
+fn duplicate_error(ip: IpAddr, Duplicate { mac, .. }: Duplicate) -> io::Error {
     io::Error::other(format!(
         "{ip} is in use by another host, with MAC address {mac}: choose a free address"
     ))
-}
-
-/// Removes the address when the connection closes, because the node has stopped leading or has
-/// died.
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.remove();
-    }
 }
 
 #[cfg(test)]
@@ -385,9 +360,8 @@ mod tests {
     /// already leader.
     #[test]
     fn stale_hold_is_rejected_after_release() {
-        let ip = IpAddr::from([127, 0, 0, 99]);
         let state = SharedState::default();
-        let connection = |id| Connection { ip, id, state: Arc::clone(&state), held: None };
+        let connection = |id| Connection::new(IpAddr::from([127, 0, 0, 99]), id, &state);
         let (mut earlier_connection, mut later_connection) = (connection(1), connection(2));
         later_connection.handle_request("release\n").expect("there is nothing to remove");
         let until = now() + Duration::from_secs(10);

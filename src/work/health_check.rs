@@ -87,8 +87,20 @@ pub fn spawn(me: NodeId, check: HealthCheck) -> io::Result<Arc<CheckResults>> {
 /// # Errors
 /// The thread cannot be created.
 pub fn spawn_for_address(ip: IpAddr) -> io::Result<Arc<CheckResults>> {
-    let schedule = Schedule { interval: Duration::from_secs(2), rise: 1, fall: 2 };
-    spawn_periodic(schedule, async move || virtual_ip::check(ip).await)
+    let state = Arc::<CheckResults>::default();
+    let shared = Arc::clone(&state);
+    let follow = async move {
+        let mut problem = virtual_ip::monitor(ip).await;
+        problem.mark_changed();
+        while problem.changed().await.is_ok() {
+            let failing = |why| CheckStatus::Failing { why, since: SystemClock.now() };
+            let status = problem.borrow_and_update().clone().map_or(CheckStatus::Passing, failing);
+            shared.status.store(Arc::new(status));
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    thread::Builder::new().name("address".into()).spawn(move || runtime.block_on(follow))?;
+    Ok(state)
 }
 
 /// Returns why this machine cannot currently hold the virtual IP, or `None` if it can.

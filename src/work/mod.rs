@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `runner.rs` | the runner thread: its queue, and the `exec` command |
 //! | `hook_runner.rs` | runs one hook at a time |
-//! | `virtual_ip.rs` | the virtual IP |
+//! | `virtual_ip/` | the virtual IP of the leader or of a lock |
 //! | `running.rs` | the node's handle to a running program |
 //! | `reaper.rs` | the parent process of each program, which kills it in time even if the node cannot |
 //! | `descendants.rs` | finds and kills a program's descendants |

@@ -1,0 +1,122 @@
+//! The private address helper of `lock`, which is this same binary under another name.
+
+use core::net::IpAddr;
+use core::time::Duration;
+use nix::sys::signal::{SigSet, SigmaskHow};
+use ringrift_p2p_address::{PRIVATE, PROGRAM, UNPRIVILEGED};
+use std::io::{self, BufRead as _, BufReader, ErrorKind};
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::thread;
+
+use crate::work::SELF_EXE;
+
+/// The delay before a helper that has died is restarted, as in `ringrift-address@.service`.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+
+/// The delay after a restart has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long dropping a [`Helper`] waits for its process to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A helper process for one address, which is restarted if it dies.
+///
+/// The process exits once this handle is dropped or its owner is dead, and no client is connected.
+#[derive(Debug)]
+pub struct Helper {
+    /// The socket to the current process, or `None` once the handle is dropped.
+    socket: Arc<Mutex<Option<UnixStream>>>,
+    /// Disconnects when the last process has exited.
+    exited: mpsc::Receiver<()>,
+}
+
+impl Helper {
+    /// Starts the helper, and waits until it accepts connections.
+    ///
+    /// # Errors
+    /// This process lacks the privileges ([`ErrorKind::PermissionDenied`]), or another helper on
+    /// this machine manages the address.
+    pub fn spawn(ip: IpAddr) -> io::Result<Self> {
+        let mut process = Process::start(ip)?;
+        let socket = Arc::new(Mutex::new(Some(process.socket.try_clone()?)));
+        let (running, exited) = mpsc::channel();
+        let shared = Arc::clone(&socket);
+        let supervise = move || {
+            let _running = running;
+            let mut delay = RESTART_DELAY;
+            loop {
+                process.wait();
+                let current = || shared.lock().unwrap_or_else(PoisonError::into_inner);
+                if current().is_none() {
+                    return;
+                }
+                thread::sleep(delay);
+                let mut current = current();
+                let Some(socket) = current.as_mut() else { return };
+                let restart = Process::start(ip).and_then(|new| Ok((new.socket.try_clone()?, new)));
+                delay = if restart.is_ok() { RESTART_DELAY } else { RETRY_DELAY };
+                if let Ok(new) = restart {
+                    (*socket, process) = new;
+                }
+            }
+        };
+        // `lock` reads its signals from a signalfd, so they must be blocked in every thread.
+        let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+        let spawned = thread::Builder::new().name("address-helper".into()).spawn(supervise);
+        mask.thread_set_mask()?;
+        spawned?;
+        Ok(Self { socket, exited })
+    }
+}
+
+/// Waits for the process to exit, so that the next `lock` for the same address can start its own.
+impl Drop for Helper {
+    fn drop(&mut self) {
+        let socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let _ = socket.map(|socket| socket.shutdown(Shutdown::Write));
+        let _ = self.exited.recv_timeout(EXIT_TIMEOUT);
+    }
+}
+
+struct Process {
+    /// `None` once it has been reaped.
+    child: Option<Child>,
+    /// The other end of the process's standard input.
+    socket: UnixStream,
+}
+
+impl Process {
+    fn start(ip: IpAddr) -> io::Result<Self> {
+        let (socket, theirs) = UnixStream::pair()?;
+        let mut command = Command::new(SELF_EXE);
+        command.arg0(PROGRAM).args([&ip.to_string(), PRIVATE]).stdin(OwnedFd::from(theirs));
+        // Writing to a full pipe or a paused terminal would block the helper.
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        crate::system::remove_private_variables(&mut command);
+        let mut process = Self { child: Some(command.spawn()?), socket };
+        // The command keeps the other end open.
+        drop(command);
+
+        let mut line = String::new();
+        BufReader::new(&process.socket).read_line(&mut line)?;
+        let reason = match line.as_str() {
+            "\n" => return Ok(process),
+            "" => "the address helper exited at startup",
+            reason => reason.trim_end(),
+        };
+        process.wait();
+        let is_unprivileged = reason.starts_with(UNPRIVILEGED);
+        let kind = if is_unprivileged { ErrorKind::PermissionDenied } else { ErrorKind::Other };
+        Err(io::Error::new(kind, super::describe(ip, &io::Error::other(reason))))
+    }
+
+    fn wait(&mut self) {
+        // This fails if `lock` has reaped the process along with its command's orphans.
+        let _ = self.child.take().map(|mut child| child.wait());
+    }
+}

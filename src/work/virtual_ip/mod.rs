@@ -1,0 +1,297 @@
+//! The client of `ringrift-address`, the helper that assigns a virtual IP for the leader or for a
+//! lock.
+//!
+//! Each renewal of the lease or the lock sends the helper a new expiry time. The helper removes the
+//! address when the connection closes, so it never outlives the holder. See
+//! `address/src/service.rs` for the server.
+//!
+//! # Invariants
+//!
+//! 1. The leader's address is added before `on_gain` runs, and its removal starts before the
+//!    command is stopped and `on_lose` runs.
+//! 2. No other machine may take over until it is gone. The kernel removes it by the last expiry
+//!    time, even if the helper hangs.
+
+mod helper;
+
+use core::net::IpAddr;
+use core::time::Duration;
+use ringrift_p2p_address::LinkChanges;
+use rustix::process::geteuid;
+use socket2::{Domain, SockAddr, Socket, Type};
+use std::os::unix::net;
+use std::{fs, io};
+use tokio::io::unix::AsyncFd;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Interest};
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::descendants::POLL_INTERVAL;
+use crate::config::local_addrs::machine_has;
+use crate::config::{SERVICE_USER, uid_and_gid};
+use crate::system::clock::{Clock as _, SystemClock};
+pub use helper::Helper;
+pub use ringrift_p2p_address::EXPIRY_MARGIN;
+use ringrift_proto::time::Instant;
+
+/// How long to wait for a response from the helper, and how long leader work waits for the address.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delay between attempts to add the address, which doubles with each failure.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
+
+/// How often [`monitor`] repeats its check while no link changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a [`HeldAddress`] is assigned, as of the latest renewal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AddressState {
+    /// The helper has not responded yet, or too little of the lease is left.
+    Pending,
+    Assigned,
+    /// The last attempt failed for this reason. Another will follow.
+    Failed(String),
+}
+
+/// A virtual IP that this machine holds.
+#[derive(Debug)]
+pub struct HeldAddress {
+    ip: IpAddr,
+    until: watch::Receiver<Instant>,
+    state: watch::Receiver<AddressState>,
+    task: JoinHandle<()>,
+}
+
+impl HeldAddress {
+    /// Starts holding `ip` until the time in `until`, which advances with each renewal. Without
+    /// renewals, the address may be removed up to [`EXPIRY_MARGIN`] earlier.
+    pub fn hold(ip: IpAddr, until: watch::Receiver<Instant>) -> Self {
+        let (sender, state) = watch::channel(AddressState::Pending);
+        let task = tokio::spawn(keep_assigned(ip, until.clone(), sender));
+        Self { ip, until, state, task }
+    }
+
+    /// Subscribes to the address's state.
+    pub fn state(&self) -> watch::Receiver<AddressState> {
+        self.state.clone()
+    }
+
+    /// Waits for the address to be assigned, or for a timeout. The work starts even after a
+    /// timeout, because a leader without the address is better than none; it then transfers
+    /// leadership to a voter that can hold the address.
+    pub async fn wait(&mut self) {
+        let is_assigned = |state: &AddressState| *state == AddressState::Assigned;
+        let _ = timeout(TIMEOUT, self.state.wait_for(is_assigned)).await;
+    }
+
+    /// Starts removing the address. The returned future completes once it is gone.
+    pub fn release(self) -> impl Future<Output = ()> {
+        self.task.abort();
+        let expiry = *self.until.borrow();
+        wait_removed(Some(self.ip), expiry)
+    }
+}
+
+/// Waits until this machine no longer has the address, and no pending request from this or a
+/// previous process can bring it back. Gives up at `expiry`, when the kernel must have removed it.
+pub async fn wait_removed(ip: Option<IpAddr>, expiry: Instant) {
+    let Some(ip) = ip else { return };
+    let removal = async {
+        loop {
+            let cannot_return = match connect(ip) {
+                Ok(mut helper) => request(&mut helper, "release").await.is_ok(),
+                // The helper is not running, so nothing can add the address again.
+                Err(_) => true,
+            };
+            // The helper may have failed to remove the address.
+            if cannot_return && !machine_has(ip) {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(SystemClock.now().until(expiry), removal).await;
+}
+
+/// Checks that this machine could hold the address.
+///
+/// # Errors
+/// Returns a description of the problem.
+pub async fn check(ip: IpAddr) -> Result<(), String> {
+    request_check(ip).await.map_err(|error| describe(ip, &error))
+}
+
+/// Returns why this machine cannot hold the address, or `None` if it can, and keeps that up to date
+/// until every receiver is dropped. The loss or return of a carrier shows at once.
+pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<String>> {
+    let links = Links::watch();
+    let (sender, problem) = watch::channel(check(ip).await.err());
+    tokio::spawn(async move {
+        let mut was_reachable = true;
+        while !sender.is_closed() {
+            let _ = timeout(CHECK_INTERVAL, links.changed()).await;
+            let error = request_check(ip).await.err();
+            let is_reachable = error.as_ref().is_none_or(|error| Refusal::of(error).is_some());
+            // A restart of the helper is no reason for a failover, so it may miss one check.
+            if is_reachable || !was_reachable {
+                update(&sender, error.map(|error| describe(ip, &error)));
+            }
+            was_reachable = is_reachable;
+        }
+    });
+    problem
+}
+
+async fn request_check(ip: IpAddr) -> io::Result<()> {
+    // Expiry times use this process's clock, so the helper verifies that its own agrees.
+    let now = SystemClock.now().as_nanos();
+    match request(&mut connect(ip)?, &format!("check {now}")).await {
+        // The first release of the helper does not accept a timestamp.
+        Err(error) if Refusal::of(&error) == Some("not a question") => {
+            request(&mut connect(ip)?, "check").await
+        }
+        result => result,
+    }
+}
+
+fn describe(ip: IpAddr, error: &io::Error) -> String {
+    format!("cannot hold the virtual IP {ip}: {error}")
+}
+
+/// Publishes `value`, and wakes the receivers only if it is new.
+fn update<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    if *sender.borrow() != value {
+        sender.send_replace(value);
+    }
+}
+
+async fn keep_assigned(
+    ip: IpAddr,
+    mut until: watch::Receiver<Instant>,
+    state: watch::Sender<AddressState>,
+) {
+    let links = Links::watch();
+    let (mut warned, mut backoff) = (false, INITIAL_BACKOFF);
+    loop {
+        let held: io::Result<()> = async {
+            let mut helper = connect(ip)?;
+            loop {
+                let expiry = *until.borrow_and_update();
+                request(&mut helper, &format!("hold {}", expiry.as_nanos())).await?;
+                if *state.borrow() != AddressState::Assigned && !machine_has(ip) {
+                    return Err(io::Error::other("the address was not assigned to this machine"));
+                }
+                update(&state, AddressState::Assigned);
+                backoff = INITIAL_BACKOFF;
+                tokio::select! {
+                    renewed = until.changed() => if renewed.is_err() {
+                        return Ok(());
+                    },
+                    // The helper drops the address with the carrier, and adds it only on request.
+                    () = links.changed() => {}
+                }
+            }
+        }
+        .await;
+        let Err(error) = held else { return };
+        if !core::mem::replace(&mut warned, true) {
+            warn!(%ip, %error, "cannot assign the virtual IP");
+        }
+        // Only a renewal helps if the lease is about to expire.
+        if Refusal::of(&error).is_some_and(|reason| reason.starts_with("the lease ")) {
+            update(&state, AddressState::Pending);
+            if until.changed().await.is_err() {
+                return;
+            }
+        } else {
+            update(&state, AddressState::Failed(describe(ip, &error)));
+            backoff = match timeout(backoff, links.changed()).await {
+                Ok(()) => INITIAL_BACKOFF,
+                Err(_) => (backoff * 2).min(MAX_BACKOFF),
+            };
+        }
+    }
+}
+
+/// Notifications of changes to this machine's links. If a sandbox forbids netlink there are none,
+/// and the callers' timers take over.
+struct Links(Option<AsyncFd<LinkChanges>>);
+
+impl Links {
+    fn watch() -> Self {
+        #[expect(deprecated, reason = "the replacement is unsafe, and the descriptor is owned")]
+        let register = |changes| AsyncFd::with_interest(changes, Interest::READABLE);
+        Self(LinkChanges::subscribe().and_then(register).ok())
+    }
+
+    /// Waits until a link has changed since the last call. This is cancel-safe.
+    async fn changed(&self) {
+        if let Some(changes) = &self.0
+            && let Ok(mut ready) = changes.readable().await
+        {
+            ready.clear_ready();
+            return changes.get_ref().clear();
+        }
+        core::future::pending().await
+    }
+}
+
+/// An error response from the helper, as opposed to a failure to reach it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refusal(String);
+
+impl Refusal {
+    /// Returns the helper's response, if that is what `error` is.
+    fn of(error: &io::Error) -> Option<&str> {
+        Some(&error.get_ref()?.downcast_ref::<Self>()?.0)
+    }
+}
+
+fn connect(ip: IpAddr) -> io::Result<BufReader<UnixStream>> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    // A hung helper must not block this process.
+    socket.set_nonblocking(true)?;
+    socket.connect(&SockAddr::unix(format!("\0ringrift-address/{ip}"))?).map_err(|_| {
+        let unit = format!("ringrift-address@{ip}");
+        io::Error::other(format!("{unit} is not running; run `sudo systemctl enable --now {unit}`"))
+    })?;
+    let stream = UnixStream::from_std(net::UnixStream::from(socket))?;
+    // Any user can bind the abstract socket while the helper is not running.
+    let user = stream.peer_cred()?.uid();
+    // The node may run as root for its hooks, while the helper runs as the service user.
+    let is_service_user = || uid_and_gid(SERVICE_USER).is_ok_and(|(service, _)| service == user);
+    if user != 0 && user != geteuid().as_raw() && !is_service_user() && !is_unmapped(user) {
+        return Err(io::Error::other(format!(
+            "the ringrift-address socket is held by an untrusted user (uid {user})"
+        )));
+    }
+    Ok(BufReader::new(stream))
+}
+
+/// Returns whether `user` is unmapped in this user namespace. A service with private users can
+/// identify only root and itself.
+fn is_unmapped(user: u32) -> bool {
+    /// The overflow UID, which represents all unmapped users.
+    const NOBODY: u32 = 65_534;
+    let uid_map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    user == NOBODY && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
+}
+
+async fn request(helper: &mut BufReader<UnixStream>, line: &str) -> io::Result<()> {
+    let mut response = String::new();
+    let exchange = async {
+        helper.get_mut().write_all(format!("{line}\n").as_bytes()).await?;
+        helper.read_line(&mut response).await
+    };
+    let timed_out = |_| io::Error::other("ringrift-address is not responding");
+    match timeout(TIMEOUT, exchange).await.map_err(timed_out)?? {
+        0 => Err(io::Error::other("ringrift-address has stopped")),
+        1 => Ok(()),
+        _ => Err(io::Error::other(Refusal(response.trim_end().to_owned()))),
+    }
+}
