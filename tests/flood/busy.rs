@@ -3,6 +3,7 @@
 //! `BURN_SECONDS=600 cargo test --release --test flood ten_minutes -- --ignored --nocapture`
 
 use core::time::Duration;
+use serde_json::json;
 use std::fs;
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -128,5 +129,6 @@ fn scheduling_applies_to_node_but_not_work() {
     // The event loop, the disk thread and the HTTP thread.
     assert!(nice_values.iter().filter(|nice| **nice == -7).count() >= 3, "{nice_values:?}");
     assert!(proc_status_field(pid, "VmLck:") > 0);
-    assert!(cluster.status(leader).0["warnings"].as_array().is_none_or(Vec::is_empty));
+    // A setting that could not be applied stays a warning, unlike voters that have yet to be seen.
+    wait_for("no warnings", || (cluster.status(leader).0["warnings"] == json!([])).then_some(()));
 }
