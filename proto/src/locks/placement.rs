@@ -120,7 +120,7 @@ impl RecentFailures {
         Self(BTreeMap::new())
     }
 
-    /// Records the failure of a holder, or marks a waiter whose machine has failed recently.
+    /// Records the failure of a holder, or marks an unchecked candidate whose machine has failed recently.
     pub(super) fn apply(
         &mut self,
         now: Instant,
@@ -129,7 +129,7 @@ impl RecentFailures {
         candidate: &mut Candidate,
     ) {
         match (op, candidate.health) {
-            (LockOp::Acquire { .. }, Health::Unchecked) => {
+            (_, Health::Unchecked) => {
                 candidate.failed_recently = self.0.get(&lock).is_some_and(|&until| now < until);
             }
             (LockOp::Renew { .. } | LockOp::Release { .. }, Health::Failing)
