@@ -231,8 +231,8 @@ fn terminal_shows_progress_and_color() {
         text.push(char::from(byte[0]));
     }
     assert!(text.contains("waiting for 127.0.0.1:"), "{text}");
-    respond(listener.accept().unwrap().0);
-    respond(listener.accept().unwrap().0);
+    respond(listener.accept().unwrap().0, "recorded");
+    respond(listener.accept().unwrap().0, "recorded");
     let mut rest = Vec::new();
     screen.read_to_end(&mut rest).unwrap();
     let rest = String::from_utf8_lossy(&rest);
