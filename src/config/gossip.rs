@@ -53,6 +53,12 @@ impl Section<'_> {
                 "save the key to a file that only root can read, and give that file's path";
             self.error(name, "expected a path, got an encryption key", remedy);
         }
+        // Earlier releases start with this, and there is no key that the node could use instead.
+        if self.peek(name).is_some_and(Value::is_null) {
+            self.take(name);
+            let remedy = "give the path of the key file, or remove the key";
+            self.warn(name, "is empty, so nothing is encrypted or authenticated", remedy);
+        }
         self.path(name)
     }
 }

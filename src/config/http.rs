@@ -2,6 +2,7 @@
 
 use super::bind::Bind;
 use super::group::group;
+use super::raw::Value;
 use super::readers::Readers;
 use super::scalar::{escaped, strip_quotes};
 use super::section::Section;
@@ -24,15 +25,27 @@ group! {
         /// Restricts [admin commands](http.md#admin-commands) to root, the node's own user and
         /// members of this Unix group. `setup` sets it to `ringrift-admin`.
         admin_group: Option<String> = group_name(), "any local user";
+        /// Whether TCP connections from localhost count as local. Set it to `false` if a
+        /// [proxy](../SECURITY.md#proxies) on the machine relays remote clients.
+        trust_localhost: Option<bool> = trust_localhost(), "`true`";
     }
 }
 
 impl HttpConfig {
     /// Parses the `http` section of one host.
-    pub(super) fn from_host_section(section: Section<'_>) -> Self {
+    pub(super) fn from_host_section(mut section: Section<'_>) -> Self {
+        for key in ["readers", "admin_group"] {
+            if section.peek(key).is_some_and(Value::is_null) {
+                section.take_entry(key);
+                section.warn(key, "ignored here", "set it in `http` at the top level");
+            }
+        }
         let (http, section) = Self::defaults().read(section);
-        let cluster_wide =
-            [("readers", http.readers.is_some()), ("admin_group", http.admin_group.is_some())];
+        let cluster_wide = [
+            ("readers", http.readers.is_some()),
+            ("admin_group", http.admin_group.is_some()),
+            ("trust_localhost", http.trust_localhost.is_some()),
+        ];
         for (key, _) in cluster_wide.into_iter().filter(|(_, is_set)| *is_set) {
             section.error(key, "cannot be set per host", "move it to `http` at the top level");
         }
@@ -47,9 +60,33 @@ impl HttpConfig {
 }
 
 impl Section<'_> {
+    /// Takes an access setting if it is present but empty, and warns that it is read as `meaning`.
+    ///
+    /// Elsewhere an empty value selects the default, but these defaults allow the most, and an
+    /// unset template variable must not lift a restriction.
+    pub(super) fn take_empty(&mut self, name: &str, meaning: &str) -> bool {
+        let is_blank = |text| strip_quotes(text).is_empty();
+        let is_empty = self
+            .peek(name)
+            .is_some_and(|value| value.is_null() || value.text().is_some_and(is_blank));
+        if is_empty {
+            self.take_entry(name);
+            let problem = format!("the empty value is read as `{meaning}`");
+            self.warn(name, problem, "give it a value, or remove the key to lift the restriction");
+        }
+        is_empty
+    }
+
+    fn trust_localhost(&mut self, name: &str) -> Option<bool> {
+        if self.take_empty(name, "false") { Some(false) } else { self.boolean(name) }
+    }
+
     /// Takes the name of a Unix group. It appears in commands that users copy, so it must need no
     /// quoting.
     fn group_name(&mut self, name: &str) -> Option<String> {
+        if self.take_empty(name, ADMIN_GROUP) {
+            return Some(ADMIN_GROUP.to_owned());
+        }
         self.parse_with(name, |text| {
             let group = strip_quotes(text);
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
@@ -59,5 +96,43 @@ impl Section<'_> {
             let problem = format!("`{}` is not a valid group name", escaped(text));
             Err((problem, "use letters, digits, '.', '_', '-' and '@'"))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::parse;
+
+    #[test]
+    fn empty_access_settings_restrict() {
+        for empty in ["", "~", "''", "' '"] {
+            let keys = ["readers", "admin_group", "trust_localhost"];
+            let lines = keys.map(|key| format!("  {key}: {empty}\n")).concat();
+            let loaded = parse(&format!("voters: [a]\nhttp:\n{lines}")).unwrap();
+            let http = &loaded.config.http;
+            assert_eq!(http.readers, Some(Readers::default()));
+            assert_eq!(http.admin_group.as_deref(), Some(ADMIN_GROUP));
+            assert_eq!(http.trust_localhost, Some(false));
+            let warnings: String = loaded.warnings.iter().map(ToString::to_string).collect();
+            assert!(keys.iter().all(|key| warnings.contains(key)), "{warnings}");
+            assert_eq!(&parse(&loaded.config.to_yaml()).unwrap().config.http, http);
+        }
+    }
+
+    #[test]
+    fn access_settings_are_cluster_wide() {
+        let parse_host =
+            |http| parse(&format!("voters: [a]\nhosts: {{a: {{address: a, http: {{{http}}}}}}}"));
+        assert!(parse_host("readers: ~, admin_group: ~").is_ok());
+        for setting in ["readers: []", "admin_group: g", "trust_localhost: false"] {
+            assert!(parse_host(setting).unwrap_err().to_string().contains("per host"), "{setting}");
+        }
+    }
+
+    #[test]
+    fn empty_key_file_draws_a_warning() {
+        let loaded = parse("voters: [a]\ngossip:\n  key_file:\n").unwrap();
+        assert!(loaded.warnings.iter().any(|warning| warning.to_string().contains("key_file")));
     }
 }

@@ -44,22 +44,33 @@ impl Readers {
         self.networks.iter().any(|network| network.contains(&ip.to_canonical()))
     }
 
+    /// Adds one entry, or several that are separated by commas or spaces.
     fn insert(&mut self, entry: &Value) -> Result<(), String> {
         let Some(text) = entry.text().map(strip_quotes) else {
             return Err(format!("expected a network, got {}", entry.kind()));
         };
-        if text.eq_ignore_ascii_case("all") {
-            self.all = true;
-        } else if text.eq_ignore_ascii_case("private") {
-            self.private = true;
-        } else {
-            let single = text.parse().map(|ip: IpAddr| ip.to_canonical().into());
-            let network = single.or_else(|_| text.parse());
-            self.networks
-                .push(network.map_err(|_| format!("`{}` is not a network", escaped(text)))?);
+        let items = text.split(|c: char| c == ',' || c.is_whitespace()).map(strip_quotes);
+        for item in items.filter(|item| !item.is_empty()) {
+            if item.eq_ignore_ascii_case("all") {
+                self.all = true;
+            } else if item.eq_ignore_ascii_case("private") {
+                self.private = true;
+            } else {
+                let network = item.parse().map(|ip: IpAddr| ip.into()).or_else(|_| item.parse());
+                let network =
+                    network.map_err(|_| format!("`{}` is not a network", escaped(item)))?;
+                self.networks.push(to_canonical(network));
+            }
         }
         Ok(())
     }
+}
+
+/// Converts an IPv4-mapped network to IPv4, the form in which client addresses are compared.
+fn to_canonical(network: IpNet) -> IpNet {
+    let IpNet::V6(v6) = network else { return network };
+    let mapped = v6.addr().to_ipv4_mapped().zip(v6.prefix_len().checked_sub(96));
+    mapped.and_then(|(ip, length)| IpNet::new(ip.into(), length).ok()).unwrap_or(network)
 }
 
 impl ToValue for Readers {
@@ -74,6 +85,9 @@ impl ToValue for Readers {
 impl Section<'_> {
     /// Takes one entry of [`Readers`], or a list of them.
     pub(super) fn readers(&mut self, name: &str) -> Option<Readers> {
+        if self.take_empty(name, "[]") {
+            return Some(Readers::default());
+        }
         let node = self.take(name)?;
         let entries = match &node.value {
             Value::List(list) => list.as_slice(),
@@ -114,6 +128,10 @@ mod tests {
             ("[private, 203.0.113.0/24]", [true, true, true, true, false]),
             ("[203.0.113.9, '2001:db8::/32']", [false, false, false, true, true]),
             ("203.0.113.10", [false; 5]),
+            ("'10.0.0.0/8, 203.0.113.0/24,'", [true, false, false, true, false]),
+            ("['private 2001:db8::/32']", [true, true, true, false, true]),
+            ("'::ffff:10.1.2.0/126'", [true, false, false, false, false]),
+            ("['::ffff:10.1.2.0/127', '::ffff:203.0.113.9']", [false, false, false, true, false]),
         ] {
             let readers = readers(value).unwrap();
             assert_eq!(
@@ -126,7 +144,8 @@ mod tests {
 
     #[test]
     fn invalid_entry_is_an_error() {
-        for value in ["privat", "[private, 10.0.0.0/33]", "example.com", "[[all]]", "{a: b}", "''"]
+        for value in
+            ["privat", "[private, 10.0.0.0/33]", "example.com", "[[all]]", "{a: b}", "'all, x'"]
         {
             assert!(readers(value).unwrap_err().contains("http.readers"), "{value}");
         }
