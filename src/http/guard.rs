@@ -21,6 +21,10 @@
 //! everything. Such a request is recognized by a `Host` that a third party may own, combined with
 //! `Accept-Language`, which every browser sends and no page can suppress. Other clients
 //! (Prometheus, load balancers, curl) do not send that header and may use any host name.
+//!
+//! `fetch` in Node.js does send it, and a page can imitate its value. But Node.js also sends
+//! `Sec-Fetch-Mode` without `Sec-Fetch-Site`. Browsers send both or neither with a request whose
+//! response the page can read, and no page can set a `Sec-` header.
 
 use core::net::{IpAddr, SocketAddr};
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -121,7 +125,6 @@ pub(super) fn admit_post(
 /// # Errors
 /// Returns a 403 response with the reason.
 pub(super) fn admit_get(parts: &Parts, info: &NodeInfo) -> Result<(), HttpResponse> {
-    let is_browser = parts.headers.contains_key(header::ACCEPT_LANGUAGE);
     let is_trusted = |host: &Option<Authority>| {
         host.as_ref().is_some_and(|host| match parse_ip_literal(host) {
             Ok(_) => true,
@@ -129,13 +132,20 @@ pub(super) fn admit_get(parts: &Parts, info: &NodeInfo) -> Result<(), HttpRespon
             Err(name) => !name.contains('.') || info.is_configured_name(name),
         })
     };
-    if is_browser && !hosts(parts).iter().all(is_trusted) {
+    if is_browser(&parts.headers) && !hosts(parts).iter().all(is_trusted) {
         return Err(forbidden(
             "browsers must address this node by IP address or by a configured host name; \
              a proxy must set the Host header accordingly",
         ));
     }
     Ok(())
+}
+
+fn is_browser(headers: &HeaderMap) -> bool {
+    let is_node_js = headers.contains_key("sec-fetch-mode")
+        && !headers.contains_key("sec-fetch-site")
+        && headers.get(header::ACCEPT_LANGUAGE).is_some_and(|language| language == "*");
+    headers.contains_key(header::ACCEPT_LANGUAGE) && !is_node_js
 }
 
 /// Returns every host in the request's headers and URI, with `None` for a malformed one.

@@ -1,8 +1,8 @@
 //! The route table, which maps a method and a path to a handler and its access level.
 
+use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, StatusCode};
 use ringrift_wire::NodeId;
 use serde::Serialize;
 
@@ -32,6 +32,21 @@ pub(super) enum Route {
     /// The history of all jobs, or of one.
     Jobs,
     Post(Action),
+}
+
+impl Route {
+    /// Returns the methods that the route accepts.
+    const fn methods(self) -> &'static [&'static str] {
+        match self {
+            Self::Post(_) => &["POST"],
+            // HAProxy's checks use `OPTIONS` by default. The response has no CORS headers, so a
+            // browser's preflight request still fails.
+            Self::Get(Page { is_expensive: false, .. }) | Self::LockHolder => {
+                &["GET", "HEAD", "OPTIONS"]
+            }
+            Self::Get(_) | Self::Events | Self::Locks | Self::Jobs => &["GET", "HEAD"],
+        }
+    }
 }
 
 /// A read-only endpoint that is rendered from a status snapshot.
@@ -148,7 +163,8 @@ pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Returns whether the first bytes of a connection are a request for a probe.
 pub(super) fn starts_with_probe(first_bytes: &[u8]) -> bool {
-    let target = first_bytes.strip_prefix(b"GET ").or_else(|| first_bytes.strip_prefix(b"HEAD "));
+    let methods = [&b"GET "[..], b"HEAD ", b"OPTIONS "];
+    let target = methods.iter().find_map(|method| first_bytes.strip_prefix(*method));
     let Some(path) = target.and_then(|rest| {
         let end = rest.iter().position(|byte| matches!(byte, b' ' | b'?'))?;
         rest.get(..end)
@@ -169,23 +185,14 @@ pub(super) fn resolve(
     info: &NodeInfo,
 ) -> Result<(Access, Route), HttpResponse> {
     let path = parts.uri.path();
-    let is_read = parts.method == Method::GET || parts.method == Method::HEAD;
-    let is_post = |route: &Route| matches!(route, Route::Post(_));
-    let accepts =
-        |route: &Route| if is_post(route) { parts.method == Method::POST } else { is_read };
+    let accepts = |route: &Route| route.methods().contains(&parts.method.as_str());
     let rows = ROUTES.iter().filter(|(route_path, ..)| matches_path(route_path, path));
     let Some(&(_, access, route)) = rows.clone().find(|(.., route)| accepts(route)) else {
         if let Some(response) = orchestrator::gone(path) {
             return Err(response);
         }
-        let (posts, reads): (Vec<Route>, Vec<Route>) =
-            rows.map(|&(.., route)| route).partition(is_post);
-        return Err(match (posts.is_empty(), reads.is_empty()) {
-            (true, true) => not_found(),
-            (false, true) => method_not_allowed("POST"),
-            (true, false) => method_not_allowed("GET, HEAD"),
-            (false, false) => method_not_allowed("GET, HEAD, POST"),
-        });
+        let allowed: Vec<&str> = rows.flat_map(|(.., route)| route.methods()).copied().collect();
+        return Err(if allowed.is_empty() { not_found() } else { method_not_allowed(&allowed) });
     };
     match route {
         // These requests carry their credentials in the body.
@@ -234,10 +241,11 @@ fn matches_path(route: &str, path: &str) -> bool {
     }
 }
 
-fn method_not_allowed(allowed: &'static str) -> HttpResponse {
+fn method_not_allowed(allowed: &[&str]) -> HttpResponse {
+    let allowed = HeaderValue::try_from(allowed.join(", ")).expect("method names are ASCII");
     let text = "method not allowed for this endpoint";
     HttpResponse::error(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", text)
-        .with_header(header::ALLOW, HeaderValue::from_static(allowed))
+        .with_header(header::ALLOW, allowed)
 }
 
 fn web_page(request: &PageRequest<'_>) -> HttpResponse {

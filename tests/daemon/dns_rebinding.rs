@@ -30,6 +30,12 @@ fn browsers_must_use_known_host_name() {
     for path in ["/", "/status", "/members", "/election/status", "/leader", "/events", "/metrics"] {
         assert_eq!(status_of(path, "evil.example:8770", browser_headers), "403", "{path}");
     }
+    // A page can set the language like Node.js, but it cannot set or remove `Sec-` headers.
+    let fetch_metadata = "Sec-Fetch-Mode: cors\r\nSec-Fetch-Site: same-origin\r\n";
+    for metadata in ["", fetch_metadata] {
+        let headers = format!("User-Agent: node\r\nAccept-Language: *\r\n{metadata}");
+        assert_eq!(status_of("/status", "evil.example:8770", &headers), "403", "{headers}");
+    }
     let node_address = cluster.http(0).to_string();
     for host in [node_address.as_str(), "localhost:8770", NAMES[0], NAMES[3], "10.9.8.7"] {
         assert_eq!(status_of("/status", host, browser_headers), "200", "a browser at {host}");

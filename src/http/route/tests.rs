@@ -5,6 +5,7 @@ use crate::http::fixtures::{context, context_at, head, info_of};
 use crate::http::peer::Peer;
 use crate::telemetry::fixtures::{self, NOW, id};
 use core::time::Duration;
+use hyper::Method;
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{Health, Lease};
 use ringrift_proto::node::status::{LastRefutation, LinkQuality, ReachabilityRow, Refutation};
@@ -506,6 +507,9 @@ fn wrong_method_is_405_with_allow() {
     let (get_paths, post_paths) = (paths_for("GET"), paths_for("POST"));
     for uri in &get_paths | &post_paths {
         let allowed = match (get_paths.contains(uri), post_paths.contains(uri)) {
+            _ if ["/health", "/ready", "/leader", "/locks/NAME/leader"].contains(&uri) => {
+                "GET, HEAD, OPTIONS"
+            }
             (true, true) => "GET, HEAD, POST",
             (true, false) => "GET, HEAD",
             (false, _) => "POST",
