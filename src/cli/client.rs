@@ -20,6 +20,7 @@ use crate::config::token::{self, READ_VARIABLE, Token};
 use crate::http::READ_RESTRICTED;
 use crate::peer::client::exchange;
 use crate::peer::dial::Proxy;
+use crate::peer::other_sources::retry_read;
 use crate::state::Installation;
 
 /// The timeout for connecting, and for a read request.
@@ -300,20 +301,33 @@ pub(super) async fn send(
     body: String,
     token: Option<&Token>,
 ) -> Result<(StatusCode, Bytes), HttpError> {
-    let mut request = Request::builder().method(method).uri(path).header("host", node.authority());
-    if let Some(token) = token.cloned().or_else(|| read_token().filter(|_| method == Method::GET)) {
-        request = request.header("authorization", token.to_header());
-    }
+    let token = token.cloned().or_else(|| read_token().filter(|_| method == Method::GET));
+    let (owned_method, path, host) = (method.clone(), path.to_owned(), node.authority());
+    let request = move || {
+        let request = Request::builder().method(&owned_method).uri(&path).header("host", &host);
+        match &token {
+            Some(token) => request.header("authorization", token.to_header()),
+            None => request,
+        }
+    };
     let response = async {
         if let Some(stream) = unix_socket::connect(&node.authority()).await {
-            return exchange(stream, request, body, MAX_BODY_BYTES)
+            return exchange(stream, request(), body, MAX_BODY_BYTES)
                 .await
                 .map_err(HttpError::InvalidResponse);
         }
         let connected = tokio::time::timeout(TIMEOUT, node.connect()).await;
         let stream =
             connected.map_err(|_| HttpError::Timeout(TIMEOUT))?.map_err(HttpError::Connect)?;
-        exchange(stream, request, body, MAX_BODY_BYTES).await.map_err(HttpError::InvalidResponse)
+        let direct_address = stream.peer_addr().ok().filter(|_| node.proxy.is_none());
+        let response = exchange(stream, request(), body, MAX_BODY_BYTES).await;
+        let (status, body) = response.map_err(HttpError::InvalidResponse)?;
+        if let Some(address) = direct_address.filter(|_| is_restricted(&body, status))
+            && let Some(response) = retry_read(address, request, MAX_BODY_BYTES).await
+        {
+            return Ok(response);
+        }
+        Ok((status, body))
     };
     tokio::time::timeout(timeout, response).await.map_err(|_| HttpError::Timeout(timeout))?
 }

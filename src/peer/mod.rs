@@ -39,6 +39,7 @@ pub mod invitation;
 pub mod known_hosts;
 mod legacy;
 pub mod noise;
+pub mod other_sources;
 mod outbound;
 pub mod replay;
 pub mod sealed_json;
