@@ -91,7 +91,8 @@ fn start() -> Handle {
         peers: Arc::new(peers),
         locks: Arc::default(),
         random: || Ok(7),
-        shares_localhost: |_| Box::pin(async { false }),
+        shares_localhost: Arc::default(),
+        has_empty_token: false,
     };
     let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
     // Disable streaming responses, which never end.

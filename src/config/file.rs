@@ -54,13 +54,15 @@ pub struct Env {
     pub token: Option<String>,
     /// `RINGRIFT_CLUSTER_AUTH_TOKEN_FILE`.
     pub token_file: Option<PathBuf>,
+    /// Whether one of those two variables is set, but empty.
+    pub has_empty_token_variable: bool,
     /// `RINGRIFT_READ_TOKEN`, a secret.
     pub read_token: Option<String>,
 }
 
 impl Env {
     /// Captures the environment variables, the user and `/etc/ringrift/node-id`. Empty variables
-    /// count as unset.
+    /// count as unset, except as [`token::is_empty`] describes.
     #[must_use]
     pub fn from_process() -> Self {
         let text = |name| {
@@ -90,6 +92,9 @@ impl Env {
             runtime_dir: absolute("XDG_RUNTIME_DIR"),
             token: text(token::VARIABLE),
             token_file: path("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"),
+            has_empty_token_variable: [token::VARIABLE, "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"]
+                .into_iter()
+                .any(|name| env::var(name).is_ok_and(|value| value.trim().is_empty())),
             read_token: text(token::READ_VARIABLE),
         }
     }

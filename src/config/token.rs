@@ -35,12 +35,22 @@ impl Token {
     /// Returns whether `presented` matches the token, in constant time.
     #[must_use]
     pub fn matches(&self, presented: &[u8]) -> bool {
-        let text = self.0.as_str();
-        let value = text.strip_prefix(VARIABLE).and_then(|rest| rest.strip_prefix('='));
-        let inner = strip_quotes(value.unwrap_or(text));
+        let (text, inner) = (self.0.as_str(), self.unquoted());
         let is_inner =
             inner.as_bytes().ct_eq(presented) & Choice::from(u8::from(!inner.is_empty()));
         (text.as_bytes().ct_eq(presented) | is_inner).into()
+    }
+
+    /// Returns whether the token is only a pair of quotes, as `VARIABLE=""` yields where quotes are
+    /// not removed. Anyone could guess that.
+    fn is_blank(&self) -> bool {
+        self.unquoted().is_empty()
+    }
+
+    fn unquoted(&self) -> &str {
+        let text = self.0.as_str();
+        let value = text.strip_prefix(VARIABLE).and_then(|rest| rest.strip_prefix('='));
+        strip_quotes(value.unwrap_or(text))
     }
 
     /// Returns the token in the form that the client library takes.
@@ -67,6 +77,18 @@ impl fmt::Debug for Token {
 /// # Errors
 /// The token is unreadable or invalid.
 pub fn find(env: &Env) -> Result<Option<Token>, TokenError> {
+    Ok(find_even_if_blank(env)?.filter(|token| !token.is_blank()))
+}
+
+/// Returns whether the admin token is configured, but empty. That must not lift the restriction
+/// that a token imposes on local users.
+#[must_use]
+pub fn is_empty(env: &Env) -> bool {
+    let token = find_even_if_blank(env);
+    token.is_ok_and(|token| token.map_or(env.has_empty_token_variable, |token| token.is_blank()))
+}
+
+fn find_even_if_blank(env: &Env) -> Result<Option<Token>, TokenError> {
     let sources =
         Sources { value: env.token.clone(), file: env.token_file.clone(), home: env.home.clone() };
     Ok(sources.find()?.map(Token))
@@ -87,12 +109,19 @@ pub fn find_for_client() -> Result<Option<Token>, TokenError> {
 pub fn find_read_token(env: &Env) -> Result<Option<Token>, String> {
     let invalid =
         || format!("{READ_VARIABLE} must be one word of at most 512 visible ASCII characters");
-    env.read_token.as_deref().map(|text| Token::new(text).ok_or_else(invalid)).transpose()
+    let token = env.read_token.as_deref().map(|text| Token::new(text).ok_or_else(invalid));
+    Ok(token.transpose()?.filter(|token| !token.is_blank()))
 }
 
-/// Returns warnings about tokens that are easy to guess.
+/// Returns warnings about tokens that are empty or easy to guess.
 #[must_use]
 pub fn warnings(env: &Env) -> Vec<String> {
+    if is_empty(env) {
+        return vec![format!(
+            "the admin token is empty, so only root, the node's own user and `http.admin_group` may take locks or \
+             send commands, through the Unix socket: set {VARIABLE} or {VARIABLE}_FILE, or remove the empty variable"
+        )];
+    }
     let value = env.token.as_deref().map(strip_quotes);
     if value.is_some_and(|value| value.starts_with('/') && Path::new(value).is_file()) {
         return vec![format!(
@@ -195,5 +224,25 @@ mod tests {
         assert!(!Token::new("\"\"").unwrap().matches(b""));
         assert_eq!(format!("{token:?}"), "Token(..)");
         assert_eq!(token.to_header(), "Bearer secret");
+    }
+
+    #[test]
+    fn empty_token_is_neither_a_token_nor_absent() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, format!("{VARIABLE}=\n")).unwrap();
+        let unset = env(None, None, None);
+        let empty_variable = Env { has_empty_token_variable: true, ..unset.clone() };
+        for env in
+            [&empty_variable, &env(Some("''"), None, None), &env(None, Some(file.path()), None)]
+        {
+            assert_eq!((find(env), is_empty(env)), (Ok(None), true));
+            assert!(warnings(env)[0].contains("is empty"));
+        }
+        assert!(!is_empty(&unset));
+        assert!(!is_empty(&Env { token: Some("secret".to_owned()), ..empty_variable }));
+        assert_eq!(find_read_token(&Env { read_token: Some("''".to_owned()), ..unset }), Ok(None));
+
+        fs::write(&file, "\n").unwrap();
+        assert!(find(&env(None, Some(file.path()), None)).is_err());
     }
 }

@@ -10,18 +10,19 @@
 //! | anyone else | public | public | public | public |
 //!
 //! A request with proxy headers is made on behalf of someone else, so its connection grants no
-//! access. The same applies to TCP from localhost while Tailscale runs in userspace mode, which
-//! makes remote connections appear to be local.
+//! access. The same applies to TCP from localhost with `http.trust_localhost: false`, or while
+//! Tailscale runs in userspace mode, which makes remote connections appear to be local.
+//!
+//! An admin token that is configured but empty gives the levels of the column "both".
 
 use core::net::IpAddr;
-use core::time::Duration;
+use core::sync::atomic::Ordering;
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::Health;
-use tokio::sync::Mutex;
-use tokio::time::Instant;
 
+use super::client::Client;
 use super::guard::is_proxied;
 use super::peer::{Peer, Privilege};
 use super::response::HttpResponse;
@@ -38,9 +39,6 @@ pub const NOT_ADMIN: &str = "NOT_ADMIN";
 
 /// The error code of an admin command over TCP from localhost, whose user is unknown.
 pub const UNIDENTIFIED: &str = "UNIDENTIFIED";
-
-/// How long the result of [`Shared::shares_localhost`] is cached.
-const LOCALHOST_CHECK_TTL: Duration = Duration::from_secs(5);
 
 /// The level that a route requires or a caller is granted. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,9 +60,10 @@ pub(super) struct Caller {
     is_proxied: bool,
     /// The level granted by the most privileged token that the caller sent.
     token: Access,
-    /// Whether TCP from localhost may come from another machine. Assumed to be true until it has
-    /// been checked.
+    /// Whether TCP from localhost may come from another machine.
     shares_localhost: bool,
+    /// See [`Shared::has_empty_token`].
+    has_empty_token: bool,
     /// The local user's privilege; `None` until it has been looked up.
     privilege: Option<Privilege>,
 }
@@ -84,17 +83,42 @@ impl Caller {
             is_proxied: is_proxied(headers),
             token,
             shares_localhost: true,
+            has_empty_token: false,
             privilege: None,
         }
+    }
+
+    /// Identifies a caller as far as is needed to decide whether it has the level `desired_level`.
+    pub(super) async fn identify(
+        shared: &Shared,
+        client: &Client,
+        headers: &HeaderMap,
+        desired_level: Access,
+    ) -> Self {
+        let info = &shared.info;
+        let mut caller = Self {
+            shares_localhost: shared.shares_localhost.load(Ordering::Relaxed),
+            has_empty_token: shared.has_empty_token,
+            ..Self::new(client.peer, headers, info)
+        };
+        let group = info.config.http.admin_group.as_deref();
+        if let Peer::Unix(user) = client.peer
+            && (group.is_some() || caller.has_empty_token)
+            && !caller.is_proxied
+            && caller.granted(info, &shared.status.load()) < desired_level
+        {
+            caller.privilege = Some(user.privilege(group, &client.socket).await);
+        }
+        caller
     }
 
     /// Returns the caller's level.
     pub(super) fn granted(&self, info: &NodeInfo, status: &Status) -> Access {
         let http = &info.config.http;
-        let local_level = match (&info.token, &http.admin_group) {
-            (Some(_), _) => Access::Read,
-            (None, Some(_)) => Access::Local,
-            (None, None) => Access::Admin,
+        let local_level = match &http.admin_group {
+            _ if info.token.is_some() || self.has_empty_token => Access::Read,
+            Some(_) => Access::Local,
+            None => Access::Admin,
         };
         let read_if = |allowed: &dyn Fn(&Readers) -> bool| {
             let readers = http.readers.as_ref().filter(|readers| !readers.is_all());
@@ -135,14 +159,25 @@ impl Caller {
         let is_local = self.is_local_user() || (self.is_loopback() && !self.shares_localhost);
         Err(match &info.config.http.admin_group {
             _ if required == Access::Read => self.read_refusal(),
+            _ if is_local && self.has_empty_token => unauthorized(
+                "UNAUTHORIZED",
+                format!(
+                    "the node's admin token is empty, so only admins on the Unix socket may send commands. Set \
+                     {VARIABLE} or {VARIABLE}_FILE in its environment, or remove the empty variable"
+                ),
+            ),
             Some(group) if required == Access::Admin && is_local => self.admin_refusal(group),
             _ if self.is_loopback() && self.shares_localhost && info.token.is_none() => {
+                let cause = match info.config.http.trust_localhost {
+                    Some(false) => "`http.trust_localhost` is false",
+                    _ => "Tailscale has no network interface here, as in userspace mode",
+                };
                 unauthorized(
                     "UNAUTHORIZED",
                     format!(
-                        "Tailscale runs in userspace mode here, so TCP connections from localhost may come from other \
-                     machines. Use the `ringrift-p2p` commands, which connect through the node's Unix socket, or \
-                     start the node with {VARIABLE} and send that token"
+                        "{cause}, so TCP connections from localhost do not count as local. Use the `ringrift-p2p` \
+                         commands, which connect through the node's Unix socket, or start the node with {VARIABLE} \
+                         and send that token"
                     ),
                 )
             }
@@ -190,51 +225,6 @@ impl Caller {
         let error =
             format!("admin commands need root, the node's own user or the group {group}. {remedy}");
         HttpResponse::error(StatusCode::FORBIDDEN, code, error)
-    }
-}
-
-/// Performs the slow checks needed to identify a caller.
-#[derive(Debug, Default)]
-pub(super) struct CallerIdentifier {
-    /// The last result of [`Shared::shares_localhost`], and when it was obtained.
-    shares_localhost: Mutex<Option<(Instant, bool)>>,
-}
-
-impl CallerIdentifier {
-    /// Identifies a caller as far as is needed to decide whether it has the level `desired_level`.
-    pub(super) async fn identify(
-        &self,
-        shared: &Shared,
-        peer: Peer,
-        headers: &HeaderMap,
-        desired_level: Access,
-    ) -> Caller {
-        let info = &shared.info;
-        let mut caller = Caller::new(peer, headers, info);
-        if caller.is_proxied || caller.granted(info, &shared.status.load()) >= desired_level {
-            return caller;
-        }
-        if let (Peer::Unix(user), Some(group)) = (peer, &info.config.http.admin_group) {
-            caller.privilege = Some(user.privilege(group).await);
-        }
-        if caller.is_loopback() {
-            caller.shares_localhost = self.shares_localhost(shared).await;
-        }
-        caller
-    }
-
-    /// Runs the check for one request at a time and caches the result, since rejected clients may
-    /// retry at any rate.
-    async fn shares_localhost(&self, shared: &Shared) -> bool {
-        let mut cached = self.shares_localhost.lock().await;
-        if let Some((_, is_shared)) =
-            cached.filter(|(checked_at, _)| checked_at.elapsed() < LOCALHOST_CHECK_TTL)
-        {
-            return is_shared;
-        }
-        let is_shared = (shared.shares_localhost)(&shared.info).await;
-        *cached = Some((Instant::now(), is_shared));
-        is_shared
     }
 }
 

@@ -4,17 +4,13 @@
 //! finds none, it uses `uid-N`, which the leader matches to the login by its UID.
 
 use core::time::Duration;
-use nix::unistd::{Uid, User};
 use ringrift_wire::UserName;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
-use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
-/// The user database may be on the network. Clients allow at least 3 s for a whole request.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+use super::accounts::{self, LOOKUP_TIMEOUT};
 
 const CACHE_TTL: Duration = Duration::from_secs(10);
 
@@ -40,7 +36,7 @@ struct Entry {
 impl Logins {
     /// Returns the name that this user's jobs are recorded under.
     pub(super) async fn name(&self, uid: u32) -> UserName {
-        self.name_with(uid, look_up(uid)).await
+        self.name_with(uid, accounts::login(uid)).await
     }
 
     async fn name_with(&self, uid: u32, lookup: impl Future<Output = Option<String>>) -> UserName {
@@ -67,24 +63,6 @@ impl Logins {
         }
         Arc::clone(entries.entry(uid).or_default())
     }
-}
-
-async fn look_up(uid: u32) -> Option<String> {
-    match spawn_blocking(move || User::from_uid(Uid::from_raw(uid))).await {
-        Ok(Ok(Some(user))) => Some(user.name),
-        _ => getent(uid).await,
-    }
-}
-
-/// Looks up a user with the system's C library. A static binary cannot load NSS modules, so it does
-/// not see LDAP or SSSD accounts itself.
-async fn getent(uid: u32) -> Option<String> {
-    let mut command = tokio::process::Command::new("getent");
-    command.args(["passwd", &uid.to_string()]).stdin(Stdio::null()).kill_on_drop(true);
-    crate::system::remove_private_variables(command.as_std_mut());
-    let output = command.output().await.ok().filter(|output| output.status.success())?;
-    let entry = String::from_utf8_lossy(&output.stdout);
-    entry.split_once(':').map(|(login, _)| login.to_owned())
 }
 
 /// Interprets an operator's `text`, which is either a recorded name or the login that it stands for.

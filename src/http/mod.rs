@@ -24,8 +24,9 @@
 //! | `GET /events` | a resumable stream of server-sent events |
 //! | `GET /metrics`, `GET /metrics/prometheus` | Prometheus metrics |
 //!
-//! Every GET route also supports HEAD. An unknown path gets 404, and an unsupported method gets 405
-//! with `Allow`. Every error body is an [`ErrorResponse`](ringrift_client::api::ErrorResponse).
+//! Every GET route also supports HEAD, and the probes support OPTIONS. An unknown path gets 404, and
+//! an unsupported method gets 405 with `Allow`. Every error body is an
+//! [`ErrorResponse`](ringrift_client::api::ErrorResponse).
 //!
 //! A response is built from one immutable [`Status`](ringrift_proto::node::Status) and the current
 //! time, using the types of [`ringrift_client::api`]. A POST becomes a command that reaches the
@@ -40,7 +41,7 @@
 //! | handlers | `status`, `summary`, `nodes`, `work`, `election`, `members`, `voters`, `probes`, `discovery`, `page`, `operator`, `locks`, `admission`, `leader_wait`, `events` |
 //! | server state | `state`, `client`, `access`, `guard`, `context`, `connections`, `event_log`, `reader_quota`, `join_conflicts`, `join_limiter` |
 //! | shared with the driver | `shared`, `known_locks`, `feed`, `limits` |
-//! | basic types | `socket`, `peer`, `response` |
+//! | basic types | `socket`, `accounts`, `peer`, `response` |
 //!
 //! Invariants:
 //! 1. The server runs on its own two threads and can never block the protocol loop: it loads
@@ -54,6 +55,7 @@
 
 mod accept;
 mod access;
+mod accounts;
 mod admission;
 mod client;
 mod connections;
@@ -100,5 +102,5 @@ pub use limits::{Limits, MAX_CONNECTIONS, MAX_UNIX_CONNECTIONS};
 pub use logins::recorded_user;
 pub use route::routes;
 pub use server::{Handle, spawn};
-pub use shared::{LocalhostCheck, LockCall, ReloadRequest, Request, Shared};
+pub use shared::{LockCall, ReloadRequest, Request, Shared};
 pub use socket::Listeners;

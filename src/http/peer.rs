@@ -2,10 +2,12 @@
 
 use core::fmt;
 use core::net::SocketAddr;
-use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use nix::unistd::Uid;
 use ringrift_client::user_namespace::identifies_user;
-use std::ffi::CString;
-use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::accounts::{self, LOOKUP_TIMEOUT};
+use super::socket::Socket;
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,38 +37,30 @@ pub(super) enum Privilege {
 }
 
 impl LocalUser {
-    /// Looks up whether this user is an admin. Nothing is cached, so a change of membership applies
-    /// immediately.
-    pub(super) async fn privilege(self, group: &str) -> Privilege {
+    /// Looks up whether this user, who is connected to `socket`, is an admin.
+    ///
+    /// The groups of the process cover accounts that the node cannot look up. The user database
+    /// covers a new member who has not logged in again.
+    pub(super) async fn privilege(self, group: Option<&str>, socket: &Socket) -> Privilege {
         if !identifies_user(self.uid) {
             return Privilege::Ordinary;
         }
         if self.uid == 0 || self.uid == Uid::effective().as_raw() {
             return Privilege::Admin;
         }
-        let group = group.to_owned();
-        let lookup = move || match Group::from_name(&group) {
-            Ok(Some(group)) if self.is_member(group.gid) => Privilege::Admin,
-            Ok(None) => Privilege::NoSuchGroup,
-            Ok(Some(_)) | Err(_) => Privilege::Ordinary,
+        let Some(group) = group else { return Privilege::Ordinary };
+        let lookup = async {
+            let Some(gid) = accounts::group_id(group).await else { return Privilege::NoSuchGroup };
+            // Unmapped groups share the overflow ID, just as unmapped users do.
+            let process_has_group =
+                identifies_user(gid) && (self.gid == gid || socket.peer_groups().contains(&gid));
+            if process_has_group || accounts::is_listed_in(self.uid, gid).await {
+                Privilege::Admin
+            } else {
+                Privilege::Ordinary
+            }
         };
-        spawn_blocking(lookup).await.unwrap_or(Privilege::Ordinary)
-    }
-
-    /// Checks group membership. The kernel reports only the effective group; the others come from
-    /// the user database.
-    fn is_member(self, group: Gid) -> bool {
-        let list_groups =
-            |entry: User| getgrouplist(&CString::new(entry.name).ok()?, entry.gid).ok();
-        self.gid == group.as_raw()
-            || self
-                .passwd_entry()
-                .and_then(list_groups)
-                .is_some_and(|groups| groups.contains(&group))
-    }
-
-    fn passwd_entry(self) -> Option<User> {
-        User::from_uid(Uid::from_raw(self.uid)).ok().flatten()
+        timeout(LOOKUP_TIMEOUT, lookup).await.unwrap_or(Privilege::Ordinary)
     }
 }
 

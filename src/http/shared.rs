@@ -1,7 +1,7 @@
 //! The state and channels through which the HTTP server and the driver communicate.
 
 use arc_swap::ArcSwap;
-use core::pin::Pin;
+use core::sync::atomic::AtomicBool;
 use ringrift_client::api::GossipKeys;
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::node::{Command, Reply, Status};
@@ -59,13 +59,12 @@ pub struct Shared {
     /// The local view of lock holders.
     pub locks: Arc<KnownLocks>,
     pub random: Random,
-    /// Checks whether connections from localhost may originate on other hosts, through a local
-    /// relay.
-    pub shares_localhost: fn(&NodeInfo) -> LocalhostCheck,
+    /// Whether connections from localhost may originate on other hosts, through a local relay.
+    pub shares_localhost: Arc<AtomicBool>,
+    /// Whether the admin token is configured, but empty. That restricts commands like a token that
+    /// nobody knows.
+    pub has_empty_token: bool,
 }
-
-/// The pending result of [`Shared::shares_localhost`].
-pub type LocalhostCheck = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 impl Shared {
     /// Returns the token with which a client of this node holds a lock.

@@ -90,6 +90,14 @@ impl Socket {
         with_stream!(self, stream => SockRef::from(&**stream))
     }
 
+    /// Returns the supplementary groups that a local client had when it connected
+    /// (`SO_PEERGROUPS`). The list is empty before Linux 4.13.
+    pub(super) fn peer_groups(&self) -> Vec<u32> {
+        let Self::Unix(stream) = self else { return Vec::new() };
+        let groups = zocket::peer_credentials(&**stream).ok().and_then(|peer| peer.groups);
+        groups.into_iter().flatten().map(zocket::Gid::as_raw).collect()
+    }
+
     /// Completes when the client closes the connection or its sending half. Never completes if it
     /// sends more data first.
     pub(super) async fn closed(&self) {

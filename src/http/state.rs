@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::access::{Access, Caller, CallerIdentifier};
+use super::access::{Access, Caller};
 use super::client::Client;
 use super::connections::Connections;
 use super::context::RequestContext;
@@ -36,7 +36,6 @@ pub(super) struct Server {
     host_metrics: HostMetrics,
     pub(super) connections: Arc<Connections>,
     pub(super) hub: Hub,
-    identifier: CallerIdentifier,
     pub(super) logins: Logins,
     pub(super) invocations: Invocations,
     pub(super) reservations: Reservations,
@@ -50,7 +49,6 @@ impl Server {
             host_metrics: HostMetrics::watch(Arc::clone(&shared.info))?,
             connections: Arc::new(Connections::new(limits.connections)),
             hub: Hub::new(&shared, events, limits),
-            identifier: CallerIdentifier::default(),
             logins: Logins::default(),
             invocations: Invocations::default(),
             reservations: Reservations::default(),
@@ -68,7 +66,7 @@ impl Server {
         client: &Client,
         desired_level: Access,
     ) -> Caller {
-        self.identifier.identify(&self.shared, client.peer, &parts.headers, desired_level).await
+        Caller::identify(&self.shared, client, &parts.headers, desired_level).await
     }
 
     pub(super) fn require(&self, caller: Caller, level: Access) -> Result<(), HttpResponse> {

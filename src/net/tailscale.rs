@@ -1,17 +1,17 @@
 //! The state of Tailscale on this machine, as `tailscale status --json` reports it.
 //!
 //! [`monitor`] polls this state for `status`, metrics and alerts. [`userspace`] works around the
-//! way that userspace mode delivers UDP.
+//! way that userspace mode delivers UDP, and [`localhost`] detects that it relays TCP.
 //!
 //! 1. The command has a timeout of three seconds, and at most eight megabytes of its output are
 //!    read.
 //! 2. A machine is found by its MagicDNS name, never by its host name, which is not unique.
 
+pub mod localhost;
 pub mod monitor;
 pub mod userspace;
 
 use core::net::IpAddr;
-use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use ringrift_wire::NodeId;
 use serde_json::Value;
@@ -19,7 +19,6 @@ use std::process::Stdio;
 use std::time::SystemTime;
 use tokio::io::AsyncReadExt as _;
 
-use crate::config::local_addrs::machine_has;
 use crate::config::{Address, Config, Host, is_tailscale};
 use crate::telemetry::tailscale::Outage;
 
@@ -89,42 +88,11 @@ pub async fn try_query(with_peers: bool) -> Result<Tailscale, QueryError> {
     status.ok().flatten().ok_or(QueryError::NoResponse)
 }
 
-/// Like [`try_query`], for callers that do not care why it fails.
-///
-/// # Panics
-/// See [`try_query`].
-pub async fn query(with_peers: bool) -> Option<Tailscale> {
-    try_query(with_peers).await.ok()
-}
-
 /// Returns the Tailscale address of the node `me`, which advertises `advertised`.
 #[must_use]
 pub fn own_address(config: &Config, me: NodeId, advertised: IpAddr) -> Option<IpAddr> {
     let configured = config.hosts.get(&me).and_then(super::bind_addr::tailscale_addr);
     configured.or(Some(advertised).filter(|ip| is_tailscale(*ip)))
-}
-
-/// Returns whether connections from localhost may come from other machines, as they do in userspace
-/// mode. `own_ip` is the result of [`own_address`].
-///
-/// If the machine has that address, Tailscale has a tun device. The command may not respond, as in
-/// a container next to Tailscale's. Userspace mode is then assumed if `own_ip` is set but not
-/// assigned to this machine, or if an earlier response reported that mode.
-///
-/// # Panics
-/// See [`query`].
-pub async fn shares_localhost(own_ip: Option<IpAddr>) -> bool {
-    static WAS_USERSPACE: AtomicBool = AtomicBool::new(false);
-    if own_ip.is_some_and(machine_has) {
-        return false;
-    }
-    match query(false).await.and_then(|status| status.has_interface) {
-        Some(has_interface) => {
-            WAS_USERSPACE.store(!has_interface, Ordering::Relaxed);
-            !has_interface
-        }
-        None => own_ip.is_some() || WAS_USERSPACE.load(Ordering::Relaxed),
-    }
 }
 
 /// Like [`try_query`], on a thread that may block.
@@ -139,7 +107,7 @@ pub fn try_query_blocking(with_peers: bool) -> Result<Tailscale, QueryError> {
     runtime.map_err(|_| QueryError::NoResponse)?.block_on(try_query(with_peers))
 }
 
-/// Like [`query`], on a thread that may block.
+/// Like [`try_query_blocking`], for callers that do not care why it fails.
 ///
 /// # Panics
 /// Panics if called from within a tokio runtime.
@@ -178,10 +146,28 @@ pub(super) fn parse(text: &[u8]) -> Option<Tailscale> {
         has_interface: status["TUN"].as_bool(),
         addresses: local_machine.addresses.clone(),
         warnings: strings(&status["Health"]),
-        key_expires: expiry.and_then(|time| humantime::parse_rfc3339(time).ok()),
+        key_expires: expiry.and_then(parse_time),
         domain: normalize(status["MagicDNSSuffix"].as_str().unwrap_or_default()),
         machines: [local_machine].into_iter().chain(peers.map(machine)).collect(),
     })
+}
+
+/// Parses an RFC 3339 timestamp. `humantime` accepts only UTC, but a control server may use its own
+/// time zone.
+fn parse_time(text: &str) -> Option<SystemTime> {
+    if text.ends_with('Z') {
+        return humantime::parse_rfc3339(text).ok();
+    }
+    let (local, offset) = text.split_at(text.rfind(['+', '-'])?);
+    let (hours, minutes) = offset[1..].split_once(':')?;
+    let minutes =
+        u64::from(hours.parse::<u8>().ok()?) * 60 + u64::from(minutes.parse::<u8>().ok()?);
+    let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?;
+    if offset.starts_with('+') {
+        local.checked_sub(Duration::from_mins(minutes))
+    } else {
+        local.checked_add(Duration::from_mins(minutes))
+    }
 }
 
 fn normalize(name: &str) -> String {
@@ -364,6 +350,22 @@ mod tests {
     fn other_output_is_ignored() {
         for text in [&b""[..], b"not running", b"[]", b"{\"BackendState\":1}"] {
             assert_eq!(parse(text), None);
+        }
+    }
+
+    #[test]
+    fn key_expiry_may_have_any_offset() {
+        let expiry = |time: &str| {
+            let status =
+                serde_json::json!({"BackendState": "Running", "Self": {"KeyExpiry": time}});
+            parse(status.to_string().as_bytes()).unwrap().key_expires
+        };
+        let expected = humantime::parse_rfc3339("2127-06-20T09:30:12.5Z").unwrap();
+        for time in ["09:30:12.5Z", "09:30:12.5+00:00", "15:00:12.5+05:30", "02:30:12.5-07:00"] {
+            assert_eq!(expiry(&format!("2127-06-20T{time}")), Some(expected), "{time}");
+        }
+        for invalid in ["", "-", "2127-06-20T09:30:12", "2127-06-20T09:30:12+é:00"] {
+            assert_eq!(expiry(invalid), None, "{invalid}");
         }
     }
 }

@@ -8,9 +8,11 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{self, UnixStream};
 use std::sync::Arc;
 use std::time::Duration;
+use tempfile::TempDir;
 
 use crate::support::cluster::{Cluster, Host, PORT, Timing};
 use crate::support::harness::{needs_root, skip_for_lack_of};
@@ -39,7 +41,14 @@ const LOCAL_USER_ROUTES: [&str; 3] = ["/election/trigger", "/election/start", "/
 #[derive(Clone, Copy, Debug)]
 enum Caller {
     Tcp(Ipv4Addr),
-    Unix { uid: u32, gid: u32 },
+    Unix {
+        uid: u32,
+        gid: u32,
+    },
+    /// An account that the user database lacks, with this supplementary group.
+    DirectoryUser {
+        group: u32,
+    },
 }
 
 const ROOT: Caller = Caller::Unix { uid: 0, gid: 0 };
@@ -64,6 +73,10 @@ struct Node(Cluster);
 
 impl Node {
     fn start(settings: &str, script: &str) -> Self {
+        Self::start_with_env(settings, script, &[])
+    }
+
+    fn start_with_env(settings: &str, script: &str, env: &[(&str, &str)]) -> Self {
         let net = Arc::new(Net::new(&[]));
         for address in [NODE_IP, PUBLIC_IP, PRIVATE_IP] {
             net.ip(&format!("address add {address}/32 dev lo"));
@@ -78,6 +91,7 @@ impl Node {
         let mut command = program(cluster.net(0));
         command.args(["exec", "--node", NAMES[0], "--", "sh", "-c", script, PASSWORD]);
         command.current_dir(cluster.dir.path()).env("RINGRIFT_READ_TOKEN", READ_TOKEN);
+        command.envs(env.iter().copied());
         cluster.start_with(0, command);
         cluster.wait_agreed(&[0]);
         Self(cluster)
@@ -105,13 +119,9 @@ impl Node {
                         .expect("connect to the node");
                     Some(socket)
                 }
-                Caller::Unix { uid, gid } => {
-                    rustix::thread::set_thread_gid(Gid::from_raw(gid)).ok()?;
-                    rustix::thread::set_thread_uid(Uid::from_raw(uid)).ok()?;
-                    let name = net::SocketAddr::from_abstract_name(format!("ringrift-p2p/{PORT}"));
-                    let stream =
-                        UnixStream::connect_addr(&name.expect("the socket name should fit"));
-                    Some(stream.expect("connect to the Unix socket").into())
+                Caller::Unix { uid, gid } => connect_unix(uid, gid, &[]),
+                Caller::DirectoryUser { group } => {
+                    connect_unix(54_321, 54_321, &[Gid::from_raw(group)])
                 }
             }
         };
@@ -171,6 +181,29 @@ impl Node {
             );
         }
     }
+}
+
+/// Gives this thread the credentials, and connects to the Unix socket.
+fn connect_unix(uid: u32, gid: u32, groups: &[Gid]) -> Option<Socket> {
+    // An unprivileged user namespace forbids `setgroups`, and root's groups do not matter.
+    if uid != 0 {
+        rustix::thread::set_thread_groups(groups).ok()?;
+    }
+    rustix::thread::set_thread_gid(Gid::from_raw(gid)).ok()?;
+    rustix::thread::set_thread_uid(Uid::from_raw(uid)).ok()?;
+    let name = net::SocketAddr::from_abstract_name(format!("ringrift-p2p/{PORT}"));
+    let stream = UnixStream::connect_addr(&name.expect("the socket name should fit"));
+    Some(stream.expect("connect to the Unix socket").into())
+}
+
+/// Creates a shell script called `name`. Returns its directory, and a `PATH` that starts with it.
+fn fake_program(name: &str, script: &str) -> (TempDir, String) {
+    let dir = tempfile::tempdir().expect("create the directory");
+    let (file, location) = (dir.path().join(name), dir.path().display());
+    fs::write(&file, format!("#!/bin/sh\ncd '{location}'\n{script}\n")).expect("write the script");
+    fs::set_permissions(file, fs::Permissions::from_mode(0o755)).expect("set permissions");
+    let path = format!("{location}:{}", std::env::var("PATH").unwrap_or_default());
+    (dir, path)
 }
 
 #[test]
@@ -257,6 +290,87 @@ fn unprivileged_user_can_only_lock_and_trigger() {
         node.assert_reader(admin, "", |_| true);
         assert_ne!(move_lock(admin), 403);
     }
+}
+
+/// Neither the user nor the group is in a file that the node can read.
+#[test]
+fn directory_user_is_admin_by_the_groups_of_the_process() {
+    needs_root();
+    let (_dir, path) =
+        fake_program("getent", r#"[ "$*" = "group ldap-ops" ] && echo ldap-ops:*:7001:"#);
+    let node =
+        Node::start_with_env("http: {admin_group: ldap-ops}", "sleep 1000", &[("PATH", &path)]);
+    let resume =
+        |group| node.send(Caller::DirectoryUser { group }, "POST /election/resume", "", "");
+    assert_eq!([resume(7_001).status, resume(7_002).status], [200, 403]);
+}
+
+#[test]
+fn empty_settings_do_not_lift_restrictions() {
+    let node = Node::start("http:\n  readers:\n  admin_group:", "sleep 1000");
+    assert_eq!(node.send(Caller::Tcp(PRIVATE_IP), "GET /status", "", "").status, 401);
+    node.assert_reader(LOCALHOST, "", |path| LOCAL_USER_ROUTES.contains(&path));
+    node.assert_reader(ROOT, "", |_| true);
+}
+
+#[test]
+fn empty_admin_token_does_not_lift_restrictions() {
+    needs_root();
+    for variable in [
+        ("RINGRIFT_CLUSTER_AUTH_TOKEN", ""),
+        ("RINGRIFT_CLUSTER_AUTH_TOKEN", "''"),
+        ("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", ""),
+    ] {
+        let node = Node::start_with_env("", "sleep 1000", &[variable]);
+        let header = format!("X-RingRift-Auth: {}\r\n", variable.1);
+        for caller in [USER, LOCALHOST, Caller::Tcp(PUBLIC_IP)] {
+            node.assert_reader(caller, &header, |_| false);
+        }
+        assert!(node.send(USER, "POST /locks/x", "", "").body.contains("token is empty"));
+        node.assert_reader(ROOT, "", |_| true);
+    }
+}
+
+#[test]
+fn untrusted_localhost_is_an_outsider() {
+    let node = Node::start("http: {readers: [127.0.0.1], trust_localhost: false}", "sleep 1000");
+    node.assert_reader(LOCALHOST, "", |_| false);
+    assert!(node.send(LOCALHOST, "POST /locks/x", "", "").body.contains("http.trust_localhost"));
+    let unlisted = Caller::Tcp(Ipv4Addr::new(127, 0, 0, 2));
+    assert_eq!(node.send(unlisted, "GET /status", "", "").status, 401);
+    node.assert_reader(ROOT, "", |_| true);
+}
+
+#[test]
+fn userspace_tailscale_is_detected_when_it_starts() {
+    let (dir, path) = fake_program("tailscale", "cat status.json");
+    let node = Node::start_with_env("", "sleep 1000", &[("PATH", &path)]);
+    let resume = || node.send(LOCALHOST, "POST /election/resume", "", "").status;
+    assert_eq!(resume(), 200);
+    let status = include_str!("../../src/net/tailscale/userspace.json");
+    fs::write(dir.path().join("status.json"), status).expect("write the status");
+    wait_for("localhost to be distrusted", || (resume() == 401).then_some(()));
+}
+
+/// A stopped daemon removes its address, and its command blocks.
+#[test]
+fn stopped_tailscale_leaves_localhost_local() {
+    const TAILSCALE_IP: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 1);
+    let script = r#"[ "$3" = --peers=false ] && echo >>queries; exec sleep 60"#;
+    let (dir, path) = fake_program("tailscale", script);
+    let net = Arc::new(Net::new(&[]));
+    net.ip(&format!("address add {TAILSCALE_IP}/32 dev lo"));
+    let host = Host { net, address: TAILSCALE_IP, http: (Ipv4Addr::LOCALHOST, PORT).into() };
+    let mut cluster = Cluster::new(Timing::STEADY, vec![host]);
+    let mut command = cluster.command(0);
+    command.env("PATH", path);
+    cluster.start_with(0, command);
+    cluster.wait_until_up(0);
+    let (node, queries) = (Node(cluster), dir.path().join("queries"));
+    let _may_not_exist = fs::remove_file(&queries);
+    node.0.net(0).ip(&format!("address del {TAILSCALE_IP}/32 dev lo"));
+    wait_for("a query", || queries.exists().then_some(()));
+    assert_eq!(node.send(LOCALHOST, "POST /election/resume", "", "").status, 200);
 }
 
 #[test]

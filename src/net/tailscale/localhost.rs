@@ -1,0 +1,72 @@
+//! Detects whether connections from localhost may come from other machines.
+//!
+//! In userspace mode, `tailscaled` relays every connection from the tailnet to 127.0.0.1, whichever
+//! address the node uses. A thread watches for that mode, so that no request has to wait for the
+//! `tailscale` command. The verdict changes only on evidence: a daemon that does not respond, as
+//! during its updates, leaves it as it is.
+
+use core::net::IpAddr;
+use core::sync::atomic::{AtomicBool, Ordering};
+use core::time::Duration;
+use std::sync::{Arc, mpsc};
+use std::{env, io, thread};
+
+use crate::config::is_tailscale;
+use crate::config::local_addrs::{self, LocalAddr, machine_has};
+
+/// Bounds the time for which a daemon that starts after the node goes unnoticed.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Once userspace mode is confirmed, noticing a change late is safe, and saves a process each time.
+const USERSPACE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long startup waits for the first observation. A running daemon responds much sooner.
+const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns a flag that is set while localhost is shared with the tailnet. `own_ip` is the result of
+/// [`own_address`](super::own_address). The thread ends once the flag has been dropped.
+///
+/// # Errors
+/// Fails if the thread cannot be spawned.
+pub fn watch(own_ip: Option<IpAddr>) -> io::Result<Arc<AtomicBool>> {
+    // Without evidence, as next to Tailscale's container, a Tailscale address that is on no
+    // interface suggests userspace mode.
+    let is_shared = Arc::new(AtomicBool::new(own_ip.is_some_and(|ip| !machine_has(ip))));
+    let flag = Arc::downgrade(&is_shared);
+    let (observed, first_observation) = mpsc::sync_channel(1);
+    thread::Builder::new().name("localhost".to_owned()).spawn(move || {
+        while let Some(flag) = flag.upgrade() {
+            let is_userspace = is_userspace(own_ip);
+            if let Some(is_userspace) = is_userspace {
+                flag.store(is_userspace, Ordering::Relaxed);
+            }
+            let _only_the_first_is_awaited = observed.try_send(());
+            thread::sleep(if is_userspace == Some(true) { USERSPACE_INTERVAL } else { INTERVAL });
+        }
+    })?;
+    let _may_time_out = first_observation.recv_timeout(STARTUP_TIMEOUT);
+    Ok(is_shared)
+}
+
+/// Returns whether Tailscale runs in userspace mode, or `None` if there is no evidence either way.
+fn is_userspace(own_ip: Option<IpAddr>) -> Option<bool> {
+    let assigned_ip = own_ip.filter(|ip| machine_has(*ip));
+    let is_tun =
+        |local: &LocalAddr| local.interface.starts_with("tailscale") && is_tailscale(local.ip);
+    // Most machines need no process: they have either a tun device or no command.
+    if assigned_ip.is_some_and(is_tailscale)
+        || (own_ip.is_none() && local_addrs::all().iter().any(is_tun))
+    {
+        return Some(false);
+    }
+    let status = is_installed().then(|| super::query_blocking(false)).flatten();
+    // `tailscale_ip` may be outside Tailscale's ranges, and is then only weak evidence.
+    let has_interface =
+        status.and_then(|status| status.has_interface).or(assigned_ip.map(|_| true));
+    has_interface.map(|has_interface| !has_interface)
+}
+
+fn is_installed() -> bool {
+    let path = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    env::split_paths(&path).any(|dir| dir.join("tailscale").exists())
+}
