@@ -11,7 +11,9 @@ use ringrift_wire::NodeId;
 use std::sync::Arc;
 use tokio::time::timeout;
 
+use super::channel::Protocol;
 use super::client::exchange;
+use super::other_sources::retry_read;
 use super::{Channel, Peers, Purpose};
 
 /// The timeout for connecting and for the handshake.
@@ -75,7 +77,15 @@ impl Peers {
             Ok::<_, std::io::Error>((channel, target.address))
         };
         let (channel, address) = connect.await.map_err(|error| error.to_string())?;
-        let request = Request::get(path).header("host", address.to_string());
-        exchange(channel, request, String::new(), max_length).await
+        let is_direct = channel.protocol() == Protocol::Legacy && self.dialer.proxy.is_none();
+        let direct_address = channel.socket().peer_addr().ok().filter(|_| is_direct);
+        let path = path.to_owned();
+        let request = move || Request::get(&path).header("host", address.to_string());
+        let response = exchange(channel, request(), String::new(), max_length).await?;
+        // Without encryption, the other node can recognize this one only by its source address.
+        match direct_address.filter(|_| response.0 == StatusCode::UNAUTHORIZED) {
+            Some(to) => Ok(retry_read(to, request, max_length).await.unwrap_or(response)),
+            None => Ok(response),
+        }
     }
 }
