@@ -29,7 +29,7 @@ use self::advice::{admin_command, command, rescue, sentence, unreachable_remedy}
 use crate::config::FileState;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
-use crate::telemetry::work::HEALTH_PENDING;
+use crate::telemetry::work::{CANNOT_HOLD_ADDRESS, HEALTH_PENDING};
 use ringrift_proto::node::RescueStatus;
 use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
 use ringrift_proto::node::{describe_unresponsive, format_list};
@@ -542,6 +542,10 @@ impl<'a> Problems<'a> {
                 Some(reason) if *reason == HEALTH_PENDING => {
                     text += &format!(". On this node, {reason}");
                     "Wait for the next run of the check".to_owned()
+                }
+                Some(reason) if reason.starts_with(CANNOT_HOLD_ADDRESS) => {
+                    text += &format!(". On this node, {reason}");
+                    "Fix the cause; the node then recovers by itself".to_owned()
                 }
                 Some(reason) => {
                     text += &format!(". On this node, {reason}");

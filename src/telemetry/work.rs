@@ -13,6 +13,9 @@ pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// The reason why a voter is unhealthy between startup and the first result of its health check.
 pub const HEALTH_PENDING: &str = "its health check has not passed yet";
 
+/// How the reason starts if a voter is unhealthy because of the virtual IP.
+pub const CANNOT_HOLD_ADDRESS: &str = "cannot hold the virtual IP";
+
 /// The state of leader work on this node, published by the driver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkStatus {

@@ -254,6 +254,8 @@ fn missing_address_helper_is_reported_with_the_virtual_ip() {
     fixture.expect(&ALL, "unhealthy", &[cause]);
     fixture.wait_status(OBSERVER, "address 10.77.0.100 is not assigned");
     let [leader, ..] = fixture.roles();
+    let (_, printed) = fixture.run(leader, "status");
+    assert!(printed.contains("recovers by itself") && !printed.contains("resume"), "{printed}");
     fixture.cluster.net(leader).ip("address add 10.77.0.100/32 dev eth0");
     fixture.wait_status(OBSERVER, &format!("address 10.77.0.100 on {}", NAMES[leader]));
 }
