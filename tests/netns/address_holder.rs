@@ -4,31 +4,61 @@
 use core::time::Duration;
 use ringrift_p2p::internals::system::{Clock as _, SystemClock};
 use ringrift_proto::time::Instant;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::io::ErrorKind::ConnectionRefused;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{self, UnixStream};
+use std::process::Stdio;
 use std::thread;
 
 use super::network::Network;
-use super::virtual_ip::{IP, IP6, hold};
+use super::virtual_ip::{IP, IP6, hold, holder_command};
 use crate::support::cluster::{Cluster, Timing};
 use crate::support::harness::needs;
+use crate::support::net::Net;
 use crate::support::process::Process;
 use crate::support::wait_for;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// The MAC addresses of the two hosts.
+const MACS: [&str; 2] = ["02:00:00:00:00:01", "02:00:00:00:00:02"];
+
+/// A connection to an address holder.
+struct Client(BufReader<UnixStream>);
+
+impl Client {
+    fn connect(net: &Net, ip: IpAddr) -> Self {
+        let name = net::SocketAddr::from_abstract_name(format!("ringrift-address/{ip}"))
+            .expect("the socket name should fit");
+        let connect = || net.within(|| UnixStream::connect_addr(&name).ok());
+        Self(BufReader::new(wait_for("the holder to listen", connect)))
+    }
+
+    /// Sends a request, and returns the response, which is empty on success.
+    fn request(&mut self, line: &str) -> String {
+        writeln!(self.0.get_mut(), "{line}").expect("send the input");
+        let mut response = String::new();
+        self.0.read_line(&mut response).expect("read the response");
+        response.trim_end().to_owned()
+    }
+
+    fn hold(&mut self, until: Instant) -> String {
+        self.request(&format!("hold {}", until.as_nanos()))
+    }
+}
+
 /// An address holder on the first of two hosts, and a connection to it.
 struct Fixture {
     ip: IpAddr,
-    stream: BufReader<UnixStream>,
+    client: Client,
     holder: Process,
     cluster: Cluster,
-    _network: Network,
+    network: Network,
 }
 
 impl Fixture {
@@ -36,7 +66,8 @@ impl Fixture {
         needs(&["ip"]);
         let network = Network::new(2);
         let cluster = network.cluster(Timing::AUTO);
-        for host in 0..2 {
+        for (host, mac) in MACS.iter().enumerate() {
+            cluster.net(host).ip(&format!("link set eth0 address {mac}"));
             cluster.net(host).ip(&format!("address add fd00:77::{}/64 dev eth0 nodad", host + 1));
         }
         // New links take a moment to come up.
@@ -45,50 +76,58 @@ impl Fixture {
             TcpStream::connect(closed_port).is_err_and(|error| error.kind() == ConnectionRefused)
         };
         wait_for("the other host", || cluster.net(0).within(is_refused).then_some(()));
-        // An interface sends no neighbor solicitations until its link-local address has passed
-        // duplicate address detection.
-        let is_link_local = |line: &str| {
-            let fields: Vec<_> = line.split_whitespace().collect();
-            matches!(fields[..], [_, _, _, "20", flags, "eth0"] if !["40", "c0"].contains(&flags))
-        };
-        let addresses = || {
-            std::fs::read_to_string("/proc/thread-self/net/if_inet6")
-                .expect("read the address table")
-        };
-        let is_ready = || addresses().lines().any(is_link_local).then_some(());
-        wait_for("a link-local address", || cluster.net(0).within(is_ready));
         let holder = hold(&cluster, 0, ip);
-        let name = net::SocketAddr::from_abstract_name(format!("ringrift-address/{ip}"))
-            .expect("the socket name should fit");
-        let connect = || cluster.net(0).within(|| UnixStream::connect_addr(&name).ok());
-        let stream = BufReader::new(wait_for("the holder to listen", connect));
-        Self { ip, stream, holder, cluster, _network: network }
-    }
-
-    /// Sends a request, and returns the response, which is empty on success.
-    fn request(&mut self, line: &str) -> String {
-        writeln!(self.stream.get_mut(), "{line}").expect("send the input");
-        let mut response = String::new();
-        self.stream.read_line(&mut response).expect("read the response");
-        response.trim_end().to_owned()
-    }
-
-    fn hold(&mut self, until: Instant) -> String {
-        self.request(&format!("hold {}", until.as_nanos()))
+        let client = Client::connect(cluster.net(0), ip);
+        Self { ip, client, holder, cluster, network }
     }
 
     /// Returns the address's remaining lifetime in seconds, or `None` if it is not assigned.
     fn lifetime(&self) -> Option<u64> {
-        let args = ["-j", "address", "show", "to", &self.ip.to_string()];
-        let mut command = self.cluster.net(0).command("ip");
-        let json = command.args(args).output().expect("run ip").stdout;
-        let json: Value = serde_json::from_slice(&json).expect("parse the JSON");
-        // Other interfaces and other addresses are empty objects.
-        let elements = |value: &Value| value.as_array().cloned().unwrap_or_default();
-        let mut addresses =
-            elements(&json).into_iter().flat_map(|interface| elements(&interface["addr_info"]));
-        addresses.find_map(|address| address["valid_life_time"].as_u64())
+        self.lifetime_of(self.ip)
     }
+
+    fn lifetime_of(&self, ip: IpAddr) -> Option<u64> {
+        let interfaces = self.query(0, &format!("address show to {ip}"));
+        // Other interfaces and other addresses are empty objects.
+        let addresses = interfaces.iter().filter_map(|interface| interface["addr_info"].as_array());
+        addresses.flatten().find_map(|address| address["valid_life_time"].as_u64())
+    }
+
+    /// Returns the MAC address to which `host` would send packets for the virtual IP.
+    fn cached_mac(&self, host: usize) -> Option<String> {
+        let entries = self.query(host, &format!("neighbor show {}", self.ip));
+        Some(entries.first()?["lladdr"].as_str()?.to_owned())
+    }
+
+    fn query(&self, host: usize, args: &str) -> Vec<Value> {
+        let mut command = self.cluster.net(host).command("ip");
+        let json = command.arg("-j").args(args.split(' ')).output().expect("run ip").stdout;
+        serde_json::from_slice(&json).expect("parse the JSON")
+    }
+
+    /// Adds or deletes the virtual IP on the second host, as an administrator would.
+    fn on_other_host(&self, action: &str) {
+        let length = if self.ip.is_ipv4() { "24" } else { "64 nodad" };
+        self.cluster.net(1).ip(&format!("address {action} {}/{length} dev eth0", self.ip));
+    }
+
+    #[track_caller]
+    fn assert_refused_as_duplicate(&mut self) {
+        let refusal = self.client.hold(in_seconds(60));
+        let expected =
+            format!("{} is in use by another host, with MAC address {}", self.ip, MACS[1]);
+        assert!(refusal.starts_with(&expected), "{refusal}\n{}", self.holder.log());
+        assert_eq!(self.lifetime(), None);
+        assert_eq!(self.client.request("check"), refusal, "the node must be reported as unhealthy");
+    }
+}
+
+/// Returns a socket in `net` that is connected to `ip`.
+fn socket_to(net: &Net, ip: IpAddr) -> UdpSocket {
+    let any = if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = net.within(|| UdpSocket::bind(any)).expect("bind a socket");
+    socket.connect((ip, 9)).expect("find a route");
+    socket
 }
 
 fn in_seconds(seconds: u32) -> Instant {
@@ -100,7 +139,7 @@ fn in_seconds(seconds: u32) -> Instant {
 #[test]
 fn lifetime_is_capped_at_four_seconds() {
     let mut fixture = Fixture::new(IP);
-    assert_eq!(fixture.hold(in_seconds(60)), "");
+    assert_eq!(fixture.client.hold(in_seconds(60)), "");
     let end = in_seconds(6);
     while SystemClock.now() < end {
         let lifetime = fixture.lifetime();
@@ -115,7 +154,7 @@ fn lifetime_is_capped_at_four_seconds() {
 fn stopped_holder_resumes_at_lease_expiry() {
     let mut fixture = Fixture::new(IP);
     let until = in_seconds(3);
-    assert_eq!(fixture.hold(until), "");
+    assert_eq!(fixture.client.hold(until), "");
     fixture.holder.signal(Signal::STOP);
     let stat = format!("/proc/{}/stat", fixture.holder.pid().as_raw_nonzero());
     let is_stopped = || std::fs::read_to_string(&stat).expect("read from /proc").contains(") T ");
@@ -129,22 +168,11 @@ fn stopped_holder_resumes_at_lease_expiry() {
 fn address_conflict_is_refused() {
     for ip in [IP, IP6] {
         let mut fixture = Fixture::new(ip);
-        let length = if ip.is_ipv4() { "24" } else { "64 nodad" };
-        let on_other_host = |fixture: &Fixture, action| {
-            fixture.cluster.net(1).ip(&format!("address {action} {ip}/{length} dev eth0"));
-        };
-        on_other_host(&fixture, "add");
-        let refusal = fixture.hold(in_seconds(10));
-        assert!(
-            refusal.starts_with(&format!("{ip} is in use by another host, with")),
-            "{refusal}\n{}",
-            fixture.holder.log()
-        );
-        assert_eq!(fixture.lifetime(), None);
-        assert_eq!(fixture.request("check"), refusal, "the node must be reported as unhealthy");
-        on_other_host(&fixture, "del");
-        assert_eq!(fixture.request("check"), "");
-        assert_eq!(fixture.hold(in_seconds(10)), "");
+        fixture.on_other_host("add");
+        fixture.assert_refused_as_duplicate();
+        fixture.on_other_host("del");
+        assert_eq!(fixture.client.request("check"), "");
+        assert_eq!(fixture.client.hold(in_seconds(10)), "");
     }
 }
 
@@ -154,11 +182,162 @@ fn address_conflict_is_refused() {
 fn clock_mismatch_is_detected() {
     let mut fixture = Fixture::new(IP);
     let mut check =
-        |timestamp: Instant| fixture.request(&format!("check {}", timestamp.as_nanos()));
+        |timestamp: Instant| fixture.client.request(&format!("check {}", timestamp.as_nanos()));
     assert_eq!(check(SystemClock.now()), "");
     for skewed_time in [in_seconds(1_000), SystemClock.now() - SECOND * 10] {
         let response = check(skewed_time);
         assert!(response.contains("different clocks"), "{response}");
     }
-    assert_eq!(fixture.request("check"), "", "the second 0.1.0 release sends no timestamp");
+    assert_eq!(fixture.client.request("check"), "", "the second 0.1.0 release sends no timestamp");
+}
+
+/// The switch's table still names the previous holder, as it does until the next announcement.
+#[test]
+fn reply_from_a_switch_is_not_a_duplicate() {
+    for ip in [IP, IP6] {
+        let mut fixture = Fixture::new(ip);
+        let switch = fixture.network.bridge();
+        switch.ip(&format!("neighbor add {ip} lladdr {} dev bridge", MACS[1]));
+        switch.ip("link set port1 type bridge_slave neigh_suppress on");
+        let socket = socket_to(fixture.cluster.net(0), ip);
+        wait_for("the switch to reply", || {
+            let _ = socket.send(b"?");
+            fixture.cached_mac(0).filter(|mac| mac == MACS[1])
+        });
+
+        fixture.cluster.net(1).nft(
+            "add table inet quiet\nadd chain inet quiet input { type filter hook input priority 0; }\n\
+             add rule inet quiet input icmpv6 type != echo-request accept\n\
+             add rule inet quiet input drop\n",
+        );
+        fixture.on_other_host("add");
+        fixture.assert_refused_as_duplicate();
+
+        fixture.on_other_host("del");
+        assert_eq!(fixture.client.request("check"), "");
+        assert_eq!(fixture.client.hold(in_seconds(60)), "");
+        assert!(fixture.lifetime().is_some());
+    }
+}
+
+/// A switch does not flood multicast advertisements to a host behind another switch.
+#[test]
+fn duplicate_is_found_from_behind_a_suppressing_port() {
+    for ip in [IP, IP6] {
+        let mut fixture = Fixture::new(ip);
+        fixture.network.bridge().ip("link set port0 type bridge_slave neigh_suppress on");
+        fixture.on_other_host("add");
+        fixture.assert_refused_as_duplicate();
+    }
+}
+
+/// This happens in a migration from keepalived, too quickly for a check to see the address unused.
+#[test]
+fn duplicate_clears_when_its_host_is_granted_the_address() {
+    for ip in [IP, IP6] {
+        let mut fixture = Fixture::new(ip);
+        fixture.on_other_host("add");
+        fixture.assert_refused_as_duplicate();
+        fixture.on_other_host("del");
+        let _holder = hold(&fixture.cluster, 1, ip);
+        let mut other = Client::connect(fixture.cluster.net(1), ip);
+        assert_eq!(other.hold(in_seconds(60)), "");
+        wait_for("the check to pass", || fixture.client.request("check").is_empty().then_some(()));
+
+        // A hold that overlaps this machine's lease belongs to another cluster or lock.
+        wait_for("the check to keep failing", || {
+            let refusal = fixture.client.hold(in_seconds(60));
+            assert!(refusal.contains("in use by another host"), "{refusal}");
+            (fixture.client.request("check") == refusal).then_some(())
+        });
+    }
+}
+
+#[test]
+fn address_is_assigned_only_with_a_carrier() {
+    for ip in [IP, IP6] {
+        let mut fixture = Fixture::new(ip);
+        assert_eq!(fixture.client.hold(in_seconds(600)), "");
+        fixture.network.bridge().ip("link set port0 down");
+        wait_for("the removal, without a request", || fixture.lifetime().is_none().then_some(()));
+        assert_eq!(fixture.client.request("check"), "eth0 has no carrier");
+        assert_eq!(fixture.client.hold(in_seconds(600)), "eth0 has no carrier");
+        assert_eq!(fixture.lifetime(), None);
+
+        let stale_entry =
+            format!("neighbor replace {ip} lladdr 02:00:00:00:00:99 nud stale dev eth0");
+        fixture.cluster.net(1).ip(&stale_entry);
+        fixture.network.bridge().ip("link set port0 up");
+        wait_for("the carrier", || fixture.client.hold(in_seconds(600)).is_empty().then_some(()));
+        wait_for("an announcement", || fixture.cached_mac(1).filter(|mac| mac == MACS[0]));
+    }
+}
+
+#[test]
+fn addresses_in_one_subnet_are_independent() {
+    for (ip, others) in [
+        (IP, ["10.77.0.101", "10.77.0.1", "10.77.0.2"]),
+        (IP6, ["fd00:77::3", "fd00:77::1", "fd00:77::2"]),
+    ] {
+        let [second_ip, own, neighbor] = others.map(|ip| ip.parse().expect("a valid address"));
+        let mut fixture = Fixture::new(ip);
+        let _holder = hold(&fixture.cluster, 0, second_ip);
+        let mut second = Client::connect(fixture.cluster.net(0), second_ip);
+        assert_eq!(fixture.client.hold(in_seconds(60)), "");
+        assert_eq!(second.hold(in_seconds(60)), "");
+        // Of the IPv6 addresses, the second is the closest to the neighbor's.
+        let source = socket_to(fixture.cluster.net(0), neighbor).local_addr();
+        assert_eq!(source.expect("read the source address").ip(), own);
+
+        assert_eq!(Client::connect(fixture.cluster.net(0), ip).request("release"), "");
+        assert_eq!(fixture.lifetime(), None);
+        assert!(fixture.lifetime_of(second_ip).is_some() && fixture.lifetime_of(own).is_some());
+    }
+}
+
+/// keepalived assigns its addresses with a host prefix too.
+#[test]
+fn address_of_another_program_is_left_alone() {
+    for ip in [IP, IP6] {
+        let mut fixture = Fixture::new(ip);
+        fixture.holder.kill();
+        fixture.cluster.net(0).ip(&format!("address add {ip} dev eth0"));
+        let _holder = hold(&fixture.cluster, 0, ip);
+        let mut client = Client::connect(fixture.cluster.net(0), ip);
+        for response in [client.request("check"), client.hold(in_seconds(60))] {
+            assert!(response.contains("already assigned to this machine"), "{response}");
+        }
+        assert_eq!(fixture.lifetime(), Some(u32::MAX.into()));
+    }
+}
+
+/// The watchdog of `lock` may outlive it, and must be able to remove the address.
+#[test]
+fn private_holder_outlives_its_parent_until_the_last_client_leaves() {
+    let mut fixture = Fixture::new(IP);
+    let start = |cluster: &Cluster| {
+        let (parent, stdin) = UnixStream::pair().expect("create a socket pair");
+        let mut command = holder_command(cluster, 0, IP);
+        let child =
+            command.arg("--private").stdin(OwnedFd::from(stdin)).stderr(Stdio::null()).spawn();
+        let mut report = String::new();
+        BufReader::new(&parent).read_line(&mut report).expect("read the report");
+        (child.expect("start the holder"), parent, report)
+    };
+    let (mut rejected, _, report) = start(&fixture.cluster);
+    assert!(report.contains("already manages"), "{report}");
+    assert!(!rejected.wait().expect("wait for the holder").success());
+
+    fixture.holder.kill();
+    let (mut holder, parent, report) = start(&fixture.cluster);
+    assert_eq!(report, "\n");
+    let mut client = Client::connect(fixture.cluster.net(0), IP);
+    assert_eq!(client.hold(in_seconds(600)), "");
+    drop(parent);
+    kill_process(Pid::from_child(&holder), Signal::TERM).expect("send the signal");
+    assert!(fixture.lifetime().is_some());
+    assert_eq!(client.hold(in_seconds(600)), "");
+    drop(client);
+    assert!(wait_for("the holder to exit", || holder.try_wait().expect("poll it")).success());
+    assert_eq!(fixture.lifetime(), None);
 }

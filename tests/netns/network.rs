@@ -21,7 +21,7 @@ pub struct Network {
     hosts: Vec<Arc<Net>>,
     packet_delay: Option<PacketDelay>,
     /// The namespace of the bridge, which must live as long as the hosts.
-    _bridge: Net,
+    bridge: Net,
 }
 
 /// A description of which packets are dropped.
@@ -125,11 +125,16 @@ impl Network {
             net.ip("link set eth0 up");
             Arc::new(net)
         };
-        Self { hosts: (0..hosts).map(add_host).collect(), packet_delay: None, _bridge: bridge }
+        Self { hosts: (0..hosts).map(add_host).collect(), packet_delay: None, bridge }
     }
 
     pub fn hosts(&self) -> &[Arc<Net>] {
         &self.hosts
+    }
+
+    /// Returns the namespace of the device `bridge`, to which host N is connected by `portN`.
+    pub const fn bridge(&self) -> &Net {
+        &self.bridge
     }
 
     /// Like [`Self::new`], with a random `delay` for each packet.

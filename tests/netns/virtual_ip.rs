@@ -9,10 +9,10 @@ use core::time::Duration;
 use ringrift_proto::rng::Rng;
 use rustix::process::Signal;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
@@ -37,19 +37,6 @@ const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 4_000 };
 
 /// The periods in which a host had the address, as (node, first sample, last sample).
 type Ownerships = Arc<Mutex<Vec<(usize, Instant, Instant)>>>;
-
-/// The `ringrift-address` binary, built on first use.
-static HOLDER_BINARY: LazyLock<PathBuf> = LazyLock::new(|| {
-    let program = Path::new(env!("CARGO_BIN_EXE_ringrift-p2p")).with_file_name("ringrift-address");
-    let mut build = Command::new(env!("CARGO"));
-    // Use the tests' own profile, so that most dependencies are already built.
-    let profile = if cfg!(debug_assertions) { "test" } else { "release" };
-    build.args(["build", "--package", "ringrift-p2p-address", "--profile", profile]);
-    let built = build.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("run cargo");
-    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    assert!(program.exists(), "{} was not built", program.display());
-    program
-});
 
 struct Fixture {
     ip: IpAddr,
@@ -132,12 +119,22 @@ impl Fixture {
     }
 }
 
+/// Returns a command that runs `ringrift-address` on the host of `node`. As after `setup`, that is
+/// a link to `ringrift-p2p`.
+pub fn holder_command(cluster: &Cluster, node: usize, ip: IpAddr) -> Command {
+    let link = cluster.config.with_file_name("ringrift-address");
+    if !link.exists() {
+        symlink(env!("CARGO_BIN_EXE_ringrift-p2p"), &link).expect("create the link");
+    }
+    let mut command = cluster.net(node).command(link);
+    command.arg(ip.to_string());
+    command
+}
+
 /// Starts `ringrift-address` on the host of `node`.
 pub fn hold(cluster: &Cluster, node: usize, ip: IpAddr) -> Process {
-    let mut command = cluster.net(node).command(&*HOLDER_BINARY);
-    command.arg(ip.to_string());
     let dir = cluster.config.parent().expect("the directory should be known");
-    Process::start(command, dir, &format!("holder-{node}"))
+    Process::start(holder_command(cluster, node, ip), dir, &format!("holder-{node}"))
 }
 
 /// Returns the node that responds at `ip`.
@@ -347,5 +344,46 @@ fn missing_holder_causes_transfer_and_suggests_fix() {
         let status = fixture.cluster.status(leader).0.to_string();
         status.contains("sudo systemctl enable --now ringrift-address@10.77.0.100").then_some(())
     });
+    fixture.check();
+}
+
+/// The clients have their own network, so the leader keeps its quorum when its cable is pulled.
+#[test]
+fn address_follows_the_carrier() {
+    let fixture = Fixture::new(IpAddr::V4(Ipv4Addr::new(10, 78, 0, 100)), TIMING);
+    let switch = fixture.network.bridge();
+    switch.ip("link add clients type bridge");
+    switch.ip("address add 10.78.0.254/24 dev clients");
+    switch.ip("link set clients up");
+    for (node, net) in fixture.network.hosts().iter().enumerate() {
+        switch.ip(&format!("link add cable{node} type veth peer name eth1 netns {}", net.path()));
+        switch.ip(&format!("link set cable{node} master clients up"));
+        net.ip(&format!("address add 10.78.0.{}/24 dev eth1", node + 1));
+        net.ip("link set eth1 up");
+    }
+    let set_cable = |node: usize, state: &str| switch.ip(&format!("link set cable{node} {state}"));
+    let client = || switch.within(|| responder(fixture.ip));
+    let wait_no_carrier = |node| {
+        let status = || fixture.cluster.status(node).0.to_string();
+        wait_for("the cause", || status().contains("eth1 has no carrier").then_some(()));
+    };
+
+    let first = wait_for("a response", client);
+    let [unplugged, spare] = [1, 2].map(|offset| (first + offset) % 3);
+    for node in [unplugged, first] {
+        set_cable(node, "down");
+        wait_no_carrier(node);
+    }
+    wait_for("the only voter with a carrier", || client().filter(|&node| node == spare));
+
+    // With nowhere to go, the address returns with the carrier.
+    set_cable(spare, "down");
+    wait_no_carrier(spare);
+    for net in fixture.network.hosts() {
+        let is_gone = || net.within(|| UdpSocket::bind((fixture.ip, 0)).err());
+        wait_for("the address to be removed", is_gone);
+    }
+    set_cable(spare, "up");
+    wait_for("the address to return", || client().filter(|&node| node == spare));
     fixture.check();
 }
