@@ -1,10 +1,14 @@
-//! Runs a health check periodically on its own thread.
+//! Runs a health check periodically, for the node or for `lock --health`.
 //!
-//! This module only reports results. The engine interprets them, since a check of a service that
-//! only the leader runs is expected to fail on followers.
+//! This module only reports results. The caller interprets them, since a check of a service that
+//! only the leader or the lock's holder runs is expected to fail elsewhere.
+
+mod sandbox;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use core::cell::Cell;
+use core::convert::Infallible;
+use core::fmt;
 use core::net::IpAddr;
 use core::time::Duration;
 use hyper::Uri;
@@ -19,6 +23,7 @@ use tokio::net::UnixStream;
 use tokio::process::ChildStderr;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use self::sandbox::Sandbox;
 use crate::config::{HealthCheck, Probe};
 use crate::peer::endpoint;
 use crate::system::clock::{Clock as _, SystemClock};
@@ -32,6 +37,10 @@ const MAX_STDERR: usize = 1_000;
 /// How long to wait for a killed command to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The thresholds of `lock --health`, which are also the defaults of the node's check.
+const SERVICE_RISE: u32 = 2;
+const SERVICE_FALL: u32 = 3;
 
 /// The results of a check so far.
 #[derive(Debug, Default)]
@@ -55,6 +64,86 @@ pub enum CheckStatus {
     },
 }
 
+/// Why one run of a check failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckError {
+    /// A description that contains nothing from the command's arguments or output.
+    pub reason: String,
+    /// The last line of the command's stderr, which may contain secrets.
+    pub output: Option<String>,
+}
+
+impl From<String> for CheckError {
+    fn from(reason: String) -> Self {
+        Self { reason, output: None }
+    }
+}
+
+impl fmt::Display for CheckError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        self.output.iter().try_for_each(|output| write!(f, ": {output}"))
+    }
+}
+
+/// The check of `lock --health`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceCheck {
+    pub probe: ServiceProbe,
+    /// The interval between runs, and the timeout of each.
+    pub interval: Duration,
+}
+
+/// The test that a [`ServiceCheck`] performs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServiceProbe {
+    /// Shell code, which must exit with status 0.
+    Shell(String),
+    /// A URL, which must respond with a status below 400.
+    Http(Uri),
+}
+
+impl ServiceCheck {
+    /// Runs the check until this future is dropped, and publishes each result that determines the
+    /// service's health.
+    ///
+    /// Until the first success, failures are ignored during `start_period`, and a single one is
+    /// enough afterwards, because the service has never been seen to work.
+    pub async fn watch(
+        &self,
+        lock: &str,
+        start_period: Duration,
+        mut publish: impl FnMut(Result<(), CheckError>),
+    ) -> Infallible {
+        let Self { probe, interval } = self;
+        let schedule = Schedule { interval: *interval, rise: SERVICE_RISE, fall: SERVICE_FALL };
+        let start_period_end = SystemClock.now() + start_period;
+        let (mut streak, mut status) = (Streak::default(), CheckStatus::Pending);
+        let on_result = |started, result: Result<(), CheckError>| {
+            let summary = result.clone().map_err(|error| error.reason);
+            let next = match (&status, summary) {
+                (CheckStatus::Pending, Err(why)) => (started >= start_period_end)
+                    .then_some(CheckStatus::Failing { why, since: started }),
+                (_, summary) => streak.record(schedule, &status, started, summary),
+            };
+            if let Some(next) = next {
+                status = next;
+                publish(result);
+            }
+        };
+        match probe {
+            ServiceProbe::Shell(code) => {
+                let command = CommandCheck::for_lock(lock, code, *interval);
+                repeat(*interval, async || command.run().await, on_result).await
+            }
+            ServiceProbe::Http(url) => {
+                let check = async || Ok(check_http(url, *interval).await?);
+                repeat(*interval, check, on_result).await
+            }
+        }
+    }
+}
+
 /// The interval and thresholds of a check.
 #[derive(Clone, Copy)]
 struct Schedule {
@@ -72,8 +161,9 @@ pub fn spawn(me: NodeId, check: HealthCheck) -> io::Result<Arc<CheckResults>> {
     let schedule = Schedule { interval, rise, fall };
     match check.probe {
         Probe::Command(argv) => {
-            let command = CommandCheck::new(me, &argv, interval);
-            spawn_periodic(schedule, async move || command.run().await)
+            let command = CommandCheck::for_node(me, argv, interval);
+            let check = async move || command.run().await.map_err(|error| error.to_string());
+            spawn_periodic(schedule, check)
         }
         Probe::Http(url) => {
             spawn_periodic(schedule, async move || check_http(&url, interval).await)
@@ -127,19 +217,30 @@ async fn run(
     check: impl AsyncFn() -> Result<(), String>,
     state: &CheckResults,
 ) {
-    let mut ticks = interval(schedule.interval);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut streak = Streak::default();
-    loop {
-        ticks.tick().await;
-        let started = SystemClock.now();
-        let result = check().await;
+    let on_result = |started, result: Result<(), String>| {
         if result.is_ok() {
             state.passed_at.store(Some(Arc::new(started)));
         }
         if let Some(status) = streak.record(schedule, &state.status.load(), started, result) {
             state.status.store(Arc::new(status));
         }
+    };
+    repeat(schedule.interval, check, on_result).await;
+}
+
+/// Runs `check` once per `period`, and passes its start time and result to `on_result`.
+async fn repeat<T>(
+    period: Duration,
+    check: impl AsyncFn() -> T,
+    mut on_result: impl FnMut(Instant, T),
+) -> Infallible {
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let started = SystemClock.now();
+        on_result(started, check().await);
     }
 }
 
@@ -183,29 +284,44 @@ impl Streak {
 /// The command of a health check.
 struct CommandCheck {
     job: Job,
+    /// The command's name in errors. Those are shown in `/status`, and arguments may be secret.
+    program: String,
     time_limit: Duration,
+    /// Whether processes that the command leaves behind keep running.
+    keeps_descendants: bool,
     /// The reaper process of a killed check that is still running, for example because it is
     /// blocked on a dead disk. No new check starts until the reaper exits.
     stuck_reaper: Cell<Option<Child>>,
 }
 
 impl CommandCheck {
-    fn new(me: NodeId, command: &[String], time_limit: Duration) -> Self {
+    fn for_node(me: NodeId, command: Vec<String>, time_limit: Duration) -> Self {
+        let program = command.first().cloned().unwrap_or_default();
         let environment = vec![("RINGRIFT_NODE_ID".to_owned(), me.to_string())];
-        let job = Job { command: command.to_vec(), environment, store: None };
-        Self { job, time_limit, stuck_reaper: Cell::default() }
+        let job = Job { command, environment, store: None };
+        Self { job, program, time_limit, keeps_descendants: true, stuck_reaper: Cell::default() }
     }
 
-    async fn run(&self) -> Result<(), String> {
-        // These errors are shown in `/status`, and arguments may be secret.
-        let program = self.job.command.first().map_or("", String::as_str);
+    fn for_lock(lock: &str, code: &str, time_limit: Duration) -> Self {
+        // The first word may also be an assignment, such as PGPASSWORD=secret.
+        let is_path =
+            |word: &&str| word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+        let program = code.split_whitespace().next().filter(is_path).unwrap_or("sh").to_owned();
+        let command = ["/bin/sh", "-c", code].map(str::to_owned).to_vec();
+        let environment = vec![("RINGRIFT_LOCK".to_owned(), lock.to_owned())];
+        let job = Job { command, environment, store: None };
+        Self { job, program, time_limit, keeps_descendants: false, stuck_reaper: Cell::default() }
+    }
+
+    async fn run(&self) -> Result<(), CheckError> {
+        let program = &self.program;
         let timed_out =
             || format!("`{program}` timed out after {} s", self.time_limit.as_secs_f32());
         if let Some(stuck_reaper) = self.stuck_reaper.take() {
             self.wait_for_exit(stuck_reaper).await;
             if let Some(stuck_reaper) = self.stuck_reaper.take() {
                 self.stuck_reaper.set(Some(stuck_reaper));
-                return Err(timed_out());
+                return Err(timed_out().into());
             }
         }
         let failed = |error: io::Error| format!("cannot run `{program}`: {error}");
@@ -225,23 +341,24 @@ impl CommandCheck {
             // Closing the stream makes the reaper kill the command and its descendants.
             drop(stream);
             self.wait_for_exit(reaper).await;
-            return Err(timed_out());
+            return Err(timed_out().into());
         };
-        // Kill only the reaper, so that processes which the command deliberately left behind keep
-        // running.
-        let _ = reaper.kill().and_then(|()| reaper.wait());
-        match reply.as_slice() {
-            [0] => Ok(()),
-            [code] => {
-                let code = describe_exit(*code);
-                Err(format!(
-                    "`{program}` failed with {code}{}",
-                    stderr_tail.last_line().unwrap_or_default()
-                ))
-            }
-            [_, reason @ ..] => Err(String::from_utf8_lossy(reason).into_owned()),
-            [] => Err(format!("`{program}` was killed")),
+        if self.keeps_descendants {
+            let _ = reaper.kill().and_then(|()| reaper.wait());
+        } else {
+            drop(stream);
+            self.wait_for_exit(reaper).await;
         }
+        let mut reason = match reply.as_slice() {
+            [0] => return Ok(()),
+            [code] => format!("`{program}` failed with {}", describe_exit(*code)),
+            [_, reason @ ..] => String::from_utf8_lossy(reason).into_owned(),
+            [] => return Err(format!("`{program}` was killed").into()),
+        };
+        if let Some(cause) = Sandbox::detect().explain(&self.job.command) {
+            reason = format!("{reason} ({cause})");
+        }
+        Err(CheckError { reason, output: stderr_tail.last_line() })
     }
 
     /// Waits briefly for a killed run to exit, and records it as stuck otherwise.
@@ -295,10 +412,10 @@ impl StderrTail {
         matches!(length, Ok(1..))
     }
 
-    /// Returns the last non-blank line, prefixed with a colon.
+    /// Returns the last non-blank line.
     fn last_line(&self) -> Option<String> {
         let text = String::from_utf8_lossy(&self.bytes);
-        Some(format!(": {}", text.lines().rfind(|line| !line.trim().is_empty())?.trim()))
+        Some(text.lines().rfind(|line| !line.trim().is_empty())?.trim().to_owned())
     }
 }
 
@@ -344,6 +461,25 @@ mod tests {
             verdict_after("---"),
             CheckStatus::Failing { why: "down".to_owned(), since: at(0) }
         );
+    }
+
+    /// Checks a server that never responds, and returns the failure that the first run publishes.
+    async fn first_failure(start_period: Duration) -> Option<CheckError> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://user:secret@{}/?secret", listener.local_addr().unwrap());
+        let probe = ServiceProbe::Http(url.parse().unwrap());
+        let check = ServiceCheck { probe, interval: Duration::from_secs(1) };
+        let mut failure = None;
+        let watch = check.watch("web", start_period, |result| failure = result.err());
+        let _ = timeout(Duration::from_millis(1_500), watch).await;
+        failure
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_failure_counts_only_after_the_start_period() {
+        assert_eq!(first_failure(Duration::from_secs(60)).await, None);
+        let error = first_failure(Duration::ZERO).await.unwrap().to_string();
+        assert!(error.contains("127.0.0.1") && !error.contains("secret"), "{error}");
     }
 
     #[test]

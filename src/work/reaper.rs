@@ -122,6 +122,9 @@ pub fn run() -> io::Result<()> {
         // program.
         let ignored = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
         let _ignored = ignored.map(signal);
+        // `lock` blocks the signals that it relays, and the mask is inherited.
+        #[cfg(target_os = "linux")]
+        nix::sys::signal::SigSet::empty().thread_set_mask()?;
         let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         stream.set_nonblocking(true)?;
         let mut reaper = Reaper {
