@@ -16,6 +16,7 @@
 //! | `descendants.rs` | finds and kills a program's descendants |
 //! | `health_check.rs` | runs the health check |
 //! | `supervisor/` | the node's parent process, which cleans up if the node dies |
+//! | `addresses.rs` | the virtual IPs of a held lock |
 //! | `watchdog/` | the parent process of a command under `lock` or `once` |
 //!
 //! # Invariants
@@ -30,6 +31,8 @@
 //! 5. If the node cannot stop the work, each program's [`reaper`] kills it before the lease
 //!    expires.
 
+#[cfg(target_os = "linux")]
+pub mod addresses;
 pub mod descendants;
 pub mod health_check;
 mod hook_runner;

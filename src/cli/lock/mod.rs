@@ -1,10 +1,15 @@
 //! `lock` and `once`: run a command while this machine holds a named lock.
 //!
 //! This process acquires the lock and hands it to a [watchdog](crate::work::watchdog), which runs
-//! the command. It then stays in the terminal's job only to relay signals and the exit status.
+//! the command. It then stays in the terminal's job only to relay signals and the exit status, and
+//! to report the health of a service. Without a command, it holds the lock itself.
 
 #[cfg(target_os = "linux")]
+mod candidate;
+#[cfg(target_os = "linux")]
 mod history;
+#[cfg(target_os = "linux")]
+mod hold;
 mod install;
 mod options;
 #[cfg(target_os = "linux")]
@@ -27,6 +32,7 @@ use crate::config::programs::locate;
 use crate::config::scalar;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
+use crate::work::health_check::ServiceCheck;
 
 /// The longest window that the job history can store.
 const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
@@ -53,6 +59,7 @@ Examples:
   ringrift-p2p lock --ttl 5m --grace 1m train -- ./train.py
   ringrift-p2p lock -n backup -- ./backup.sh
   ringrift-p2p lock -w 10m deploy -- make deploy
+  sudo ringrift-p2p lock web --address 10.0.0.100 --health http://localhost/ --prefer a,b --install
 
 ",
     command_help!(),
@@ -160,7 +167,8 @@ pub struct JobArgs {
     /// outage of 10s.
     ///
     /// Default: long enough for a leader failover plus --grace, allowing for clock drift and the
-    /// round-trip time. While any voter still runs version 0.2.0, the TTL is limited to about 4s.
+    /// round-trip time. With `lock --address` and no command, it is the shortest that is safe,
+    /// normally 3.4s.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub ttl: Option<Duration>,
     /// Time between SIGTERM and SIGKILL when the command must stop (default: normally 2s)
@@ -183,6 +191,25 @@ pub struct JobArgs {
     pub command: Vec<OsString>,
 }
 
+impl JobArgs {
+    /// Checks that the command exists, finds the node, and returns a plain lock's configuration.
+    fn config(&self) -> Result<Config, Failure> {
+        if let Some(Err(problem)) = self.command.first().map(|program| locate(program)) {
+            return Err(Failure::usage(format!("cannot run the command: {problem}")));
+        }
+        Ok(Config {
+            admin_token: ringrift_client::token::find()?,
+            node: self.target.find()?.authority(),
+            name: self.name.to_string(),
+            ttl: self.ttl,
+            grace: self.grace,
+            rank: 0,
+            job: None,
+            service: None,
+        })
+    }
+}
+
 fn parse_duration(text: &str) -> Result<Duration, String> {
     scalar::parse_duration(text).map_err(|_| "expected a duration such as 10s, 5m or 2h".to_owned())
 }
@@ -192,11 +219,18 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// See the exit statuses in the help.
 pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
+    let service = args.service.service(&args.job).map_err(Failure::usage)?;
+    let check = args.service.check(&args.job).map_err(Failure::usage)?;
+    let config = Config { rank: args.rank, service, ..args.job.config()? };
+    config.validate().map_err(Failure::usage)?;
+    for warning in args.service.warnings(&config.node) {
+        write_before_exit(&format!("warning: {warning}\n"));
+    }
     if args.install {
         return install::run(&args);
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
-    start(args.job, wait, args.rank, None)
+    start(&config, wait, args.job.command, check)
 }
 
 /// `once`: runs the command on one of the machines that invoke it.
@@ -214,7 +248,10 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     }
     let (within, due) = (within.min(MAX_WINDOW), SystemClock.unix());
     let command_digest = Some(digest(&job.command));
-    start(job, wait, 0, Some(Job { within, due, force, no_retry, command_digest }))
+    let run = Job { within, due, force, no_retry, command_digest };
+    let config = Config { job: Some(run), ..job.config()? };
+    config.validate().map_err(Failure::usage)?;
+    start(&config, wait, job.command, None)
 }
 
 /// Identifies a command line without revealing it to the node.
@@ -229,22 +266,13 @@ fn digest(command: &[OsString]) -> u64 {
 }
 
 fn start(
-    args: JobArgs,
+    config: &Config,
     wait: Option<Duration>,
-    rank: u8,
-    job: Option<Job>,
+    command: Vec<OsString>,
+    check: Option<ServiceCheck>,
 ) -> Result<Exit, Failure> {
-    let JobArgs { name, ttl, grace, target, command } = args;
-    if let Some(Err(problem)) = command.first().map(|program| locate(program)) {
-        return Err(Failure::usage(format!("cannot run the command: {problem}")));
-    }
-    let admin_token = ringrift_client::token::find()?;
-    let node = target.find()?.authority();
-    let config =
-        Config { node, admin_token, name: name.to_string(), ttl, grace, rank, job, service: None };
-    config.validate().map_err(Failure::usage)?;
     #[cfg(target_os = "linux")]
-    return run::run(config, wait, command);
+    return run::run(config, wait, command, check);
     #[cfg(not(target_os = "linux"))]
     Err(Failure::unavailable("`lock` and `once` require Linux"))
 }

@@ -3,19 +3,39 @@
 use clap::Args;
 use core::net::IpAddr;
 use core::time::Duration;
+use hyper::Uri;
+use ringrift_client::session::{MAX_ADDRESSES, Service};
 use ringrift_wire::NodeId;
 
-use super::parse_duration;
+use super::super::client::{NodeUrl, block_on, get_json};
+use super::{JobArgs, parse_duration};
+use crate::config::parse_virtual_ip;
+use crate::config::scalar::port_of;
+use crate::work::health_check::{ServiceCheck, ServiceProbe};
+use crate::work::virtual_ip::EXPIRY_MARGIN;
+use ringrift_proto::time::format_duration;
+
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// The shortest TTL that leaves an address a kernel lifetime of one second. The rest covers the
+/// kernel's delay in removing it, clock drift and a round trip.
+const MIN_ADDRESS_TTL: Duration = Duration::from_secs(3);
+const _: () = assert!(MIN_ADDRESS_TTL.as_millis() > EXPIRY_MARGIN.as_millis() + 1_000);
+
+/// The longest that listing the cluster's members can delay the start.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of a service.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 #[command(next_help_heading = "Service options")]
 pub struct ServiceArgs {
     /// Hold this virtual IP together with the lock; can be repeated
     ///
     /// The command is then optional. Without one, `lock` runs until it is stopped, and waits again
     /// whenever the lock moves. This requires root, or CAP_NET_ADMIN and CAP_NET_RAW.
-    #[arg(long = "address", value_name = "IP")]
+    #[arg(long = "address", value_name = "IP", value_parser = parse_virtual_ip)]
     pub addresses: Vec<IpAddr>,
     /// Hand the lock to a healthy machine when this http:// URL or shell command fails
     ///
@@ -34,4 +54,151 @@ pub struct ServiceArgs {
     /// machines come last. Use the same list on every machine.
     #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with = "rank")]
     pub prefer: Vec<NodeId>,
+}
+
+impl ServiceArgs {
+    /// Returns the service that the options describe, or `None` for a plain lock.
+    pub(super) fn service(&self, job: &JobArgs) -> Result<Option<Service>, String> {
+        let Self { addresses, health, prefer, .. } = self;
+        if addresses.is_empty() && health.is_none() && prefer.is_empty() {
+            return Ok(None);
+        }
+        if addresses.len() > MAX_ADDRESSES {
+            return Err(format!("a lock can hold at most {MAX_ADDRESSES} addresses"));
+        }
+        if let Some(ip) = first_duplicate(addresses) {
+            return Err(format!("--address {ip} is given twice"));
+        }
+        if let Some(node) = first_duplicate(prefer) {
+            return Err(format!("--prefer lists {node} twice"));
+        }
+        if let Some(ttl) = job.ttl.filter(|&ttl| ttl < MIN_ADDRESS_TTL && !addresses.is_empty()) {
+            return Err(format!(
+                "a TTL of {} is too short for --address, because the kernel counts an address's \
+                 lifetime in whole seconds: omit --ttl, or use at least {}",
+                format_duration(ttl),
+                format_duration(MIN_ADDRESS_TTL),
+            ));
+        }
+        let has_program = !job.command.is_empty();
+        if job.grace.is_some() && !has_program {
+            return Err("--grace has no effect without a command".to_owned());
+        }
+        let prefer = prefer.iter().map(ToString::to_string).collect();
+        Ok(Some(Service { addresses: addresses.clone(), prefer, has_program }))
+    }
+
+    /// Returns the health check, if there is one.
+    pub(super) fn check(&self, job: &JobArgs) -> Result<Option<ServiceCheck>, String> {
+        let Some(text) = &self.health else { return Ok(None) };
+        let probe = parse_probe(text)?;
+        if let ServiceProbe::Http(url) = &probe
+            && let Some(ip) = url.host().and_then(|host| host.trim_matches(['[', ']']).parse().ok())
+            && self.addresses.contains(&ip)
+            && job.command.is_empty()
+        {
+            return Err(format!(
+                "--health must test this machine's own service, but {ip} leads to the holder: use \
+                 localhost instead"
+            ));
+        }
+        let interval = self.health_interval.unwrap_or(DEFAULT_INTERVAL);
+        if !(MIN_INTERVAL..=MAX_INTERVAL).contains(&interval) {
+            let interval = format_duration(interval);
+            return Err(format!("--health-interval must be between 100ms and 1h, got {interval}"));
+        }
+        Ok(Some(ServiceCheck { probe, interval }))
+    }
+
+    /// Returns warnings about options that are valid but probably mistaken.
+    pub(super) fn warnings(&self, node: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.health.as_deref().is_some_and(searches_command_lines) {
+            warnings.push(
+                "--health searches command lines, so it may find this `lock` process and always \
+                 pass; use `pidof NAME` or `pgrep -x NAME`"
+                    .to_owned(),
+            );
+        }
+        warnings.extend(self.unknown_nodes(node).unwrap_or_default().into_iter().map(|name| {
+            format!("--prefer lists {name}, which is not a member of the cluster at present")
+        }));
+        warnings
+    }
+
+    /// Returns the preferred machines that `node` does not know, or `None` if it cannot tell.
+    fn unknown_nodes(&self, node: &str) -> Option<Vec<&NodeId>> {
+        self.prefer.first()?;
+        let node = NodeUrl::parse(node).ok()?;
+        let status =
+            block_on(get_json(MEMBERS_TIMEOUT, &node, "/status?alive_only=false")).ok()??;
+        let (me, peers) = (status.get("node_id")?, status.get("peers")?);
+        let voters = status.get("voters")?;
+        let is_member =
+            |name: &str| me == name || peers.get(name).or_else(|| voters.get(name)).is_some();
+        Some(self.prefer.iter().filter(|name| !is_member(name.as_str())).collect())
+    }
+}
+
+fn first_duplicate<T: PartialEq>(items: &[T]) -> Option<&T> {
+    items.iter().find(|&item| items.iter().filter(|&other| other == item).count() > 1)
+}
+
+fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
+    let text = text.trim();
+    let scheme = text.split_once("://").map(|(scheme, _)| scheme);
+    match scheme.filter(|scheme| scheme.chars().all(|c| c.is_ascii_alphabetic())) {
+        None if text.is_empty() => Err("--health is empty: give a URL or a command".to_owned()),
+        None => Ok(ServiceProbe::Shell(text.to_owned())),
+        Some(scheme) if scheme.eq_ignore_ascii_case("http") => {
+            let invalid = |problem: &str| format!("invalid URL in --health: {problem}");
+            let url = text.parse::<Uri>().map_err(|error| invalid(&error.to_string()))?;
+            url.host().filter(|host| !host.is_empty()).ok_or_else(|| invalid("it has no host"))?;
+            port_of(&url).map_err(|problem| invalid(&problem))?;
+            Ok(ServiceProbe::Http(url))
+        }
+        Some(scheme) => Err(format!(
+            "--health supports only http:// URLs; for {scheme}://, use a command such as \
+             --health 'curl -fsS URL'"
+        )),
+    }
+}
+
+/// Recognizes `pgrep -f` and `ps | grep`, unless the pattern avoids matching itself as `[n]ginx`
+/// does.
+fn searches_command_lines(code: &str) -> bool {
+    let words: Vec<_> = code.split(|c: char| c.is_whitespace() || "|/".contains(c)).collect();
+    let is_full = |word: &&str| {
+        *word == "--full"
+            || (word.starts_with('-') && !word.starts_with("--") && word.contains('f'))
+    };
+    let mut pgrep_options = words.iter().copied().skip_while(|&word| word != "pgrep");
+    (pgrep_options.any(|word| is_full(&word)) || (words.contains(&"ps") && words.contains(&"grep")))
+        && !code.contains(['[', '^'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_is_a_url_only_if_it_starts_with_a_scheme() {
+        assert!(matches!(parse_probe("HTTP://localhost:81/a?b"), Ok(ServiceProbe::Http(_))));
+        for code in ["curl -f https://localhost/", "URL=http://a/ check", "pidof haproxy"] {
+            assert_eq!(parse_probe(code), Ok(ServiceProbe::Shell(code.to_owned())));
+        }
+        for invalid in [" ", "https://a/", "tcp://a:1", "http://", "http://a:0/", "http://a/ b"] {
+            assert!(parse_probe(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn checks_that_would_find_lock_itself_are_recognized() {
+        for code in ["pgrep -f nginx", "/usr/bin/pgrep -af nginx", "ps ax|grep nginx"] {
+            assert!(searches_command_lines(code), "{code}");
+        }
+        for code in ["pidof nginx", "test -f a && pgrep -x nginx", "pgrep -f '[n]ginx'"] {
+            assert!(!searches_command_lines(code), "{code}");
+        }
+    }
 }

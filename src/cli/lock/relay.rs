@@ -1,24 +1,29 @@
 //! Runs a command under a [watchdog](crate::work::watchdog), and relays signals to it.
 
+use core::pin::pin;
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
-use ringrift_client::session::{Outcome, RELEASE_TIMEOUT, Report, Session};
+use ringrift_client::session::{Condition, Outcome, RELEASE_TIMEOUT, Report, Session};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::ffi::OsString;
 use std::io::{self, Write as _};
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::super::exit::{Exit, Failure};
+use super::candidate::{Candidate, START_PERIOD};
 use crate::config::token;
 use crate::system::json_lines::{LineReader, to_line};
 use crate::work::SELF_EXE;
+use crate::work::addresses::{self, ips_of};
 use crate::work::descendants::{self, REAPER, exit_code};
 use crate::work::watchdog::signals::{ReceivedSignal, SignalQueue, read_proc_sigset};
 use crate::work::watchdog::{self, Assignment, Ending, FromWatchdog, ToWatchdog, tree};
+use ringrift_proto::time::Instant as BootInstant;
 
 /// The signals that are relayed. Job control signals act on `lock` itself, as they do on `flock`.
 pub(super) const RELAYED: [Signal; 8] = [
@@ -39,6 +44,10 @@ const BROADCAST_SKEW: Duration = Duration::from_millis(10);
 /// How long to wait for the orphans of a dead watchdog to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long to wait for the addresses of a dead watchdog to be removed. It covers their kernel
+/// lifetime, in case the helper is dead too.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// Set by `ringrift-lock@.service`. In any other unit, the notification socket belongs to the
 /// command.
 const STATUS_VARIABLE: &str = "RINGRIFT_LOCK_STATUS";
@@ -48,24 +57,32 @@ pub(super) fn reports_status() -> bool {
     std::env::var_os(STATUS_VARIABLE).is_some_and(|value| !value.is_empty())
 }
 
+/// A command that is about to start.
+pub(super) struct Launch {
+    pub(super) command: Vec<OsString>,
+    /// The processes that were started while waiting for the lock, if any.
+    pub(super) standby: Option<Standby>,
+    /// See [`Assignment::fails_fast`].
+    pub(super) fails_fast: bool,
+}
+
 /// Runs the command until it has exited and the lock has been released. Also returns whether SIGINT
 /// was received.
 pub(super) async fn run(
     mut session: Session,
-    command: Vec<OsString>,
+    launch: Launch,
+    candidate: &Candidate,
     signals: &SignalQueue,
 ) -> Result<(Ending, bool), Failure> {
-    // A shell that replaced itself with `lock` may have left child processes behind.
-    let inherited = descendants::children();
-    let mut relay = match Relay::start(&mut session, command, signals) {
+    let mut relay = match Relay::start(&mut session, launch, candidate, signals) {
         Ok(relay) => relay,
         Err(error) => {
             session.cancel().await;
             return Err(Failure::unavailable(format!("cannot start the command: {error}")));
         }
     };
-    let ending = relay.serve(signals).await;
-    let Relay { mut watchdog, observer, was_interrupted, .. } = relay;
+    let ending = relay.serve(candidate, signals).await;
+    let Relay { mut watchdog, observer, inherited, was_interrupted, .. } = relay;
     drop(observer);
     let status = watchdog.wait()?;
     if let (true, Some(ending)) = (status.success(), &ending) {
@@ -82,7 +99,11 @@ pub(super) async fn run(
     }
     let interrupted = Report { outcome: Outcome::Interrupted, exit_status: Some(code) };
     let report = ending.as_ref().map_or(interrupted, Ending::report);
-    let _ = timeout(RELEASE_TIMEOUT, session.release(Some(report))).await;
+    // Only the watchdog knew the deadline of the addresses. If they may remain, let the lock expire.
+    let removal = addresses::wait_removed(ips_of(session.config()), BootInstant::NEVER);
+    if timeout(REMOVAL_TIMEOUT, removal).await.is_ok() {
+        let _ = timeout(RELEASE_TIMEOUT, session.release(Some(report))).await;
+    }
     let message = format!("the watchdog died ({status}), so the command was killed");
     let ending = ending.ok_or_else(|| Failure::new(Exit::Propagated(code), message))?;
     Ok((ending, was_interrupted))
@@ -116,10 +137,51 @@ fn spawn_watchdog(socket: OwnedFd) -> io::Result<Child> {
     command.spawn()
 }
 
+/// A watchdog that has no assignment yet. It exits when this is dropped.
+pub(super) struct Standby {
+    watchdog: Child,
+    stream: std::os::unix::net::UnixStream,
+    observer: SignalObserver,
+    /// See [`Assignment::stdin`].
+    stdin: RawFd,
+    /// The earlier children of this process: the address helpers, and any that were left behind by
+    /// a shell that replaced itself with `lock`.
+    inherited: Vec<Pid>,
+}
+
+impl Standby {
+    pub(super) fn spawn() -> io::Result<Self> {
+        let inherited = descendants::children();
+        descendants::become_subreaper()?;
+        let (stream, theirs) = std::os::unix::net::UnixStream::pair()?;
+        // Unlike `try_clone`, this leaves close-on-exec off.
+        let duplicate = rustix::io::dup(io::stdin())?;
+        let watchdog = spawn_watchdog(theirs.into())?;
+        let stdin = duplicate.as_raw_fd();
+        drop(duplicate);
+        Ok(Self { watchdog, stream, observer: SignalObserver::spawn(), stdin, inherited })
+    }
+
+    /// Undoes the effect of signals that arrived during the wait. Returns `None` if one has killed
+    /// the watchdog.
+    fn refresh(mut self) -> Option<Self> {
+        if !matches!(self.watchdog.try_wait(), Ok(None)) {
+            return None;
+        }
+        tree::signal(&[Pid::from_child(&self.watchdog)], rustix::process::Signal::CONT);
+        if self.observer.observed().iter().next().is_some() {
+            self.observer = SignalObserver::spawn();
+        }
+        Some(self)
+    }
+}
+
 struct Relay {
     watchdog: Child,
     stream: UnixStream,
     observer: SignalObserver,
+    inherited: Vec<Pid>,
+    condition: watch::Receiver<Condition>,
     /// Signals that are held back for [`BROADCAST_SKEW`], until `relay_at`.
     pending: Vec<ReceivedSignal>,
     relay_at: Instant,
@@ -129,23 +191,22 @@ struct Relay {
 impl Relay {
     fn start(
         session: &mut Session,
-        command: Vec<OsString>,
+        Launch { command, standby, fails_fast }: Launch,
+        candidate: &Candidate,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
-        descendants::become_subreaper()?;
-        let (mut ours, theirs) = std::os::unix::net::UnixStream::pair()?;
-        // Unlike `try_clone`, this leaves close-on-exec off.
-        let stdin = rustix::io::dup(io::stdin())?;
-        let watchdog = spawn_watchdog(theirs.into())?;
+        let Standby { watchdog, stream: mut ours, observer, stdin, inherited } =
+            standby.and_then(Standby::refresh).map_or_else(Standby::spawn, Ok)?;
+        let condition = candidate.condition();
         let assignment = Assignment {
             session: session.hand_over(),
             command,
-            stdin: stdin.as_raw_fd(),
+            stdin,
             blocked: signals.blocked().to_vec(),
             parent: std::process::id(),
+            condition: session.config().service.as_ref().map(|_| condition.borrow().clone()),
+            fails_fast,
         };
-        drop(stdin);
-        let observer = SignalObserver::spawn();
         // Everything that can fail comes before the assignment, which starts the command.
         let stream = UnixStream::from_std({
             ours.set_nonblocking(true)?;
@@ -155,23 +216,43 @@ impl Relay {
         ours.write_all(&to_line(&ToWatchdog::Start(Box::new(assignment))))?;
         let _ = ours.set_nonblocking(true);
         let (pending, relay_at) = (Vec::new(), Instant::now());
-        Ok(Self { watchdog, stream, observer, pending, relay_at, was_interrupted: false })
+        Ok(Self {
+            watchdog,
+            stream,
+            observer,
+            inherited,
+            condition,
+            pending,
+            relay_at,
+            was_interrupted: false,
+        })
     }
 
-    /// Relays signals until the watchdog exits. Returns what it reported.
-    async fn serve(&mut self, signals: &SignalQueue) -> Option<Ending> {
+    /// Relays signals and this machine's condition until the watchdog exits. Returns what it
+    /// reported.
+    async fn serve(&mut self, candidate: &Candidate, signals: &SignalQueue) -> Option<Ending> {
         let mut lines = LineReader::default();
-        let mut ending = None;
+        let (mut has_started, mut ending) = (false, None);
+        let mut health_check = pin!(candidate.watch_health(START_PERIOD));
         loop {
             tokio::select! {
                 () = signals.wait() => {}
                 _ = self.stream.readable() => {}
+                never = &mut health_check, if has_started => match never {},
+                Ok(()) = self.condition.changed() => {
+                    let condition = self.condition.borrow_and_update().clone();
+                    self.send(&ToWatchdog::Condition(condition));
+                }
                 () = sleep_until(self.relay_at), if !self.pending.is_empty() => self.relay(signals),
             }
             let (messages, is_open) = lines.receive(&self.stream);
             self.collect(signals);
             for message in messages {
                 match message {
+                    FromWatchdog::AddressProblem(problem) => {
+                        candidate.set_assignment_problem(problem)
+                    }
+                    FromWatchdog::Started => has_started = true,
                     FromWatchdog::Flush => self.send(&ToWatchdog::Flushed),
                     FromWatchdog::Ended(reported) => ending = Some(reported),
                 }
@@ -191,7 +272,7 @@ impl Relay {
                 continue;
             }
             if received.is_termination() {
-                self.send(&ToWatchdog::Terminating);
+                self.send(&ToWatchdog::Terminating(received.signal as i32));
             }
             self.was_interrupted |= received.signal == Signal::SIGINT;
             if self.pending.is_empty() {
@@ -239,8 +320,11 @@ impl SignalObserver {
 
     /// Returns the signals observed so far, and clears them by respawning the process.
     fn take(&mut self) -> SigSet {
-        let old = core::mem::replace(self, Self::spawn());
-        old.0
+        core::mem::replace(self, Self::spawn()).observed()
+    }
+
+    fn observed(&self) -> SigSet {
+        self.0
             .as_ref()
             .map_or_else(SigSet::empty, |cat| read_proc_sigset(&cat.id().to_string(), "ShdPnd"))
     }

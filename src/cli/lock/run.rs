@@ -16,12 +16,15 @@ use super::super::exit::{Exit, Failure};
 use super::super::operator::refused;
 use super::super::terminal::Progress;
 use super::super::text::sanitize;
+use super::candidate::Candidate;
 use super::history::{self, format_node_and_time};
-use super::relay::{self, RELAYED};
+use super::hold;
+use super::relay::{self, Launch, RELAYED, Standby};
 use crate::config::token;
-use crate::system::systemd::ServiceManager;
 use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::logs::{self, Format};
 use crate::work::descendants::exit_code;
+use crate::work::health_check::ServiceCheck;
 use crate::work::watchdog::Ending;
 use crate::work::watchdog::signals::SignalQueue;
 use ringrift_proto::time::format_duration;
@@ -34,68 +37,111 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 const LONG_WAIT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(
-    config: Config,
+    config: &Config,
     wait: Option<Duration>,
     command: Vec<OsString>,
+    check: Option<ServiceCheck>,
 ) -> Result<Exit, Failure> {
     block_on(async {
         let signals = SignalQueue::new(&RELAYED)?;
-        let mut session = Session::new(config.clone())?;
-        let limits =
-            Limits { wait, connect: wait.map_or(NODE_TIMEOUT, |wait| wait.min(NODE_TIMEOUT)) };
-        let mut display = WaitDisplay::new(&config);
-        let unit = relay::reports_status().then(ServiceManager::from_env).unwrap_or_default();
-        unit.set_status(&format!("waiting for {}", config.name));
-        let acquired = tokio::select! {
-            biased;
-            signal = termination(&signals) => Err(signal),
-            acquired = session.acquire(limits, |waiting| display.update(waiting)) => Ok(acquired),
+        let logs = config.service.as_ref().map(|_| logs::init(Format::Text)).transpose();
+        let _logs = logs.map_err(|error| Failure::usage(error.to_string()))?;
+        let candidate = Candidate::start(config, check).await?;
+        let has_command = !command.is_empty();
+        let work = async {
+            if has_command {
+                return run_command(config, wait, command, &candidate, &signals).await;
+            }
+            tokio::select! {
+                result = hold::run(config, wait, &candidate, &signals) => result,
+                never = candidate.watch_health(Duration::ZERO) => match never {},
+            }
         };
-        drop(display);
-        match acquired {
-            Ok(Ok(Acquired::Held(Grant { token, .. }))) => {
-                unit.set_status(&format!("holding {} with token {token}", config.name));
-                let warn = async {
-                    history::warnings(&config, token).await.iter().for_each(|text| note(text));
-                };
-                let (ended, ()) = tokio::join!(relay::run(session, command, &signals), warn);
-                let (ending, was_interrupted) = ended?;
-                exit_for_ending(&config, ending, was_interrupted)
-            }
-            Ok(Ok(Acquired::Skipped(response)))
-                if response.base.error_code.as_deref() == Some("SUPERSEDED") =>
-            {
-                session.cancel().await;
-                Err(Failure::refused(format!(
-                    "skipped job {}: a later invocation of the same command superseded this one \
-                     while it was waiting",
-                    config.name
-                )))
-            }
-            Ok(Ok(Acquired::Skipped(response))) => skipped(&config, &response),
-            Ok(Err(AcquireError::Request(error))) => Err(request_failure(&config, error)),
-            Ok(Err(AcquireError::Limit(reason))) => Err(not_acquired(&config, &reason)),
-            Ok(Err(AcquireError::Timeout(reason))) => {
-                session.cancel().await;
-                Err(not_acquired(&config, &reason))
-            }
-            Err(signal) => {
-                session.cancel().await;
-                Ok(propagate(exit_code(None, Some(signal as i32)), signal == Signal::SIGINT))
-            }
+        tokio::select! {
+            result = work => result,
+            never = candidate.watch_addresses() => match never {},
         }
     })?
 }
 
+pub(super) fn limits(wait: Option<Duration>) -> Limits {
+    Limits { wait, connect: wait.map_or(NODE_TIMEOUT, |wait| wait.min(NODE_TIMEOUT)) }
+}
+
+async fn run_command(
+    config: &Config,
+    wait: Option<Duration>,
+    command: Vec<OsString>,
+    candidate: &Candidate,
+    signals: &SignalQueue,
+) -> Result<Exit, Failure> {
+    let mut session = Session::new(config.clone())?;
+    if config.service.is_some() {
+        session.report(candidate.condition());
+    }
+    let mut display = WaitDisplay::new(config);
+    let mut standby = None;
+    let on_wait = |waiting: &Waiting| {
+        display.update(waiting);
+        // This shortens the handover. Most waiters for a job never run it.
+        if standby.is_none() && config.job.is_none() {
+            standby = Standby::spawn().ok();
+        }
+    };
+    let acquired = tokio::select! {
+        biased;
+        signal = termination(signals) => Err(signal),
+        acquired = session.acquire(limits(wait), on_wait) => Ok(acquired),
+    };
+    drop(display);
+    match acquired {
+        Ok(Ok(Acquired::Held(Grant { token, .. }))) => {
+            candidate.set_holding(token);
+            let launch = Launch { command, standby, fails_fast: wait.is_some() };
+            let warn = async {
+                history::warnings(config, token).await.iter().for_each(|text| note(text));
+            };
+            let (ended, ()) = tokio::join!(relay::run(session, launch, candidate, signals), warn);
+            let (ending, was_interrupted) = ended?;
+            exit_for_ending(config, ending, was_interrupted)
+        }
+        Ok(Ok(Acquired::Skipped(response)))
+            if response.base.error_code.as_deref() == Some("SUPERSEDED") =>
+        {
+            session.cancel().await;
+            Err(Failure::refused(format!(
+                "skipped job {}: a later invocation of the same command superseded this one while \
+                 it was waiting",
+                config.name
+            )))
+        }
+        Ok(Ok(Acquired::Skipped(response))) => skipped(config, &response),
+        Ok(Err(AcquireError::Request(error))) => Err(request_failure(config, error)),
+        Ok(Err(AcquireError::Limit(reason))) => Err(not_acquired(config, &reason)),
+        Ok(Err(AcquireError::Timeout(reason))) => {
+            session.cancel().await;
+            Err(not_acquired(config, &reason))
+        }
+        Err(signal) => {
+            session.cancel().await;
+            Ok(exit_for_signal(signal))
+        }
+    }
+}
+
 /// Waits for a termination signal. Others are dropped, because there is no command to pass them to
 /// yet.
-async fn termination(signals: &SignalQueue) -> Signal {
+pub(super) async fn termination(signals: &SignalQueue) -> Signal {
     loop {
         if let Some(received) = signals.drain().iter().find(|received| received.is_termination()) {
             return received.signal;
         }
         signals.wait().await;
     }
+}
+
+pub(super) fn exit_for_signal(signal: Signal) -> Exit {
+    propagate(exit_code(None, Some(signal as i32)), signal == Signal::SIGINT)
 }
 
 /// Exits with the command's status.
@@ -188,7 +234,7 @@ fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Fai
     Ok(Exit::Success)
 }
 
-fn request_failure(config: &Config, error: RequestError) -> Failure {
+pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
     let node = &config.node;
     let has_token = config.admin_token.is_some();
     match error {

@@ -14,6 +14,8 @@
 //!    killed.
 //! 4. Like a [reaper](super::reaper), the watchdog has a name and arguments that `pkill ringrift`
 //!    does not match.
+//! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
+//!    when it is told to stop. The lock is not released until they are gone.
 
 mod launch;
 pub mod signals;
@@ -22,22 +24,28 @@ pub mod tree;
 
 use core::cell::RefCell;
 use core::time::Duration;
-use nix::sys::signal::{SigSet, SigmaskHow};
-use ringrift_client::session::{Handover, Outcome, RELEASE_TIMEOUT, Report, Session};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use ringrift_client::api::Health;
+use ringrift_client::session::{
+    Condition, Config, Grant, Handover, Outcome, RELEASE_TIMEOUT, Report, Session, Status,
+};
 use serde::{Deserialize, Serialize};
 use std::ffi::{CString, OsString};
 use std::io;
 use std::os::fd::{AsFd as _, RawFd};
 use std::thread::{self, JoinHandle};
 use tokio::net::UnixStream;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::signals::SignalQueue;
 use self::supervision::Supervision;
+use super::addresses::Addresses;
 use super::descendants::{self, REAPER};
+use crate::system::clock::{MAX_SLEEP, Timer};
 use crate::system::json_lines::{LineReader, to_line};
 use crate::telemetry::log_queue::write_before_exit;
+use crate::telemetry::work::describe_exit;
 use ringrift_proto::time::format_duration;
 
 /// The argument that makes a process named [`REAPER`] a watchdog.
@@ -66,6 +74,10 @@ pub struct Assignment {
     pub blocked: Vec<i32>,
     /// The process ID of `lock`.
     pub parent: u32,
+    /// This machine's condition, if the lock is a service.
+    pub condition: Option<Condition>,
+    /// Whether to give up if an address cannot be assigned, rather than keep trying.
+    pub fails_fast: bool,
 }
 
 /// A message from `lock` to the watchdog.
@@ -73,8 +85,10 @@ pub struct Assignment {
 pub enum ToWatchdog {
     /// The first message.
     Start(Box<Assignment>),
-    /// `lock` has received a signal that asks it to terminate. [`ToWatchdog::Signal`] follows.
-    Terminating,
+    /// This machine's condition has changed.
+    Condition(Condition),
+    /// `lock` has received this signal, which asks it to terminate. [`ToWatchdog::Signal`] follows.
+    Terminating(i32),
     /// `lock` has received a signal.
     Signal {
         /// The signal's number.
@@ -89,6 +103,10 @@ pub enum ToWatchdog {
 /// A message from the watchdog to `lock`.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum FromWatchdog {
+    /// An address cannot be assigned for this reason, or that problem has ended.
+    AddressProblem(Option<String>),
+    /// The command of a service has started.
+    Started,
     /// Asks for [`ToWatchdog::Terminating`] now, if such a signal is pending.
     Flush,
     /// The command has exited. The watchdog exits once it has released the lock.
@@ -138,6 +156,16 @@ impl Ending {
         };
         Report { outcome, exit_status }
     }
+
+    /// Returns the exit status if the command failed on its own, or could not be executed.
+    const fn failure_status(&self) -> Option<u8> {
+        match *self {
+            Self::Exited(status @ 1..) | Self::NotStarted { status: status @ (126 | 127), .. } => {
+                Some(status)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Runs the watchdog process.
@@ -162,24 +190,41 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     let mut session = Session::resume(assignment.session.clone());
     let config = session.config().clone();
     let warnings = Warnings::default();
+    if let Some(condition) = assignment.condition.clone() {
+        session.report(inbox.condition.insert(watch::Sender::new(condition)).subscribe());
+    }
+    let mut addresses = Addresses::of(&config);
 
-    let (ending, has_survivors) =
-        match launch(&mut session, &assignment, inherited_mask, &mut inbox) {
-            Ok(mut supervision) => {
-                let (publish, mut statuses) = mpsc::unbounded_channel();
-                let renewals = async {
-                    session.keep_alive(|status| drop(publish.send(status))).await;
-                    core::future::pending().await
-                };
-                tokio::select! {
-                    never = renewals => never,
-                    result = supervision.run(&mut inbox, &mut statuses, &warnings) => result,
-                }
-            }
-            Err(ending) => (ending, false),
-        };
+    let grant = session.held().cloned();
+    let (publish, mut statuses) = mpsc::unbounded_channel();
+    let renewals = async {
+        session.keep_alive(|status| drop(publish.send(status))).await;
+        core::future::pending().await
+    };
+    let work = async {
+        let timer = Timer::new().map_err(|error| not_started(69, &error.to_string()))?;
+        let grant = grant.ok_or_else(|| not_started(75, "the lock expired immediately"))?;
+        let grant =
+            prepare(&assignment, grant, &timer, &mut addresses, &mut inbox, &mut statuses).await?;
+        let mut supervision = launch(&config, grant, timer, &assignment, inherited_mask)?;
+        if config.service.is_some() {
+            inbox.send(&FromWatchdog::Started);
+        }
+        Ok(supervision.run(&mut addresses, &mut inbox, &mut statuses, &warnings).await)
+    };
+    let (ending, has_survivors) = tokio::select! {
+        biased;
+        result = work => result.unwrap_or_else(|ending| (ending, false)),
+        never = renewals => never,
+    };
+    if let (Some(condition), Some(status)) = (&inbox.condition, ending.failure_status()) {
+        // The release carries this, so that `--prefer` does not keep returning to a crashing command.
+        let reason = Some(format!("the command failed with {}", describe_exit(status)));
+        condition.send_replace(Condition { health: Health::Failing, reason });
+    }
     let report = ending.report();
     inbox.send(&FromWatchdog::Ended(ending));
+    addresses.wait_removed().await;
     if has_survivors {
         return Ok(());
     }
@@ -191,7 +236,7 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         return Ok(());
     }
     let shutdown = async {
-        while !inbox.is_terminating {
+        while !inbox.is_terminating() {
             inbox.wait().await;
             inbox.receive();
         }
@@ -215,38 +260,77 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the command, unless the lock is about to expire or `lock` is terminating.
+fn not_started(status: u8, reason: &str) -> Ending {
+    Ending::NotStarted { status, reason: format!("{reason}; the command was not run") }
+}
+
+/// Waits until the lock's addresses, if any, are assigned, and returns the latest grant. Fails if
+/// the command must not start.
+async fn prepare(
+    assignment: &Assignment,
+    mut grant: Grant,
+    timer: &Timer,
+    addresses: &mut Addresses,
+    inbox: &mut Inbox,
+    statuses: &mut mpsc::UnboundedReceiver<Status>,
+) -> Result<Grant, Ending> {
+    loop {
+        // A signal that was sent to the process group before the command joined it would otherwise
+        // be lost.
+        inbox.receive();
+        if let Some(number) = inbox.termination {
+            let name = Signal::try_from(number).map_or("a signal", Signal::as_str);
+            let status = descendants::exit_code(None, Some(number));
+            return Err(not_started(status, &format!("received {name}")));
+        }
+        // As while `lock` was waiting, there is no command to pass other signals to.
+        inbox.relayed.clear();
+        if !inbox.is_open {
+            return Err(not_started(75, "`lock` was killed"));
+        }
+        let remaining = grant.stop_at().saturating_sub(supervision::now());
+        if remaining.is_zero() {
+            return Err(not_started(75, "the lock expired immediately"));
+        }
+        addresses.hold(&grant);
+        inbox.exchange_condition(addresses);
+        if addresses.are_assigned() {
+            return Ok(grant);
+        }
+        match addresses.problem() {
+            Some(problem) if grant.yields || assignment.fails_fast => {
+                return Err(not_started(75, &problem));
+            }
+            _ => {}
+        }
+        tokio::select! {
+            () = inbox.wait() => {}
+            () = addresses.changed() => {}
+            _ = timer.sleep(remaining.min(MAX_SLEEP)) => {}
+            Some(status) = statuses.recv() => match status {
+                Status::Renewed(renewed) => grant = renewed,
+                Status::Failed(_) => {}
+                Status::Revoked(_) => return Err(not_started(75, "the lock was lost")),
+            },
+        }
+    }
+}
+
+/// Starts the command.
 fn launch(
-    session: &mut Session,
+    config: &Config,
+    grant: Grant,
+    timer: Timer,
     assignment: &Assignment,
     inherited_mask: SigSet,
-    inbox: &mut Inbox,
 ) -> Result<Supervision, Ending> {
-    let not_started = |status, reason: &str| Ending::NotStarted {
-        status,
-        reason: format!("{reason}; the command was not run"),
-    };
-    let config = session.config().clone();
-    let grant = session.held().filter(|grant| supervision::now() < grant.stop_at()).cloned();
-    let grant = grant.ok_or_else(|| not_started(75, "the lock expired immediately"))?;
-    let timer = crate::system::clock::Timer::new();
-    let timer = timer.map_err(|error| not_started(69, &error.to_string()))?;
-    // A signal that was sent to the process group before the command joined it would otherwise be
-    // lost.
-    if let Some(signal) = inbox.signals.drain().into_iter().find(|info| info.is_termination()) {
-        let status = descendants::exit_code(None, Some(signal.signal as i32));
-        return Err(not_started(status, &format!("received {}", signal.signal)));
-    }
-    if !inbox.is_open {
-        return Err(not_started(75, "`lock` was killed"));
-    }
     let group = nix::unistd::getpgrp();
     let command = launch::spawn(assignment, inherited_mask, &config.name, grant.token)?;
     // A new session, not just a new group: a parent in the same session would keep the job's
     // process group from ever being orphaned. This cannot fail, because the watchdog is not a group
     // leader.
     let _ = rustix::process::setsid();
-    Ok(Supervision::new(config, grant, timer, command, group, assignment.parent))
+    Ok(Supervision::new(config.clone(), grant, timer, command, group, assignment.parent))
 }
 
 /// The watchdog's inputs from `lock` and from the kernel.
@@ -256,8 +340,14 @@ struct Inbox {
     signals: SignalQueue,
     /// Signals from `lock` that have yet to be forwarded, and whether each was broadcast.
     relayed: Vec<(i32, bool)>,
-    /// `lock` or the watchdog has received a termination signal.
-    is_terminating: bool,
+    /// The first termination signal that `lock` or the watchdog has received.
+    termination: Option<i32>,
+    /// The condition that the session reports, if the lock is a service.
+    condition: Option<watch::Sender<Condition>>,
+    /// A newer condition from `lock`.
+    next_condition: Option<Condition>,
+    /// The problem with an address that `lock` has been told about.
+    address_problem: Option<String>,
     is_flushed: bool,
     is_open: bool,
 }
@@ -272,7 +362,10 @@ impl Inbox {
             lines: LineReader::default(),
             signals: SignalQueue::new(&signals::TERMINATION)?,
             relayed: Vec::new(),
-            is_terminating: false,
+            termination: None,
+            condition: None,
+            next_condition: None,
+            address_problem: None,
             is_flushed: false,
             is_open: true,
         })
@@ -300,7 +393,25 @@ impl Inbox {
 
     fn receive(&mut self) {
         self.read_messages();
-        self.is_terminating |= self.signals.drain().iter().any(|info| info.is_termination());
+        let received = self.signals.drain().into_iter().find(|info| info.is_termination());
+        self.termination = self.termination.or(received.map(|info| info.signal as i32));
+    }
+
+    const fn is_terminating(&self) -> bool {
+        self.termination.is_some()
+    }
+
+    /// Passes the state of the addresses to `lock`, and the condition that `lock` derives to the
+    /// session.
+    fn exchange_condition(&mut self, addresses: &Addresses) {
+        let problem = addresses.problem();
+        if problem != self.address_problem {
+            self.send(&FromWatchdog::AddressProblem(problem.clone()));
+            self.address_problem = problem;
+        }
+        if let (Some(condition), Some(next)) = (&self.condition, self.next_condition.take()) {
+            condition.send_replace(next);
+        }
     }
 
     fn read_messages(&mut self) -> Option<Box<Assignment>> {
@@ -310,7 +421,8 @@ impl Inbox {
         for message in messages {
             match message {
                 ToWatchdog::Start(start) => assignment = Some(start),
-                ToWatchdog::Terminating => self.is_terminating = true,
+                ToWatchdog::Condition(condition) => self.next_condition = Some(condition),
+                ToWatchdog::Terminating(number) => _ = self.termination.get_or_insert(number),
                 ToWatchdog::Signal { number, broadcast } => self.relayed.push((number, broadcast)),
                 ToWatchdog::Flushed => self.is_flushed = true,
             }
@@ -318,12 +430,12 @@ impl Inbox {
         assignment
     }
 
-    /// Waits until `is_terminating` reflects every signal that `lock` has received so far.
+    /// Waits until `termination` reflects every signal that `lock` has received so far.
     async fn flush(&mut self) {
         self.send(&FromWatchdog::Flush);
         let reply = async {
             self.receive();
-            while self.is_open && !self.is_flushed && !self.is_terminating {
+            while self.is_open && !self.is_flushed && !self.is_terminating() {
                 self.wait().await;
                 self.receive();
             }

@@ -9,6 +9,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::{Ending, Inbox, Warnings, tree};
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
+use crate::work::addresses::Addresses;
 use crate::work::descendants::{self, exit_code};
 use ringrift_proto::locks::MAX_TTL;
 use ringrift_proto::time::format_duration;
@@ -67,6 +68,9 @@ pub(super) struct Supervision {
     /// When the watchdog asked the command to stop.
     stop_requested_at: Option<Duration>,
     has_forwarded_termination: bool,
+    /// `lock` has received SIGTERM. Other signals do not always mean that the command should stop:
+    /// many servers reload on SIGHUP.
+    is_shutting_down: bool,
     /// When the processes that the command left behind get SIGTERM.
     terminate_at: Option<Duration>,
     /// When everything gets SIGKILL, whatever happens to the lock.
@@ -103,6 +107,7 @@ impl Supervision {
             terminated: HashSet::new(),
             stop_requested_at: None,
             has_forwarded_termination: false,
+            is_shutting_down: false,
             terminate_at: None,
             kill_at: None,
             killing_since: None,
@@ -117,6 +122,7 @@ impl Supervision {
     /// how the command ended, and whether processes survive.
     pub(super) async fn run(
         &mut self,
+        addresses: &mut Addresses,
         inbox: &mut Inbox,
         statuses: &mut UnboundedReceiver<Status>,
         warnings: &Warnings,
@@ -155,12 +161,26 @@ impl Supervision {
             } else {
                 return (self.ending(), false);
             }
+            // A command that is stopping fails its health check, which must not count against this
+            // machine.
+            if self.is_serving() {
+                addresses.hold(&self.grant);
+                inbox.exchange_condition(addresses);
+            } else {
+                addresses.remove();
+            }
             tokio::select! {
                 () = inbox.wait() => {}
+                () = addresses.changed() => {}
                 Some(next) = statuses.recv() => status = Some(next),
                 _ = self.timer.sleep(self.next_check()) => {}
             }
         }
+    }
+
+    /// Returns whether the command is running and has not been told to stop.
+    const fn is_serving(&self) -> bool {
+        self.exit.is_none() && self.stop_requested_at.is_none() && !self.is_shutting_down
     }
 
     fn apply(&mut self, status: Status) {
@@ -191,7 +211,7 @@ impl Supervision {
             None if self.has_expired() => Some(Cause::Lost(self.failure())),
             cause => cause,
         };
-        if self.config.job.is_some() && !inbox.is_terminating {
+        if self.config.job.is_some() && !inbox.is_terminating() {
             tokio::time::sleep(SHUTDOWN_SKEW).await;
             if self.grant_at_suspend.is_none() {
                 inbox.flush().await;
@@ -203,7 +223,7 @@ impl Supervision {
         // to finish on their own.
         self.terminate_at = Some(if is_stopping { now() } else { now() + self.grant.grace });
         // SIGKILL to the process group kills the command and `lock` together.
-        let was_signalled = inbox.is_terminating || !inbox.is_open;
+        let was_signalled = inbox.is_terminating() || !inbox.is_open;
         self.exit = Some(Exit { status, cause, was_signalled });
     }
 
@@ -218,6 +238,7 @@ impl Supervision {
             }
             return;
         }
+        self.is_shutting_down |= signal == Signal::TERM;
         // Some programs, such as timeout(1), move to a process group of their own.
         let command = nix::unistd::Pid::from_raw(self.command.as_raw_pid());
         if broadcast && nix::unistd::getpgid(Some(command)) == Ok(self.group) {

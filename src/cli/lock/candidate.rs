@@ -1,0 +1,180 @@
+//! This machine as a candidate for a service: runs the address helpers and the health check, and
+//! derives from them the condition that the session reports.
+//!
+//! All of this runs in `lock` rather than in the watchdog, which regards each of its descendants as
+//! part of the command.
+
+use core::cell::RefCell;
+use core::convert::Infallible;
+use core::future::pending;
+use core::net::IpAddr;
+use core::time::Duration;
+use ringrift_client::api::Health;
+use ringrift_client::session::{Condition, Config};
+use std::io;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::super::exit::Failure;
+use super::super::text::sanitize;
+use super::relay;
+use crate::config::local_addrs::machine_has;
+use crate::system::systemd::ServiceManager;
+use crate::work::addresses::{first_of, ips_of};
+use crate::work::health_check::{CheckError, ServiceCheck};
+use crate::work::virtual_ip::{self, Helper};
+
+/// How long a command has to pass its health check for the first time.
+pub(super) const START_PERIOD: Duration = Duration::from_secs(60);
+
+pub(super) struct Candidate {
+    name: String,
+    check: Option<ServiceCheck>,
+    addresses: Vec<Address>,
+    /// The health check's verdict, or `None` before the first one.
+    verdict: watch::Sender<Option<Result<(), CheckError>>>,
+    /// Why the holder's attempt to assign an address has failed.
+    assignment_problem: RefCell<Option<String>>,
+    condition: watch::Sender<Condition>,
+    unit: ServiceManager,
+    /// What `lock` is doing, for the unit's status text.
+    activity: RefCell<String>,
+}
+
+struct Address {
+    /// Why this machine cannot hold the address.
+    problem: watch::Receiver<Option<String>>,
+    _helper: Helper,
+}
+
+impl Address {
+    async fn start(ip: IpAddr) -> Result<Self, Failure> {
+        let helper = Helper::spawn(ip).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => Failure::usage(error.to_string()),
+            _ => Failure::unavailable(error.to_string()),
+        })?;
+        // The helper has already removed what an earlier one may have left behind.
+        if machine_has(ip) {
+            return Err(Failure::usage(format!(
+                "{ip} is already assigned to this machine, so it cannot move: choose an unused \
+                 address, or stop whatever assigned it and remove it with `ip address del`"
+            )));
+        }
+        Ok(Self { problem: virtual_ip::monitor(ip).await, _helper: helper })
+    }
+}
+
+impl Candidate {
+    /// Starts a helper for each address. A lock that is not a service has nothing to start.
+    pub(super) async fn start(
+        config: &Config,
+        check: Option<ServiceCheck>,
+    ) -> Result<Self, Failure> {
+        let mut addresses = Vec::new();
+        for &ip in ips_of(config) {
+            addresses.push(Address::start(ip).await?);
+        }
+        let candidate = Self {
+            name: config.name.clone(),
+            check,
+            addresses,
+            verdict: watch::Sender::new(None),
+            assignment_problem: RefCell::default(),
+            condition: watch::Sender::new(Condition::default()),
+            unit: relay::reports_status().then(ServiceManager::from_env).unwrap_or_default(),
+            activity: RefCell::new(format!("waiting for {}", config.name)),
+        };
+        candidate.update();
+        candidate.show_status();
+        Ok(candidate)
+    }
+
+    pub(super) fn condition(&self) -> watch::Receiver<Condition> {
+        self.condition.subscribe()
+    }
+
+    pub(super) fn set_holding(&self, token: u64) {
+        self.activity.replace(format!("holding {} with token {token}", self.name));
+        self.show_status();
+    }
+
+    pub(super) fn set_waiting(&self) {
+        self.activity.replace(format!("waiting for {}", self.name));
+        self.show_status();
+    }
+
+    pub(super) fn set_assignment_problem(&self, problem: Option<String>) {
+        self.assignment_problem.replace(problem);
+        self.update();
+    }
+
+    /// Runs the health check, if there is one, until this future is dropped.
+    pub(super) async fn watch_health(&self, start_period: Duration) -> Infallible {
+        let Some(check) = &self.check else { return pending().await };
+        let publish = |verdict: Result<(), CheckError>| {
+            let passed = self.verdict.borrow().as_ref().map(Result::is_ok);
+            match &verdict {
+                _ if passed == Some(verdict.is_ok()) => {}
+                Ok(()) => info!(lock = %self.name, "health check is passing"),
+                Err(error) => {
+                    warn!(lock = %self.name, reason = error.to_string(), "health check is failing");
+                }
+            }
+            self.verdict.send_replace(Some(verdict));
+            self.update();
+        };
+        check.watch(&self.name, start_period, publish).await
+    }
+
+    /// Waits for the first verdict of the health check, if there is one.
+    pub(super) async fn wait_until_checked(&self) {
+        if self.check.is_some() {
+            let _ = self.verdict.subscribe().wait_for(Option::is_some).await;
+        }
+    }
+
+    /// Tracks whether each address could be held, until this future is dropped.
+    pub(super) async fn watch_addresses(&self) -> Infallible {
+        let monitors = self.addresses.iter().map(|address| async {
+            let mut problem = address.problem.clone();
+            while problem.changed().await.is_ok() {
+                self.update();
+            }
+            pending().await
+        });
+        first_of(monitors).await
+    }
+
+    /// Derives the condition, and publishes it if it has changed.
+    fn update(&self) {
+        let problem = self.addresses.iter().find_map(|address| address.problem.borrow().clone());
+        let problem = problem.or_else(|| self.assignment_problem.borrow().clone());
+        let (health, reason) = match (problem, &*self.verdict.borrow()) {
+            (Some(problem), _) => (Health::Unable, Some(problem)),
+            (None, Some(Err(error))) => (Health::Failing, Some(error.reason.clone())),
+            (None, Some(Ok(()))) => (Health::Passing, None),
+            (None, None) => (Health::Unchecked, None),
+        };
+        let condition = Condition { health, reason };
+        if *self.condition.borrow() == condition {
+            return;
+        }
+        if health == Health::Unable {
+            warn!(lock = %self.name, reason = condition.reason, "unable to hold the address");
+        } else if self.condition.borrow().health == Health::Unable {
+            info!(lock = %self.name, "able to hold the address again");
+        }
+        self.condition.send_replace(condition);
+        self.show_status();
+    }
+
+    fn show_status(&self) {
+        let activity = self.activity.borrow();
+        match &self.condition.borrow().reason {
+            Some(reason) => {
+                self.unit.set_status(&format!("{activity}; unhealthy: {}", sanitize(reason)))
+            }
+            None => self.unit.set_status(&activity),
+        }
+    }
+}

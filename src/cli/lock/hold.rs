@@ -1,0 +1,186 @@
+//! Holds a lock and its addresses without a command, and waits again whenever the lock moves.
+//!
+//! No watchdog is needed. If this process is killed or frozen, the helpers remove the addresses by
+//! the lock's deadline, and the lock expires.
+
+use core::future::pending;
+use core::time::Duration;
+use nix::sys::signal::Signal;
+use ringrift_client::session::{
+    AcquireError, Acquired, Config, Grant, Limits, RELEASE_TIMEOUT, Session, Status, Waiting,
+};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::super::exit::{Exit, Failure};
+use super::super::text::sanitize;
+use super::candidate::Candidate;
+use super::run::{exit_for_signal, limits, request_failure, termination};
+use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
+use crate::work::addresses::{Addresses, ips_of};
+use crate::work::watchdog::signals::SignalQueue;
+
+/// How long a machine that failed to assign an address stays out of the queue. Without this delay,
+/// machines that all fail would pass the lock around as fast as they can.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Why this machine stopped holding the lock.
+enum End {
+    Signalled(Signal),
+    Moved,
+    Lost(String),
+}
+
+/// Runs until a termination signal arrives. With a limit on the wait, the user has not asked for a
+/// standby, so this also ends when the lock moves or is lost.
+pub(super) async fn run(
+    config: &Config,
+    wait: Option<Duration>,
+    candidate: &Candidate,
+    signals: &SignalQueue,
+) -> Result<Exit, Failure> {
+    let name = &config.name;
+    let timer = Timer::new()?;
+    let mut limits = limits(wait);
+    loop {
+        let mut session = Session::new(config.clone())?;
+        session.report(candidate.condition());
+        let grant = tokio::select! {
+            biased;
+            signal = termination(signals) => Err(signal),
+            grant = acquire(&mut session, limits, candidate) => Ok(grant?),
+        };
+        let grant = match grant {
+            Ok(grant) => grant,
+            Err(signal) => {
+                session.cancel().await;
+                return Ok(exit_for_signal(signal));
+            }
+        };
+        candidate.set_holding(grant.token);
+        info!(lock = %name, token = grant.token, "acquired the lock");
+
+        let mut addresses = Addresses::of(config);
+        let end = tokio::select! {
+            biased;
+            signal = termination(signals) => End::Signalled(signal),
+            end = hold(&mut session, grant, &mut addresses, candidate, &timer) => end,
+        };
+        match &end {
+            End::Signalled(signal) => info!(lock = %name, %signal, "releasing the lock"),
+            End::Moved => {
+                let reason = candidate.condition().borrow().reason.clone();
+                let reason = reason.as_deref().unwrap_or("a preferred machine, a drain or a move");
+                info!(lock = %name, reason, "handing over the lock");
+            }
+            End::Lost(reason) => warn!(lock = %name, reason, "lost the lock"),
+        }
+        addresses.wait_removed().await;
+        let _ = timeout(RELEASE_TIMEOUT, session.release(None)).await;
+
+        match (end, wait) {
+            (End::Signalled(signal), _) => return Ok(exit_for_signal(signal)),
+            (End::Moved, Some(_)) => {
+                return Err(Failure::refused(format!("the lock {name} moved to another machine")));
+            }
+            (End::Lost(reason), Some(_)) => {
+                let reason = sanitize(&reason);
+                return Err(Failure::refused(format!("the lock {name} was lost: {reason}")));
+            }
+            (End::Moved | End::Lost(_), None) => {}
+        }
+        candidate.set_waiting();
+        // The node has replied before, so wait for it however long it is down.
+        limits.connect = Duration::MAX;
+    }
+}
+
+async fn acquire(
+    session: &mut Session,
+    limits: Limits,
+    candidate: &Candidate,
+) -> Result<Grant, Failure> {
+    let config = session.config().clone();
+    let name = &config.name;
+    // An unchecked waiter counts as healthy, and would take the lock from an unhealthy holder.
+    candidate.wait_until_checked().await;
+    let mut logged = String::new();
+    let log = |waiting: &Waiting| {
+        // A reason that differs only in a duration is not news.
+        let reason = waiting.reason.replace(|c: char| c.is_ascii_digit() || c == '.', "");
+        if core::mem::replace(&mut logged, reason) != logged {
+            info!(lock = %name, reason = waiting.reason, "waiting for the lock");
+        }
+    };
+    let retry_later = async {
+        sleep(RETRY_DELAY).await;
+        candidate.set_assignment_problem(None);
+        pending().await
+    };
+    let acquired = tokio::select! {
+        acquired = session.acquire(limits, log) => acquired,
+        never = retry_later => never,
+    };
+    let reason = match acquired {
+        Ok(Acquired::Held(grant)) => return Ok(grant),
+        Ok(Acquired::Skipped(_)) => "the node treated the request as a job".to_owned(),
+        Err(AcquireError::Request(error)) => return Err(request_failure(&config, error)),
+        Err(AcquireError::Limit(reason)) => reason,
+        Err(AcquireError::Timeout(reason)) => {
+            session.cancel().await;
+            reason
+        }
+    };
+    Err(Failure::refused(format!("cannot acquire {name}: {}", sanitize(&reason))))
+}
+
+/// Renews the lock and keeps its addresses assigned.
+async fn hold(
+    session: &mut Session,
+    mut grant: Grant,
+    addresses: &mut Addresses,
+    candidate: &Candidate,
+    timer: &Timer,
+) -> End {
+    let (lock, ips) = (session.config().name.clone(), ips_of(session.config()).to_vec());
+    let (publish, mut statuses) = mpsc::unbounded_channel();
+    let renewals = async {
+        session.keep_alive(|status| drop(publish.send(status))).await;
+        pending().await
+    };
+    let serve = async {
+        let (mut failure, mut were_assigned) = (None, false);
+        loop {
+            let now = Duration::from_nanos(SystemClock.now().as_nanos());
+            if now >= grant.deadline {
+                return End::Lost(failure.unwrap_or_else(|| "it was not renewed in time".into()));
+            }
+            if grant.yields {
+                return End::Moved;
+            }
+            addresses.hold(&grant);
+            candidate.set_assignment_problem(addresses.problem());
+            match (core::mem::replace(&mut were_assigned, addresses.are_assigned()), were_assigned)
+            {
+                (false, true) => info!(%lock, addresses = ?ips, "assigned the addresses"),
+                (true, false) => warn!(%lock, addresses = ?ips, "lost an address"),
+                _ => {}
+            }
+            tokio::select! {
+                biased;
+                Some(status) = statuses.recv() => match status {
+                    Status::Renewed(renewed) => (grant, failure) = (renewed, None),
+                    Status::Failed(reason) => failure = Some(reason),
+                    Status::Revoked(reason) => return End::Lost(reason),
+                },
+                () = addresses.changed() => {}
+                _ = timer.sleep((grant.deadline - now).min(MAX_SLEEP)) => {}
+            }
+        }
+    };
+    tokio::select! {
+        never = renewals => never,
+        end = serve => end,
+    }
+}
