@@ -20,6 +20,7 @@ mod mesh;
 pub mod network;
 mod restarts;
 pub mod service_status;
+mod services;
 mod slow_lock;
 mod soak;
 mod tcp_fallback;

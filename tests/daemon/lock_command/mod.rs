@@ -2,6 +2,7 @@
 
 mod flock;
 mod once;
+mod service;
 mod stopping;
 mod superseding;
 mod users;

@@ -1,0 +1,72 @@
+//! The service options, as far as they need neither an address nor a second machine.
+
+use rustix::process::Signal;
+
+use super::{IDLE, Machine, finish, is_running, pid};
+use crate::support::wait_for;
+
+#[test]
+fn invalid_service_options_are_rejected_before_waiting() {
+    let machine = Machine::without_node();
+    for (arguments, expected) in [
+        ("--health true", "<COMMAND>"),
+        ("--address '10.0.0.100/24 dev eth0'", "interface"),
+        ("--address 127.0.0.9", "cannot move"),
+        ("--address 10.0.0.100 --address 10.0.0.100/24", "given twice"),
+        ("$(printf -- '--address 10.0.0.%s ' 1 2 3 4 5)", "at most 4"),
+        ("--address 10.0.0.100 --ttl 2s", "too short for --address"),
+        ("--address 10.0.0.100 --grace 1s", "without a command"),
+        ("--address 10.0.0.100 --health http://10.0.0.100/", "use localhost"),
+        ("--health https://localhost/ -- true", "curl"),
+        ("--health true --health-interval 0 -- true", "between 100ms and 1h"),
+        ("--health-interval 1s -- true", "--health <CHECK>"),
+        ("--prefer a,b,a -- true", "lists a twice"),
+        ("--prefer a --rank 1 -- true", "cannot be used with"),
+    ] {
+        let (status, _, log) = machine.run(&format!("$P lock web {arguments}"));
+        assert!(status == 64 && log.contains(expected), "{arguments}: {status}: {log}");
+    }
+}
+
+#[test]
+fn health_checks_leave_no_processes_and_publish_no_output() {
+    let machine = Machine::new();
+    // The first run passes and leaves a process behind, and the second hangs.
+    machine.write(
+        "check",
+        r#"[ -e left ] || { sleep 600 & echo $! >pid1; mv pid1 left; exit; }
+           [ -e hung ] || { echo $$ >pid2; mv pid2 hung; exec sleep 600; }
+           echo "output of $RINGRIFT_LOCK" >&2; exit 3"#,
+    );
+    let lock = machine.hold("lock web --health 'PASSWORD=secret sh check'", IDLE);
+    for file in ["left", "hung"] {
+        let process = pid(&machine.wait_for_file(file));
+        wait_for("the check to be killed", || (!is_running(process)).then_some(()));
+    }
+    wait_for("the log", || lock.log().contains("exit status 3: output of web").then_some(()));
+    let table = wait_for("the reason", || {
+        let body = machine.cluster.request(0, "GET", "/locks")?.body;
+        body.contains("exit status 3").then_some(body)
+    });
+    assert!(!table.contains("secret") && !table.contains("output of"), "{table}");
+
+    // No other machine is waiting, so the command keeps running.
+    assert!(is_running(machine.command_pid()));
+    lock.signal(Signal::TERM);
+    assert_eq!(finish(lock).0, 143);
+}
+
+#[test]
+fn waiter_replaces_a_watchdog_that_was_killed() {
+    let machine = Machine::new();
+    let holder = machine.hold("lock web", IDLE);
+    let waiter = machine.start("exec $P lock web -- echo ran");
+    let children = format!("/proc/{0}/task/{0}/children", waiter.pid());
+    let watchdog = wait_for("the watchdog", || {
+        std::fs::read_to_string(&children).ok()?.split_whitespace().next().map(pid)
+    });
+    super::kill(watchdog, Signal::KILL);
+    wait_for("the watchdog to die", || (!is_running(watchdog)).then_some(()));
+    holder.signal(Signal::TERM);
+    assert_eq!(finish(waiter), (0, "ran\n".to_owned(), String::new()));
+}
