@@ -5,6 +5,7 @@
 //! Otherwise they use this machine's loopback addresses.
 
 mod coldstart;
+mod consul;
 mod cpu_load;
 mod etcd;
 mod failover;
@@ -12,6 +13,7 @@ mod forward;
 mod gossip;
 mod http_load;
 mod idle;
+mod keepalived;
 mod lab;
 mod load;
 mod locks;
@@ -29,12 +31,14 @@ mod supervisor;
 #[expect(dead_code, reason = "the tests use the rest")]
 #[path = "../../tests/support/mod.rs"]
 mod support;
+mod timeline;
 mod transfer;
+mod writer;
 
 /// Runs the named benchmark.
 pub fn main(name: &str) {
     support::net::exec_if_requested();
-    overlap::writer::run_if_requested();
+    writer::run_if_requested();
     if !std::env::args().any(|argument| argument == "--bench") {
         println!("run this benchmark with `cargo bench`");
         return;

@@ -1,6 +1,6 @@
 //! Measures how long two writers are active at the same time after a fault, and how long none is.
 //!
-//! The same [`writer`] runs under `ringrift-p2p lock`, `etcdctl lock`, `consul lock` and
+//! The same [writer](super::writer) runs under `ringrift-p2p lock`, `etcdctl lock`, `consul lock` and
 //! keepalived, all with default settings and without a service manager. Each [`Fault`] has its own
 //! three hosts, on which the tools run side by side, so one window of `BENCH_SECONDS` (default 90)
 //! covers every tool and fault. Faults are not repaired. Each of the `BENCH_RUNS` repetitions
@@ -9,11 +9,7 @@
 //! Arguments select faults by the start of their name. `BENCH_KEEP` preserves the logs and the
 //! writers' files.
 
-mod consul;
-mod keepalived;
-mod timeline;
 mod trial;
-pub mod writer;
 
 use core::time::Duration;
 use serde_json::json;
@@ -22,8 +18,8 @@ use std::thread;
 use super::lab::{Lab, program};
 use super::peers::{self, CONSUL, ETCD, ETCDCTL, KEEPALIVED};
 use super::support::harness::needs;
+use super::timeline::{Measurement, Outcome};
 use crate::report::{Report, Spread, is_selected, setting};
-use timeline::{Measurement, Outcome};
 
 /// A tool that should keep its writer, or its address, on one host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

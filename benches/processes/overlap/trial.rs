@@ -9,15 +9,15 @@ use std::fs;
 use std::path::PathBuf;
 use std::thread::sleep;
 
-use super::consul::Consul;
-use super::keepalived::{Keepalived, has_virtual_ip};
-use super::timeline::{Outcome, Timeline};
-use super::writer::{self, now};
 use super::{Fault, Tool};
+use crate::processes::consul::Consul;
 use crate::processes::etcd::Etcd;
+use crate::processes::keepalived::{Keepalived, has_virtual_ip};
 use crate::processes::lab::{Lab, program, sleep_phase_offset};
 use crate::processes::support::process::Process;
 use crate::processes::support::wait_for;
+use crate::processes::timeline::{Outcome, Timeline};
+use crate::processes::writer::{self, now};
 
 const HOSTS: usize = 3;
 

@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use super::lab::Lab;
+use super::support::process::Process;
 use super::writer;
-use crate::processes::lab::Lab;
-use crate::processes::support::process::Process;
 
 const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 

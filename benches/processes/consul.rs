@@ -3,10 +3,10 @@
 use rustix::process::Pid;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::processes::lab::Lab;
-use crate::processes::support::http::Client;
-use crate::processes::support::process::Process;
-use crate::processes::support::wait_for;
+use super::lab::Lab;
+use super::support::http::Client;
+use super::support::process::Process;
+use super::support::wait_for;
 
 const HTTP_PORT: u16 = 8500;
 
