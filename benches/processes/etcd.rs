@@ -121,18 +121,6 @@ impl<'a> Etcd<'a> {
         });
     }
 
-    /// Returns the whole seconds that a lease has left, or -1 if it has expired.
-    pub fn lease_ttl(&self, node: usize, lease: u64) -> Option<i32> {
-        // The client appends a line ending, which counts as part of the body.
-        let body = json!({ "ID": lease.to_string() }).to_string();
-        let head = format!("Content-Length: {}\r\n\r\n{body}", body.len() + 2);
-        let path = "/v3/lease/timetolive";
-        let response = self.connect(node)?.request_with("POST", path, &head, || true).ok()?;
-        let fields: Value = serde_json::from_str(&response.body).ok()?;
-        // A zero is omitted.
-        fields["TTL"].as_str().unwrap_or("0").parse().ok().filter(|_| response.status == 200)
-    }
-
     /// Returns whether the member on `node` is the leader.
     pub fn leads(&self, node: usize) -> bool {
         self.sampler(&[node]).any_leads()

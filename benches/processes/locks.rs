@@ -4,11 +4,10 @@
 //! the same disk. Clients run on the other two hosts, talk to their local server, and use the same
 //! TTL.
 //!
-//! Arguments select groups of measurements: `latency`, `takeover`, `survival`, `failover` and
-//! `scale`.
+//! Arguments select groups of measurements: `latency`, `failover` and `scale`.
 
+mod failover;
 mod latency;
-mod outage;
 mod scale;
 mod testbed;
 
@@ -32,9 +31,7 @@ pub fn run() {
     let mut report = Report::new("locks", &SUMMARY_COLUMNS);
     for (group, measure) in [
         ("latency", latency::measure as fn(&mut Report, usize)),
-        ("takeover", outage::takeover),
-        ("survival", outage::survival),
-        ("failover", outage::failover),
+        ("failover", failover::measure),
         ("scale", scale::measure),
     ] {
         if is_selected(group) {

@@ -1,7 +1,6 @@
 //! The two clusters, and clients that report when their commands run.
 
 use core::time::Duration;
-use ringrift_client::api::LocksResponse;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
@@ -19,10 +18,6 @@ pub const TTL: Duration = Duration::from_secs(10);
 /// A script that records when it starts.
 pub const RECORD_START_TIME: &str = r#"date +%s%N >"$0.start""#;
 
-/// A script that also records its lock's key and any SIGTERM, and runs until it is killed.
-pub const HOLD: &str = r#"echo "$ETCD_LOCK_KEY" >"$0.key"; trap 'echo >"$0.term"' TERM
-date +%s%N >"$0.start"; while :; do sleep 600 & wait; done"#;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
     Ringrift,
@@ -30,13 +25,6 @@ pub enum Tool {
 }
 
 impl Tool {
-    pub fn renewal_interval(self) -> Duration {
-        match self {
-            Self::Ringrift => TTL / 20,
-            Self::Etcd => TTL / 3,
-        }
-    }
-
     pub fn label(self, name: &str) -> String {
         match self {
             Self::Ringrift => name.to_owned(),
@@ -70,7 +58,6 @@ pub fn now() -> f64 {
 /// A running `lock` or `etcdctl lock`, which is killed when dropped.
 pub struct Client {
     pub tool: Tool,
-    pub lock: String,
     child: Child,
     /// The prefix of the files that its script writes.
     files: PathBuf,
@@ -86,17 +73,6 @@ impl Client {
     pub fn wait_for_timestamp(&self, event: &str) -> f64 {
         let name = self.tool.label(&format!("the {event} of {}", self.files.display()));
         wait_for(&name, || self.read(event)?.parse::<f64>().ok()) / 1e9
-    }
-
-    pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("poll a child").is_none()
-    }
-
-    /// Returns the ID of the lease of an etcd client that runs [`HOLD`].
-    pub fn etcd_lease(&self) -> u64 {
-        let key = self.read("key").expect("the holder has started");
-        let id = key.rsplit('/').next().and_then(|hex| u64::from_str_radix(hex, 16).ok());
-        id.expect("the key ends with the lease ID")
     }
 }
 
@@ -168,18 +144,6 @@ impl<'a> Testbed<'a> {
         let files = self.lab.path(&format!("{tool:?}-{lock}-{host}"));
         command.args(["lock", "--ttl", &TTL.as_secs().to_string(), lock, "--", "sh", "-c", script]);
         command.arg(&files).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Client {
-            tool,
-            lock: lock.to_owned(),
-            child: command.spawn().expect("spawn a client"),
-            files,
-        }
-    }
-
-    /// Returns the locks that the ringrift-p2p leader has granted.
-    pub fn grants(&self, leader: usize) -> LocksResponse {
-        wait_for("the list of locks", || {
-            serde_json::from_str(&self.lab.get(leader, "/locks")?.body).ok()
-        })
+        Client { tool, child: command.spawn().expect("spawn a client"), files }
     }
 }
