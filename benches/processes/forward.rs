@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Instant;
 
-use super::lab::{Lab, TIMING, VOTERS};
+use super::lab::{ALL, Lab, TIMING, VOTERS};
 use super::metrics::{bench_duration, counts, lateness};
 use super::support::wait_for;
 use crate::report::{Report, Spread};
@@ -41,6 +41,15 @@ struct Samples {
 
 struct Haproxy(Child);
 
+/// A cluster in its own namespace, and the paths to the service on its leader.
+struct Site {
+    service: SocketAddr,
+    /// The name and the address of each path through proxies.
+    paths: Vec<(&'static str, SocketAddr)>,
+    _proxies: Option<(Haproxy, Haproxy)>,
+    lab: Lab,
+}
+
 pub fn run() {
     let columns = [
         "connection",
@@ -57,59 +66,70 @@ pub fn run() {
     fs::set_permissions(&keys, Permissions::from_mode(0o600)).expect("set permissions");
     let certificate = certificate(directory.path());
     let encrypted = format!("gossip: {{key_file: {}}}\n", keys.display());
-    compare(&mut report, "", None);
-    compare(&mut report, &encrypted, certificate.as_deref());
+    let sites = Site::start("", None).zip(Site::start(&encrypted, certificate.as_deref()));
+    let Some((plain, encrypted)) = sites else {
+        println!("not run: needs root, for network namespaces");
+        return;
+    };
+
+    let mut paths = vec![("direct", plain.service, &plain.lab, Samples::default())];
+    for site in [&plain, &encrypted] {
+        paths
+            .extend(site.paths.iter().map(|&(name, to)| (name, to, &site.lab, Samples::default())));
+    }
+    for _ in 0..ROUNDS {
+        for (_, to, lab, samples) in &mut paths {
+            samples.measure(lab, *to).expect("measure the path");
+        }
+    }
+    for (name, _, _, samples) in paths {
+        samples.report(&mut report, name);
+    }
     report.finish();
 }
 
-/// Compares `forward` under these settings with a direct connection and with two HAProxy instances,
-/// which use TLS if given a certificate.
-fn compare(report: &mut Report, settings: &str, certificate: Option<&str>) {
-    let mut lab = Lab::on_loopback(TIMING, false);
-    let forward =
-        format!("cluster: bench\nforward: {{{FORWARDED_PORT}: {SERVICE_PORT}}}\n{settings}");
-    lab.reconfigure("cluster: bench\n", &forward);
-    (0..VOTERS).for_each(|node| lab.start(node));
-    let leader = lab.wait_settled();
-    let service = SocketAddr::new(lab.http(leader).ip(), SERVICE_PORT);
-    let listener = TcpListener::bind(service).expect("bind the port");
-    thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            thread::spawn(move || serve(stream));
-        }
-    });
-    let follower_addr = SocketAddr::new(lab.http((leader + 1) % VOTERS).ip(), FORWARDED_PORT);
-    let name = if settings.is_empty() { "`forward` without a key" } else { "`forward` with a key" };
-    let mut paths = vec![("direct", service), (name, follower_addr)];
+impl Site {
+    /// Starts `forward` with these settings, and two HAProxy instances, which use TLS if given a
+    /// certificate. Returns `None` without root.
+    fn start(settings: &str, certificate: Option<&str>) -> Option<Self> {
+        let mut lab = Lab::with_names(TIMING, ALL.into_iter().take(VOTERS).map(str::to_owned))?;
+        let forward =
+            format!("cluster: bench\nforward: {{{FORWARDED_PORT}: {SERVICE_PORT}}}\n{settings}");
+        lab.reconfigure("cluster: bench\n", &forward);
+        (0..VOTERS).for_each(|node| lab.start(node));
+        let leader = lab.wait_settled();
+        let service = SocketAddr::new(lab.http(leader).ip(), SERVICE_PORT);
+        let listener = TcpListener::bind(service).expect("bind the port");
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                thread::spawn(move || serve(stream));
+            }
+        });
+        let follower_addr = SocketAddr::new(lab.http((leader + 1) % VOTERS).ip(), FORWARDED_PORT);
+        let name =
+            if settings.is_empty() { "`forward` without a key" } else { "`forward` with a key" };
+        let mut paths = vec![(name, follower_addr)];
 
-    let [client_proxy, server_proxy] =
-        [8, 9].map(|last_octet| SocketAddr::from(([127, 0, 0, last_octet], FORWARDED_PORT)));
-    let (name, bind, server) = match certificate {
-        Some(pem) => {
-            let server = format!("ssl verify required ca-file {pem}");
-            ("two HAProxies with TLS", format!("ssl crt {pem}"), server)
+        let [client_proxy, server_proxy] =
+            [8, 9].map(|last_octet| SocketAddr::from(([127, 0, 0, last_octet], FORWARDED_PORT)));
+        let (name, bind, server) = match certificate {
+            Some(pem) => {
+                let server = format!("ssl verify required ca-file {pem}");
+                ("two HAProxies with TLS", format!("ssl crt {pem}"), server)
+            }
+            None => ("two HAProxies", String::new(), String::new()),
+        };
+        let proxies = Haproxy::start(server_proxy, &bind, service, "").zip(Haproxy::start(
+            client_proxy,
+            "",
+            server_proxy,
+            &server,
+        ));
+        match proxies {
+            Some(_) => paths.push((name, client_proxy)),
+            None => println!("not run: haproxy is not installed"),
         }
-        None => ("two HAProxies", String::new(), String::new()),
-    };
-    let proxies = Haproxy::start(server_proxy, &bind, service, "").zip(Haproxy::start(
-        client_proxy,
-        "",
-        server_proxy,
-        &server,
-    ));
-    match proxies {
-        Some(_) => paths.push((name, client_proxy)),
-        None => println!("not run: haproxy is not installed"),
-    }
-
-    let mut samples: Vec<Samples> = paths.iter().map(|_| Samples::default()).collect();
-    for _ in 0..ROUNDS {
-        for (samples, (_, to)) in samples.iter_mut().zip(&paths) {
-            samples.measure(&lab, *to).expect("measure the path");
-        }
-    }
-    for (samples, (name, _)) in samples.into_iter().zip(paths) {
-        samples.report(report, name);
+        Some(Self { service, paths, _proxies: proxies, lab })
     }
 }
 
@@ -162,6 +182,7 @@ impl Drop for Haproxy {
 
 impl Samples {
     fn measure(&mut self, lab: &Lab, to: SocketAddr) -> io::Result<()> {
+        lab.enter(0);
         let mut stream = connect(to)?;
         self.round_trip_us.push(median_us(ROUND_TRIPS, || round_trip(&mut stream))?);
         self.setup_us.push(median_us(CONNECTIONS, || round_trip(&mut connect(to)?))?);
