@@ -1,4 +1,4 @@
-//! A Consul cluster with default settings, with one server agent on each host of a [`Lab`].
+//! A Consul cluster with one server agent on each host of a [`Lab`].
 
 use rustix::process::Pid;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +17,8 @@ pub struct Consul<'a> {
 }
 
 impl<'a> Consul<'a> {
-    pub fn start(lab: &'a Lab) -> Self {
+    /// Starts the agents with default settings, apart from these fragments of HCL.
+    pub fn start(lab: &'a Lab, settings: &[&str]) -> Self {
         let start_agent = |host| {
             let name = format!("consul-{host}");
             let mut command = lab.command(host, "consul");
@@ -26,6 +27,7 @@ impl<'a> Consul<'a> {
             command.args(["-bind", &lab.http(host).ip().to_string()]);
             command.args(["-retry-join", &lab.http(0).ip().to_string(), "-retry-interval", "1s"]);
             command.args(["-hcl", "disable_update_check = true"]);
+            command.args(settings.iter().flat_map(|&setting| ["-hcl", setting]));
             command.arg("-data-dir").arg(lab.path(&name));
             Process::start(command, &lab.path(""), &name)
         };

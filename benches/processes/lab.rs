@@ -39,6 +39,9 @@ pub const ALL: [&str; 6] = [NAMES[0], NAMES[1], NAMES[2], NAMES[3], NAMES[4], "o
 /// The maximum number of voters. Any further nodes are observers.
 pub const VOTERS: usize = 5;
 
+/// Where the stores are on a real disk. /tmp may be in memory.
+const DISK: &str = env!("CARGO_TARGET_TMPDIR");
+
 /// The timing of most benchmarks.
 pub const TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 1_000, probe_ms: 250 };
 
@@ -91,19 +94,29 @@ impl Lab {
             );
         }
         let names = ALL.into_iter().take(VOTERS + usize::from(with_observer)).map(str::to_owned);
-        Self::new(Some(timing), loopback_hosts(net, names), None)
+        Self::new(DISK, Some(timing), loopback_hosts(net, names), None)
     }
 
     /// Creates nodes with these names on the loopback addresses of a new namespace. Returns `None`
     /// without root.
     pub fn with_names(timing: Timing, names: impl Iterator<Item = String>) -> Option<Self> {
         let net = Arc::new(Net::try_new(&[]).ok()?);
-        Some(Self::new(Some(timing), loopback_hosts(Some(net), names), None))
+        Some(Self::new(DISK, Some(timing), loopback_hosts(Some(net), names), None))
     }
 
     /// Creates voters on separate hosts that are linked by a bridge. Without `timing`, they use the
     /// defaults. Returns `None` without root.
     pub fn on_links(timing: Option<Timing>, voters: usize) -> Option<Self> {
+        Self::on_links_in(DISK, timing, voters)
+    }
+
+    /// Like [`Self::on_links`] with the default timing, but keeps all files in memory. Concurrent
+    /// labs would otherwise stall each other on the one disk.
+    pub fn in_memory(voters: usize) -> Option<Self> {
+        Self::on_links_in("/dev/shm", None, voters)
+    }
+
+    fn on_links_in(parent: &str, timing: Option<Timing>, voters: usize) -> Option<Self> {
         let bridge = Net::try_new(&[]).ok()?;
         bridge.ip("link add hub type bridge");
         bridge.ip("link set hub up");
@@ -121,13 +134,12 @@ impl Lab {
                 address: Ipv4Addr::new(10, 77, 0, last_octet),
             });
         }
-        Some(Self::new(timing, hosts, Some(bridge)))
+        Some(Self::new(parent, timing, hosts, Some(bridge)))
     }
 
-    fn new(timing: Option<Timing>, hosts: Vec<Host>, bridge: Option<Net>) -> Self {
-        // Use `target/`, because /tmp may be in memory and the stores should be on a real disk.
-        let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(env!("CARGO_TARGET_TMPDIR"));
-        let mut dir = dir.expect("create a directory in target/");
+    fn new(parent: &str, timing: Option<Timing>, hosts: Vec<Host>, bridge: Option<Net>) -> Self {
+        let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(parent);
+        let mut dir = dir.expect("create the directory");
         if std::env::var_os("BENCH_KEEP").is_some() {
             dir.disable_cleanup(true);
             println!("keeping the nodes' logs in {}", dir.path().display());
@@ -302,6 +314,12 @@ impl Lab {
     pub fn partition(&self, node: usize) {
         let bridge = self.bridge.as_ref().expect("the hosts have links");
         bridge.ip(&format!("link set far{} nomaster", node + 1));
+    }
+
+    /// Ends a [partition](Self::partition).
+    pub fn rejoin(&self, node: usize) {
+        let bridge = self.bridge.as_ref().expect("the hosts have links");
+        bridge.ip(&format!("link set far{} master hub", node + 1));
     }
 
     /// Returns the HTTP address of `node`.

@@ -7,21 +7,22 @@
 //! which would announce a crash. Partitions and loss are nftables rules at the receiver. Detection
 //! times and deaths are read from the logs.
 //!
-//! Each fault is repeated `BENCH_RUNS` times (default 20). Each 40/60 partition and gray failure
-//! lasts `BENCH_SECONDS` (default 120), and uniform loss five times as long. `BENCH_KEEP` preserves
+//! Each fault is repeated `BENCH_RUNS` times (default 10). Each 40/60 partition and gray failure
+//! lasts `BENCH_SECONDS` (default 36), and uniform loss five times as long. `BENCH_KEEP` preserves
 //! the logs of ringrift-p2p.
 //!
 //! Every part has its own cluster, and `BENCH_PARTS` selects a comma-separated list of them:
 //! `idle`, `kill`, `stop`, `partition`, `loss-20`, `loss-40` and `gray`. Serf runs at the same time
-//! in all but `partition` and `gray`. Up to [`MAX_CONCURRENT_SIZE`] members, all parts run
-//! concurrently. Above that they run one after another, and above [`MAX_FULL_SUITE_SIZE`] the loss
-//! and gray failure parts are skipped.
+//! in all but `partition` and `gray`. `BENCH_JOBS` clusters run at a time: by default 16, or two
+//! above [`MAX_CONCURRENT_SIZE`] members. Above [`MAX_FULL_SUITE_SIZE`], the loss and gray failure
+//! parts are skipped.
 
 use core::time::Duration;
 use rustix::process::{Signal, geteuid};
 use std::thread;
 use std::time::SystemTime;
 
+use super::concurrent::run_trials;
 use super::gossip::GossipCluster;
 use super::lab::{PORT, sleep_phase_offset};
 use super::members::Members;
@@ -31,7 +32,7 @@ use super::spread::{SUMMARY_COLUMNS, add_summary_row};
 use crate::report::{Report, setting};
 
 /// Above this size, the parts run one after another.
-const MAX_CONCURRENT_SIZE: usize = 8;
+const MAX_CONCURRENT_SIZE: usize = 32;
 /// Above this size, the 40/60 partition, loss and gray failures are skipped.
 const MAX_FULL_SUITE_SIZE: usize = 64;
 
@@ -65,38 +66,33 @@ pub fn run() {
         0 => vec![5, 32],
         size => vec![size],
     };
-    for size in sizes {
-        for (label, unit, values) in run_parts(size, serf.is_some()) {
-            add_summary_row(&mut report, &label, unit, values);
-        }
+    let jobs = if sizes.iter().all(|&size| size <= MAX_CONCURRENT_SIZE) { 16 } else { 2 };
+    let cases: Vec<(usize, Scenario)> =
+        sizes.into_iter().flat_map(|size| scenarios(size, serf.is_some())).collect();
+    let results = run_trials(&mut report, jobs, &cases, |&(size, scenario)| scenario(size));
+    for (label, unit, values) in results.into_iter().flatten().flatten() {
+        add_summary_row(&mut report, &label, unit, values);
     }
     report.finish();
 }
 
-fn run_parts(size: usize, with_serf: bool) -> Vec<Row> {
+/// Returns the selected scenarios that apply to `size` members.
+fn scenarios(size: usize, with_serf: bool) -> Vec<(usize, Scenario)> {
     let selection = std::env::var("BENCH_PARTS").unwrap_or_default();
     let is_selected = |name| selection.is_empty() || selection.split(',').any(|part| part == name);
-    let parts: Vec<_> =
-        PARTS.into_iter().filter(|&(name, limit, ..)| is_selected(name) && size <= limit).collect();
-    let mut rows = Vec::new();
-    for batch in parts.chunks(if size > MAX_CONCURRENT_SIZE { 1 } else { PARTS.len() }) {
-        let scenarios = batch
-            .iter()
-            .flat_map(|&(_, _, ringrift, serf)| [Some(ringrift), serf.filter(|_| with_serf)]);
-        let running: Vec<_> =
-            scenarios.flatten().map(|scenario| thread::spawn(move || scenario(size))).collect();
-        rows.extend(running.into_iter().flat_map(|part| part.join().expect("the part finishes")));
-    }
-    rows
+    let parts = PARTS.into_iter().filter(|&(name, limit, ..)| is_selected(name) && size <= limit);
+    let scenarios =
+        parts.flat_map(|(_, _, ringrift, serf)| [Some(ringrift), serf.filter(|_| with_serf)]);
+    scenarios.flatten().map(|scenario| (size, scenario)).collect()
 }
 
 fn runs() -> usize {
-    setting("BENCH_RUNS", 20)
+    setting("BENCH_RUNS", 10)
 }
 
 /// Returns the duration of a lasting fault.
 fn fault_seconds() -> u64 {
-    setting("BENCH_SECONDS", 120) as u64
+    setting("BENCH_SECONDS", 36) as u64
 }
 
 /// The results of one scenario, which are printed as they arrive.

@@ -5,6 +5,7 @@
 //! Otherwise they use this machine's loopback addresses.
 
 mod coldstart;
+mod concurrent;
 mod consul;
 mod cpu_load;
 mod etcd;
@@ -26,13 +27,16 @@ mod peers;
 mod replace;
 mod sampler;
 mod serf;
+mod services;
 mod spread;
 mod supervisor;
 #[expect(dead_code, reason = "the tests use the rest")]
 #[path = "../../tests/support/mod.rs"]
 mod support;
+mod takeover;
 mod timeline;
 mod transfer;
+mod wrappers;
 mod writer;
 
 /// Runs the named benchmark.
@@ -52,6 +56,8 @@ pub fn main(name: &str) {
         "membership" => membership::run,
         "locks" => locks::run,
         "overlap" => overlap::run,
+        "services" => services::run,
+        "takeover" => takeover::run,
         _ => unreachable!("unknown benchmark: {name}"),
     };
     if let Err(reason) = support::harness::run_on_thread(name, run) {

@@ -2,9 +2,9 @@
 //!
 //! The same [writer](super::writer) runs under `ringrift-p2p lock`, `etcdctl lock`, `consul lock` and
 //! keepalived, all with default settings and without a service manager. Each [`Fault`] has its own
-//! three hosts, on which the tools run side by side, so one window of `BENCH_SECONDS` (default 90)
-//! covers every tool and fault. Faults are not repaired. Each of the `BENCH_RUNS` repetitions
-//! (default 3) starts new clusters.
+//! three hosts, on which the tools run side by side, and is watched for `BENCH_SECONDS` (default 60)
+//! without being repaired. Each of the `BENCH_RUNS` repetitions (default 3) starts new clusters.
+//! `BENCH_JOBS` faults are measured at a time (default 7).
 //!
 //! Arguments select faults by the start of their name. `BENCH_KEEP` preserves the logs and the
 //! writers' files.
@@ -13,13 +13,13 @@ mod trial;
 
 use core::time::Duration;
 use serde_json::json;
-use std::thread;
 
+use super::concurrent::run_trials;
 use super::lab::{Lab, program};
 use super::peers::{self, CONSUL, ETCD, ETCDCTL, KEEPALIVED};
 use super::support::harness::needs;
-use super::timeline::{Measurement, Outcome};
-use crate::report::{Report, Spread, is_selected, setting};
+use super::timeline::{Measurement, Outcome, summarize};
+use crate::report::{Report, is_selected, setting};
 
 /// A tool that should keep its writer, or its address, on one host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,11 +39,11 @@ enum Tool {
 impl Tool {
     const fn label(self) -> &'static str {
         match self {
-            Self::Ringrift => "ringrift-p2p lock",
-            Self::EtcdLocal => "etcdctl lock, local endpoint",
-            Self::EtcdAll => "etcdctl lock, all endpoints",
-            Self::Consul => "consul lock",
-            Self::Keepalived => "keepalived, writer",
+            Self::Ringrift => "`ringrift-p2p lock`",
+            Self::EtcdLocal => "`etcdctl lock`",
+            Self::EtcdAll => "`etcdctl lock`, all endpoints",
+            Self::Consul => "`consul lock`",
+            Self::Keepalived => "keepalived",
             Self::VirtualIp => "keepalived, virtual IP",
         }
     }
@@ -67,11 +67,11 @@ enum Fault {
 const FAULTS: [(&str, Fault); 7] = [
     ("partition", Fault::Partition),
     ("link down", Fault::LinkDown),
-    ("SIGKILL wrapper", Fault::KillWrapper),
-    ("SIGSTOP wrapper", Fault::StopWrapper),
-    ("SIGKILL watchdog and wrapper", Fault::KillWatchdog),
-    ("SIGKILL agent", Fault::KillAgent),
-    ("SIGSTOP agent", Fault::StopAgent),
+    ("SIGKILL to the wrapper", Fault::KillWrapper),
+    ("SIGSTOP to the wrapper", Fault::StopWrapper),
+    ("SIGKILL to the watchdog and the wrapper", Fault::KillWatchdog),
+    ("SIGKILL to the agent", Fault::KillAgent),
+    ("SIGSTOP to the agent", Fault::StopAgent),
 ];
 
 impl Fault {
@@ -86,6 +86,15 @@ impl Fault {
     }
 }
 
+/// A table's title, and the measurement that it shows.
+type Table = (&'static str, fn(&Outcome) -> Measurement);
+
+const TABLES: [Table; 3] = [
+    ("Seconds with two active writers", |outcome| outcome.overlap),
+    ("Seconds without a writer", |outcome| outcome.gap),
+    ("Seconds from the fault until the standby's writer starts", |outcome| outcome.takeover),
+];
+
 /// Runs the benchmark.
 pub fn run() {
     needs(&["ip"]);
@@ -93,41 +102,38 @@ pub fn run() {
         println!("not run: needs root, for network namespaces");
         return;
     }
-    let window = Duration::from_secs(setting("BENCH_SECONDS", 90) as u64);
-    let columns = ["fault", "tool", "two writers, s", "no writer, s", "standby starts after, s"];
-    let mut report = Report::new("overlap", &columns);
+    let window = Duration::from_secs(setting("BENCH_SECONDS", 60) as u64);
+    let mut report = Report::without_table("overlap");
     let (tools, versions) = installed_tools();
     println!("versions: {}", versions.join("; "));
     report.line(json!({ "versions": versions, "window_seconds": window.as_secs() }));
 
     let faults: Vec<_> = FAULTS.into_iter().filter(|(name, _)| is_selected(name)).collect();
-    let mut results = Vec::new();
-    let runs = setting("BENCH_RUNS", 3);
-    for run in 0..runs {
-        println!("run {} of {runs}, with a window of {} s", run + 1, window.as_secs());
-        thread::scope(|scope| {
-            let tools = &tools;
-            let start = |&(_, fault): &(&str, Fault)| {
-                (fault, scope.spawn(move || trial::run(fault, tools, run, window)))
-            };
-            for (fault, trial) in faults.iter().map(start).collect::<Vec<_>>() {
-                let outcomes = trial.join().expect("the trial finishes");
-                results.extend(outcomes.into_iter().map(|(tool, outcome)| (fault, tool, outcome)));
-            }
-        });
-    }
+    let runs = 0..setting("BENCH_RUNS", 3);
+    let cases: Vec<(Fault, usize)> =
+        runs.flat_map(|run| faults.iter().map(move |&(_, fault)| (fault, run))).collect();
+    let results = run_trials(&mut report, FAULTS.len(), &cases, |&(fault, run)| {
+        trial::run(fault, &tools, run, window)
+    });
+    let outcomes = |fault: Fault, tool: Tool| -> Vec<Outcome> {
+        let trials = cases.iter().zip(&results).filter(|(case, _)| case.0 == fault);
+        let outcomes = trials.flat_map(|(_, outcomes)| outcomes.iter().flatten());
+        outcomes.filter(|outcome| outcome.0 == tool).map(|outcome| outcome.1).collect()
+    };
 
-    for (name, fault) in faults {
+    for &(name, fault) in &faults {
         for &tool in &tools {
-            let matching = results.iter().filter(|result| (result.0, result.1) == (fault, tool));
-            let outcomes: Vec<Outcome> = matching.map(|result| result.2).collect();
-            report.line(json!({ "fault": name, "tool": tool.label(), "runs": outcomes }));
-            let cells = [
-                summarize(outcomes.iter().map(|outcome| outcome.overlap), "still", window),
-                summarize(outcomes.iter().map(|outcome| outcome.gap), "still", window),
-                summarize(outcomes.iter().map(|outcome| outcome.takeover), "not started", window),
-            ];
-            report.row([name.to_owned(), tool.label().to_owned()].into_iter().chain(cells));
+            let runs = outcomes(fault, tool);
+            report.line(json!({ "fault": name, "tool": tool.label(), "runs": runs }));
+        }
+    }
+    let columns =
+        Vec::from_iter(["fault"].into_iter().chain(tools.iter().map(|tool| tool.label())));
+    for (title, measurement) in TABLES {
+        report.table(title, &columns);
+        for &(name, fault) in &faults {
+            let cell = |&tool: &Tool| summarize(outcomes(fault, tool).iter().map(measurement));
+            report.row([name.to_owned()].into_iter().chain(tools.iter().map(cell)));
         }
     }
     report.finish();
@@ -149,21 +155,4 @@ fn installed_tools() -> (Vec<Tool>, Vec<String>) {
         }
     }
     (tools, versions)
-}
-
-/// Formats the median and range of all runs, and the number of runs that the window cut short.
-fn summarize(runs: impl Iterator<Item = Measurement>, state: &str, window: Duration) -> String {
-    let runs: Vec<Measurement> = runs.collect();
-    let Some(spread) = Spread::of(runs.iter().map(|run| run.seconds).collect()) else {
-        return "n/a".to_owned();
-    };
-    let text = format!("{:.2} ({:.2}–{:.2})", spread.median(), spread.min(), spread.max());
-    match runs.iter().filter(|run| run.is_truncated).count() {
-        0 => text,
-        truncated => format!(
-            "{text}, {state} at the end of the {} s window in {truncated} of {} runs",
-            window.as_secs(),
-            runs.len()
-        ),
-    }
 }

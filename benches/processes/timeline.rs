@@ -9,12 +9,30 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use crate::report::Spread;
+
 /// A duration within the window.
 #[derive(Clone, Copy, Default, Serialize)]
 pub struct Measurement {
     pub seconds: f64,
     /// The window ended first, so `seconds` is a lower bound.
     pub is_truncated: bool,
+}
+
+/// Formats the median and the range of several runs. A `+` marks a lower bound.
+pub fn summarize(runs: impl Iterator<Item = Measurement>) -> String {
+    let runs: Vec<Measurement> = runs.collect();
+    let Some(spread) = Spread::of(runs.iter().map(|run| run.seconds).collect()) else {
+        return "n/a".to_owned();
+    };
+    let digits = if spread.median() < 1.0 { 2 } else { 1 };
+    let (min, median, max) = (spread.min(), spread.median(), spread.max());
+    match runs.iter().filter(|run| run.is_truncated).count() {
+        0 if max == 0.0 => "0".to_owned(),
+        0 => format!("{median:.digits$} ({min:.digits$}–{max:.digits$})"),
+        truncated if truncated == runs.len() => format!("{}+", min.floor()),
+        truncated => format!("{median:.digits$} ({min:.digits$}–{max:.digits$}, + in {truncated})"),
+    }
 }
 
 /// The result of one fault for one tool.
@@ -55,6 +73,11 @@ impl Timeline {
     pub fn hosts_at(&self, time: f64) -> Vec<usize> {
         let active = self.0.iter().filter(|(_, period)| period.contains(&time));
         active.map(|(&(host, _), _)| host).collect()
+    }
+
+    /// Returns the host of each writer that has ever been active.
+    pub fn hosts(&self) -> Vec<usize> {
+        self.0.keys().map(|&(host, _)| host).collect()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -11,31 +11,31 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{env, process, thread};
 
-/// The time between two writes, and therefore the resolution of the results.
-pub const INTERVAL: Duration = Duration::from_millis(20);
-
 const FLAG: &str = "--writer";
 
-/// Returns the command line of a writer that appends `HOST PID TIME` lines to `file`.
-pub fn command_line(file: &Path, host: usize) -> [String; 4] {
+/// Returns the command line of a writer that appends `HOST PID TIME` lines to `file`, one per
+/// `interval`.
+pub fn command_line(file: &Path, host: usize, interval: Duration) -> [String; 5] {
     let executable = format!("/proc/{}/exe", process::id());
-    [executable, FLAG.to_owned(), file.display().to_string(), host.to_string()]
+    let millis = interval.as_millis().to_string();
+    [executable, FLAG.to_owned(), file.display().to_string(), host.to_string(), millis]
 }
 
 /// Writes until the process is killed or the benchmark exits, if this process was started with
 /// [`command_line`].
 pub fn run_if_requested() {
     let args: Vec<String> = env::args().collect();
-    let [benchmark, flag, file, host] = args.as_slice() else { return };
+    let [benchmark, flag, file, host, millis] = args.as_slice() else { return };
     if flag != FLAG {
         return;
     }
+    let interval = Duration::from_millis(millis.parse().expect("expected an interval"));
     let mut file = File::options().create(true).append(true).open(file).expect("open the file");
     // Orphaned writers are expected, and must not outlive an interrupted benchmark.
     while Path::new(benchmark).exists() {
         let line = format!("{host} {} {:.3}\n", process::id(), now());
         file.write_all(line.as_bytes()).expect("append to the file");
-        thread::sleep(INTERVAL);
+        thread::sleep(interval);
     }
     process::exit(0);
 }

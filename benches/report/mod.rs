@@ -1,7 +1,7 @@
-//! Benchmark output: JSON lines in `target/bench/`, and a Markdown table on standard output.
+//! Benchmark output: JSON lines in `target/bench/`, and Markdown tables on standard output.
 //!
-//! The first line of each file records the machine, the date and the load average, which are needed
-//! to interpret the results.
+//! The first line of each file records the machine, the date, the load average and the CPU
+//! utilization, which are needed to interpret the results.
 
 use core::fmt::Write as _;
 use serde_json::{Value, json};
@@ -45,14 +45,42 @@ impl Spread {
 pub struct Report {
     name: &'static str,
     lines: Vec<Value>,
-    rows: Vec<Vec<String>>,
+    /// The Markdown tables so far.
+    tables: String,
+    cpu_at_start: CpuTime,
+    failed_trials: usize,
 }
 
 impl Report {
     /// Creates an empty report whose table has these columns.
     pub fn new(name: &'static str, columns: &[&str]) -> Self {
-        let columns = columns.iter().map(|&column| column.to_owned()).collect();
-        Self { name, lines: vec![machine(name)], rows: vec![columns] }
+        let mut report = Self::without_table(name);
+        report.header(columns);
+        report
+    }
+
+    /// Creates an empty report, to which [`Self::table`] adds tables.
+    pub fn without_table(name: &'static str) -> Self {
+        let (lines, cpu_at_start) = (vec![machine(name)], CpuTime::now());
+        Self { name, lines, tables: String::new(), cpu_at_start, failed_trials: 0 }
+    }
+
+    /// Starts a table, to which the following rows are added.
+    pub fn table(&mut self, title: &str, columns: &[&str]) {
+        let _infallible = writeln!(self.tables, "\n**{title}.**");
+        self.header(columns);
+    }
+
+    fn header(&mut self, columns: &[&str]) {
+        let (names, rule) = (columns.join(" | "), "---|".repeat(columns.len()));
+        let _infallible = writeln!(self.tables, "\n| {names} |\n|{rule}");
+    }
+
+    /// Records how many trials ran at a time, and how many gave no result.
+    pub fn record_trials(&mut self, jobs: usize, failed: usize) {
+        self.failed_trials += failed;
+        self.lines[0]["jobs"] = json!(jobs);
+        self.lines[0]["failed_trials"] = json!(self.failed_trials);
     }
 
     /// Adds a JSON line.
@@ -62,15 +90,17 @@ impl Report {
 
     /// Adds a table row.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        let _infallible = writeln!(self.tables, "| {} |", Vec::from_iter(cells).join(" | "));
     }
 
-    /// Prints the table and writes the JSON file.
+    /// Prints the tables and writes the JSON file. Then panics if a trial has failed.
     pub fn finish(mut self) {
-        let load = load();
+        let (load, busy_percent) = (load(), self.cpu_at_start.busy_percent_since().round());
         self.lines[0]["load_after"] = json!(load);
-        println!("\n{}", markdown(&self.rows));
-        println!("{}, load {load}", self.lines[0]["machine"].as_str().unwrap_or_default());
+        self.lines[0]["cpu_busy_percent"] = json!(busy_percent);
+        println!("{}", self.tables);
+        let machine = self.lines[0]["machine"].as_str().unwrap_or_default();
+        println!("{machine}, load {load}, CPUs {busy_percent}% busy");
         let mut text = String::new();
         for line in &self.lines {
             let _infallible = writeln!(text, "{line}");
@@ -81,6 +111,29 @@ impl Report {
             .and_then(|()| fs::write(&file, text))
             .expect("write to target/");
         println!("results: target/bench/{}.json", self.name);
+        assert_eq!(self.failed_trials, 0, "trials failed, and are missing from the results");
+    }
+}
+
+/// The time that all CPUs have spent since boot, in clock ticks.
+struct CpuTime {
+    busy: f64,
+    total: f64,
+}
+
+impl CpuTime {
+    fn now() -> Self {
+        // The columns are user, nice, system, idle, iowait, irq, softirq and steal.
+        let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
+        let columns = stat.split_whitespace().skip(1).take(8);
+        let ticks: Vec<f64> = columns.filter_map(|ticks| ticks.parse().ok()).collect();
+        let total = ticks.iter().sum();
+        Self { busy: total - ticks.iter().skip(3).take(2).sum::<f64>(), total }
+    }
+
+    fn busy_percent_since(&self) -> f64 {
+        let now = Self::now();
+        100.0 * (now.busy - self.busy) / (now.total - self.total)
     }
 }
 
@@ -101,17 +154,6 @@ pub fn is_selected(name: &str) -> bool {
     let mut names = std::env::args().skip(1).filter(|argument| argument != "--bench").peekable();
     names.peek().is_none()
         || names.any(|filter| name.starts_with(&filter) || filter.starts_with(name))
-}
-
-fn markdown(rows: &[Vec<String>]) -> String {
-    let mut text = String::new();
-    for (index, row) in rows.iter().enumerate() {
-        let _infallible = writeln!(text, "| {} |", row.join(" | "));
-        if index == 0 {
-            let _infallible = writeln!(text, "|{}", "---|".repeat(row.len()));
-        }
-    }
-    text
 }
 
 fn machine(bench: &str) -> Value {

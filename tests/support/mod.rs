@@ -7,6 +7,7 @@
 //! Tests wait for conditions rather than for fixed durations, so a slow machine usually only makes
 //! them slower. On saturated CPUs the nodes' own timeouts expire, which [`admission`] prevents.
 
+pub mod address_log;
 pub mod admission;
 pub mod clients;
 pub mod cluster;
@@ -16,8 +17,10 @@ pub mod flood;
 pub mod harness;
 pub mod http;
 pub mod journal;
+pub mod lan;
 pub mod legacy;
 pub mod net;
+pub mod probe;
 pub mod process;
 pub mod scratch;
 pub mod skipped;

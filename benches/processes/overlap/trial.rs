@@ -12,14 +12,18 @@ use std::thread::sleep;
 use super::{Fault, Tool};
 use crate::processes::consul::Consul;
 use crate::processes::etcd::Etcd;
-use crate::processes::keepalived::{Keepalived, has_virtual_ip};
-use crate::processes::lab::{Lab, program, sleep_phase_offset};
+use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
+use crate::processes::lab::{Lab, sleep_phase_offset};
 use crate::processes::support::process::Process;
 use crate::processes::support::wait_for;
 use crate::processes::timeline::{Outcome, Timeline};
+use crate::processes::wrappers;
 use crate::processes::writer::{self, now};
 
 const HOSTS: usize = 3;
+
+/// The time between two writes, and therefore the resolution of the results.
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Long enough for the standbys to join the queue.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -35,7 +39,7 @@ const MARGIN_SECS: f64 = 1.0;
 /// Injects `fault`, and returns the outcome for each tool that it applies to.
 pub fn run(fault: Fault, tools: &[Tool], run: usize, window: Duration) -> Vec<(Tool, Outcome)> {
     let tools: Vec<Tool> = tools.iter().copied().filter(|&tool| fault.applies_to(tool)).collect();
-    let mut lab = Lab::on_links(None, HOSTS).expect("the lab should have network namespaces");
+    let mut lab = Lab::in_memory(HOSTS).expect("the lab should have network namespaces");
     lab.supervised = true;
     (0..HOSTS).for_each(|host| lab.start(host));
     let trial = Trial::start(&lab, &tools);
@@ -75,7 +79,7 @@ impl<'a> Trial<'a> {
     /// Starts the other clusters, then the holders, and once those are writing, the standbys.
     fn start(lab: &'a Lab, tools: &[Tool]) -> Self {
         let etcd = tools.contains(&Tool::EtcdLocal).then(|| Etcd::start(lab));
-        let consul = tools.contains(&Tool::Consul).then(|| Consul::start(lab));
+        let consul = tools.contains(&Tool::Consul).then(|| Consul::start(lab, &[]));
         let consul_leader = consul.as_ref().map(Consul::wait_ready);
         let leader = lab.wait_settled();
         if let Some(etcd) = &etcd {
@@ -112,36 +116,22 @@ impl<'a> Trial<'a> {
     /// Starts `tool` on `host`. It runs the writer once it is that host's turn.
     fn start_tool(&mut self, tool: Tool, host: usize) {
         let lock = format!("{tool:?}");
-        let writer = writer::command_line(&self.file(tool), host);
-        let mut command;
-        match tool {
-            Tool::Ringrift => {
-                command = self.lab.command(host, program());
-                command.args(["lock", &lock, "--"]).args(writer);
-            }
-            Tool::EtcdLocal | Tool::EtcdAll => {
-                let members = if tool == Tool::EtcdAll { 0..HOSTS } else { host..host + 1 };
-                let endpoint = |member| format!("http://{}:2379", self.lab.http(member).ip());
-                let endpoints = members.map(endpoint).collect::<Vec<_>>().join(",");
-                command = self.lab.command(host, "etcdctl");
-                command.env("ETCDCTL_API", "3");
-                command.args(["--endpoints", &endpoints, "lock", &lock, "--"]).args(writer);
-            }
-            Tool::Consul => {
-                // Consul runs its command in a shell. With `exec`, its signals reach the writer
-                // itself.
-                command = self.lab.command(host, "consul");
-                command.env("SHELL", "/bin/sh");
-                command.args(["lock", &lock, &format!("exec '{}'", writer.join("' '"))]);
-            }
+        let (lab, writer) =
+            (self.lab, writer::command_line(&self.file(tool), host, WRITE_INTERVAL));
+        let command = match tool {
+            Tool::Ringrift => wrappers::ringrift(lab, host, &[], &lock, &writer),
+            Tool::EtcdLocal => wrappers::etcdctl(lab, host, host..host + 1, &[], &lock, &writer),
+            Tool::EtcdAll => wrappers::etcdctl(lab, host, 0..HOSTS, &[], &lock, &writer),
+            Tool::Consul => wrappers::consul(lab, host, &lock, &writer),
             Tool::Keepalived => {
-                let priority = if host == self.holder { 150 } else { 100 };
-                let keepalived = Keepalived::start(self.lab, host, priority, &self.file(tool));
+                let priority = if host == self.holder { MASTER_PRIORITY } else { BACKUP_PRIORITY };
+                let keepalived =
+                    Keepalived::with_work(lab, host, Router::DEFAULT, priority, &writer);
                 self.keepalived.push((host, keepalived));
                 return;
             }
             Tool::VirtualIp => return,
-        }
+        };
         let wrapper = Process::start(command, &self.lab.path(""), &format!("{lock}-{host}"));
         self.wrappers.push((host, wrapper));
     }
@@ -215,13 +205,13 @@ impl AddressLog {
     fn record_until(&mut self, lab: &Lab, end: f64) {
         while now() < end {
             for (host, misses) in self.misses.iter_mut().enumerate() {
-                if has_virtual_ip(lab, host) {
+                if Router::DEFAULT.is_on(lab, host) {
                     self.timeline.record(host, *misses, now());
                 } else {
                     *misses += 1;
                 }
             }
-            sleep(writer::INTERVAL);
+            sleep(WRITE_INTERVAL);
         }
     }
 }
