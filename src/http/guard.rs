@@ -19,7 +19,7 @@
 //!
 //! With DNS rebinding, the browser treats this node as the page's own origin and lets the page read
 //! everything. Such a request is recognized by a `Host` that a third party may own, combined with
-//! `Accept-Language`, which every browser sends and no page can suppress. Other clients
+//! `Accept-Language`, which every desktop browser sends and no page can suppress. Other clients
 //! (Prometheus, load balancers, curl) do not send that header and may use any host name.
 //!
 //! `fetch` in Node.js does send it, and a page can imitate its value. But Node.js also sends
