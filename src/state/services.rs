@@ -55,6 +55,11 @@ impl<'a> Service<'a> {
         !eligible.any(|entry| is_promising(entry) && !(entry.is_drained && has_undrained))
     }
 
+    /// Returns whether the service has a holder that has reported recently.
+    pub(crate) const fn has_live_holder(self) -> bool {
+        self.holder.is_some()
+    }
+
     /// Returns the machine that would take over if the holder's were lost.
     pub(crate) fn successor(self) -> Result<NodeId, Obstacle> {
         let holder = self.record.holder;

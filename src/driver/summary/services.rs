@@ -70,7 +70,7 @@ impl Tracker {
         {
             let service = Service::new(now, status, record);
             let is_down = service.is_down();
-            let is_alone = !is_down && record.holder.is_some() && service.successor().is_err();
+            let is_alone = !is_down && service.has_live_holder() && service.successor().is_err();
             let differs = service.first_disagreement().is_some();
             let mut is_named = false;
             for (lasted, affected) in [

@@ -68,7 +68,7 @@ fn service_is_down_unless_a_healthy_machine_has_it_or_will_get_it() {
         (drain(web(&[Failing, Passing]), 1), (1, 0)),
         (drain(web(&[Passing, Failing, Passing]), 2), (0, 1)),
         (retrying, (1, 0)),
-        (unreported, (0, 1)),
+        (unreported, (0, 0)),
     ] {
         let summary =
             lasting(&fixtures::leader(), core::slice::from_ref(&record), LeaderSetup::default());
