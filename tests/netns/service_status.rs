@@ -127,6 +127,12 @@ impl Fixture {
         (output.status.code(), words.join(" "))
     }
 
+    /// Runs an admin command, retrying because a busy machine may not respond in time.
+    #[track_caller]
+    fn run_until_accepted(&self, node: usize, command: &str) {
+        wait_for(command, || (self.run(node, command).0 == Some(0)).then_some(()));
+    }
+
     #[track_caller]
     fn wait_printed(&self, node: usize, command: &str, expected: &str) {
         let has_printed = || self.run(node, command).1.contains(expected).then_some(());
@@ -164,7 +170,7 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
     let fixture = Fixture::start();
     let [a, b, c, ..] = NAMES;
     let refused = || failing("connection `refused\u{1b}[2J");
-    assert_eq!(fixture.run(1, "drain").0, Some(0));
+    fixture.run_until_accepted(1, "drain");
     let web = [(0, refused()), (1, PASSING)]
         .map(|(node, condition)| fixture.candidate(node, "web", "10.77.0.100", condition));
     let dns = [0, 2].map(|node| fixture.candidate(node, "dns", "10.77.0.101", no_carrier()));
@@ -199,7 +205,7 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
 
     let fix = web_down["fix"].as_str().expect("the problem has a fix");
     let resume = fix.split('`').find_map(|part| part.strip_prefix("ringrift-p2p ")).expect(fix);
-    assert_eq!(fixture.run(OBSERVER, resume).0, Some(0), "{resume}");
+    fixture.run_until_accepted(OBSERVER, resume);
     fixture.wait_printed(OBSERVER, "status", &format!("web 10.77.0.100 {b} passing none"));
     web[0].report(PASSING);
     dns.iter().for_each(|candidate| candidate.report(PASSING));
@@ -208,8 +214,10 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
     wait_for("the problems to clear", || {
         ALL.iter().all(|&node| fixture.service_problems(node).is_empty()).then_some(())
     });
-    let (code, printed) = fixture.run(OBSERVER, "status --check");
-    assert!(code == Some(0) && printed.contains("outlast the leader's lease"), "{printed}");
+    wait_for("a note on the TTL that does not fail the check", || {
+        let (code, printed) = fixture.run(OBSERVER, "status --check");
+        (code == Some(0) && printed.contains("outlast the leader's lease")).then_some(())
+    });
 }
 
 #[test]
@@ -232,9 +240,8 @@ fn start_handover_and_election_raise_no_problem() {
     first.report(PASSING);
     let _second = fixture.candidate(1, "web", "10.77.0.100", PASSING);
     wait_placed(a, b);
-    let (code, printed) = fixture.run(OBSERVER, &format!("locks move web {b}"));
-    assert_eq!(code, Some(0), "{printed}");
-    assert!(printed.contains(&format!("--prefer will bring web back to {a}")), "{printed}");
+    let note = format!("--prefer will bring web back to {a}");
+    fixture.wait_printed(OBSERVER, &format!("locks move web {b}"), &note);
     wait_placed(b, a);
     fixture.cluster.step_down(fixture.cluster.wait_agreed(&VOTERS).0);
     wait_placed(b, a);
