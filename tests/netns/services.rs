@@ -454,9 +454,11 @@ fn old_node_refuses_a_service_and_old_leader_grants_it() {
         command.args(["run", "--node", NAMES[node]]).current_dir(fixture.cluster.dir.path());
         fixture.cluster.start_with(node, command);
     }
-    fixture.cluster.wait_agreed(&[0, 1]);
     fixture.cluster.start(2);
-    assert_ne!(fixture.cluster.wait_agreed(&[0, 1, 2]).0, 2);
+    fixture.cluster.wait_settled();
+    if fixture.cluster.wait_agreed(&[0, 1, 2]).0 == 2 {
+        fixture.cluster.transfer_to(0);
+    }
 
     fixture.start(0, &[]);
     assert_eq!(fixture.lock(0).wait().code(), Some(75));

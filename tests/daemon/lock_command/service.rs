@@ -70,3 +70,24 @@ fn waiter_replaces_a_watchdog_that_was_killed() {
     holder.signal(Signal::TERM);
     assert_eq!(finish(waiter), (0, "ran\n".to_owned(), String::new()));
 }
+
+#[test]
+fn machine_whose_command_failed_is_not_preferred() {
+    let machine = Machine::new();
+    for (name, status) in [("clean", 0), ("crashed", 3)] {
+        assert_eq!(
+            machine.run(&format!("$P lock {name} --health true -- sh -c 'exit {status}'")).0,
+            status
+        );
+        machine.remove(&["up"]);
+        let holder = machine.hold(&format!("lock {name}"), IDLE);
+        let waiter = machine.start(&format!("exec $P lock {name} --health true -- true"));
+        let table = wait_for("the waiter", || {
+            let body = machine.cluster.request(0, "GET", "/locks")?.body;
+            body.contains("failed_recently").then(|| body.replace(' ', ""))
+        });
+        assert_eq!(table.contains(r#""failed_recently":true"#), status != 0, "{table}");
+        holder.signal(Signal::TERM);
+        assert_eq!(finish(waiter).0, 0);
+    }
+}
