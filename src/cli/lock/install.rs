@@ -24,7 +24,7 @@ use super::LockArgs;
 /// How long the unit may take to report its status.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long the unit must then keep running to count as started.
+/// How long the unit must then keep running with the same status to count as started.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,7 +65,7 @@ pub(super) fn run(args: &LockArgs) -> Result<Exit, Failure> {
         && old_text.as_deref().map(working_directory) != Some(working_directory(&text));
     let must_restart = has_moved || !is_running(&unit, &drop_in.command_line);
     if has_changed {
-        // Arguments may be secret, so keep them out of reach of tools that copy `/etc` without root.
+        // Arguments may be secret, so the file is private, although `ps` shows them anyway.
         write(&unit.drop_in, text.as_bytes(), 0o600, None, true).map_err(|error| {
             Failure::unavailable(format!("cannot write {}: {error}", unit.drop_in.display()))
         })?;
@@ -223,14 +223,17 @@ fn settle(unit: &LockUnit) -> io::Result<()> {
     let property = |name| unit_property(&unit.name, name);
     let (pid, started) = (property("MainPID"), Instant::now());
     // An administrator's drop-in may have turned the status off, so its absence is not an error.
-    let mut deadline = started + START_TIMEOUT;
-    while Instant::now() < deadline {
+    let (mut status, mut changed_at) = (String::new(), started);
+    while started.elapsed() < START_TIMEOUT
+        && (status.is_empty() || changed_at.elapsed() < SETTLE_TIME)
+    {
         thread::sleep(POLL_INTERVAL);
         if pid == "0" || property("MainPID") != pid {
             return Err(io::Error::other("it has exited"));
         }
-        if !property("StatusText").is_empty() {
-            deadline = deadline.min(Instant::now() + SETTLE_TIME);
+        let current = property("StatusText");
+        if current != status {
+            (status, changed_at) = (current, Instant::now());
         }
     }
     Ok(())
