@@ -184,6 +184,18 @@ impl Cgroup {
         std::fs::create_dir(&path).expect("failed to create cgroup");
         Self(path)
     }
+
+    /// Removes the groups that systemd has created, and lets processes join this one again.
+    fn remove_children(&self) {
+        let mut find = Command::new("find");
+        find.arg(&self.0).args(["-mindepth", "1", "-depth", "-type", "d", "-delete"]);
+        let _ = find.output();
+        let controllers = std::fs::read_to_string(self.0.join("cgroup.subtree_control")).unwrap();
+        for controller in controllers.split_whitespace() {
+            std::fs::write(self.0.join("cgroup.subtree_control"), format!("-{controller}"))
+                .unwrap();
+        }
+    }
 }
 
 impl Drop for Cgroup {
@@ -208,9 +220,10 @@ impl Drop for Cgroup {
 /// A private systemd that runs a script and shares a directory with the test. It is killed on drop.
 pub struct System {
     directory: TempDir,
+    command: Command,
     process: Child,
     // Declared last, so that it is dropped after the process.
-    _cgroup: Cgroup,
+    cgroup: Cgroup,
 }
 
 impl System {
@@ -225,6 +238,17 @@ impl System {
     /// Like [`System::boot`], but mounts the files of `dist_dir` on `/tmp/dist` instead of the
     /// output of `dist/build`.
     pub fn boot_with(dist_dir: &Path, network_prefix: &[&str], script: &str) -> Self {
+        Self::boot_from(None, dist_dir, network_prefix, script)
+    }
+
+    /// Like [`System::boot_with`]. With a `disk`, which is an empty directory, the system keeps its
+    /// files when it is powered off.
+    pub fn boot_from(
+        disk: Option<&Path>,
+        dist_dir: &Path,
+        network_prefix: &[&str],
+        script: &str,
+    ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let script_path = directory.path().join("script");
         std::fs::write(&script_path, format!("{PREAMBLE}{script}")).unwrap();
@@ -239,10 +263,24 @@ impl System {
         }
         command.arg(repo_path("tests/installed/booted.sh")).arg(dist_dir);
         command.arg(script_path).arg(directory.path());
+        command.env("DISK", disk.unwrap_or(Path::new("")));
         let log = std::fs::File::create(directory.path().join("log")).unwrap();
         command.stdin(Stdio::null()).stderr(log.try_clone().unwrap()).stdout(log);
         let process = command.spawn().expect("failed to run bash");
-        Self { directory, process, _cgroup: cgroup }
+        Self { directory, command, process, cgroup }
+    }
+
+    /// Waits until the system has powered itself off.
+    #[track_caller]
+    pub fn wait_powered_off(&mut self) {
+        let exited = poll_until(SCRIPT_TIMEOUT, || self.process.try_wait().unwrap());
+        assert!(exited.is_some(), "the system is still running: {}", self.read("log"));
+    }
+
+    /// Boots a system that has powered itself off, and runs its script again.
+    pub fn power_on(&mut self) {
+        self.cgroup.remove_children();
+        self.process = self.command.spawn().expect("failed to run bash");
     }
 
     /// Reads a file in the shared directory (`/mnt/shared` in the script). Returns an empty string

@@ -5,13 +5,16 @@
 # Usage: booted.sh BUILT SCRIPT DIRECTORY. Runs SCRIPT as a unit, with the files of BUILT in
 # /tmp/dist, their package (if any) as /tmp/package.deb, and DIRECTORY on /mnt/shared. The output
 # goes to DIRECTORY/out and the exit status to DIRECTORY/rc.
+#
+# If DISK names a directory, the upper layer is kept there, so the same system can boot again. It
+# then also starts the units that have been enabled.
 set -euo pipefail
 mount --make-rprivate /
-up=$(mktemp -d)
+up=${DISK:-$(mktemp -d)}
 # That directory does not exist in the new root.
 unset TMPDIR
-mount -t tmpfs tmpfs "$up"
-mkdir "$up"/{upper,work,root}
+[ -n "${DISK:-}" ] || mount -t tmpfs tmpfs "$up"
+mkdir -p "$up"/{upper,work,root}
 root=$up/root
 mount -t overlay overlay -o "lowerdir=/,upperdir=$up/upper,workdir=$up/work" "$root"
 mount -t proc proc "$root/proc"
@@ -38,12 +41,15 @@ cp "$2" "$root/tmp/script"
 mkdir "$root/mnt/shared"
 mount --bind "$3" "$root/mnt/shared"
 cd "$root"
-mkdir old
+mkdir -p old
 pivot_root . old
 umount -l /old
-# Start only the units that the test requests.
-find /usr/lib/systemd/system /etc/systemd/system -name '*.wants' -prune -exec rm -rf {} +
-find /usr/lib/systemd/system -name 'systemd-tmpfiles*' -o -name 'systemd-sysctl*' -o -name '*.timer' | xargs rm -f
+if [ ! -e /etc/systemd/system/walk.target ]; then
+    # Start only the units that the test requests.
+    find /usr/lib/systemd/system /etc/systemd/system -name '*.wants' -prune -exec rm -rf {} +
+    find /usr/lib/systemd/system -name 'systemd-tmpfiles*' -o -name 'systemd-sysctl*' -o -name '*.timer' | xargs rm -f
+    [ -z "${DISK:-}" ] || tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
+fi
 ip link set lo up
 cat >/run/walk.service <<END
 [Service]
@@ -54,5 +60,5 @@ ExecStart=/bin/bash -c 'bash -e /tmp/script; echo \$? >/mnt/shared/rc'
 END
 mkdir -p /etc/systemd/system
 cp /run/walk.service /etc/systemd/system/
-printf '[Unit]\nWants=walk.service systemd-journald.service\n' >/etc/systemd/system/walk.target
+printf '[Unit]\nWants=walk.service systemd-journald.service %s\n' "${DISK:+multi-user.target}" >/etc/systemd/system/walk.target
 container=test exec /lib/systemd/systemd --system --unit=walk.target --show-status=0 --log-level=warning

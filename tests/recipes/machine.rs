@@ -20,6 +20,7 @@ export -f sudo
 export HOME=/root
 cd /mnt/shared
 for ((n = 1; ; n++)); do
+    [ ! -e $n.out ] || continue # It ran before a reboot.
     until [ -e $n.ready ]; do sleep 0.02; done
     status=0
     bash -e $n.sh >$n.out 2>&1 || status=$?
@@ -38,6 +39,7 @@ pub struct Machine {
     pub name: &'static str,
     system: System,
     script_count: Cell<u32>,
+    _disk: Option<TempDir>,
 }
 
 /// A cluster of the voter `a` and the standby `b`.
@@ -76,19 +78,49 @@ impl Pair {
 impl Machine {
     /// Boots a machine called `name`, with the files of `binaries` in `/tmp/dist`.
     pub fn boot(name: &'static str, net: &Net, binaries: &Path) -> Self {
+        Self::boot_from(None, name, net, binaries)
+    }
+
+    /// Like [`Machine::boot`], for a machine that can be rebooted.
+    pub fn boot_with_disk(name: &'static str, net: &Net, binaries: &Path) -> Self {
+        Self::boot_from(Some(tempfile::tempdir().unwrap()), name, net, binaries)
+    }
+
+    fn boot_from(disk: Option<TempDir>, name: &'static str, net: &Net, binaries: &Path) -> Self {
         let network_prefix = ["nsenter", &format!("--net={}", net.path())];
-        let system = System::boot_with(binaries, &network_prefix, SCRIPT_RUNNER);
-        let machine = Self { name, system, script_count: Cell::new(0) };
-        machine.run(&format!("hostname {name}"));
+        let system = System::boot_from(
+            disk.as_ref().map(TempDir::path),
+            binaries,
+            &network_prefix,
+            SCRIPT_RUNNER,
+        );
+        let machine = Self { name, system, script_count: Cell::new(0), _disk: disk };
+        machine.run(&format!("hostname {name}; hostname >/etc/hostname"));
         machine
     }
 
-    /// Runs a script as root, and returns whether it succeeded and its output.
-    pub fn try_run(&self, script: &str) -> (bool, String) {
+    /// Shuts the machine down in an orderly way.
+    pub fn power_off(&mut self) {
+        self.submit("systemctl start --no-block poweroff.target");
+        self.system.wait_powered_off();
+    }
+
+    pub fn power_on(&mut self) {
+        self.system.power_on();
+    }
+
+    /// Queues a script, and returns its number.
+    fn submit(&self, script: &str) -> u32 {
         let number = self.script_count.get() + 1;
         self.script_count.set(number);
         self.system.write(&format!("{number}.sh"), script);
         self.system.write(&format!("{number}.ready"), "");
+        number
+    }
+
+    /// Runs a script as root, and returns whether it succeeded and its output.
+    pub fn try_run(&self, script: &str) -> (bool, String) {
+        let number = self.submit(script);
         let status =
             || Some(self.read(&format!("{number}.status"))).filter(|status| !status.is_empty());
         let status = poll_until(SCRIPT_TIMEOUT, status);
@@ -108,6 +140,13 @@ impl Machine {
         let (succeeded, output) = self.try_run(script);
         assert!(succeeded, "{}: {script}\n{output}\n{}", self.name, self.journal());
         output.trim_end().to_owned()
+    }
+
+    /// Runs a script that must fail with `expected` in its output.
+    #[track_caller]
+    pub fn assert_fails(&self, script: &str, expected: &str) {
+        let (succeeded, output) = self.try_run(script);
+        assert!(!succeeded && output.contains(expected), "{}: {script}\n{output}", self.name);
     }
 
     /// Repeats a script until it succeeds.

@@ -20,12 +20,6 @@ fn binaries() -> TempDir {
     directory
 }
 
-#[track_caller]
-fn assert_fails(machine: &Machine, script: &str, expected: &str) {
-    let (succeeded, output) = machine.try_run(script);
-    assert!(!succeeded && output.contains(expected), "{script}\n{output}");
-}
-
 #[test]
 #[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn hardened_0_2_0_machine_is_repaired_and_purged() {
@@ -36,7 +30,7 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
         "find /etc /usr/bin /usr/local /var/lib /run -name '*ringrift*' -o -name 'p2p_*'
                   ! grep ringrift /etc/passwd /etc/group";
     assert_eq!(a.run(find_leftovers), "");
-    assert_fails(&a, "umask 027; /tmp/dist/old setup", "start the service");
+    a.assert_fails("umask 027; /tmp/dist/old setup", "start the service");
     assert!(
         a.run(&format!("umask 027; {SETUP}")).contains("a is the leader of a single-node cluster")
     );
@@ -45,16 +39,15 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
 
     // Root can read the key, but the service cannot.
     a.run("chown root /etc/ringrift/keys");
-    assert_fails(&a, "ringrift-p2p check", "/etc/ringrift/keys");
-    assert_fails(&a, &format!("systemctl stop ringrift-p2p; {SETUP}"), "/etc/ringrift/keys");
+    a.assert_fails("ringrift-p2p check", "/etc/ringrift/keys");
+    a.assert_fails(&format!("systemctl stop ringrift-p2p; {SETUP}"), "/etc/ringrift/keys");
     a.run(&format!("chown ringrift-p2p /etc/ringrift/keys; {SETUP}; ringrift-p2p check"));
     let unprivileged = "setpriv --reuid nobody --regid nogroup --clear-groups ringrift-p2p";
     assert!(a.run(&format!("cd /; {unprivileged} check")).contains("was not checked"));
-    assert_fails(&a, &format!("cd /; {unprivileged} setup"), "run the command with sudo");
+    a.assert_fails(&format!("cd /; {unprivileged} setup"), "run the command with sudo");
     let install_hook = format!("cp /bin/true /root/hook; cp {CONFIG} /root; cd /root");
     let edit_config = "echo 'hooks: {on_gain: [/root/hook]}' >>distributed_hosts.yaml";
-    assert_fails(
-        &a,
+    a.assert_fails(
         &format!("{install_hook}; {edit_config}; ringrift-p2p check -c distributed_hosts.yaml"),
         "ProtectHome",
     );
@@ -87,22 +80,48 @@ fn purge_stops_the_address_helper_and_can_be_repeated() {
     let (binaries, (_hub, nets)) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
     fs::copy(PROGRAM, binaries.path().join("ringrift-p2p")).unwrap();
     let a = Machine::boot("a", &nets[0], binaries.path());
-    a.run(SETUP);
     // Two services of the node's user: a stand-in for the helper, and one unknown to `setup`.
     a.run(
         "cd /etc/systemd/system
          printf '[Service]\\nUser=ringrift-p2p\\nType=exec\\nExecStart=/bin/sleep 600\\n' >other.service
          printf '[Install]\\nWantedBy=multi-user.target\\n' | cat other.service - >ringrift-address@.service
-         systemctl daemon-reload
-         systemctl enable --now ringrift-address@10.99.0.100; systemctl start other",
+         systemctl daemon-reload",
     );
-    assert_fails(&a, "ringrift-p2p setup --remove --purge", "run the same command to continue");
+    assert!(!a.run(SETUP).contains("ringrift-address"), "the administrator's helper is kept");
+    a.run("systemctl enable --now ringrift-address@10.99.0.100; systemctl start other");
+    a.assert_fails("ringrift-p2p setup --remove --purge", "run the same command to continue");
     a.run("systemctl stop other; ringrift-p2p setup --remove --purge");
     let leftovers = a.run(
         "find /etc /usr/bin /usr/local /var/lib -name '*ringrift*'
          ! grep ringrift /etc/passwd /etc/group",
     );
     assert_eq!(leftovers, "/etc/systemd/system/ringrift-address@.service");
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn upgraded_0_3_0_machine_holds_the_leaders_address_with_one_binary() {
+    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
+    fs::copy(released_binary("95b44bc"), binaries.path().join("old")).unwrap();
+    let a = Machine::boot("a", &nets[0], binaries.path());
+    a.run("/tmp/dist/old setup");
+    let install = "/tmp/dist/ringrift-p2p lock idle --install -- sleep 600";
+    a.assert_fails(install, "upgrade this machine first");
+    a.run(&format!("echo 'address: 10.99.0.100' >>{CONFIG}; {SETUP}; {install}"));
+    a.run("systemctl enable --now ringrift-address@10.99.0.100");
+    a.wait_until("ip address show eth0 | grep 10.99.0.100");
+    a.run("systemctl reload ringrift-p2p");
+
+    // The next upgrade restarts the helper, but not the locks.
+    let pid = |unit| a.run(&format!("systemctl show -P MainPID ringrift-{unit}"));
+    let lock = pid("lock@idle");
+    a.run(&format!("echo >>/tmp/dist/ringrift-p2p; {SETUP}"));
+    a.run(&format!("cmp /proc/{}/exe /tmp/dist/ringrift-p2p", pid("address@10.99.0.100")));
+    a.wait_until("ip address show eth0 | grep 10.99.0.100");
+    assert_eq!(pid("lock@idle"), lock);
+
+    a.run("ringrift-p2p setup --remove; ! ip address show eth0 | grep 10.99.0.100");
+    assert_eq!(a.run("find /etc/systemd /usr/local -name '*ringrift*'"), "");
 }
 
 #[test]
@@ -121,7 +140,7 @@ fn setup_upgrades_what_install_sh_has_installed() {
     a.run(SETUP);
     a.run("cmp /proc/$(systemctl show -P MainPID ringrift-p2p)/exe /tmp/dist/ringrift-p2p");
     assert_eq!(a.run("systemctl show -P PrivateUsers ringrift-p2p"), "no");
-    assert_fails(&a, &format!("{SETUP} --address 10.99.0.9"), "change `hosts.a.address` there");
+    a.assert_fails(&format!("{SETUP} --address 10.99.0.9"), "change `hosts.a.address` there");
 }
 
 #[test]
@@ -153,7 +172,7 @@ fn one_command_replaces_a_leader_renames_a_voter_or_adds_a_clone() {
     let image = b.run("tar -cz -C / etc/ringrift var/lib/ringrift-p2p 2>/dev/null | base64 -w0");
     a.run(&format!("echo {image} | base64 -d | tar -xz -C /; hostname f"));
     a.run("sed -i 's/\"machine_id\": \"./\"machine_id\": \"x/' /etc/ringrift/node.json");
-    assert_fails(&a, "/tmp/dist/ringrift-p2p run", "this disk was set up on another machine");
+    a.assert_fails("/tmp/dist/ringrift-p2p run", "this disk was set up on another machine");
     a.run("systemd-sysusers - <<<'u ringrift-p2p -'; chown ringrift-p2p /etc/ringrift/keys");
     assert!(a.run(&join(&b)).contains("f has joined. The voters are b, c and e:"));
 }
