@@ -12,13 +12,16 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::peer::Channel;
-use crate::peer::secure_stream::MAX_PAYLOAD;
+use crate::peer::secure_stream::MAX_WRITE;
 
 /// The idle time before the first keep-alive probe, and the interval between probes.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// How long to keep relaying the final response of a side that has stopped reading.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The initial size of a copy buffer, which grows only for connections that carry bulk data.
+const MIN_BUFFER: usize = 4_096;
 
 /// Copies in both directions while `may_relay` returns true and until `cancel` completes. Anything
 /// but an orderly close from both sides resets both connections. The service can still read
@@ -80,9 +83,10 @@ async fn copy(
     may_relay: impl Fn() -> bool,
     is_broken: &AtomicBool,
 ) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(MAX_PAYLOAD);
-    while from.read_buf(&mut buffer).await? > 0 {
-        if let Err(error) = write(to, &buffer, &may_relay).await {
+    // The buffer stays initialized, or an encrypted stream would have to zero it for every read.
+    let mut buffer = vec![0; MIN_BUFFER];
+    while let length @ 1.. = from.read(&mut buffer).await? {
+        if let Err(error) = write(to, &buffer[..length], &may_relay).await {
             // The receiver may have sent an error message before it closed. The other direction
             // relays that, and then stops.
             is_broken.store(true, Ordering::Relaxed);
@@ -91,7 +95,9 @@ async fn copy(
             }
             return Err(error);
         }
-        buffer.clear();
+        if length > buffer.len() / 2 {
+            buffer.resize(MAX_WRITE.min(4 * buffer.len()), 0);
+        }
     }
     // Do not mistake a reset for an orderly close. A socket reports a reset only once, in this case
     // to the failed write, and then reads as if it had been closed.

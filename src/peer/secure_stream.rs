@@ -13,21 +13,27 @@ use core::fmt;
 use core::ops::Range;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
-use snow::TransportState;
+use ringrift_wire::SessionKey;
 use std::io::{self, ErrorKind};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-const PREFIX_LEN: usize = 2;
-const TAG_LEN: usize = 16;
+use super::noise::Session;
 
-/// The maximum plaintext in one record, in bytes. Writes of this size are the most efficient.
-pub const MAX_PAYLOAD: usize = u16::MAX as usize - TAG_LEN;
+const PREFIX_LEN: usize = 2;
+const TAG_LEN: usize = SessionKey::TAG_LEN;
+
+/// The maximum plaintext in one record, in bytes.
+const MAX_PAYLOAD: usize = u16::MAX as usize - TAG_LEN;
+
+/// The maximum number of records that are sent with one system call.
+const MAX_BATCH: usize = 4;
+
+/// The maximum plaintext in one write, in bytes. Reads and writes of this size are the most
+/// efficient.
+pub const MAX_WRITE: usize = MAX_BATCH * MAX_PAYLOAD;
 
 /// The initial size of the receive buffer, which grows only for connections that carry bulk data.
 const MIN_BUFFER: usize = 2_048;
-
-/// The largest receive buffer: two full records.
-const MAX_BUFFER: usize = 2 * (PREFIX_LEN + u16::MAX as usize);
 
 /// Each direction changes its key after this many records, at most 4 GiB, which is far below the
 /// usage limit of AES-GCM (RFC 8446, section 5.5).
@@ -35,16 +41,18 @@ const REKEY_INTERVAL: u64 = 1 << 16;
 
 /// Encrypts what is written to `S` and decrypts what is read from it.
 ///
-/// A write may leave part of a record buffered; flush to send it. Shutting down closes only the
-/// sending direction.
+/// A write may leave records buffered; flush to send them. Shutting down sends the closing record
+/// and leaves `S` open, because some proxies, such as Tailscale's, answer a half-close by closing
+/// both directions.
 pub struct SecureStream<S> {
     inner: S,
-    session: TransportState,
+    sending: CipherState,
+    receiving: CipherState,
     /// Ciphertext from `inner`.
     received: Buffer,
     /// Plaintext that did not fit the reader's buffer.
     decrypted: Buffer,
-    /// The rest of the record that is being sent.
+    /// The rest of the records that are being sent.
     unsent: Buffer,
     read_state: ReadState,
     sent_close: bool,
@@ -56,6 +64,26 @@ enum ReadState {
     Closed,
     /// A record failed to authenticate, and nothing after it can be trusted.
     Failed,
+}
+
+/// The key of one direction, and the number of its next record.
+struct CipherState {
+    key: SessionKey,
+    counter: u64,
+}
+
+impl CipherState {
+    const fn new(key: SessionKey) -> Self {
+        Self { key, counter: 0 }
+    }
+
+    /// Moves on to the next record. No connection lasts long enough to exhaust the counter.
+    fn advance(&mut self) {
+        self.counter += 1;
+        if self.counter.is_multiple_of(REKEY_INTERVAL) {
+            self.key.rekey();
+        }
+    }
 }
 
 /// A byte buffer, and the range of it that has not been consumed.
@@ -70,11 +98,15 @@ impl Buffer {
         &self.bytes[self.pending.clone()]
     }
 
-    /// Discards the contents, and returns `length` bytes to be filled.
-    fn overwrite(&mut self, length: usize) -> &mut [u8] {
-        self.grow(length);
-        self.pending = 0..length;
-        &mut self.bytes[..length]
+    /// Appends `length` bytes, and returns them to be filled.
+    fn append(&mut self, length: usize) -> &mut [u8] {
+        if self.pending.is_empty() {
+            self.pending = 0..0;
+        }
+        let start = self.pending.end;
+        self.pending.end += length;
+        self.grow(self.pending.end);
+        &mut self.bytes[start..self.pending.end]
     }
 
     fn grow(&mut self, length: usize) {
@@ -89,15 +121,20 @@ impl Buffer {
         let prefix = self.pending().first_chunk().copied().unwrap_or_default();
         PREFIX_LEN + usize::from(u16::from_be_bytes(prefix))
     }
+
+    fn has_record(&self) -> bool {
+        self.pending.len() >= self.record_length()
+    }
 }
 
 impl<S> SecureStream<S> {
     /// Wraps a connection whose handshake is complete. `received` holds the bytes that arrived
     /// after the handshake.
-    pub fn new(inner: S, session: TransportState, received: Vec<u8>) -> Self {
+    pub fn new(inner: S, session: Session, received: Vec<u8>) -> Self {
         Self {
             inner,
-            session,
+            sending: CipherState::new(session.sending),
+            receiving: CipherState::new(session.receiving),
             received: Buffer { pending: 0..received.len(), bytes: received },
             decrypted: Buffer::default(),
             unsent: Buffer::default(),
@@ -110,20 +147,23 @@ impl<S> SecureStream<S> {
         &self.inner
     }
 
-    /// Encrypts a record into the send buffer, which must be empty.
-    fn seal(&mut self, payload: &[u8]) -> io::Result<()> {
-        let length = u16::try_from(payload.len() + TAG_LEN).map_err(io::Error::other)?;
-        let record = self.unsent.overwrite(PREFIX_LEN + usize::from(length));
+    /// Appends a record with at most [`MAX_PAYLOAD`] bytes to the send buffer.
+    fn seal(&mut self, payload: &[u8]) {
+        let length = u16::try_from(payload.len() + TAG_LEN).expect("the payload fits a record");
+        let record = self.unsent.append(PREFIX_LEN + usize::from(length));
         let (prefix, message) = record.split_at_mut(PREFIX_LEN);
+        let (ciphertext, tag) = message.split_at_mut(payload.len());
         prefix.copy_from_slice(&length.to_be_bytes());
-        if let Err(error) = self.session.write_message(payload, message) {
-            self.unsent.pending = 0..0;
-            return Err(io::Error::other(error.to_string()));
-        }
-        if self.session.sending_nonce().is_multiple_of(REKEY_INTERVAL) {
-            self.session.rekey_outgoing();
-        }
-        Ok(())
+        tag.copy_from_slice(&self.sending.key.encrypt(self.sending.counter, payload, ciphertext));
+        self.sending.advance();
+    }
+
+    /// Returns whether a further record has arrived, and can be decrypted directly into `out`.
+    fn can_open_into(&self, out: &ReadBuf<'_>) -> bool {
+        self.read_state == ReadState::Open
+            && self.decrypted.pending.is_empty()
+            && self.received.has_record()
+            && self.received.record_length() <= PREFIX_LEN + out.remaining() + TAG_LEN
     }
 
     /// Decrypts the complete record at the start of the receive buffer, directly into `out` if it
@@ -131,22 +171,21 @@ impl<S> SecureStream<S> {
     fn open(&mut self, out: &mut ReadBuf<'_>) {
         let record_len = self.received.record_length();
         let message = &self.received.pending()[PREFIX_LEN..record_len];
-        let length = message.len().saturating_sub(TAG_LEN);
-        let fits = length <= out.remaining();
-        let payload = if fits {
-            out.initialize_unfilled_to(length)
-        } else {
-            self.decrypted.overwrite(length)
+        let Some((ciphertext, tag)) = message.split_last_chunk() else {
+            self.read_state = ReadState::Failed;
+            return;
         };
-        if message.len() < TAG_LEN || self.session.read_message(message, payload).is_err() {
+        let length = ciphertext.len();
+        let fits = length <= out.remaining();
+        let payload =
+            if fits { out.initialize_unfilled_to(length) } else { self.decrypted.append(length) };
+        if !self.receiving.key.decrypt(self.receiving.counter, ciphertext, tag, payload) {
             self.decrypted.pending = 0..0;
             self.read_state = ReadState::Failed;
             return;
         }
         self.received.pending.start += record_len;
-        if self.session.receiving_nonce().is_multiple_of(REKEY_INTERVAL) {
-            self.session.rekey_incoming();
-        }
+        self.receiving.advance();
         if length == 0 {
             self.read_state = ReadState::Closed;
         } else if fits {
@@ -159,15 +198,12 @@ impl<S: AsyncRead + Unpin> SecureStream<S> {
     /// Reads until the receive buffer starts with a complete record.
     fn poll_record(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let buffer = &mut self.received;
-        loop {
+        while !buffer.has_record() {
             let record_len = buffer.record_length();
-            if buffer.pending.len() >= record_len {
-                return Poll::Ready(Ok(()));
-            }
             if buffer.pending.is_empty() || buffer.pending.start + record_len > buffer.bytes.len() {
                 buffer.bytes.copy_within(buffer.pending.clone(), 0);
                 buffer.pending = 0..buffer.pending.len();
-                buffer.grow((2 * record_len).clamp(MIN_BUFFER, MAX_BUFFER));
+                buffer.grow((MAX_BATCH * record_len).max(MIN_BUFFER));
             }
             let mut free = ReadBuf::new(&mut buffer.bytes[buffer.pending.end..]);
             ready!(Pin::new(&mut self.inner).poll_read(cx, &mut free))?;
@@ -177,6 +213,7 @@ impl<S: AsyncRead + Unpin> SecureStream<S> {
             }
             buffer.pending.end += free.filled().len();
         }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -198,11 +235,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for SecureStream<S> {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let space = out.remaining();
         if self.decrypted.pending.is_empty() && self.read_state == ReadState::Open {
             ready!(self.poll_record(cx))?;
             self.open(out);
+            while self.can_open_into(out) {
+                self.open(out);
+            }
         }
-        if self.read_state == ReadState::Failed {
+        // The authentic records before a failure are returned first.
+        if self.read_state == ReadState::Failed && out.remaining() == space {
             let message = "an encrypted record failed authentication";
             return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, message)));
         }
@@ -223,13 +265,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for SecureStream<S> {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
         ready!(self.poll_send(cx))?;
-        let payload = &bytes[..bytes.len().min(MAX_PAYLOAD)];
-        // An empty record would close the stream.
-        if !payload.is_empty() {
-            self.seal(payload)?;
-            let _pending = self.poll_send(cx)?;
+        let bytes = &bytes[..bytes.len().min(MAX_WRITE)];
+        // No chunk is empty, which would close the stream.
+        for payload in bytes.chunks(MAX_PAYLOAD) {
+            self.seal(payload);
         }
-        Poll::Ready(Ok(payload.len()))
+        let _pending = self.poll_send(cx)?;
+        Poll::Ready(Ok(bytes.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -239,12 +281,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for SecureStream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.sent_close {
-            ready!(self.poll_send(cx))?;
-            self.seal(&[])?;
+            self.seal(&[]);
             self.sent_close = true;
         }
-        ready!(self.poll_send(cx))?;
-        Pin::new(&mut self.inner).poll_shutdown(cx)
+        self.poll_flush(cx)
     }
 }
 
