@@ -123,10 +123,11 @@ impl Receiver {
         batch: &mut Vec<(SocketAddr, Envelope)>,
     ) -> bool {
         for _ in 0..MAX_PER_PEER_SOCKET {
-            let Ok(OpenedStream { id, from, inbox, outbox }) = self.opened.try_recv() else {
+            let Ok(OpenedStream { id, from, needs_proof, inbox, outbox }) = self.opened.try_recv()
+            else {
                 break;
             };
-            engine.socket().on_stream_opened(now, from, id, outbox);
+            engine.socket().on_stream_opened(now, from, id, needs_proof, outbox);
             self.streams.insert(id, (from, inbox));
         }
         let mut has_more = false;

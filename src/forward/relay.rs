@@ -23,9 +23,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial size of a copy buffer, which grows only for connections that carry bulk data.
 const MIN_BUFFER: usize = 4_096;
 
-/// Copies in both directions while `may_relay` returns true and until `cancel` completes. Anything
-/// but an orderly close from both sides resets both connections. The service can still read
-/// whatever its machine has already received.
+/// Copies in both directions while `may_relay` returns true and until `cancel` completes or either
+/// connection is revoked. Anything but an orderly close from both sides resets both connections.
+/// The service can still read whatever its machine has already received.
 pub(super) async fn relay(
     mut client: Channel,
     mut service: Channel,
@@ -35,6 +35,7 @@ pub(super) async fn relay(
     for channel in [&client, &service] {
         configure(channel.socket());
     }
+    let (client_key, service_key) = (client.revocation(), service.revocation());
     let closed_cleanly = {
         let (mut from_client, mut to_client) = split(&mut client);
         let (mut from_service, mut to_service) = split(&mut service);
@@ -48,6 +49,8 @@ pub(super) async fn relay(
         tokio::select! {
             biased;
             () = cancel => false,
+            () = client_key.revoked() => false,
+            () = service_key.revoked() => false,
             copied = copy_both_ways => copied.is_ok(),
         }
     };

@@ -17,7 +17,7 @@ use super::response::{HttpResponse, Payload};
 use super::state::Server;
 use super::{operator, route, status, summary};
 use crate::config::text::decode_strict;
-use crate::peer::{CommandError, Incoming, Purpose};
+use crate::peer::{CommandError, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
 
 impl Server {
@@ -49,8 +49,9 @@ impl Server {
     /// Serves the single request of an encrypted connection.
     pub(super) async fn serve_node(self: Arc<Self>, incoming: Incoming) -> io::Result<()> {
         let is_command = incoming.request.purpose == Purpose::Command;
+        let revocation = incoming.request.revocation.clone();
         let service = service_fn(|request| async {
-            let response = self.respond_to_node(is_command, request).await;
+            let response = self.respond_to_node(is_command, &revocation, request).await;
             Ok::<Response<Payload>, Infallible>(response.unwrap_or_else(|error| error).into())
         });
         let channel = TokioIo::new(incoming.accept().await?);
@@ -61,13 +62,18 @@ impl Server {
     async fn respond_to_node(
         &self,
         is_command: bool,
+        revocation: &Revocation,
         request: Request<Body>,
     ) -> Result<HttpResponse, HttpResponse> {
         let (parts, body) = request.into_parts();
+        let body = self.read(body).await?;
+        // Only a request is refused, not a response: this command may itself remove the key.
+        if revocation.is_revoked() {
+            let message = "the gossip key of this connection has been removed";
+            return Err(super::admission::unauthorized("UNAUTHORIZED", message));
+        }
         match (parts.method, parts.uri.path()) {
-            (Method::POST, path) if is_command => {
-                Ok(self.execute_forwarded(path, &self.read(body).await?).await)
-            }
+            (Method::POST, path) if is_command => Ok(self.execute_forwarded(path, &body).await),
             (Method::GET, "/status") => {
                 Ok(self.with_context(|context| status::page(context, true, false)))
             }

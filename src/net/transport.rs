@@ -18,8 +18,7 @@ use crate::telemetry::Metrics;
 use ringrift_proto::paths::{self, Action, Paths, StreamId, Transport};
 use ringrift_proto::time::Instant;
 
-/// How long a stream whose source address could not be confirmed may stay open without delivering a
-/// valid datagram.
+/// How long a stream that is not authenticated may stay open without delivering a valid datagram.
 const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of requests kept for retransmission over a new stream.
@@ -40,7 +39,7 @@ pub struct PeerTransport {
     send_queues: BTreeMap<StreamId, mpsc::Sender<(Kind, Vec<u8>)>>,
     /// The last unanswered request to each peer, which is retransmitted when a stream opens.
     pending_requests: BTreeMap<SocketAddr, (Kind, Vec<u8>)>,
-    /// Unverified streams that have not yet delivered a valid datagram, and when each opened.
+    /// Unauthenticated streams that have yet to deliver a valid datagram, and when each opened.
     unverified: BTreeMap<StreamId, Instant>,
     hosts: Arc<KnownHosts>,
     /// When a UDP datagram last arrived from each address of a known host.
@@ -99,12 +98,14 @@ impl PeerTransport {
         addresses.iter().copied().find(is_recent).unwrap_or(host)
     }
 
-    /// Registers a new stream to `host`.
+    /// Registers a new stream to `host`. With `needs_proof`, it is closed unless it soon delivers a
+    /// valid datagram.
     pub fn on_stream_opened(
         &mut self,
         now: Instant,
         host: SocketAddr,
         id: StreamId,
+        needs_proof: bool,
         send_queue: mpsc::Sender<(Kind, Vec<u8>)>,
     ) {
         self.paths.on_stream_opened(now, host, id);
@@ -112,8 +113,7 @@ impl PeerTransport {
             let _full = send_queue.try_send(request);
         }
         self.send_queues.insert(id, send_queue);
-        // An unverified stream has a placeholder address.
-        if paths::is_stream_address(host) {
+        if needs_proof {
             self.unverified.insert(id, now);
         }
         self.publish_tcp_peers();

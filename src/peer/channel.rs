@@ -6,6 +6,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::Revocation;
 use super::secure_stream::SecureStream;
 
 /// The protocol of a connection.
@@ -18,7 +19,13 @@ pub enum Protocol {
 
 /// A byte stream over TCP. Writers must flush, because an encrypted channel buffers.
 #[derive(Debug)]
-pub enum Channel {
+pub struct Channel {
+    transport: Transport,
+    revocation: Revocation,
+}
+
+#[derive(Debug)]
+enum Transport {
     Plain {
         stream: TcpStream,
         /// Bytes that were read together with the upgrade.
@@ -28,34 +35,52 @@ pub enum Channel {
 }
 
 impl Channel {
+    pub(super) fn plain(stream: TcpStream, received: Vec<u8>) -> Self {
+        Self { transport: Transport::Plain { stream, received }, revocation: Revocation::default() }
+    }
+
+    pub(super) fn secure(stream: SecureStream<TcpStream>) -> Self {
+        Self { transport: Transport::Secure(Box::new(stream)), revocation: Revocation::default() }
+    }
+
+    pub(super) fn with_revocation(self, revocation: Revocation) -> Self {
+        Self { revocation, ..self }
+    }
+
+    /// Returns the revocation of this connection, after which its user must close it.
+    #[must_use]
+    pub fn revocation(&self) -> Revocation {
+        self.revocation.clone()
+    }
+
     /// Returns the underlying socket, for setting options.
     #[must_use]
     pub fn socket(&self) -> &TcpStream {
-        match self {
-            Self::Plain { stream, .. } => stream,
-            Self::Secure(stream) => stream.get_ref(),
+        match &self.transport {
+            Transport::Plain { stream, .. } => stream,
+            Transport::Secure(stream) => stream.get_ref(),
         }
     }
 
     #[must_use]
     pub const fn protocol(&self) -> Protocol {
-        match self {
-            Self::Plain { .. } => Protocol::Legacy,
-            Self::Secure(_) => Protocol::Noise,
+        match &self.transport {
+            Transport::Plain { .. } => Protocol::Legacy,
+            Transport::Secure(_) => Protocol::Noise,
         }
     }
 
     fn writer(self: Pin<&mut Self>) -> Pin<&mut (dyn AsyncWrite + Unpin)> {
-        Pin::new(match self.get_mut() {
-            Self::Plain { stream, .. } => stream,
-            Self::Secure(stream) => &mut **stream,
+        Pin::new(match &mut self.get_mut().transport {
+            Transport::Plain { stream, .. } => stream,
+            Transport::Secure(stream) => &mut **stream,
         })
     }
 }
 
 impl From<TcpStream> for Channel {
     fn from(stream: TcpStream) -> Self {
-        Self::Plain { stream, received: Vec::new() }
+        Self::plain(stream, Vec::new())
     }
 }
 
@@ -65,16 +90,16 @@ impl AsyncRead for Channel {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain { stream, received } if received.is_empty() => {
+        match &mut self.get_mut().transport {
+            Transport::Plain { stream, received } if received.is_empty() => {
                 Pin::new(stream).poll_read(cx, out)
             }
-            Self::Plain { received, .. } => {
+            Transport::Plain { received, .. } => {
                 let length = received.len().min(out.remaining());
                 out.put_slice(received.drain(..length).as_slice());
                 Poll::Ready(Ok(()))
             }
-            Self::Secure(stream) => Pin::new(stream).poll_read(cx, out),
+            Transport::Secure(stream) => Pin::new(stream).poll_read(cx, out),
         }
     }
 }

@@ -18,7 +18,7 @@ use super::noise::{self, HANDSHAKE_HEADER, Responder};
 use super::secrets::Credential;
 use super::secure_stream::SecureStream;
 use super::upgrade::{self, Head};
-use super::{Channel, Peers, Protocol, Purpose, Refusal, Sequence};
+use super::{Channel, Peers, Protocol, Purpose, Refusal, Revocation, Sequence};
 
 /// Returns whether a connection that starts with these bytes is for [`Peers::accept`] instead of
 /// the HTTP API.
@@ -38,6 +38,7 @@ pub struct Authenticated {
     pub purpose: Purpose,
     /// The sending node, which is unknown for legacy gossip streams.
     pub node: Option<NodeId>,
+    pub revocation: Revocation,
     /// `None` in the legacy protocol.
     pub(super) responder: Option<Responder>,
 }
@@ -100,11 +101,11 @@ impl Peers {
         let secrets = self.secrets.load();
         let try_credential = |credential| {
             let prologue = secrets.prologue(credential);
-            let mut keys = secrets.gossip_keys.iter();
-            let started = keys.find_map(|key| Responder::start(key, &prologue, &message).ok())?;
-            Some((credential, started))
+            secrets.gossip_keys.iter().find_map(|key| {
+                Some((credential, key, Responder::start(key, &prologue, &message).ok()?))
+            })
         };
-        let (credential, (responder, payload)) = try_credential(Credential::Member)
+        let (credential, key, (responder, payload)) = try_credential(Credential::Member)
             .or_else(|| try_credential(secrets.command_credential()))
             .ok_or(Refusal::UNAUTHORIZED)?;
         let hello: Hello = serde_json::from_slice(&payload)
@@ -125,7 +126,8 @@ impl Peers {
             return Err(Refusal::new(409, "the handshake was replayed"));
         }
         let node = hello.from.parse().ok();
-        Ok(Authenticated { purpose: hello.purpose, node, responder: Some(responder) })
+        let revocation = self.revocation(key.id());
+        Ok(Authenticated { purpose: hello.purpose, node, revocation, responder: Some(responder) })
     }
 }
 
@@ -156,13 +158,14 @@ impl Incoming {
         let Some(responder) = request.responder else {
             let response = legacy::response(&request.purpose, refusal.as_ref());
             stream.write_all(response.as_bytes()).await?;
-            return Ok(Channel::Plain { stream, received });
+            return Ok(Channel::plain(stream, received).with_revocation(request.revocation));
         };
         let (session, message) = responder
             .finish(&serde_json::to_vec(&Reply { refusal })?)
             .map_err(|error| io::Error::other(error.to_string()))?;
         let header = format!("{HANDSHAKE_HEADER}: {}\r\n", STANDARD.encode(message));
         stream.write_all(upgrade::switching(noise::UPGRADE, &header).as_bytes()).await?;
-        Ok(Channel::Secure(Box::new(SecureStream::new(stream, session, received))))
+        let stream = SecureStream::new(stream, session, received);
+        Ok(Channel::secure(stream).with_revocation(request.revocation))
     }
 }

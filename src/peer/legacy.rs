@@ -206,7 +206,8 @@ impl Peers {
             let (proof, _) = self.seal_request(key, target, &path, String::new())?;
             headers += &format!("{PROOF_HEADER}: {proof}\r\n");
         }
-        switch_protocols(stream, target.address, &path, &headers).await
+        let channel = switch_protocols(stream, target.address, &path, &headers).await?;
+        Ok(channel.with_revocation(self.legacy_revocation()))
     }
 
     pub(super) async fn connect_gossip_legacy(
@@ -216,7 +217,9 @@ impl Peers {
     ) -> io::Result<Channel> {
         let upgrade = upgrade::headers(GOSSIP_PROTOCOL);
         let headers = format!("{upgrade}{ORIGIN_HEADER}: {address} {nonce:016x}\r\n");
-        switch_protocols(self.dialer.connect(to).await?, to, GOSSIP_PATH, &headers).await
+        let stream = self.dialer.connect(to).await?;
+        let channel = switch_protocols(stream, to, GOSSIP_PATH, &headers).await?;
+        Ok(channel.with_revocation(self.legacy_revocation()))
     }
 
     pub(super) fn authenticate_legacy(
@@ -225,7 +228,9 @@ impl Peers {
         source: SocketAddr,
     ) -> Result<Authenticated, Refusal> {
         let path = head.line.as_str();
-        let request = |purpose, node| Ok(Authenticated { purpose, node, responder: None });
+        let revocation = self.legacy_revocation();
+        let request =
+            |purpose, node| Ok(Authenticated { purpose, node, revocation, responder: None });
         if let Some(query) = path.strip_prefix(GOSSIP_PATH).and_then(|rest| rest.strip_prefix('?'))
         {
             return request(parse_confirmation(query).ok_or(Refusal::new(404, "Not Found"))?, None);
@@ -305,7 +310,7 @@ async fn switch_protocols(
     if head.line.status != 101 {
         return Err(io::Error::other(head.line));
     }
-    Ok(Channel::Plain { stream, received })
+    Ok(Channel::plain(stream, received))
 }
 
 fn parse_confirmation(query: &str) -> Option<Purpose> {

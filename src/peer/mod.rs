@@ -10,6 +10,7 @@
 //! | `outbound`, `inbound` | open and accept a connection, and choose its protocol |
 //! | `hello` | the payloads of the handshake |
 //! | `noise`, `secrets` | the handshake and its keys |
+//! | `revocation` | ends a connection when its key is removed |
 //! | `secure_stream`, `channel` | the byte stream that follows |
 //! | `upgrade` | the HTTP heads around a handshake |
 //! | `commands` | admin commands and reads that one node sends to another |
@@ -24,9 +25,12 @@
 //! 1. With a key and `gossip.plaintext: deny`, commands, reads and forwarded connections use the
 //!    unencrypted protocol only with a process whose authenticated gossip shows an older release.
 //!    No reply on a connection can force such a downgrade.
-//! 2. A handshake is accepted at most once, and only by the node that it names.
+//! 2. A process accepts a handshake at most once, and only if it names this node or none. Only a
+//!    `forward` handshake also names the process. Any other can be replayed after a restart, and a
+//!    gossip handshake to another node, but no data can follow without the ephemeral key.
 //! 3. A stream ends cleanly only if its sender closed it.
-//! 4. Open connections have their own session keys, so key rotation does not affect them.
+//! 4. Open connections have their own session keys, so they outlast a change of the first key. They
+//!    are closed when the key that authenticated them is removed.
 
 mod channel;
 pub mod client;
@@ -42,6 +46,7 @@ pub mod noise;
 pub mod other_sources;
 mod outbound;
 pub mod replay;
+mod revocation;
 pub mod sealed_json;
 mod secrets;
 pub mod secure_stream;
@@ -51,9 +56,10 @@ use arc_swap::ArcSwap;
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 use ringrift_proto::node::Status;
-use ringrift_wire::{Key, NodeId};
+use ringrift_wire::{Key, KeyId, NodeId};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
+use tokio::sync::watch;
 
 use crate::compat::peer::LegacyProcesses;
 use crate::config::token::Token;
@@ -66,6 +72,7 @@ pub use channel::{Channel, Protocol};
 pub use hello::{Purpose, Refusal, StreamOrigin};
 pub use inbound::{Authenticated, Incoming, is_peer_request};
 pub use legacy::{COMMAND_PATH, CommandError};
+pub use revocation::Revocation;
 
 /// This node's end of its connections with other nodes.
 #[derive(Debug)]
@@ -75,6 +82,8 @@ pub struct Peers {
     status: Arc<ArcSwap<Status>>,
     dialer: Arc<Dialer>,
     secrets: ArcSwap<Secrets>,
+    /// The IDs of the gossip keys, which open connections watch.
+    key_ids: watch::Sender<Vec<KeyId>>,
     legacy_processes: LegacyProcesses,
     /// The counter for this process's handshakes and legacy requests.
     counter: AtomicU64,
@@ -109,6 +118,7 @@ impl Peers {
         Self {
             node,
             secrets: ArcSwap::from_pointee(Secrets::new(token)),
+            key_ids: watch::Sender::default(),
             config,
             status,
             dialer,
@@ -119,8 +129,10 @@ impl Peers {
     }
 
     /// Replaces the gossip keys. New connections are opened with the first and accepted with any of
-    /// them.
+    /// them. Connections that depend on a removed key are revoked.
     pub fn set_keys(&self, keys: &[Key], plaintext: PlaintextPolicy) {
+        // The IDs go first, or a connection with a new key could count as revoked.
+        self.key_ids.send_replace(keys.iter().map(Key::id).collect());
         self.secrets.store(Arc::new(self.secrets.load().with_keys(keys, plaintext)));
     }
 
@@ -143,6 +155,19 @@ impl Peers {
         self.dialer.hosts.contains(address)
             || status.voter_set.voters().iter().any(|voter| voter.address == address)
             || status.members.iter().any(|member| member.address == Some(address))
+    }
+
+    /// Returns the revocation of a connection that was authenticated with this key.
+    fn revocation(&self, key: KeyId) -> Revocation {
+        Revocation::new(vec![key], self.key_ids.subscribe())
+    }
+
+    /// Returns the revocation of a legacy connection. Any of the current keys may have admitted its
+    /// peer, so it depends on them all.
+    fn legacy_revocation(&self) -> Revocation {
+        let keyring = self.key_ids.subscribe();
+        let keys = keyring.borrow().clone();
+        Revocation::new(keys, keyring)
     }
 
     fn next_counter(&self) -> u64 {

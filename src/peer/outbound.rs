@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use core::fmt::Display;
 use core::net::SocketAddr;
-use ringrift_wire::{Key, NodeId};
+use ringrift_wire::{Key, KeyId, NodeId};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -151,15 +151,17 @@ impl Peers {
         }
     }
 
-    /// Starts a handshake, and returns the headers of the request that carries it.
-    pub(super) fn start_handshake(&self, hello: &Hello) -> io::Result<(Initiator, String)> {
+    /// Starts a handshake, and returns the headers of the request that carries it and the ID of
+    /// its key.
+    pub(super) fn start_handshake(&self, hello: &Hello) -> io::Result<(Initiator, String, KeyId)> {
         let secrets = self.secrets.load();
         let key = secrets.gossip_keys.first().ok_or_else(|| invalid("there is no gossip key"))?;
         let credential = match hello.purpose {
             Purpose::Command => secrets.command_credential(),
             _ => Credential::Member,
         };
-        start(key, &secrets.prologue(credential), hello)
+        let (initiator, headers) = start(key, &secrets.prologue(credential), hello)?;
+        Ok((initiator, headers, key.id()))
     }
 
     async fn handshake(
@@ -168,7 +170,13 @@ impl Peers {
         host: SocketAddr,
         hello: &Hello,
     ) -> io::Result<Handshake> {
-        complete_handshake(stream, host, self.start_handshake(hello)?).await
+        let (initiator, headers, key) = self.start_handshake(hello)?;
+        Ok(match complete_handshake(stream, host, (initiator, headers)).await? {
+            Handshake::Complete(channel) => {
+                Handshake::Complete(channel.with_revocation(self.revocation(key)))
+            }
+            declined @ Handshake::Declined(_) => declined,
+        })
     }
 }
 
@@ -223,5 +231,5 @@ async fn complete_handshake(
         return Err(io::Error::other(refusal));
     }
     let stream = SecureStream::new(stream, session, received);
-    Ok(Handshake::Complete(Channel::Secure(Box::new(stream))))
+    Ok(Handshake::Complete(Channel::secure(stream)))
 }

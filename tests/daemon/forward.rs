@@ -204,26 +204,41 @@ fn no_write_passes_after_lease_expiry() {
 }
 
 #[test]
-fn key_rotation_resets_no_connection() {
+fn key_rotation_resets_only_connections_of_the_removed_key() {
     let mut cluster = on_loopback(Timing::STEADY);
     forward_ports(&cluster, "");
     cluster.encrypt();
     let _store = start_services(&cluster);
     cluster.start_all();
     cluster.transfer_to(0);
-    let mut client = connect_to_leader(&cluster, 1, 0);
-    let [old, new] =
-        [crate::support::cluster::KEY, 0x22].map(|byte| format!("{byte:02x}").repeat(32));
-    for keys in [format!("{old}\n{new}"), format!("{new}\n{old}"), new] {
+    let reload = |node, keys: &[u8]| {
+        let keys: String =
+            keys.iter().map(|byte| format!("{byte:02x}").repeat(32) + "\n").collect();
         std::fs::write(cluster.dir.path().join("keys"), keys).expect("write the key file");
+        let reloaded =
+            cluster.request(node, "POST", "/keys/reload").expect("the node should respond");
+        assert_eq!(reloaded.status, 200, "{}", reloaded.body);
+    };
+    let (old, new) = (crate::support::cluster::KEY, 0x22);
+    let mut old_clients = [1, 2].map(|node| connect_to_leader(&cluster, node, 0));
+    for keys in [[old, new], [new, old]] {
         for node in ALL {
-            let reloaded =
-                cluster.request(node, "POST", "/keys/reload").expect("the node should respond");
-            assert_eq!(reloaded.status, 200, "{}", reloaded.body);
-            assert_eq!(write(&mut client).expect("the connection is intact"), 0);
+            reload(node, &keys);
+            for client in &mut old_clients {
+                assert_eq!(write(client).expect("the connection is intact"), 0);
+            }
             let mut new_client = open(&cluster, 1).expect("connect");
             assert_eq!(write(&mut new_client).expect("a new connection works"), 0);
         }
+    }
+    let mut new_client = connect_to_leader(&cluster, 1, 0);
+    // Either end resets a connection: first a client's node, then the leader.
+    for (node, client) in [1, 0].into_iter().zip(&mut old_clients) {
+        assert_eq!(write(client).expect("both ends still have the key"), 0);
+        reload(node, &[new]);
+        let read = client.read(&mut [0]).map_err(|error| error.kind());
+        assert_eq!(read, Err(std::io::ErrorKind::ConnectionReset));
+        assert_eq!(write(&mut new_client).expect("the connection is intact"), 0);
     }
 }
 

@@ -17,6 +17,7 @@ mod explanations;
 mod forged_terms;
 mod forward;
 mod forward_tampering;
+mod gossip_streams;
 mod health;
 mod hooks;
 mod http_guide;

@@ -1,6 +1,7 @@
 //! Gossip over TCP for hosts whose firewalls block UDP, as those of many hosting providers do.
 
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::mesh::tcp_sockets;
 use super::network::{Links, Network};
 use super::{Scene, TIMING};
-use crate::support::cluster::{PORT, Timing};
+use crate::support::cluster::{KEY, PORT, Timing};
 use crate::support::{NAMES, wait_for};
 
 /// A lease for tests in which the leader needs every remaining voter. With the default timing, the
@@ -54,6 +55,44 @@ fn losing_udp_keeps_leader() {
     scene.assert_steady(scene.leader, 2);
     wait_for("only the listener and the watch's connection", || (sockets() <= 3).then_some(()));
     scene.ends_unchanged();
+}
+
+/// Streams are closed when their key is removed, so they must have been replaced by then.
+#[test]
+fn key_rotation_replaces_streams_in_advance() {
+    let network = Network::new(2);
+    network.set(&Links::full_mesh(2).without_udp(&[1]));
+    let mut cluster = network.cluster(LONG_LEASE);
+    cluster.encrypt();
+    cluster.start_all();
+    let leadership = cluster.wait_agreed(&[0, 1]);
+    // Returns both ends of each established connection between the two machines.
+    let streams = || -> BTreeSet<String> {
+        let table = cluster.net(1).within(|| {
+            ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")))
+        });
+        let table: String = table.into_iter().flatten().collect();
+        let peer = format!("{:08X}:", u32::from_ne_bytes(cluster.address(0).octets()));
+        let rows = table.lines().map(|row| row.split_whitespace().collect::<Vec<_>>());
+        let between = rows.filter(|row| row[2].contains(&peer) && row[3] == "01");
+        between.map(|row| row[1..3].concat()).collect()
+    };
+    let reload = |keys: &[u8]| {
+        let keys: String =
+            keys.iter().map(|byte| format!("{byte:02x}").repeat(32) + "\n").collect();
+        fs::write(cluster.dir.path().join("keys"), keys).expect("write the key file");
+        for node in [0, 1] {
+            let response = cluster.request(node, "POST", "/keys/reload");
+            assert_eq!(response.map(|response| response.status), Some(200));
+        }
+    };
+    reload(&[KEY, 0x22]);
+    let old_streams = wait_for("a stream", || Some(streams()).filter(|open| !open.is_empty()));
+    reload(&[0x22, KEY]);
+    wait_for("a stream with the new key", || (!streams().is_subset(&old_streams)).then_some(()));
+    reload(&[0x22]);
+    wait_for("the old streams to close", || streams().is_disjoint(&old_streams).then_some(()));
+    assert_eq!(cluster.wait_agreed(&[0, 1]), leadership);
 }
 
 /// The voter can connect to others but accepts no connections. Without a key, its identity cannot

@@ -16,11 +16,16 @@
 //!    retransmitted.
 //! 3. Outbound, inbound and unverified streams have separate limits, so unauthenticated peers can
 //!    neither block dialling nor exhaust file descriptors.
+//! 4. Anybody can confirm a legacy stream, or replay a handshake. An inbound stream therefore proves
+//!    the key only with an encrypted confirmation or a valid datagram, and is closed if it does not.
+//! 5. A stream is closed when its key is removed. Its initiator has replaced it by then, because a
+//!    rotation first demotes that key.
 
 mod connection;
 mod frames;
 mod origin;
 
+use core::future::pending;
 use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::Kind;
@@ -29,10 +34,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::runtime::Builder;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::peer::{Channel, Incoming, Peers};
+use crate::peer::{Channel, Incoming, Peers, Protocol};
 use origin::Origins;
 use ringrift_proto::paths::{self, StreamId};
 
@@ -42,8 +47,12 @@ const QUEUE_CAPACITY: usize = 16;
 /// The maximum number of streams being opened concurrently, in each direction.
 const MAX_OPENING: usize = 256;
 
-/// The maximum number of open streams that are not verified to come from a member's address.
+/// The maximum number of inbound streams that neither are authenticated nor come from a member's
+/// address. [`paths`] limits the streams of each address.
 const MAX_UNVERIFIED: usize = 256;
+
+/// The interval between checks of whether the address of such a stream has become a member's.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -53,6 +62,8 @@ pub struct OpenedStream {
     pub id: StreamId,
     /// The peer's gossip address, or a placeholder if it is unverified.
     pub from: SocketAddr,
+    /// Whether the stream must deliver a valid datagram soon, or be closed.
+    pub needs_proof: bool,
     /// Received datagrams.
     pub inbox: mpsc::Receiver<Vec<u8>>,
     /// Datagrams to send.
@@ -77,7 +88,9 @@ pub fn incoming() -> (mpsc::Sender<Incoming>, mpsc::Receiver<Incoming>) {
 }
 
 struct Opener {
+    peers: Arc<Peers>,
     origins: Arc<Origins>,
+    dial: mpsc::WeakSender<SocketAddr>,
     opened: mpsc::Sender<OpenedStream>,
     activity: Arc<Notify>,
     next_id: AtomicU32,
@@ -93,7 +106,9 @@ pub fn spawn(peers: Arc<Peers>, mut incoming: mpsc::Receiver<Incoming>) -> io::R
     let (to_loop, opened) = mpsc::channel(MAX_OPENING);
     let activity = Arc::new(Notify::new());
     let opener = Arc::new(Opener {
-        origins: Arc::new(Origins::new(peers)),
+        origins: Arc::new(Origins::new(Arc::clone(&peers))),
+        peers,
+        dial: dial.downgrade(),
         opened: to_loop,
         activity: Arc::clone(&activity),
         next_id: AtomicU32::new(1),
@@ -128,7 +143,14 @@ impl Opener {
         let stream = timeout(OPEN_TIMEOUT, self.origins.dial(to)).await;
         drop(permit);
         match stream {
-            Ok(Ok(channel)) => self.carry(channel, Some(self.origins.canonical_address(to))).await,
+            Ok(Ok(channel)) => {
+                let (from, revocation) = (self.origins.canonical_address(to), channel.revocation());
+                let replace = async {
+                    revocation.superseded().await;
+                    let _busy = self.dial.upgrade().map(|dial| dial.try_send(to));
+                };
+                alongside(self.carry(channel, Some(from), false), replace).await;
+            }
             Ok(Err(error)) => debug!(%to, %error, "cannot open stream"),
             Err(_) => debug!(%to, "timed out opening stream"),
         }
@@ -144,32 +166,61 @@ impl Opener {
         let accepted = timeout(OPEN_TIMEOUT, self.origins.accept(incoming)).await;
         drop(permit);
         match accepted {
-            Ok(Ok(Some((channel, from @ Some(_))))) => self.carry(channel, from).await,
-            Ok(Ok(Some((channel, None)))) => {
-                if let Ok(_permit) = unverified.try_acquire() {
-                    self.carry(channel, None).await;
-                }
-            }
+            Ok(Ok(Some((channel, from)))) => self.admit(channel, from, &unverified).await,
             Ok(Ok(None)) => {}
             Ok(Err(error)) => debug!(%peer, %error, "stream rejected"),
             Err(_) => debug!(%peer, "stream rejected: handshake timed out"),
         }
     }
 
+    /// Carries an inbound stream, unless it is unverified and there are too many of those.
+    async fn admit(&self, channel: Channel, from: Option<SocketAddr>, unverified: &Semaphore) {
+        let is_authenticated = from.is_some() && channel.protocol() == Protocol::Noise;
+        let is_member = || from.is_some_and(|from| self.peers.is_known_address(from));
+        if is_authenticated || is_member() {
+            return self.carry(channel, from, !is_authenticated).await;
+        }
+        let Ok(permit) = unverified.try_acquire() else { return };
+        let release_for_member = async {
+            while !is_member() {
+                sleep(MEMBER_CHECK_INTERVAL).await;
+            }
+            drop(permit);
+        };
+        alongside(self.carry(channel, from, true), release_for_member).await;
+    }
+
     /// Hands the stream to the event loop, and carries its datagrams until it closes.
-    async fn carry(&self, channel: Channel, from: Option<SocketAddr>) {
+    async fn carry(&self, channel: Channel, from: Option<SocketAddr>, needs_proof: bool) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (to_loop, inbox) = mpsc::channel(QUEUE_CAPACITY);
         let (outbox, to_peer) = mpsc::channel(QUEUE_CAPACITY);
         let from = from.unwrap_or_else(|| paths::stream_address(id));
-        if self.opened.send(OpenedStream { id, from, inbox, outbox }).await.is_err() {
+        if self.opened.send(OpenedStream { id, from, needs_proof, inbox, outbox }).await.is_err() {
             return;
         }
         self.activity.notify_one();
         debug!(id, %from, "stream opened");
-        let ended = connection::carry(channel, &to_loop, to_peer, &self.activity).await;
+        let revocation = channel.revocation();
+        let ended = tokio::select! {
+            biased;
+            () = revocation.revoked() => Err(io::Error::other("its key has been removed")),
+            ended = connection::carry(channel, &to_loop, to_peer, &self.activity) => ended,
+        };
         debug!(id, %from, reason = ?ended.err(), "stream closed");
         drop(to_loop);
         self.activity.notify_one();
+    }
+}
+
+/// Runs `main` to completion, and `side` for at most as long.
+async fn alongside(main: impl Future<Output = ()>, side: impl Future<Output = ()>) {
+    let side = async {
+        side.await;
+        pending().await
+    };
+    tokio::select! {
+        () = main => {}
+        () = side => {}
     }
 }
