@@ -193,6 +193,21 @@ fn manipulated_streams_never_reach_the_service() {
     assert!(fixture.served.try_recv().is_err(), "a replay reached the service");
 }
 
+/// Tailscale's proxy closes both directions as soon as one ends, so a client's half-close must not
+/// become one of the connection between the nodes.
+#[test]
+fn half_close_leaves_the_connection_open_for_the_response() {
+    let fixture = Fixture::new();
+    let mut session = fixture.session();
+    session.upstream.write_all(&session.records.concat()).expect("write to the socket");
+    let response = read_record(&mut session.upstream);
+    session.downstream.set_nonblocking(true).expect("make the socket non-blocking");
+    let after_closing_record = session.downstream.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(after_closing_record, Err(io::ErrorKind::WouldBlock));
+    session.downstream.write_all(&response).expect("write to the socket");
+    assert_eq!(session.client.read(&mut [0]).expect("expected an orderly close"), 0);
+}
+
 #[test]
 fn service_impersonation_and_downgrade_fail() {
     let fixture = Fixture::new();
