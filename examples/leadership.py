@@ -46,6 +46,9 @@ _TOKEN_VARIABLE = "RINGRIFT_CLUSTER_AUTH_TOKEN"
 _TOKEN_FILE_VARIABLE = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"
 _SERVICE_ENVIRONMENT = "/etc/default/ringrift-p2p"
 _SERVICE_USER = "ringrift-p2p"
+_USER_VARIABLE = "RINGRIFT_NODE_USER"
+_STATE_DIRECTORY = "/var/lib/ringrift-p2p"  # systemd gives it to whichever account runs the service
+_CONTAINER_UID = 8770
 
 # Durations are in seconds.
 _MIN_TTL = 2.0
@@ -153,45 +156,107 @@ def _may_be_unmapped(uid: int) -> bool:
     return uid == overflow_uid and mapped < 2**32 - 1
 
 
-def _is_trusted(peer: socket.socket) -> bool:
-    """Checks who is listening: any user can bind an abstract name, and would then receive the admin token."""
-    layout = struct.Struct("iII")
-    uid: int = layout.unpack(peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, layout.size))[1]
+def _may_run_node(uid: int) -> bool:
+    """Returns whether a listener of this user is taken to be the node. The Rust client has the same rules."""
     if _may_be_unmapped(uid):
         return False
-    if uid in (0, os.geteuid()):
+    configured = os.environ.get(_USER_VARIABLE, "").strip().strip("\"'")
+    if uid in (0, os.geteuid()) or configured == str(uid):
         return True
+    with contextlib.suppress(OSError):
+        if os.stat(_STATE_DIRECTORY).st_uid == uid:
+            return True
     try:
-        return uid == pwd.getpwnam(_SERVICE_USER).pw_uid
+        return pwd.getpwuid(uid).pw_name in (_SERVICE_USER, configured)
     except KeyError:
-        return False
+        return uid == _CONTAINER_UID
+
+
+def _canonical_ip(ip: str | bytes) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    address = ipaddress.ip_address(ip)
+    return getattr(address, "ipv4_mapped", None) or address
+
+
+def _tcp_listeners(port: int) -> list[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, int]]:
+    """Returns the address and the owner of each listener on a port."""
+    listeners = []
+    for name in ("tcp", "tcp6"):
+        with contextlib.suppress(OSError), open(f"/proc/thread-self/net/{name}") as table:
+            next(table)
+            for row in map(str.split, table):
+                # The kernel lists the listeners first, and prints addresses as words in the machine's byte order.
+                if row[3] != "0A":
+                    break
+                ip, _, hex_port = row[1].partition(":")
+                if int(hex_port, 16) == port:
+                    packed = b"".join(struct.pack("I", int(word, 16)) for word in re.findall(".{8}", ip))
+                    listeners.append((_canonical_ip(packed), int(row[7])))
+    return listeners
 
 
 class _Connection(http.client.HTTPConnection):
-    """A persistent connection to a node, over its Unix socket if possible. It reconnects after an error."""
+    """A persistent connection to a node, over its Unix socket if possible. It reconnects after an error.
+
+    While the node is down, any local user can bind its port or the name of its socket. The admin token is therefore
+    withheld from a local listener whose owner is not known to run the node, and `withheld` says why.
+    """
+
+    def __init__(self, host: str, port: int, admin_token: str | None = None) -> None:
+        super().__init__(host, port)
+        self._token = admin_token
+        self.withheld: str | None = None
 
     def connect(self) -> None:
+        self.withheld = None
+        if sys.platform == "linux" and self._connect_unix():
+            return
+        if sys.platform == "linux" and self._token:
+            self._connect_tcp_checked()
+        else:
+            super().connect()
+
+    def _connect_unix(self) -> bool:
         name = _socket_name(self.host, int(self.port))
-        if name is not None and sys.platform == "linux":
-            unix = socket.socket(socket.AF_UNIX)
-            with contextlib.suppress(OSError):
-                unix.settimeout(self.timeout)
-                unix.connect(name)
-                if _is_trusted(unix):
-                    self.sock = unix
-                    return
-            unix.close()
+        if name is None:
+            return False
+        unix, credentials = socket.socket(socket.AF_UNIX), struct.Struct("iII")
+        with contextlib.suppress(OSError):
+            unix.settimeout(self.timeout)
+            unix.connect(name)
+            _, uid, _ = credentials.unpack(unix.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))
+            if _may_run_node(uid):
+                self.sock = unix
+                return True
+        unix.close()
+        return False
+
+    def _connect_tcp_checked(self) -> None:
+        # The port may change hands at any moment, so it must have the same owner before and after.
+        before = _tcp_listeners(int(self.port))
         super().connect()
+        peer = _canonical_ip(self.sock.getpeername()[0].partition("%")[0])
+        if not peer.is_loopback:
+            return
+        owners, owners_after = (
+            {uid for ip, uid in listeners if ip == peer or ip.is_unspecified}
+            for listeners in (before, _tcp_listeners(int(self.port)))
+        )
+        owner = owners.pop() if len(owners) == 1 and owners == owners_after else None
+        if owner is None or _may_be_unmapped(owner):
+            self.withheld = "the owner of the listener cannot be identified; use the node's own address"
+        elif not _may_run_node(owner):
+            self.withheld = f"the listener belongs to user {owner}; if it is the node, set {_USER_VARIABLE}={owner}"
 
     def call(
-        self, path: str, timeout: float, body: dict[str, Any] | None = None, admin_token: str | None = None
+        self, path: str, timeout: float, body: dict[str, Any] | None = None
     ) -> tuple[http.client.HTTPResponse, dict[str, Any]]:
         """Sends a GET, or a POST if there is a body. Returns the response and its JSON, or raises OSError."""
         self.timeout = timeout
-        headers = {"Authorization": f"Bearer {admin_token}"} if admin_token else {}
         try:
-            if self.sock is not None:
-                self.sock.settimeout(timeout)
+            if self.sock is None:
+                self.connect()
+            self.sock.settimeout(timeout)
+            headers = {"Authorization": f"Bearer {self._token}"} if self._token and not self.withheld else {}
             if body is None:
                 self.request("GET", path, headers=headers)
             else:
@@ -408,8 +473,8 @@ class _Attempt:
 
     def __init__(self, name: str, host: str, port: int, ttl: float | None, grace: float | None) -> None:
         self._name = name
-        self._connection = _Connection(host, port)
         self._admin_token = _find_admin_token()
+        self._connection = _Connection(host, port, self._admin_token)
         # Not from `random`: programs that seed it identically would share one attempt, and so the lock.
         self._id = secrets.randbits(53)
         self._pid = os.getpid()
@@ -536,18 +601,20 @@ class _Attempt:
 
     def _send_release(self, timeout: float) -> None:
         # The renewal thread may still be using the other connection. If this fails, the lock expires.
-        connection = _Connection(self._connection.host, self._connection.port)
+        connection = _Connection(self._connection.host, self._connection.port, self._admin_token)
         with contextlib.closing(connection), contextlib.suppress(OSError, LockError):
             self._post(connection, timeout, ended=True)
 
     def _post(self, connection: _Connection, timeout: float, **fields: Any) -> dict[str, Any]:
         body = {"attempt": self._id, "timeout_seconds": timeout, **self._options, **fields}
         limit = fields.get("wait_seconds", 0) + timeout + _NODE_TIMEOUT
-        response, reply = connection.call(f"/locks/{self._name}", limit, body, self._admin_token)
+        response, reply = connection.call(f"/locks/{self._name}", limit, body)
         if response.status in (200, 409, 503):
             return reply
         reason = reply.get("error", f"HTTP status {response.status}")
-        if response.status == 401:
+        if response.status == 401 and connection.withheld:
+            reason = f"{reason} (the admin token was not sent, because {connection.withheld})"
+        elif response.status == 401:
             problem = "the node rejected the admin token" if self._admin_token else "no admin token was found"
             reason = f"{reason} ({problem}; set {_TOKEN_VARIABLE} or {_TOKEN_FILE_VARIABLE})"
         raise LockError(f"the node refused the request for lock {self._name}: {reason}", reply.get("error_code"))

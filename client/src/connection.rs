@@ -3,14 +3,15 @@
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::{Request, Response};
+use hyper::http::request::Builder;
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
+use super::listener::{self, UnknownListener};
 use super::token::Token;
-use super::unix_socket;
 
 /// The maximum size of a response to a POST, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
@@ -37,36 +38,40 @@ impl From<hyper::Error> for Error {
 
 /// A connection that stays open between requests.
 #[derive(Debug)]
-pub(crate) struct Connection(SendRequest<Full<Bytes>>);
+pub(crate) struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    /// The token to send with each request, or the reason why it is withheld.
+    token: Result<Option<Token>, UnknownListener>,
+}
 
 impl Connection {
     pub(crate) async fn open(node: impl ToSocketAddrs) -> Result<Self, Error> {
-        let stream = TcpStream::connect(node).await.map_err(Error::Connect)?;
-        // Best effort: a failure only adds latency.
-        let _ = stream.set_nodelay(true);
-        Self::handshake(stream).await
+        Self::handshake(connect_tcp(node).await?, Ok(None)).await
     }
 
     /// Connects to `host:port`, through the node's Unix socket if it is local and has one, so that
-    /// it can identify the caller.
-    pub(crate) async fn open_identified(authority: &str) -> Result<Self, Error> {
-        match unix_socket::connect(authority).await {
-            Some(stream) => Self::handshake(stream).await,
-            None => Self::open(authority).await,
-        }
+    /// it can identify the caller. Requests carry `token`, unless the listener may be an impostor.
+    pub(crate) async fn open_identified(
+        authority: &str,
+        token: Option<&Token>,
+    ) -> Result<Self, Error> {
+        let (stream, unknown) =
+            listener::connect(authority, token.is_some(), connect_tcp(authority)).await?;
+        Self::handshake(stream, unknown.map_or_else(|| Ok(token.cloned()), Err)).await
     }
 
-    async fn handshake(
+    pub(crate) async fn handshake(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        token: Result<Option<Token>, UnknownListener>,
     ) -> Result<Self, Error> {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // Drives the connection until either side closes it; the next request then fails.
         tokio::spawn(connection);
-        Ok(Self(sender))
+        Ok(Self { sender, token })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.0.is_closed()
+        self.sender.is_closed()
     }
 
     /// Sends a GET request and waits for the response head. `host` is the value of the `Host`
@@ -76,19 +81,12 @@ impl Connection {
         host: &str,
         path: &str,
         last_event_id: Option<&str>,
-        token: Option<&Token>,
     ) -> Result<Response<Incoming>, Error> {
-        self.0.ready().await?;
         let mut request = Request::get(path).header("host", host);
-        if let Some(token) = token {
-            request = request.header("authorization", token.to_header());
-        }
         if let Some(id) = last_event_id {
             request = request.header("last-event-id", id);
         }
-        let request =
-            request.body(Full::default()).map_err(|error| Error::Http(error.to_string()))?;
-        Ok(self.0.send_request(request).await?)
+        self.send(request, Full::default()).await
     }
 
     /// Sends a POST request with a JSON body, and returns the status and the body of the response.
@@ -96,19 +94,38 @@ impl Connection {
         &mut self,
         host: &str,
         path: &str,
-        token: Option<&Token>,
         body: String,
     ) -> Result<(u16, Bytes), Error> {
-        self.0.ready().await?;
-        let mut request = Request::post(path).header("host", host);
-        if let Some(token) = token {
-            request = request.header("authorization", token.to_header());
-        }
-        let request =
-            request.body(Full::from(body)).map_err(|error| Error::Http(error.to_string()))?;
-        let (head, body) = self.0.send_request(request).await?.into_parts();
+        let request = Request::post(path).header("host", host);
+        let (head, body) = self.send(request, Full::from(body)).await?.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| Error::Http(error.to_string()))?;
         Ok((head.status.as_u16(), body.to_bytes()))
     }
+
+    async fn send(
+        &mut self,
+        mut request: Builder,
+        body: Full<Bytes>,
+    ) -> Result<Response<Incoming>, Error> {
+        self.sender.ready().await?;
+        if let Ok(Some(token)) = &self.token {
+            request = request.header("authorization", token.to_header());
+        }
+        let request = request.body(body).map_err(|error| Error::Http(error.to_string()))?;
+        let response = self.sender.send_request(request).await?;
+        match self.token {
+            Err(listener) if response.status() == StatusCode::UNAUTHORIZED => {
+                Err(Error::Connect(listener.into()))
+            }
+            _ => Ok(response),
+        }
+    }
+}
+
+async fn connect_tcp(node: impl ToSocketAddrs) -> Result<TcpStream, Error> {
+    let stream = TcpStream::connect(node).await.map_err(Error::Connect)?;
+    // Best effort: a failure only adds latency.
+    let _ = stream.set_nodelay(true);
+    Ok(stream)
 }

@@ -60,8 +60,8 @@ impl EventStream {
         last_id: Option<&str>,
         token: Option<&Token>,
     ) -> Result<Self, Error> {
-        let mut connection = Connection::open_identified(node).await?;
-        let response = connection.get(node, "/events", last_id, token).await?;
+        let mut connection = Connection::open_identified(node, token).await?;
+        let response = connection.get(node, "/events", last_id).await?;
         if response.status() != StatusCode::OK {
             return Err(Error::Status(response.status().as_u16()));
         }

@@ -92,7 +92,7 @@ impl NodeClient {
 }
 
 async fn request(connection: &mut Connection, node: SocketAddr) -> Option<LeaderView> {
-    let response = connection.get(&node.to_string(), "/leader", None, None).await.ok()?;
+    let response = connection.get(&node.to_string(), "/leader", None).await.ok()?;
     let (head, body) = response.into_parts();
     let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.ok()?.to_bytes();
     parse_response(head.status, &head.headers, &body)

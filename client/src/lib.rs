@@ -29,6 +29,8 @@ mod connection;
 mod events;
 mod leader;
 mod leadership;
+#[doc(hidden)]
+pub mod listener;
 mod lock;
 #[doc(hidden)]
 pub mod session;

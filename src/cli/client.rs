@@ -5,7 +5,7 @@ use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
 use ringrift_client::api::ErrorResponse;
-use ringrift_client::unix_socket;
+use ringrift_client::listener::{self, UnknownListener};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::io::{self, ErrorKind};
@@ -45,12 +45,16 @@ pub(super) enum HttpError {
     Timeout(Duration),
     /// The node does not allow this machine to read its API.
     Restricted,
+    /// The listener demands the admin token, but is not known to be the node.
+    TokenWithheld(UnknownListener),
 }
 
 impl From<ringrift_client::Error> for HttpError {
     fn from(error: ringrift_client::Error) -> Self {
         match error {
-            ringrift_client::Error::Connect(error) => Self::Connect(error),
+            ringrift_client::Error::Connect(error) => {
+                error.downcast().map_or_else(Self::Connect, Self::TokenWithheld)
+            }
             other => Self::InvalidResponse(other.to_string()),
         }
     }
@@ -231,6 +235,9 @@ pub(super) fn failure(addr: &str, error: &HttpError) -> Failure {
                 read_advice()
             ),
         ),
+        HttpError::TokenWithheld(listener) => {
+            (Exit::Unavailable, format!("{addr} requires the admin token: {listener}"))
+        }
         HttpError::Timeout(waited) => (
             Exit::Unavailable,
             format!(
@@ -292,7 +299,7 @@ pub(super) async fn get_json(timeout: Duration, node: &NodeUrl, path: &str) -> O
 /// Sends a request from within a runtime, waiting at most `timeout` for the response.
 ///
 /// A local node is reached through its Unix socket, where it can identify the caller, and over TCP
-/// if it has none.
+/// if it has none. `token` is withheld from a local listener that is not known to be the node.
 pub(super) async fn send(
     timeout: Duration,
     node: &NodeUrl,
@@ -301,27 +308,31 @@ pub(super) async fn send(
     body: String,
     token: Option<&Token>,
 ) -> Result<(StatusCode, Bytes), HttpError> {
-    let token = token.cloned().or_else(|| read_token().filter(|_| method == Method::GET));
-    let (owned_method, path, host) = (method.clone(), path.to_owned(), node.authority());
-    let request = move || {
-        let request = Request::builder().method(&owned_method).uri(&path).header("host", &host);
-        match &token {
-            Some(token) => request.header("authorization", token.to_header()),
-            None => request,
-        }
-    };
     let response = async {
-        if let Some(stream) = unix_socket::connect(&node.authority()).await {
-            return exchange(stream, request(), body, MAX_BODY_BYTES)
-                .await
-                .map_err(HttpError::InvalidResponse);
-        }
-        let connected = tokio::time::timeout(TIMEOUT, node.connect()).await;
-        let stream =
-            connected.map_err(|_| HttpError::Timeout(TIMEOUT))?.map_err(HttpError::Connect)?;
-        let direct_address = stream.peer_addr().ok().filter(|_| node.proxy.is_none());
+        let mut direct_address = None;
+        let tcp = async {
+            let connected = tokio::time::timeout(TIMEOUT, node.connect()).await;
+            let stream =
+                connected.map_err(|_| HttpError::Timeout(TIMEOUT))?.map_err(HttpError::Connect)?;
+            direct_address = stream.peer_addr().ok().filter(|_| node.proxy.is_none());
+            Ok::<_, HttpError>(stream)
+        };
+        let (stream, unknown) = listener::connect(&node.authority(), token.is_some(), tcp).await?;
+        let token = token.filter(|_| unknown.is_none()).cloned();
+        let token = token.or_else(|| read_token().filter(|_| method == Method::GET));
+        let (method, path, host) = (method.clone(), path.to_owned(), node.authority());
+        let request = move || {
+            let request = Request::builder().method(&method).uri(&path).header("host", &host);
+            match &token {
+                Some(token) => request.header("authorization", token.to_header()),
+                None => request,
+            }
+        };
         let response = exchange(stream, request(), body, MAX_BODY_BYTES).await;
         let (status, body) = response.map_err(HttpError::InvalidResponse)?;
+        if let Some(listener) = unknown.filter(|_| status == StatusCode::UNAUTHORIZED) {
+            return Err(HttpError::TokenWithheld(listener));
+        }
         if let Some(address) = direct_address.filter(|_| is_restricted(&body, status))
             && let Some(response) = retry_read(address, request, MAX_BODY_BYTES).await
         {

@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 import unittest
+import unittest.mock
 
 from leadership import Lock, LockError, _Timing
 
@@ -47,6 +48,8 @@ def node(script):
 
         def do_POST(self):
             request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if "Authorization" in self.headers:
+                request["authorization"] = self.headers["Authorization"]
             requests.append(request)
             reply = FREE if request.get("ended") else script(request, len(requests) - 1)
             body = json.dumps(reply).encode()
@@ -194,6 +197,16 @@ class ForeignSocket(unittest.TestCase):
             listener.settimeout(5)
             with listener.accept()[0] as connection:
                 self.assertEqual(connection.recv(1), b"")
+
+    def test_token_goes_only_to_a_known_listener(self):
+        for owner, node_user, expected in [(0, "", "Bearer t"), (4242, "", None), (4242, "4242", "Bearer t")]:
+            variables = {"RINGRIFT_CLUSTER_AUTH_TOKEN": "t", "RINGRIFT_NODE_USER": node_user}
+            os.seteuid(owner)
+            with node(lambda *_: grant(15)) as (port, requests), unittest.mock.patch.dict(os.environ, variables):
+                os.seteuid(0)
+                with Lock("x", port=port) as lock:
+                    self.assertEqual(lock.token(), 7)
+            self.assertEqual({request.get("authorization") for request in requests}, {expected})
 
     def test_socket_of_an_unmapped_user_receives_nothing(self):
         """In a user namespace without a mapping, the listener appears to have the client's own UID."""

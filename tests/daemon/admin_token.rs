@@ -1,14 +1,22 @@
 //! The admin token, and the commands that generate and reload gossip keys.
 
-use rustix::process::Signal;
+use rustix::process::{Signal, Uid};
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::mpsc::{self, Sender};
+use std::thread;
 
 use super::{ALL, five};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
+use crate::support::harness::{needs_root, skip_for_lack_of};
 use crate::support::journal::Journal;
+use crate::support::net::Net;
 use crate::support::process::program;
 use crate::support::{NAMES, wait_for};
 
@@ -193,4 +201,55 @@ fn keygen_and_reload_keys_rotate_keys() {
     let (code, output_text) = run(cluster.cli(0, &["reload-keys"]));
     assert_eq!(code, Some(75), "{output_text}");
     assert!(output_text.contains("line 1: a key is 64 hexadecimal digits"), "{output_text}");
+}
+
+/// Reports the request on each connection, and refuses it as a node with another token would.
+fn refuse_all(streams: impl Iterator<Item = impl Read + Write>, requests: &Sender<String>) {
+    for mut stream in streams {
+        let mut request = [0; 4_096];
+        let length = stream.read(&mut request).unwrap_or_default();
+        let _ = requests.send(String::from_utf8_lossy(&request[..length]).into_owned());
+        let _ = stream.write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n");
+    }
+}
+
+#[test]
+fn token_is_withheld_from_the_listener_of_another_user() {
+    needs_root();
+    let net = Net::new(&[]);
+    let (sender, requests) = mpsc::channel();
+    // Port 8771 is reached over TCP, and port 8772 through its Unix socket.
+    let listeners = net.within(|| {
+        rustix::thread::set_thread_uid(Uid::from_raw(4_242)).ok()?;
+        let tcp = [8_771, 8_772].map(|port| TcpListener::bind(("127.0.0.1", port)));
+        let name = SocketAddr::from_abstract_name("ringrift-p2p/8772").expect("a valid name");
+        let unix = UnixListener::bind_addr(&name).expect("bind the socket name");
+        Some((tcp.map(|bound| bound.expect("bind the listener")), unix))
+    });
+    let ([tcp, _idle], unix) = listeners.unwrap_or_else(|| skip_for_lack_of("other users"));
+    let tcp_sender = sender.clone();
+    thread::spawn(move || refuse_all(tcp.incoming().flatten(), &tcp_sender));
+    thread::spawn(move || refuse_all(unix.incoming().flatten(), &sender));
+
+    for command_line in [
+        "drain --url 127.0.0.1:8771",
+        "drain --url [::ffff:127.0.0.1]:8771",
+        "drain --url 0.0.0.0:8771",
+        "drain --url 127.0.0.1:8772",
+        "lock --url 127.0.0.1:8771 -n x -- true",
+    ] {
+        let run_trusting = |user: &str| {
+            let mut command = program(&net);
+            command.args(command_line.split(' ')).env("RINGRIFT_CLUSTER_AUTH_TOKEN", TOKEN);
+            command.env("RINGRIFT_NODE_USER", user);
+            let (_, output) = run(command);
+            (output, requests.try_iter().collect::<String>())
+        };
+        let (output, received) = run_trusting("");
+        assert!(received.contains("POST"), "{command_line}: {output}");
+        assert!(!received.contains(TOKEN), "{command_line}: {received}");
+        assert!(output.contains("RINGRIFT_NODE_USER=4242"), "{command_line}: {output}");
+        let (output, received) = run_trusting("4242");
+        assert!(received.contains(TOKEN), "{command_line}: {output}");
+    }
 }

@@ -284,10 +284,10 @@ impl Session {
         let exchange = async {
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => Connection::open_identified(node).await?,
+                None => Connection::open_identified(node, admin_token.as_ref()).await?,
             };
             let path = format!("/locks/{name}");
-            let reply = connection.post(node, &path, admin_token.as_ref(), body).await?;
+            let reply = connection.post(node, &path, body).await?;
             Ok((connection, reply))
         };
         let (connection, (status, body)) = timeout(limit, exchange)
