@@ -1,6 +1,6 @@
 #!/bin/sh
 # Makes the leader's Redis the primary, and every other server's Redis its replica. A server is a voter that may
-# lead. Install it in /usr/local/bin; redis.yaml calls it. Needs Redis 7, curl and jq.
+# lead. Install it in /usr/local/bin; redis.yaml calls it. Needs Redis 7, and curl, jq and ringrift-p2p in PATH.
 #
 # A new leader does not promote its Redis immediately. Each disconnected copy first reports its position to the leader's
 # Redis. The leader promotes its own copy when none is ahead and those that have not reported cannot be, and transfers
@@ -26,13 +26,15 @@ REPORT_TIMEOUT=5
 # A jq filter for /status.
 SERVERS='[.voters | to_entries[] | select(.value.ineligible != "never_leads") | .key] | sort'
 
-# node PATH [CURL OPTIONS]: sends a request to the local node.
+# node PATH [CURL OPTIONS]: reads from the local node. It sends no token, because curl cannot check who is listening.
 node() {
   path=$1
   shift
-  printf '%s' "${REDIS_RINGRIFT_TOKEN:+Authorization: Bearer $REDIS_RINGRIFT_TOKEN}" |
-    curl -sS --noproxy '*' --abstract-unix-socket "ringrift-p2p/$NODE_PORT" -H @- "$@" "http://localhost$path"
+  curl -sS --noproxy '*' --abstract-unix-socket "ringrift-p2p/$NODE_PORT" "$@" "http://localhost$path"
 }
+
+# transfer NODE. Hooks do not inherit the admin token under its own name.
+transfer() { RINGRIFT_CLUSTER_AUTH_TOKEN=$REDIS_RINGRIFT_TOKEN ringrift-p2p transfer --url "127.0.0.1:$NODE_PORT" "$1"; }
 
 current_term() { node /leader | sed -n 's/.*"term": *\([0-9]*\).*/\1/p'; }
 setting() { redis-cli config get "$1" | tail -n 1; }
@@ -235,7 +237,7 @@ lead() {
       ;;
     transfer*)
       echo "redis.sh: ${decision#* } has newer data: transferring leadership" >&2
-      node /election/transfer -H 'Content-Type: application/json' -d "{\"to\": \"${decision#* }\"}" >&2
+      transfer "${decision#* }" >&2
       ;;
     esac
     if [ $((now - since)) -le 5 ] || [ -n "$awaited" ]; then sleep 0.1; else sleep 1; fi
@@ -290,7 +292,11 @@ check)
     ;;
   *[!_]loading:1*) fail 'Redis is loading its data' ;;
   *role:*) ;;
-  *) fail "$info" ;;
+  *)
+    version=$(redis-cli info server | sed -n 's/^redis_version:\([0-6]\.[0-9.]*\).*/\1/p')
+    [ -z "$version" ] || fail "this recipe needs Redis 7 or later, but the server runs $version"
+    fail "$info"
+    ;;
   esac
   case $(node /leader -w 'status=%{http_code}'),$info in
   *status=200,*role:master*) exit ;;
