@@ -107,14 +107,16 @@ impl<'a> View<'a> {
     ///
     /// After a reboot, a node advances its own term to the Unix time. A voter then makes the leader
     /// catch up to that term, but an observer does not, so an observer reports the leader's term
-    /// instead of its own.
+    /// instead of its own. Before the bootstrap a node is neither, and reports its own.
     #[must_use]
     pub fn term(&self) -> u64 {
         if self.role != Role::Observer {
             return self.status.term;
         }
         let last_election_term = self.status.election.history.first().map(|election| election.term);
-        self.leader_term.or(last_election_term).unwrap_or(self.status.voter_set.id.term)
+        let voter_set = &self.status.voter_set;
+        let fallback = if voter_set.is_empty() { self.status.term } else { voter_set.id.term };
+        self.leader_term.or(last_election_term).unwrap_or(fallback)
     }
 
     /// Evaluates `status` at `now`.
@@ -337,6 +339,14 @@ mod tests {
         assert_eq!(View::new(&status, fixtures::NOW).term(), leader_term);
         status.follows = None;
         assert_eq!(View::new(&status, fixtures::NOW).term(), leader_term);
+    }
+
+    #[test]
+    fn stored_term_is_reported_before_the_bootstrap() {
+        let mut status = fixtures::observer();
+        (status.follows, status.voter_set, status.term) = (None, Default::default(), 1_790_000_007);
+        status.election.history = Default::default();
+        assert_eq!(View::new(&status, fixtures::NOW).term(), 1_790_000_007);
     }
 
     #[test]
