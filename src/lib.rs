@@ -25,7 +25,9 @@
 //!
 //! `compat` holds what these layers keep only for earlier releases and for the Python orchestrator.
 
-mod cli;
+// Public only because `examples/fencing.rs` of 0.2.0 calls `cli::main`.
+#[doc(hidden)]
+pub mod cli;
 mod compat;
 mod config;
 mod diagnosis;

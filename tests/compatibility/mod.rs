@@ -176,3 +176,11 @@ fn unknown_misplaced_and_removed_keys_are_not_read() {
         assert!(!declared::is_read(key), "{key}");
     }
 }
+
+/// `examples/fencing.rs` of 0.2.0 embeds a node through this path.
+#[test]
+fn node_can_be_embedded_as_in_the_old_fencing_example() {
+    use ringrift_p2p::cli;
+    let exit: cli::Exit = cli::main(["ringrift-p2p", "version"].map(Into::into));
+    assert_eq!(std::process::ExitCode::from(exit), std::process::ExitCode::SUCCESS);
+}
