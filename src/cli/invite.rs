@@ -4,16 +4,17 @@ use clap::Args;
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use ringrift_client::api::StatusResponse;
-use std::io::{self, BufRead as _, ErrorKind, IsTerminal as _, Read as _};
+use std::io::{self, BufRead, ErrorKind, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{env, fs};
 
+use super::duration::parse_duration;
 use super::exit::Failure;
 use super::preflight::unreachable_api;
 use super::target::local;
 use crate::config::local::LocalNode;
-use crate::config::scalar::parse_duration;
+use crate::config::scalar::trimmed;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::peer::invitation::{Invitation, MAX_TTL, Secret, parse_keys};
 
@@ -148,13 +149,11 @@ pub(super) fn read_token(flag: Option<&str>) -> Result<Option<Invitation>, Failu
             if io::stdin().is_terminal() {
                 eprint!("Join token: ");
             }
-            let mut line = String::new();
-            let read = io::stdin().lock().take(4_096).read_line(&mut line);
-            read.map_err(|error| Failure::usage(format!("cannot read the join token: {error}")))?;
-            if line.trim().is_empty() {
-                return Err(Failure::usage("--join -: expected a join token on standard input"));
-            }
-            line
+            first_line(io::stdin().lock())
+                .map_err(|error| Failure::usage(format!("cannot read the join token: {error}")))?
+                .ok_or_else(|| {
+                    Failure::usage("--join -: expected a join token on standard input")
+                })?
         }
         Some(text) => text.to_owned(),
         None => match env::var_os(JOIN_VARIABLE) {
@@ -168,4 +167,22 @@ pub(super) fn read_token(flag: Option<&str>) -> Result<Option<Invitation>, Failu
         },
     };
     text.parse().map(Some).map_err(Failure::usage)
+}
+
+/// Reads up to the first line that is not blank, and returns it.
+fn first_line(input: impl BufRead) -> io::Result<Option<String>> {
+    let is_blank = |line: &String| trimmed(line).is_empty();
+    input.take(4_096).lines().find(|line| !line.as_ref().is_ok_and(is_blank)).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blank_lines_before_a_token_are_skipped() {
+        let first_line = |input: &str| first_line(input.as_bytes()).unwrap();
+        assert_eq!(first_line("\u{feff}\r\n \na/b\r\nyes\n").as_deref(), Some("a/b"));
+        assert_eq!(first_line("\n\n"), None);
+    }
 }

@@ -8,6 +8,7 @@ mod client;
 mod cluster;
 mod confirm;
 mod diagnose;
+mod duration;
 mod events;
 mod example;
 mod exec;

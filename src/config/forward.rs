@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::Host;
 use super::raw::Value;
-use super::scalar::{parse_duration, parse_integer};
+use super::scalar::{MONTHS_HINT, has_month_symbol, parse_duration, parse_integer};
 use super::section::{HOUR, Section};
 use super::yaml::format_duration;
 
@@ -81,12 +81,11 @@ pub(super) fn read(top: &mut Section<'_>, hosts: &BTreeMap<NodeId, Host>) -> For
                 Some(Ok(wait)) if wait <= HOUR => forward.wait = wait,
                 _ => {
                     let remedy = "use a duration from 0s to 1h, such as 5s";
-                    top.diagnostics.error(
-                        "forward.wait",
-                        Some(value.at),
-                        "invalid duration",
-                        remedy,
-                    );
+                    let problem = match value.value.text().is_some_and(has_month_symbol) {
+                        true => format!("invalid duration: {MONTHS_HINT}"),
+                        false => "invalid duration".to_owned(),
+                    };
+                    top.diagnostics.error("forward.wait", Some(value.at), problem, remedy);
                 }
             }
             continue;

@@ -112,7 +112,11 @@ pub fn node_url(text: &str) -> Result<(Uri, u16), String> {
     Ok((url, port))
 }
 
-/// Parses a duration in seconds or with units, such as `1m 30s`.
+/// Explains the only unit of a duration whose case matters.
+pub const MONTHS_HINT: &str = "`M` means months; write `m` for minutes";
+
+/// Parses a duration in seconds or with units, such as `1m 30s`. Units may be in any case, except
+/// that `M` means months.
 ///
 /// # Errors
 /// The text is not a duration, or is out of range.
@@ -123,9 +127,19 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         return u64::try_from(seconds).map(Duration::from_secs).map_err(|_| out_of_range());
     }
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let duration =
-        if is_number { parse_with_units(&format!("{text}s")) } else { parse_with_units(text) };
-    duration.ok_or_else(|| format!("`{}` is not a duration", escaped(text)))
+    if has_month_symbol(text) {
+        // Beside other capitals, as in `1H30M`, it was more likely meant as minutes.
+        let ambiguous = || format!("`{}` is not a duration: {MONTHS_HINT}", escaped(text));
+        return parse_with_units(text).ok_or_else(ambiguous);
+    }
+    let with_units = if is_number { format!("{text}s") } else { text.to_ascii_lowercase() };
+    parse_with_units(&with_units).ok_or_else(|| format!("`{}` is not a duration", escaped(text)))
+}
+
+/// Returns whether a duration has the unit `M`, which is easily mistaken for minutes.
+#[must_use]
+pub fn has_month_symbol(text: &str) -> bool {
+    text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M")
 }
 
 /// Parses a duration with units. Huge numbers are rejected first, because humantime 2.4 panics on
@@ -143,7 +157,7 @@ fn parse_with_units(text: &str) -> Option<Duration> {
 pub fn ratio_ppm(text: &str) -> Result<u32, String> {
     let text = strip_quotes(text);
     let read = || {
-        if let Some(ppm) = text.strip_suffix("ppm") {
+        if let Some(ppm) = text.to_ascii_lowercase().strip_suffix("ppm") {
             return ppm.trim_end().parse().ok();
         }
         let percent = text.strip_suffix('%')?.trim_end();
@@ -231,6 +245,11 @@ mod tests {
             ("250ms", 250),
             ("1.5s", 1_500),
             ("1m 30s", 90_000),
+            ("30S", 30_000),
+            ("250MS", 250),
+            ("1H 10Min", 4_200_000),
+            ("1M", 2_630_016_000),
+            ("1 Month", 2_630_016_000),
         ] {
             assert_eq!(parse_duration(input), Ok(Duration::from_millis(ms)), "{input}");
         }
@@ -238,13 +257,14 @@ mod tests {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
         assert!(parse_duration("-1").unwrap_err().contains("out of range"));
+        assert!(parse_duration("1H30M").unwrap_err().contains(MONTHS_HINT));
     }
 
     #[test]
     fn ratio_requires_unit() {
         assert_eq!(ratio_ppm("1%"), Ok(10_000));
         assert_eq!(ratio_ppm("0.05 %"), Ok(500));
-        assert_eq!(ratio_ppm("500ppm"), Ok(500));
+        assert_eq!([ratio_ppm("500ppm"), ratio_ppm("500 PPM")], [Ok(500), Ok(500)]);
         for bad in ["1", "", "%", "-1%", "1.%", ".5%", "0.00001%", "99999999999%", "+1%"] {
             assert!(ratio_ppm(bad).is_err(), "{bad}");
         }

@@ -400,7 +400,10 @@ impl<'a> Section<'a> {
         self.scalar(name, "a duration", remedy, |text| {
             let duration = scalar::parse_duration(text)?;
             let in_range = range.contains(&duration).then_some(duration);
-            in_range.ok_or_else(|| format!("{} is out of range", format_duration(duration)))
+            in_range.ok_or_else(|| match scalar::has_month_symbol(text) {
+                true => format!("{} is out of range: {}", text.trim(), scalar::MONTHS_HINT),
+                false => format!("{} is out of range", format_duration(duration)),
+            })
         })
     }
 

@@ -30,6 +30,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 
 use super::sealed_json::{Random, open, seal};
+use crate::config::scalar::strip_quotes;
 
 /// The route that receives join requests.
 pub const PATH: &str = "/join";
@@ -178,8 +179,9 @@ impl FromStr for Invitation {
                 "invalid join token: {reason}; run `sudo ringrift-p2p invite` on a cluster member to create one"
             )
         };
-        let (nodes, secret) =
-            text.trim().rsplit_once('/').ok_or_else(|| invalid("expected ADDRESS/SECRET"))?;
+        let (nodes, secret) = strip_quotes(text)
+            .rsplit_once('/')
+            .ok_or_else(|| invalid("expected ADDRESS/SECRET"))?;
         let nodes: Vec<String> =
             nodes.split(',').filter(|node| !node.is_empty()).map(str::to_owned).collect();
         if nodes.is_empty() {
@@ -355,7 +357,7 @@ impl IncomingJoin {
 pub fn parse_keys(text: &str) -> Vec<Key> {
     let lines = crate::config::text::lines(text);
     let keys = lines.map(|(_, line)| line.split('#').next().unwrap_or_default());
-    keys.filter_map(|digits| crate::config::scalar::strip_quotes(digits).parse().ok()).collect()
+    keys.filter_map(|digits| strip_quotes(digits).parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -378,7 +380,9 @@ mod tests {
         let secret = Secret::new(&key, end_of_minute(29_000_000), MAX_TTL);
         let token = Invitation { nodes: vec!["10.0.0.1".to_owned(), "b:99".to_owned()], secret };
         let text = token.to_string();
-        assert_eq!(text.parse(), Ok(token.clone()));
+        for pasted in [text.clone(), format!("\"{text}\"\r\n"), format!("\u{feff}‘{text}’")] {
+            assert_eq!(pasted.parse(), Ok(token.clone()), "{pasted}");
+        }
         let retyped =
             text.to_uppercase().replace('-', "").replace('0', "O").replace("1O.O.O.1", "10.0.0.1");
         let retyped = retyped.replace("B:99", "b:99");

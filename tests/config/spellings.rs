@@ -141,3 +141,12 @@ fn bare_ipv6_address_names_a_node() {
     let (url, port) = scalar::node_url("fd00::1").expect("the address should parse");
     assert_eq!((url.host(), port), (Some("[fd00::1]"), 8_770));
 }
+
+#[test]
+fn units_may_be_capitals_and_months_are_explained() {
+    assert_equivalent("election: {preempt_delay: 10Min}", "election: {preempt_delay: 10m}");
+    assert_equivalent("forward: {1: 2, wait: 30S}", "forward: {1: 2, wait: 30s}");
+    assert_error("election: {preempt_delay: 5M}", scalar::MONTHS_HINT);
+    assert_error("election: {lease: 1M}", scalar::MONTHS_HINT);
+    assert_error("forward: {1: 2, wait: 1M}", scalar::MONTHS_HINT);
+}

@@ -26,10 +26,10 @@ use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
 
 use self::options::ServiceArgs;
+use super::duration::parse_duration;
 use super::exit::{Exit, Failure};
 use super::target::TargetArgs;
 use crate::config::programs::locate;
-use crate::config::scalar;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
 use crate::work::health_check::ServiceCheck;
@@ -208,10 +208,6 @@ impl JobArgs {
             service: None,
         })
     }
-}
-
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    scalar::parse_duration(text).map_err(|_| "expected a duration such as 10s, 5m or 2h".to_owned())
 }
 
 /// `lock`: runs the command once the lock is acquired.
