@@ -149,6 +149,8 @@ fn haproxy_sends_requests_to_the_leader_only() {
 fn nginx_sends_requests_to_the_leader_only() {
     needs(&["nginx"]);
     let mut cluster = five_voters();
+    // With the proxy header that this nginx adds to every request, it is not a reader.
+    super::outsiders::restrict(&cluster);
     cluster.start_all();
     cluster.wait_agreed(&ALL);
     let dir = cluster.dir.path().join("nginx");
@@ -157,7 +159,7 @@ fn nginx_sends_requests_to_the_leader_only() {
         "daemon off; master_process off; user root; pid {dir}/pid; error_log stderr;\n\
          events {{}}\nhttp {{ access_log off; client_body_temp_path {dir}/body; \
          proxy_temp_path {dir}/proxy; fastcgi_temp_path {dir}/f; uwsgi_temp_path {dir}/u; \
-         scgi_temp_path {dir}/s; include {}; }}\n",
+         scgi_temp_path {dir}/s; proxy_set_header X-Forwarded-For $remote_addr; include {}; }}\n",
         write_config(&cluster, "config/nginx/leader.conf"),
         dir = dir.display()
     );

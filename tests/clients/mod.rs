@@ -8,6 +8,7 @@ mod documented;
 mod events;
 mod leadership;
 mod locks;
+mod outsiders;
 mod python;
 mod python_lock;
 
