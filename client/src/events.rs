@@ -5,6 +5,7 @@ use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use std::collections::VecDeque;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::connection::{Connection, Error};
@@ -60,7 +61,24 @@ impl EventStream {
         last_id: Option<&str>,
         token: Option<&Token>,
     ) -> Result<Self, Error> {
-        let mut connection = Connection::open_identified(node, token).await?;
+        Self::subscribe(Connection::open_identified(node, token).await?, node, last_id).await
+    }
+
+    /// Subscribes over an established connection to `node`.
+    #[doc(hidden)]
+    pub async fn open_on(
+        stream: TcpStream,
+        node: &str,
+        last_id: Option<&str>,
+    ) -> Result<Self, Error> {
+        Self::subscribe(Connection::handshake(stream, Ok(None)).await?, node, last_id).await
+    }
+
+    async fn subscribe(
+        mut connection: Connection,
+        node: &str,
+        last_id: Option<&str>,
+    ) -> Result<Self, Error> {
         let response = connection.get(node, "/events", last_id).await?;
         if response.status() != StatusCode::OK {
             return Err(Error::Status(response.status().as_u16()));

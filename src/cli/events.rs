@@ -10,6 +10,7 @@ use ringrift_client::api::StateEvent;
 use ringrift_client::sse::Event;
 use serde_json::{Map, Value};
 use std::io::{self, Write as _};
+use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 use super::client::{HttpError, TIMEOUT, block_on, failure, parse, read_token};
@@ -18,6 +19,7 @@ use super::target::ShowArgs;
 use super::terminal::{Painter, Progress, Style};
 use super::text::{sanitize, wrap};
 use crate::config::token::Token;
+use crate::peer::other_sources;
 
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -60,13 +62,30 @@ async fn open(node: &str, last_id: Option<&str>) -> Result<EventStream, Failure>
     let opened = timeout(TIMEOUT, open).await;
     match opened {
         Ok(Ok(stream)) => Ok(stream),
-        Ok(Err(ringrift_client::Error::Status(401))) => Err(failure(node, &HttpError::Restricted)),
+        Ok(Err(ringrift_client::Error::Status(401))) => {
+            let reopened = timeout(TIMEOUT, open_from_other_sources(node, last_id)).await;
+            reopened.ok().flatten().ok_or_else(|| failure(node, &HttpError::Restricted))
+        }
         Ok(Err(ringrift_client::Error::Status(status))) => Err(Failure::unavailable(format!(
             "{node} refused the event stream: HTTP status {status}"
         ))),
         Ok(Err(error)) => Err(failure(node, &error.into())),
         Err(_) => Err(failure(node, &HttpError::Timeout(TIMEOUT))),
     }
+}
+
+async fn open_from_other_sources(node: &str, last_id: Option<&str>) -> Option<EventStream> {
+    for address in lookup_host(node).await.ok()? {
+        let (node, last_id) = (node.to_owned(), last_id.map(ToOwned::to_owned));
+        let open = move |stream| {
+            let (node, last_id) = (node.clone(), last_id.clone());
+            async move { EventStream::open_on(stream, &node, last_id.as_deref()).await.ok() }
+        };
+        if let Some(stream) = other_sources::retry(address, open).await {
+            return Some(stream);
+        }
+    }
+    None
 }
 
 async fn print_events(args: &EventsArgs, node: &str) -> Result<(), Failure> {
