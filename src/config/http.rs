@@ -27,7 +27,7 @@ group! {
         admin_group: Option<String> = group_name(), "any local user";
         /// Whether TCP connections from localhost count as local. Set it to `false` if a
         /// [proxy](../SECURITY.md#proxies) on the machine relays remote clients.
-        trust_localhost: Option<bool> = trust_localhost(), "`true`";
+        trust_localhost: Option<bool> = trust_localhost(), "trusted";
     }
 }
 
