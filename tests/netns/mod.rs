@@ -19,6 +19,7 @@ mod machine_churn;
 mod mesh;
 pub mod network;
 mod restarts;
+mod service_soak;
 pub mod service_status;
 mod services;
 mod slow_lock;

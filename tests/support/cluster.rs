@@ -419,6 +419,18 @@ impl Cluster {
         Watch::start(self.hosts.iter().map(|host| (Arc::clone(&host.net), host.http)))
     }
 
+    /// Copies the logs, and the other files directly in [`Self::dir`], to the directory `target`.
+    pub fn save_files(&self, target: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(target)?;
+        for entry in fs::read_dir(&self.dir)? {
+            let entry = entry?;
+            if entry.metadata().is_ok_and(|file| file.is_file() && file.len() > 0) {
+                fs::copy(entry.path(), target.join(entry.file_name()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Summarizes each node's current view, for failure messages.
     pub fn views(&self) -> String {
         let keys = ["leader_id", "term", "role", "alive_peers", "no_leader_reason"];

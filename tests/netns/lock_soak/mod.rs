@@ -23,8 +23,8 @@ mod workload;
 use core::time::Duration;
 use ringrift_proto::rng::Rng;
 use std::path::Path;
+use std::thread;
 use std::time::Instant;
-use std::{fs, thread};
 
 use self::checks::Coverage;
 use self::history::{History, now};
@@ -119,17 +119,7 @@ impl Drop for Soak {
         }
         let name = format!("lock-soak-{}", std::process::id());
         let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        let save = || {
-            fs::create_dir_all(&target)?;
-            for entry in fs::read_dir(self.machines.dir())? {
-                let entry = entry?;
-                if entry.metadata().is_ok_and(|file| file.is_file() && file.len() > 0) {
-                    fs::copy(entry.path(), target.join(entry.file_name()))?;
-                }
-            }
-            Ok::<_, std::io::Error>(())
-        };
-        match save() {
+        match self.machines.cluster.save_files(&target) {
             Ok(()) => eprintln!("the journal and the logs are in {}", target.display()),
             Err(error) => eprintln!("cannot save the logs in {}: {error}", target.display()),
         }
