@@ -2,6 +2,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
+use ringrift_client::api::ExtendedLocksResponse;
 use ringrift_proto::rng::Rng;
 use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
@@ -38,6 +39,7 @@ pub fn run(fault: Fault, window: Duration) -> [Outcome; 3] {
     wait_for("every address to respond", || {
         probes.iter().flatten().all(Probe::is_served).then_some(())
     });
+    let ttl = longest_ttl(&pair, leader);
     let processes = pair.processes(victim);
     sleep(Rng::new(RandomState::new().hash_one(())).duration_below(CHECK_INTERVAL));
     for tool in Tool::ALL {
@@ -68,8 +70,16 @@ pub fn run(fault: Fault, window: Duration) -> [Outcome; 3] {
         assert!(is_resolved(&pair, victim), "the switch did not answer for the lost server");
     }
     let seconds = outcomes.map(|outcome| outcome.outage.seconds);
-    println!("{fault:?}: {seconds:.2?} s without a response");
+    println!("{fault:?}: {seconds:.2?} s without a response, TTL {ttl} s");
     outcomes
+}
+
+/// Returns the longer TTL of the two locks in seconds. It grows if the machine is too busy.
+fn longest_ttl(pair: &Pair, leader: usize) -> f64 {
+    let table: ExtendedLocksResponse = wait_for("the list of locks", || {
+        serde_json::from_str(&pair.lab.get(leader, "/locks")?.body).ok()
+    });
+    table.locks.iter().filter_map(|lock| lock.ttl_seconds).fold(0.0, f64::max)
 }
 
 /// Brings about the conditions that `fault` presupposes.
