@@ -440,9 +440,19 @@ fn unusable_address_is_reported() {
     assert_eq!(fixture.lock(1).wait().code(), Some(75));
     fixture.start(0, &["--", "sh", "-c", PROGRAM]);
     fixture.wait_for_log(0, "in use by another host");
+    // The first holder hands over and waits again, but does not get the lock back.
+    fixture.start(1, &["--", "sh", "-c", PROGRAM]);
+    fixture.wait("both machines to be unable", || {
+        let table = fixture.cluster.request(0, "GET", "/locks").map(|response| response.body);
+        let table = table.unwrap_or_default().replace(' ', "");
+        [0, 1]
+            .iter()
+            .all(|&node| table.contains(&format!(r#""node":"{}","health":"unable""#, NAMES[node])))
+    });
     assert!(!fixture.file(0, "started").exists() && !fixture.file(1, "started").exists());
     fixture.cluster.net(2).ip(&format!("address del {IP}/32 dev eth0"));
-    fixture.wait("the command", || fixture.file(0, "started").exists());
+    fixture.wait("the command", || (0..2).any(|node| fixture.file(node, "started").exists()));
+    assert!((0..2).all(|node| fixture.lock(node).wait_timeout(Duration::ZERO).is_none()));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use ringrift_client::api::Health;
 use ringrift_client::session::{Condition, Config};
 use std::io;
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::super::exit::Failure;
@@ -26,6 +27,10 @@ use crate::work::virtual_ip::{self, Helper};
 
 /// How long a command has to pass its health check for the first time.
 pub(super) const START_PERIOD: Duration = Duration::from_secs(60);
+
+/// How long a machine that failed to assign an address stays out of the queue. Without this delay,
+/// machines that all fail would pass the lock around as fast as they can.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) struct Candidate {
     name: String,
@@ -106,6 +111,13 @@ impl Candidate {
     pub(super) fn set_assignment_problem(&self, problem: Option<String>) {
         self.assignment_problem.replace(problem);
         self.update();
+    }
+
+    /// Forgets a failed assignment after [`RETRY_DELAY`]. Poll this while waiting for the lock.
+    pub(super) async fn retry_assignment(&self) -> Infallible {
+        sleep(RETRY_DELAY).await;
+        self.set_assignment_problem(None);
+        pending().await
     }
 
     /// Runs the health check, if there is one, until this future is dropped.

@@ -10,7 +10,7 @@ use ringrift_client::session::{
     AcquireError, Acquired, Config, Grant, Limits, RELEASE_TIMEOUT, Session, Status, Waiting,
 };
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::super::exit::{Exit, Failure};
@@ -20,10 +20,6 @@ use super::run::{exit_for_signal, limits, request_failure, termination};
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
 use crate::work::addresses::{Addresses, ips_of};
 use crate::work::watchdog::signals::SignalQueue;
-
-/// How long a machine that failed to assign an address stays out of the queue. Without this delay,
-/// machines that all fail would pass the lock around as fast as they can.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Why this machine stopped holding the lock.
 enum End {
@@ -113,14 +109,9 @@ async fn acquire(
             info!(lock = %name, reason = waiting.reason, "waiting for the lock");
         }
     };
-    let retry_later = async {
-        sleep(RETRY_DELAY).await;
-        candidate.set_assignment_problem(None);
-        pending().await
-    };
     let acquired = tokio::select! {
         acquired = session.acquire(limits, log) => acquired,
-        never = retry_later => never,
+        never = candidate.retry_assignment() => match never {},
     };
     let reason = match acquired {
         Ok(Acquired::Held(grant)) => return Ok(grant),

@@ -66,14 +66,14 @@ pub(super) struct Launch {
     pub(super) fails_fast: bool,
 }
 
-/// Runs the command until it has exited and the lock has been released. Also returns whether SIGINT
-/// was received.
+/// Runs the command until it has exited and the lock has been released. Also returns the termination
+/// signals that were received.
 pub(super) async fn run(
     mut session: Session,
     launch: Launch,
     candidate: &Candidate,
     signals: &SignalQueue,
-) -> Result<(Ending, bool), Failure> {
+) -> Result<(Ending, SigSet), Failure> {
     let mut relay = match Relay::start(&mut session, launch, candidate, signals) {
         Ok(relay) => relay,
         Err(error) => {
@@ -82,11 +82,11 @@ pub(super) async fn run(
         }
     };
     let ending = relay.serve(candidate, signals).await;
-    let Relay { mut watchdog, observer, inherited, was_interrupted, .. } = relay;
+    let Relay { mut watchdog, observer, inherited, received, .. } = relay;
     drop(observer);
     let status = watchdog.wait()?;
     if let (true, Some(ending)) = (status.success(), &ending) {
-        return Ok((ending.clone(), was_interrupted));
+        return Ok((ending.clone(), received));
     }
 
     let code = exit_code(status.code(), std::os::unix::process::ExitStatusExt::signal(&status));
@@ -106,7 +106,7 @@ pub(super) async fn run(
     }
     let message = format!("the watchdog died ({status}), so the command was killed");
     let ending = ending.ok_or_else(|| Failure::new(Exit::Propagated(code), message))?;
-    Ok((ending, was_interrupted))
+    Ok((ending, received))
 }
 
 /// Kills the processes that were reparented to this one when the watchdog died. Returns those that
@@ -185,7 +185,8 @@ struct Relay {
     /// Signals that are held back for [`BROADCAST_SKEW`], until `relay_at`.
     pending: Vec<ReceivedSignal>,
     relay_at: Instant,
-    was_interrupted: bool,
+    /// The termination signals received so far.
+    received: SigSet,
 }
 
 impl Relay {
@@ -224,7 +225,7 @@ impl Relay {
             condition,
             pending,
             relay_at,
-            was_interrupted: false,
+            received: SigSet::empty(),
         })
     }
 
@@ -273,8 +274,8 @@ impl Relay {
             }
             if received.is_termination() {
                 self.send(&ToWatchdog::Terminating(received.signal as i32));
+                self.received.add(received.signal);
             }
-            self.was_interrupted |= received.signal == Signal::SIGINT;
             if self.pending.is_empty() {
                 self.relay_at = Instant::now() + BROADCAST_SKEW;
             }

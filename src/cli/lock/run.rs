@@ -47,10 +47,16 @@ pub(super) fn run(
         let logs = config.service.as_ref().map(|_| logs::init(Format::Text)).transpose();
         let _logs = logs.map_err(|error| Failure::usage(error.to_string()))?;
         let candidate = Candidate::start(config, check).await?;
-        let has_command = !command.is_empty();
         let work = async {
-            if has_command {
-                return run_command(config, wait, command, &candidate, &signals).await;
+            if !command.is_empty() {
+                loop {
+                    if let Some(exit) =
+                        run_command(config, wait, &command, &candidate, &signals).await?
+                    {
+                        return Ok(exit);
+                    }
+                    candidate.set_waiting();
+                }
             }
             tokio::select! {
                 result = hold::run(config, wait, &candidate, &signals) => result,
@@ -68,13 +74,18 @@ pub(super) fn limits(wait: Option<Duration>) -> Limits {
     Limits { wait, connect: wait.map_or(NODE_TIMEOUT, |wait| wait.min(NODE_TIMEOUT)) }
 }
 
+/// Acquires the lock and runs the command.
+///
+/// Returns `None` if the caller should wait again, because the lock was handed over for want of an
+/// address. A restarted `lock` would have a new helper, which knows nothing of a duplicate address,
+/// so the lock would circle among the machines.
 async fn run_command(
     config: &Config,
     wait: Option<Duration>,
-    command: Vec<OsString>,
+    command: &[OsString],
     candidate: &Candidate,
     signals: &SignalQueue,
-) -> Result<Exit, Failure> {
+) -> Result<Option<Exit>, Failure> {
     let mut session = Session::new(config.clone())?;
     if config.service.is_some() {
         session.report(candidate.condition());
@@ -92,18 +103,22 @@ async fn run_command(
         biased;
         signal = termination(signals) => Err(signal),
         acquired = session.acquire(limits(wait), on_wait) => Ok(acquired),
+        never = candidate.retry_assignment() => match never {},
     };
     drop(display);
     match acquired {
         Ok(Ok(Acquired::Held(Grant { token, .. }))) => {
             candidate.set_holding(token);
-            let launch = Launch { command, standby, fails_fast: wait.is_some() };
+            let launch = Launch { command: command.to_vec(), standby, fails_fast: wait.is_some() };
             let warn = async {
                 history::warnings(config, token).await.iter().for_each(|text| note(text));
             };
             let (ended, ()) = tokio::join!(relay::run(session, launch, candidate, signals), warn);
-            let (ending, was_interrupted) = ended?;
-            exit_for_ending(config, ending, was_interrupted)
+            let (ending, received) = ended?;
+            if matches!(ending, Ending::Unassigned(_)) && wait.is_none() {
+                return Ok(received.iter().next().map(exit_for_signal));
+            }
+            exit_for_ending(config, ending, received.contains(Signal::SIGINT)).map(Some)
         }
         Ok(Ok(Acquired::Skipped(response)))
             if response.base.error_code.as_deref() == Some("SUPERSEDED") =>
@@ -115,7 +130,7 @@ async fn run_command(
                 config.name
             )))
         }
-        Ok(Ok(Acquired::Skipped(response))) => skipped(config, &response),
+        Ok(Ok(Acquired::Skipped(response))) => skipped(config, &response).map(Some),
         Ok(Err(AcquireError::Request(error))) => Err(request_failure(config, error)),
         Ok(Err(AcquireError::Limit(reason))) => Err(not_acquired(config, &reason)),
         Ok(Err(AcquireError::Timeout(reason))) => {
@@ -124,7 +139,7 @@ async fn run_command(
         }
         Err(signal) => {
             session.cancel().await;
-            Ok(exit_for_signal(signal))
+            Ok(Some(exit_for_signal(signal)))
         }
     }
 }
@@ -180,6 +195,9 @@ fn exit_for_ending(
         ))),
         Ending::Lost { reason, .. } => {
             Err(Failure::refused(format!("the lock {name} was lost: {}", sanitize(&reason))))
+        }
+        Ending::Unassigned(reason) => {
+            Err(Failure::refused(format!("{reason}; the command was not run")))
         }
         Ending::NotStarted { status, reason } => {
             Err(Failure::new(Exit::Propagated(status), reason))

@@ -134,7 +134,9 @@ pub enum Ending {
         status: Option<u8>,
         reason: String,
     },
-    /// It was never executed.
+    /// It was never executed, because an address could not be assigned for this reason.
+    Unassigned(String),
+    /// It was never executed for another reason.
     NotStarted {
         /// The status to exit with.
         status: u8,
@@ -153,6 +155,7 @@ impl Ending {
             }
             Self::Lost { status, .. } => (Outcome::Interrupted, status),
             Self::NotStarted { status, .. } => (Outcome::NotStarted, Some(status)),
+            Self::Unassigned(_) => (Outcome::NotStarted, None),
         };
         Report { outcome, exit_status }
     }
@@ -299,7 +302,7 @@ async fn prepare(
         }
         match addresses.problem() {
             Some(problem) if grant.yields || assignment.fails_fast => {
-                return Err(not_started(75, &problem));
+                return Err(Ending::Unassigned(problem));
             }
             _ => {}
         }
