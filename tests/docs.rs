@@ -203,6 +203,11 @@ fn documented_commands_parse() {
     let mut count = 0;
     for document in documents() {
         for line in code(&text(&document)) {
+            // A quoted health check is one argument.
+            let line = match line.split_once("--health '").map(|(a, b)| (a, b.split_once('\''))) {
+                Some((before, Some((_, after)))) => format!("{before}--health CHECK{after}"),
+                _ => line,
+            };
             let words = line.split_whitespace().skip_while(|&word| word != "ringrift-p2p");
             let words: Vec<&str> =
                 words.take_while(|word| !["#", ">", "|", "&&"].contains(word)).collect();
