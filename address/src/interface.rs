@@ -48,6 +48,11 @@ impl Interface {
     }
 }
 
+/// Returns the MAC addresses of all of this machine's interfaces.
+pub(crate) fn local_macs() -> io::Result<Vec<Mac>> {
+    Ok(getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).map(Mac).collect())
+}
+
 /// Returns the interface of the longest directly connected prefix that matches `ip`, given the text
 /// of the kernel's routing table.
 fn longest_match(table: &str, ip: IpAddr) -> Option<String> {

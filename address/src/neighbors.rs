@@ -16,7 +16,7 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 
 use crate::alarm::{now, wait_readable};
 use crate::frame::{self, Claim, Codec, ETHERTYPE_ARP, ETHERTYPE_HOLD, ETHERTYPE_IPV6, Mac};
-use crate::interface::Interface;
+use crate::interface::{Interface, local_macs};
 use crate::netlink::{self, Assigned};
 
 /// How often a request is sent, and the timeout for each. A host on the same Ethernet responds
@@ -50,7 +50,9 @@ pub(crate) struct Neighbors {
 impl Neighbors {
     pub(crate) fn open(ip: IpAddr, interface: &Interface) -> io::Result<Self> {
         let mut addresses = netlink::addresses(ip)?;
-        addresses.retain(|own| own.interface == interface.index && own.ip != ip);
+        // Requests from another virtual IP would keep diverting its clients after it has moved.
+        addresses
+            .retain(|own| own.interface == interface.index && own.ip != ip && !own.is_virtual());
         // A host may ignore a request from another subnet.
         let source = addresses.iter().min_by_key(|own| !is_in_subnet(ip, own)).map(|own| own.ip);
         let ethertype = if ip.is_ipv4() { ETHERTYPE_ARP } else { ETHERTYPE_IPV6 };
@@ -83,6 +85,8 @@ impl Neighbors {
     fn find_host(&self) -> io::Result<Option<Mac>> {
         // Discard what has arrived since the last search.
         self.discovery.pending().for_each(drop);
+        // Linux answers ARP on every interface, so a holder may hear from its own other ports.
+        let local_macs = local_macs()?;
         let mut suspects: Vec<Mac> = Vec::new();
         let mut attempts = 0;
         while attempts < ATTEMPTS {
@@ -93,7 +97,7 @@ impl Neighbors {
             requests.iter().try_for_each(|request| self.discovery.send(request))?;
             let is_news = |claim: &Claim| match suspects.contains(&claim.mac) {
                 true => claim.is_from_host,
-                false => suspects.len() < MAX_SUSPECTS,
+                false => suspects.len() < MAX_SUSPECTS && !local_macs.contains(&claim.mac),
             };
             match self.discovery.receive(|frame| self.codec.claim(frame).filter(is_news))? {
                 Some(Claim { mac, .. }) if suspects.contains(&mac) => return Ok(Some(mac)),

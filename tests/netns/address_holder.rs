@@ -27,6 +27,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The MAC addresses of the two hosts.
 const MACS: [&str; 2] = ["02:00:00:00:00:01", "02:00:00:00:00:02"];
+const THIRD_MAC: &str = "02:00:00:00:00:03";
 
 /// A connection to an address holder.
 struct Client(BufReader<UnixStream>);
@@ -95,8 +96,25 @@ impl Fixture {
 
     /// Returns the MAC address to which `host` would send packets for the virtual IP.
     fn cached_mac(&self, host: usize) -> Option<String> {
-        let entries = self.query(host, &format!("neighbor show {}", self.ip));
+        self.cached_mac_of(host, self.ip)
+    }
+
+    fn cached_mac_of(&self, host: usize, ip: IpAddr) -> Option<String> {
+        let entries = self.query(host, &format!("neighbor show {ip}"));
         Some(entries.first()?["lladdr"].as_str()?.to_owned())
+    }
+
+    /// Makes the second host believe that a third one has `ip`.
+    fn misdirect(&self, ip: IpAddr) {
+        let net = self.cluster.net(1);
+        net.ip("ntable change name arp_cache dev eth0 locktime 0");
+        net.ip(&format!("neighbor replace {ip} lladdr {THIRD_MAC} nud stale dev eth0"));
+    }
+
+    /// Waits for the next announcement of `ip`, which follows a search for a duplicate.
+    fn wait_for_announcement(&self, ip: IpAddr) {
+        self.misdirect(ip);
+        wait_for("an announcement", || self.cached_mac_of(1, ip).filter(|mac| mac == MACS[0]));
     }
 
     fn query(&self, host: usize, args: &str) -> Vec<Value> {
@@ -229,6 +247,46 @@ fn duplicate_is_found_from_behind_a_suppressing_port() {
         fixture.on_other_host("add");
         fixture.assert_refused_as_duplicate();
     }
+}
+
+/// With `accept_local`, the second port answers the holder's own requests.
+#[test]
+fn second_port_of_the_holder_is_not_a_duplicate() {
+    let mut fixture = Fixture::new(IP);
+    let (switch, host) = (fixture.network.bridge(), fixture.cluster.net(0));
+    switch.ip(&format!("link add spare type veth peer name eth1 netns {}", host.path()));
+    switch.ip("link set spare master bridge up");
+    host.ip("link set eth1 up");
+    let accept_local = || std::fs::write("/proc/sys/net/ipv4/conf/eth1/accept_local", "1");
+    host.within(accept_local).expect("change the setting");
+    wait_for("the port", || {
+        (fixture.query(0, "link show eth1")[0]["operstate"] == "UP").then_some(())
+    });
+    assert_eq!(fixture.client.hold(in_seconds(60)), "");
+    fixture.wait_for_announcement(IP);
+    assert_eq!(fixture.client.request("check"), "");
+}
+
+/// The machine has no address of its own in this subnet to send requests from.
+#[test]
+fn probes_do_not_claim_another_virtual_ip() {
+    let [first, second] = [100, 101].map(|last| IpAddr::from([10, 79, 0, last]));
+    let mut fixture = Fixture::new(first);
+    fixture.cluster.net(0).ip("route add 10.79.0.0/24 dev eth0");
+    assert_eq!(fixture.client.hold(in_seconds(60)), "");
+    // As after a new DHCP lease, the virtual IP is now the interface's first address.
+    for action in ["del", "add"] {
+        let own = fixture.cluster.address(0);
+        fixture.cluster.net(0).ip(&format!("address {action} {own}/24 dev eth0"));
+    }
+    let _holder = hold(&fixture.cluster, 0, second);
+    let mut client = Client::connect(fixture.cluster.net(0), second);
+    assert_eq!(client.hold(in_seconds(60)), "");
+
+    assert_eq!(Client::connect(fixture.cluster.net(0), first).request("release"), "");
+    fixture.misdirect(first);
+    fixture.wait_for_announcement(second);
+    assert_eq!(fixture.cached_mac(1).as_deref(), Some(THIRD_MAC));
 }
 
 /// This happens in a migration from keepalived, too quickly for a check to see the address unused.
