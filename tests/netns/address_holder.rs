@@ -399,3 +399,27 @@ fn private_holder_outlives_its_parent_until_the_last_client_leaves() {
     assert!(wait_for("the holder to exit", || holder.try_wait().expect("poll it")).success());
     assert_eq!(fixture.lifetime(), None);
 }
+
+/// An unable holder would hand the lock over, and stop its command.
+#[test]
+fn restart_of_a_private_holder_does_not_make_the_machine_unable() {
+    let network = Network::new(3);
+    let mut cluster = network.cluster(Timing { heartbeat_ms: 100, lease_ms: 1_500 });
+    cluster.start_all();
+    cluster.wait_settled();
+    let command = cluster.cli(0, &["lock", "web", "--address", &IP.to_string(), "--ttl=20s"]);
+    let lock = Process::start(command, cluster.dir.path(), "lock");
+    let wait_for_assignments = |count| {
+        let assignments = || lock.log().matches("assigned the addresses").count();
+        wait_for("the address", || (assignments() >= count).then_some(()));
+    };
+    wait_for_assignments(1);
+    let is_holder = |pid: &i32| {
+        let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline"));
+        line.is_ok_and(|line| line.ends_with("\0--private\0"))
+    };
+    let holder = cluster.net(0).pids().into_iter().find(is_holder).and_then(Pid::from_raw);
+    kill_process(holder.expect("find the holder"), Signal::KILL).expect("kill the holder");
+    wait_for_assignments(2);
+    assert!(!lock.log().contains("unable to hold"), "{}", lock.log());
+}

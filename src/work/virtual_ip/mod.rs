@@ -50,7 +50,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Whether a [`HeldAddress`] is assigned, as of the latest renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddressState {
-    /// The helper has not responded yet, or too little of the lease is left.
+    /// The helper has not responded yet or is restarting, or too little of the lease is left.
     Pending,
     Assigned,
     /// The last attempt failed for this reason. Another will follow.
@@ -176,6 +176,7 @@ async fn keep_assigned(
 ) {
     let links = Links::watch();
     let (mut warned, mut backoff) = (false, INITIAL_BACKOFF);
+    let mut assigned_at = None;
     loop {
         let held: io::Result<()> = async {
             let mut helper = connect(ip)?;
@@ -186,13 +187,15 @@ async fn keep_assigned(
                     return Err(io::Error::other("the address was not assigned to this machine"));
                 }
                 update(&state, AddressState::Assigned);
-                backoff = INITIAL_BACKOFF;
+                (backoff, assigned_at) = (INITIAL_BACKOFF, Some(SystemClock.now()));
                 tokio::select! {
                     renewed = until.changed() => if renewed.is_err() {
                         return Ok(());
                     },
                     // The helper drops the address with the carrier, and adds it only on request.
                     () = links.changed() => {}
+                    // The helper has died, and its successor will remove the address.
+                    _ = helper.fill_buf() => {}
                 }
             }
         }
@@ -208,7 +211,11 @@ async fn keep_assigned(
                 return;
             }
         } else {
-            update(&state, AddressState::Failed(describe(ip, &error)));
+            // As in `monitor`, a restart of the helper is no reason for a failover.
+            let may_be_restarting = Refusal::of(&error).is_none()
+                && assigned_at.is_some_and(|at| SystemClock.now() < at + TIMEOUT);
+            let failed = || AddressState::Failed(describe(ip, &error));
+            update(&state, if may_be_restarting { AddressState::Pending } else { failed() });
             backoff = match timeout(backoff, links.changed()).await {
                 Ok(()) => INITIAL_BACKOFF,
                 Err(_) => (backoff * 2).min(MAX_BACKOFF),
