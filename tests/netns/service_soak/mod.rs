@@ -10,7 +10,8 @@
 //! takes four minutes or more, and new ones start until `SOAK_SECONDS` have passed. The seed fixes
 //! the random choices, but not the timing of the processes.
 //!
-//! `SOAK_PROGRAM` names another binary to test. A failed run leaves the logs in `target/tmp`.
+//! The machine must not be overloaded, or no leader can keep the fixed lease. `SOAK_PROGRAM` names
+//! another binary to test. A failed run leaves the logs in `target/tmp`.
 
 mod checks;
 mod faults;
