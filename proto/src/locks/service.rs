@@ -86,7 +86,7 @@ pub trait Members {
     fn is_down(&self, id: NodeId, since: Instant) -> bool;
     /// Returns whether an operator has removed a node.
     fn is_removed(&self, id: NodeId) -> bool;
-    /// Returns the round-trip time to a node, or zero if it is unknown.
+    /// Returns the round-trip time of the link to a node, or zero if it is unknown.
     fn round_trip(&self, id: NodeId) -> Duration;
 }
 

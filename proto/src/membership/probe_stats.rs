@@ -18,6 +18,26 @@ const MIN_SAMPLES: u32 = 16;
 const OUTLIER_THRESHOLD: Duration = Duration::from_millis(250);
 const OUTLIER_RATIO: u32 = 16;
 
+/// The length of each of the two periods from which the shortest round trip is taken.
+const MINIMUM_PERIOD: Duration = Duration::from_secs(2);
+
+/// The shortest round trips of the last two periods that had a sample.
+#[derive(Clone, Copy, Debug)]
+struct RecentMinimum {
+    previous: Duration,
+    current: Duration,
+    current_since: Instant,
+}
+
+impl RecentMinimum {
+    fn add(&mut self, now: Instant, rtt: Duration) {
+        if now.since(self.current_since) >= MINIMUM_PERIOD {
+            *self = Self { previous: self.current, current: rtt, current_since: now };
+        }
+        self.current = self.current.min(rtt);
+    }
+}
+
 /// The smoothed round-trip time and its deviation [RFC 6298].
 #[derive(Clone, Copy, Debug)]
 struct RoundTrip {
@@ -63,6 +83,7 @@ pub struct ProbeStats {
     /// Number of consecutive fast acks for pings sent after `last_slow_ack_at`.
     fast_acks: u32,
     round_trip: Option<RoundTrip>,
+    minimum: Option<RecentMinimum>,
 }
 
 impl ProbeStats {
@@ -70,6 +91,13 @@ impl ProbeStats {
     #[must_use]
     pub fn round_trip(&self) -> Option<Duration> {
         self.round_trip.map(|estimate| estimate.smoothed)
+    }
+
+    /// Returns the shortest recent round trip. Unlike the smoothed one, it ignores the burst of late
+    /// replies from a member that was paused.
+    #[must_use]
+    pub fn shortest_round_trip(&self) -> Option<Duration> {
+        self.minimum.map(|minimum| minimum.previous.min(minimum.current))
     }
 
     /// Returns whether there are so few samples that other members' round-trip times are as good a
@@ -129,10 +157,12 @@ impl ProbeStats {
                 self.round_trip = Some(RoundTrip::first(rtt));
             }
         }
-        self.add_round_trip(rtt);
+        self.add_round_trip(now, rtt);
     }
 
-    pub(super) fn add_round_trip(&mut self, rtt: Duration) {
+    pub(super) fn add_round_trip(&mut self, now: Instant, rtt: Duration) {
+        let first = RecentMinimum { previous: rtt, current: rtt, current_since: now };
+        self.minimum.get_or_insert(first).add(now, rtt);
         match &mut self.round_trip {
             Some(estimate) => estimate.add(rtt),
             None => self.round_trip = Some(RoundTrip::first(rtt)),
@@ -148,17 +178,33 @@ mod tests {
     fn slow_first_handshake_is_discarded() {
         let mut stats = ProbeStats::default();
         for ms in [5_000, 4_000, 5] {
-            stats.add_round_trip(Duration::from_millis(ms));
+            stats.add_round_trip(Instant::ZERO, Duration::from_millis(ms));
         }
         assert_eq!(stats.round_trip(), Some(Duration::from_millis(5)));
     }
 
     #[test]
+    fn shortest_round_trip_follows_the_link_but_not_a_pause() {
+        let mut stats = ProbeStats::default();
+        let mut add = |at_ms, rtt_ms| {
+            let now = Instant::ZERO + Duration::from_millis(at_ms);
+            stats.add_round_trip(now, Duration::from_millis(rtt_ms));
+            stats.shortest_round_trip().unwrap().as_millis()
+        };
+        add(0, 1);
+        for rtt_ms in (100..8_000).rev().step_by(100) {
+            assert_eq!(add(8_000, rtt_ms), 1);
+        }
+        add(10_000, 300);
+        assert_eq!(add(12_000, 300), 300);
+    }
+
+    #[test]
     fn round_trips_are_smoothed() {
         let mut stats = ProbeStats::default();
-        stats.add_round_trip(Duration::from_millis(8));
+        stats.add_round_trip(Instant::ZERO, Duration::from_millis(8));
         assert_eq!(stats.round_trip(), Some(Duration::from_millis(8)));
-        stats.add_round_trip(Duration::from_millis(16));
+        stats.add_round_trip(Instant::ZERO, Duration::from_millis(16));
         assert_eq!(stats.round_trip(), Some(Duration::from_millis(9)));
         // Deviation (4 x 3 + 8) / 4 = 5 ms.
         assert_eq!(stats.timeout(), Some(Duration::from_millis(29)));

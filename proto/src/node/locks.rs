@@ -85,7 +85,10 @@ impl locks::Members for Surroundings<'_> {
     }
 
     fn round_trip(&self, id: NodeId) -> Duration {
-        self.membership.member(id).and_then(|member| member.probes.round_trip()).unwrap_or_default()
+        self.membership
+            .member(id)
+            .and_then(|member| member.probes.shortest_round_trip())
+            .unwrap_or_default()
     }
 }
 
