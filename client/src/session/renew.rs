@@ -1,8 +1,11 @@
 //! Renews a lock, one request at a time, until it is lost.
 
+use tokio::time::timeout;
+
 use super::timing::renewal_interval;
 use super::{Grant, LEADER_TIMEOUT, RETRY_INTERVAL, Session, elapsed, pace};
 use crate::api::ExtendedLockRequest;
+use crate::connection::Connection;
 use crate::leadership::boot_clock;
 
 /// The result of a renewal.
@@ -25,6 +28,12 @@ impl Session {
         let Some(grant) = self.held() else { return };
         let mut delay = renewal_interval(grant.ttl);
         let mut sent_at = self.acquired_at;
+        // A resumed session has no connection yet, and the release should not have to wait for one.
+        if self.connection.is_none() {
+            let open =
+                Connection::open_identified(&self.config.node, self.config.admin_token.as_ref());
+            self.connection = timeout(delay, open).await.ok().and_then(Result::ok);
+        }
         loop {
             tokio::select! {
                 () = pace(sent_at, delay) => {}
