@@ -109,7 +109,7 @@ pub enum CliCommand {
     /// knows exactly why its leadership ended; the other voters show what it announced. Times are
     /// in UTC.
     History(target::ShowArgs),
-    /// Transfer leadership to the highest-ranked other voter that is ready
+    /// Transfer leadership to the highest-ranked other voter
     StepDown(operator::NodeArgs),
     /// Transfer leadership to a specific voter
     Transfer(operator::TransferArgs),

@@ -39,7 +39,7 @@ impl Revocation {
     async fn wait_for(&self, condition: impl Fn(&[KeyId]) -> bool) {
         let Some(mut keyring) = self.keyring.clone() else { return pending().await };
         if keyring.wait_for(|keyring| condition(keyring)).await.is_err() {
-            pending().await
+            pending::<()>().await;
         }
     }
 }

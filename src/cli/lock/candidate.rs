@@ -184,7 +184,7 @@ impl Candidate {
         let activity = self.activity.borrow();
         match &self.condition.borrow().reason {
             Some(reason) => {
-                self.unit.set_status(&format!("{activity}; unhealthy: {}", sanitize(reason)))
+                self.unit.set_status(&format!("{activity}; unhealthy: {}", sanitize(reason)));
             }
             None => self.unit.set_status(&activity),
         }

@@ -251,7 +251,7 @@ impl Relay {
             for message in messages {
                 match message {
                     FromWatchdog::AddressProblem(problem) => {
-                        candidate.set_assignment_problem(problem)
+                        candidate.set_assignment_problem(problem);
                     }
                     FromWatchdog::Started => has_started = true,
                     FromWatchdog::Flush => self.send(&ToWatchdog::Flushed),

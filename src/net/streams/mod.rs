@@ -217,7 +217,7 @@ impl Opener {
 async fn alongside(main: impl Future<Output = ()>, side: impl Future<Output = ()>) {
     let side = async {
         side.await;
-        pending().await
+        pending::<()>().await;
     };
     tokio::select! {
         () = main => {}

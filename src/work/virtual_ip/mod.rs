@@ -243,7 +243,7 @@ impl Links {
             ready.clear_ready();
             return changes.get_ref().clear();
         }
-        core::future::pending().await
+        core::future::pending::<()>().await;
     }
 }
 
