@@ -67,7 +67,7 @@ pub(super) fn run(
     let owns_address_unit = manifest.lists(&layout.address_unit());
     // The helpers run as the service's user, which cannot be removed while it has processes.
     if (owns_address_unit || (args.purge && owns_service(layout))) && has_address_unit() {
-        steps.push(stop_address_helpers());
+        steps.extend(stop_address_helpers(layout));
     }
     if args.purge {
         steps.extend(purged_paths(layout, &data_dirs, owns_address_unit).into_iter().map(delete));
@@ -250,11 +250,16 @@ fn uninstall(unit: LockUnit) -> Step {
     })
 }
 
-fn stop_address_helpers() -> Step {
-    Step::new("stop and disable the virtual IP helpers", |_| {
-        command(&["systemctl", "stop", "ringrift-address@*"], "")?;
-        // Disabling a template disables all its instances.
-        command(&["systemctl", "disable", "ringrift-address@.service"], "")
+/// Returns the step that stops and disables the virtual IP helpers, if any are in use.
+fn stop_address_helpers(layout: &Layout) -> Option<Step> {
+    let enabled = children(&layout.unit.with_file_name("multi-user.target.wants"));
+    let is_helper = |link: &PathBuf| link.to_string_lossy().contains("/ringrift-address@");
+    (enabled.iter().any(is_helper) || service::runs_address_helper()).then(|| {
+        Step::new("stop and disable the virtual IP helpers", |_| {
+            command(&["systemctl", "stop", "ringrift-address@*"], "")?;
+            // Disabling a template disables all its instances.
+            command(&["systemctl", "disable", "ringrift-address@.service"], "")
+        })
     })
 }
 

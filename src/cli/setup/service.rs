@@ -35,6 +35,11 @@ fn output(words: &[&str]) -> String {
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
+/// Returns whether any virtual IP helper is running, or is about to restart.
+pub(super) fn runs_address_helper() -> bool {
+    !output(&["systemctl", "list-units", "--no-legend", "ringrift-address@*"]).trim().is_empty()
+}
+
 /// Returns whether the service still runs a binary that an interrupted upgrade has replaced.
 fn runs_replaced_binary() -> bool {
     let binary = fs::read_link(format!("/proc/{}/exe", property("MainPID")));
@@ -65,7 +70,7 @@ pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
     steps.push(Step::new("start the service", move |_| {
         command(&["systemctl", "daemon-reload"], "")?;
         control("enable")?;
-        if must_restart {
+        if must_restart && runs_address_helper() {
             // The virtual IP helpers may run the same binary.
             command(&["systemctl", "try-restart", "ringrift-address@*"], "")?;
         }
