@@ -43,7 +43,7 @@ fn command_gets_its_arguments_directory_and_path_unchanged() {
                printf '%s\0' "$PWD" "${{words[@]}}" >/run/expected
                ringrift-p2p lock --install app -- record "${{words[@]}}""#
         );
-        assert!(a.run(&install).contains("has started"));
+        assert!(a.run(&install).contains("started."));
         a.wait_until("cmp /run/expected /run/actual");
         a.run("systemctl status ringrift-lock@app >/dev/null");
         assert!(a.run(&install).contains("already up to date"));

@@ -65,16 +65,17 @@ pub(super) fn run(args: &LockArgs) -> Result<Exit, Failure> {
         && old_text.as_deref().map(working_directory) != Some(working_directory(&text));
     let must_restart = has_moved || !is_running(&unit, &drop_in.command_line);
     if has_changed {
-        // Arguments may be secret, so the file is private, although `ps` shows them anyway.
-        write(&unit.drop_in, text.as_bytes(), 0o600, None, true).map_err(|error| {
+        // systemd shows the arguments to every user, and warns about a private file.
+        write(&unit.drop_in, text.as_bytes(), 0o644, None, true).map_err(|error| {
             Failure::unavailable(format!("cannot write {}: {error}", unit.drop_in.display()))
         })?;
         systemctl(&["daemon-reload"])?;
     }
     systemctl(&["enable", &unit.name])?;
     let outcome = if must_restart {
+        let was_active = unit_property(&unit.name, "ActiveState") == "active";
         restart(&unit)?;
-        "has started"
+        if was_active { "has restarted" } else { "has started" }
     } else if has_changed {
         "keeps running; its new PATH or working directory applies after its next restart"
     } else {

@@ -149,6 +149,9 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
     let scheme = text.split_once("://").map(|(scheme, _)| scheme);
     match scheme.filter(|scheme| scheme.chars().all(|c| c.is_ascii_alphabetic())) {
         None if text.is_empty() => Err("--health is empty: give a URL or a command".to_owned()),
+        None if starts_with_host(text) => {
+            Err(format!("a URL in --health needs its scheme: use http://{text}"))
+        }
         None => Ok(ServiceProbe::Shell(text.to_owned())),
         Some(scheme) if scheme.eq_ignore_ascii_case("http") => {
             let invalid = |problem: &str| format!("invalid URL in --health: {problem}");
@@ -162,6 +165,12 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
              --health 'curl -fsS URL'"
         )),
     }
+}
+
+/// Recognizes a URL without a scheme, such as `localhost/ready`, which names no program.
+fn starts_with_host(text: &str) -> bool {
+    let host = text.split([':', '/']).next().unwrap_or_default();
+    host == "localhost" || host.parse::<IpAddr>().is_ok()
 }
 
 /// Recognizes `pgrep -f` and `ps | grep`, unless the pattern avoids matching itself as `[n]ginx`

@@ -18,6 +18,7 @@ fn invalid_service_options_are_rejected_before_waiting() {
         ("--address 10.0.0.100 --grace 1s", "without a command"),
         ("--address 10.0.0.100 --health http://10.0.0.100/", "use localhost"),
         ("--health https://localhost/ -- true", "curl"),
+        ("--health localhost:8080/ready -- true", "http://localhost:8080/ready"),
         ("--health true --health-interval 0 -- true", "between 100ms and 1h"),
         ("--health-interval 1s -- true", "--health <CHECK>"),
         ("--prefer a,b,a -- true", "lists a twice"),
@@ -54,6 +55,16 @@ fn health_checks_leave_no_processes_and_publish_no_output() {
     assert!(is_running(machine.command_pid()));
     lock.signal(Signal::TERM);
     assert_eq!(finish(lock).0, 143);
+}
+
+#[test]
+fn signals_are_relayed_after_a_warning() {
+    let machine = Machine::new();
+    let job = format!("trap \"exit 9\" TERM; {IDLE}");
+    let lock = machine.hold("lock web --prefer nowhere", &job);
+    lock.signal(Signal::TERM);
+    let (status, _, log) = finish(lock);
+    assert!(status == 9 && log.contains("not a member"), "{status}: {log}");
 }
 
 #[test]
