@@ -233,7 +233,7 @@ groups:
           summary: The leader of {{ $labels.job }} is unhealthy, and no healthy voter can take over
           description: >-
             Its health check is failing or its command keeps crashing. On the leader's machine, `ringrift-p2p status` shows which,
-            and `journalctl -u ringrift-p2p` has the output.
+            and `sudo journalctl -u ringrift-p2p` has the output.
           runbook: docs/runbook.md#work-queue-not-being-processed
       - alert: RingriftOtherKey
         expr: ringrift_p2p_problem{problem="other_key"} == 1

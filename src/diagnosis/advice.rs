@@ -68,7 +68,7 @@ pub(super) fn unreachable_remedy(context: &Snapshot<'_>, ids: &[NodeId]) -> Stri
     }
     let have = if ids.len() == 1 { "has" } else { "have" };
     let log_hint = if installation.is_service {
-        ". If it exits again, see `journalctl -u ringrift-p2p`"
+        ". If it exits again, see `sudo journalctl -u ringrift-p2p`"
     } else {
         ""
     };

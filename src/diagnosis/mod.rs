@@ -494,8 +494,7 @@ impl<'a> Problems<'a> {
         let text = format!(
             "Two machines cannot fail over: while {required_voters} is down, there is no leader"
         );
-        let fix =
-            "Add a third machine. A small one will do: `ringrift-p2p setup --join TOKEN --witness`";
+        let fix = "Add a third machine. A small one will do: `sudo ringrift-p2p setup --join TOKEN --witness`";
         self.add(Kind::NoRedundancy, text, fix.to_owned());
     }
 
@@ -550,7 +549,7 @@ impl<'a> Problems<'a> {
                 Some(reason) => {
                     text += &format!(". On this node, {reason}");
                     let log_hint = if self.context.info.installation.is_service {
-                        ": `journalctl -u ringrift-p2p`"
+                        ": `sudo journalctl -u ringrift-p2p`"
                     } else {
                         ""
                     };
@@ -646,7 +645,7 @@ impl<'a> Problems<'a> {
                 "Leader work failed on this node: {reason}. It may lead again in {remaining}"
             );
             let log_location = if self.context.info.installation.is_service {
-                "`journalctl -u ringrift-p2p`"
+                "`sudo journalctl -u ringrift-p2p`"
             } else {
                 "The node's log"
             };
@@ -658,7 +657,7 @@ impl<'a> Problems<'a> {
         }
         for reason in &work.hook_failures {
             let log_location = if self.context.info.installation.is_service {
-                "`journalctl -u ringrift-p2p`"
+                "`sudo journalctl -u ringrift-p2p`"
             } else {
                 "The node's log"
             };

@@ -136,7 +136,7 @@ fn repair<'a>(lock: &str, candidates: impl Iterator<Item = &'a CandidateInfo>) -
     let subject = if is_network { "network link or the address" } else { "service" };
     let nodes: Vec<&str> = faulty.iter().map(|candidate| candidate.node.as_str()).collect();
     format!(
-        "Repair the {subject} on {}. If it was started with --install, its log there is `journalctl -u ringrift-lock@{lock}`",
+        "Repair the {subject} on {}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}`",
         nodes.join(" or ")
     )
 }
