@@ -1,7 +1,7 @@
 //! The command-line interface, with one module per subcommand.
 //!
 //! This module parses the arguments, dispatches to a subcommand, and turns the result into an error
-//! message and an exit status. The node itself is run by [`crate::driver`].
+//! message and an exit status. The node itself is run by `driver`.
 
 mod check;
 mod client;
