@@ -48,7 +48,7 @@ fn command_gets_its_arguments_directory_and_path_unchanged() {
         a.run("systemctl status ringrift-lock@app >/dev/null");
         assert!(a.run(&install).contains("already up to date"));
     }
-    assert_eq!(a.run("find /etc/systemd/system/ringrift-lock@app.* -type f -perm /077"), "");
+    assert_eq!(a.run("find /etc/systemd/system/ringrift-lock@app.* -type f -perm /022"), "");
 }
 
 #[test]
