@@ -19,7 +19,7 @@ use super::placement::{self, Standing};
 use super::quarantine::MissedChanges;
 use super::replica::Replica;
 use super::table::Table;
-use super::ttl::GrantDuration;
+use super::ttl::{ADDRESS_TTL_STEP_MS, GrantDuration};
 use super::waiters::{Request, RequestKey, Waiters};
 use super::{
     DEFAULT_GRACE, MAX_LOCKS, MAX_PENDING, MAX_TTL, SETTLING, STALE_AFTER, UNCONFIRMED_TTL,
@@ -826,9 +826,14 @@ impl LockManager {
                 ..updated_grant
             };
             lease.index = replica.append(cx.term, Change::Grant { lock, grant });
-        } else if updated_grant != grant && lease.expires <= cx.now + granted_length {
+        } else if differs_materially(grant, updated_grant)
+            && lease.expires <= cx.now + granted_length
+            && lease.index <= cx.commit_index
+        {
             // No deadline granted earlier outlasts the new TTL, so the recorded bound can shrink.
             // The previous, larger bound is still safe, so respond without waiting for the commit.
+            // It must not shrink while a rise is being committed: a TTL that fluctuates faster than
+            // a commit would rise again each time, and the holder would never get its response.
             replica.append(cx.term, Change::Grant { lock, grant: updated_grant });
         }
         let deadline = cx.now + granted_length;
@@ -934,6 +939,12 @@ impl LockManager {
             None => LockResult::Free,
         })
     }
+}
+
+/// Returns whether `new` is worth a table write. A default TTL may fluctuate by one step.
+fn differs_materially(old: Grant, new: Grant) -> bool {
+    (old.ttl, old.is_short) != (new.ttl, new.is_short)
+        || old.bound_ms.abs_diff(new.bound_ms) > ADDRESS_TTL_STEP_MS
 }
 
 /// Returns the grant of the request's lock, if it belongs to the requester (rule 6).

@@ -38,6 +38,9 @@ const MIN_ADDRESS_GRANT: Duration = Duration::from_millis(3_330);
 /// first attempt, because clients wait for the whole TTL when the holder's machine is lost.
 const ADDRESS_FAILOVER_MARGIN: Duration = Duration::from_millis(500);
 
+/// Like [`TTL_STEP_SECONDS`], for a virtual IP.
+pub(super) const ADDRESS_TTL_STEP_MS: u32 = 500;
+
 /// Why the default TTL of a virtual IP exceeds its minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TtlCause {
@@ -118,8 +121,7 @@ fn address_ttl(
         true => TtlCause::Lease(lease),
         false => TtlCause::RoundTrip(round_trip),
     };
-    // Each change of the TTL costs a table write.
-    (round_up(needed, 500), Some(cause))
+    (round_up(needed, ADDRESS_TTL_STEP_MS), Some(cause))
 }
 
 fn failover_round_trips(round_trip: Duration) -> Duration {

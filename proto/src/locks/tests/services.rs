@@ -163,3 +163,22 @@ fn address_ttl_grows_with_the_lease() {
     assert_eq!(ttl(false, 700, 1, 50_000), (3_700, Some(TtlCause::ClockDrift)));
     assert_eq!(ttl(true, 700, 1, 10_000), (15_000, None));
 }
+
+#[test]
+fn fluctuating_ttl_does_not_starve_the_holder() {
+    let addresses = Addresses::new(&[[10, 0, 0, 100].into()]).unwrap();
+    let mut leader = Leader::new();
+    leader.report("a", Candidate { addresses, ..Candidate::default() }, WAIT);
+    let token = leader.replica.table().grant(leader.lock).unwrap().token;
+    leader.auto_commit = false;
+    let mut first_rise = None;
+    for lease in [3, 2, 3] {
+        leader.cx.lease = SECOND * lease;
+        leader.advance(SECOND * 2);
+        assert_eq!(leader.send("a", 1, renew(token)), []);
+        first_rise.get_or_insert(leader.replica.version().index);
+    }
+    leader.cx.commit_index = first_rise.unwrap();
+    let responses = leader.advance(Duration::ZERO);
+    assert!(matches!(responses[..], [(_, LockResult::Granted { .. }), ..]), "{responses:?}");
+}
