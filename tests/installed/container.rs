@@ -9,6 +9,7 @@ use crate::support::harness::needs;
 
 /// Starts, kills and stops the container, and checks its state after each step.
 const SCRIPT: &str = r#"
+mkdir -p /var/lib/containers
 mount -t tmpfs tmpfs /var/lib/containers
 # Where limits cannot be raised, as in a sandbox, a container needs low ones.
 cat >/tmp/containers.conf <<END
