@@ -215,20 +215,20 @@ fn alerts_fire_only_on_faults() {
     (2..5).for_each(|node| cluster.start(node));
     prometheus.wait_for("the voters have restarted", &[], &[]);
 
-    let leader = cluster.wait_agreed(&[0, 1, 2, 3, 4]).0;
-    let others: Vec<_> = (0..5).filter(|&node| node != leader).collect();
-    others[..3].iter().for_each(|&node| cluster.signal(node, Signal::STOP));
-    let lease_is_low = || {
-        let remaining_secs = cluster.metric(leader, "ringrift_p2p_leader_lease_seconds ");
-        (remaining_secs < 0.36).then_some(())
-    };
-    poll_until(ALERT_TIMEOUT, lease_is_low).expect("the lease did not run low");
+    // The lease is low for less than a scrape interval before it expires, so a stall can be missed.
     let is_scraped = || {
         let low_leases = prometheus.get("query?query=ringrift:lease_left:ratio%20%3C%200.4")?;
         (!low_leases["data"]["result"].as_array()?.is_empty()).then_some(())
     };
-    poll_until(ALERT_TIMEOUT, is_scraped).expect("Prometheus missed the short lease");
-    others[..3].iter().for_each(|&node| cluster.signal(node, Signal::CONT));
+    let stall_the_leader = || {
+        let leader = cluster.wait_agreed(&[0, 1, 2, 3, 4]).0;
+        let others: Vec<_> = (0..5).filter(|&node| node != leader).take(3).collect();
+        others.iter().for_each(|&node| cluster.signal(node, Signal::STOP));
+        let seen = poll_until(Duration::from_secs(2), is_scraped);
+        others.iter().for_each(|&node| cluster.signal(node, Signal::CONT));
+        seen
+    };
+    poll_until(ALERT_TIMEOUT, stall_the_leader).expect("Prometheus missed the short lease");
     prometheus.wait_for("heartbeats are late", &["LeaseThin"], &["ElectionsTooOften", "LoopLate"]);
     prometheus.wait_for("heartbeats have recovered", &[], &[]);
 
