@@ -68,7 +68,7 @@ const FAULTS: [(&str, Fault); 6] = [
     ("the cluster's network is partitioned", Fault::Partition),
 ];
 
-/// The result of one fault for one tool. Each figure is that of the worse address.
+/// The result of one fault for one tool. Each figure is the maximum over both addresses.
 #[derive(Clone, Copy, Serialize)]
 struct Outcome {
     /// The time in which the client got no response.
