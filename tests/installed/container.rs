@@ -53,7 +53,7 @@ compose down
 "#;
 
 #[test]
-#[ignore = "requires the output of dist/build, podman-compose in target/compose, and root: see .ci/run"]
+#[ignore = "requires the static output of dist/build, podman-compose in target/compose, and root: see .ci/run"]
 fn container_restarts_node_and_keeps_votes() {
     needs(&["podman", "runc"]);
     let machine = Machine::with_built_files();
