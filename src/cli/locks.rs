@@ -59,8 +59,8 @@ pub enum LockAction {
     ///
     /// Shows the holder and its token, asks for the holder's name, and then expires that token
     /// without waiting for its TTL. A job becomes `lost`. The command is refused unless the machine
-    /// is dead or removed and the leader has seen no renewal for 15s. If the holder is in fact
-    /// still running, the lock has two holders until its TTL expires.
+    /// is unreachable or removed and the leader has seen no renewal for 15s. If the holder is in
+    /// fact still running, the lock has two holders until its TTL expires.
     Break {
         /// Name of the lock
         lock: LockName,
