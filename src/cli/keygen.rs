@@ -1,6 +1,7 @@
 //! `keygen`: generates a gossip encryption key.
 
 use super::exit::Failure;
+use crate::peer::invitation::format_key_file;
 use crate::system::entropy;
 use ringrift_wire::Key;
 
@@ -14,10 +15,7 @@ pub fn run() -> Result<String, Failure> {
         chunk.copy_from_slice(&entropy::random_u64()?.to_le_bytes());
     }
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(format!(
-        "# key {} of ringrift-p2p; keep it secret, mode 0600\n{digits}\n",
-        Key::new(bytes).id()
-    ))
+    Ok(format_key_file(&Key::new(bytes), &digits))
 }
 
 #[cfg(test)]

@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! 1. A rejected request changes nothing on either machine.
-//! 2. The gossip keys are sent only after the admission has been logged.
+//! 2. The gossip key is sent only after the admission has been logged.
 //! 3. Invalid tokens are rate-limited per address. The token's 85-bit secret cannot be guessed, so
 //!    the limit only prevents log flooding.
+//! 4. Only the first gossip key is accepted and sent. Otherwise, whoever has the old key could
+//!    fetch the new one during a rotation.
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
@@ -25,7 +27,7 @@ use super::response::HttpResponse;
 use super::state::Server;
 use crate::config::{self, Config, LoadedConfig, MAX_FILE_BYTES, text};
 use crate::peer::invitation::{
-    IncomingJoin, JoinOptions, JoinRequest, JoinResponse, MAX_TTL, parse_keys, unix_minute,
+    IncomingJoin, JoinOptions, JoinRequest, JoinResponse, MAX_TTL, first_key, unix_minute,
 };
 
 /// The timeout for connecting back to the joining node.
@@ -68,11 +70,13 @@ impl Server {
                        `ringrift-p2p keygen`";
             return Err(HttpResponse::error(StatusCode::CONFLICT, "NO_KEY", message));
         };
-        let keys = text::read(key_file, MAX_KEY_FILE_BYTES).map_err(|error| {
+        let key_text = text::read(key_file, MAX_KEY_FILE_BYTES).map_err(|error| {
             let message = format!("the node cannot read its key file: {error}");
             HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "NO_KEY", message)
         })?;
-        let Some(received) = IncomingJoin::open(&parse_keys(&keys), now, body) else {
+        let opened = first_key(&key_text)
+            .and_then(|(key, keys)| Some((IncomingJoin::open(&key, now, body)?, keys)));
+        let Some((received, keys)) = opened else {
             limiter.record_failure(this_minute, source);
             // The caller is unauthenticated, so the message does not name this node.
             let message = "unknown join token: it belongs to another cluster, is mistyped, or predates \
@@ -125,7 +129,7 @@ impl Server {
         let response = received.seal_response(&join_response, shared.random).map_err(|error| {
             HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", error.to_string())
         })?;
-        // Log dry runs as well, because they also receive the keys (invariant 2).
+        // Log dry runs as well, because they also receive the key (invariant 2).
         let reply = self.command(Command::RecordAdmission { name, address }).await?;
         if !matches!(reply, Reply::Done { .. }) {
             let message = format!("{local_node} is too busy to record the admission; try again");

@@ -1,13 +1,13 @@
 //! Join tokens, and the exchange through which a joining machine obtains the cluster's
-//! configuration and keys.
+//! configuration and gossip key.
 //!
-//! A token is `ADDRESS[,ADDRESS]/SECRET`. The secret is derived from a gossip key and the minute at
-//! which it expires, so every node can verify it and none has to store it.
+//! A token is `ADDRESS[,ADDRESS]/SECRET`. The secret is derived from the first gossip key and the
+//! minute at which it expires, so every node can verify it and none has to store it.
 //!
 //! ```text
 //! joiner -> node   ephemeral X25519 public key, name, address   encrypted with the secret
 //! joiner <- node   ephemeral X25519 public key                  encrypted with the secret
-//!                  configuration and gossip keys                encrypted with the secret and the shared key
+//!                  configuration and gossip key                 encrypted with the secret and the shared key
 //! ```
 //!
 //! Invariants:
@@ -231,7 +231,7 @@ pub struct JoinResponse {
     pub from: String,
     /// The contents of the configuration file.
     pub config: String,
-    /// The contents of the key file.
+    /// The contents of the machine's key file.
     pub keys: String,
     /// Some members and their addresses. Empty in a response from 0.2.0, which lists them in
     /// `config`.
@@ -325,16 +325,14 @@ pub(crate) struct IncomingJoin {
 }
 
 impl IncomingJoin {
-    /// Decrypts a request. Returns `None` if its secret was not derived from any of `keys`.
-    pub(crate) fn open(keys: &[Key], now: SystemTime, body: &[u8]) -> Option<Self> {
+    /// Decrypts a request. Returns `None` if its secret was not derived from `key`.
+    pub(crate) fn open(key: &Key, now: SystemTime, body: &[u8]) -> Option<Self> {
         let RequestBody { expiry_bits, sealed } = serde_json::from_slice(body).ok()?;
         let expiry = expand_minute(expiry_bits, now);
-        keys.iter().find_map(|key| {
-            let secret = Secret::derive(key, expiry);
-            let KeyShare { public_key, payload } =
-                open(&secret.handshake_key(), BlobKind::Command, sealed.as_bytes())?;
-            Some(Self { secret, joiner_key: public_key, request: payload, expiry_minute: expiry })
-        })
+        let secret = Secret::derive(key, expiry);
+        let KeyShare { public_key, payload } =
+            open(&secret.handshake_key(), BlobKind::Command, sealed.as_bytes())?;
+        Some(Self { secret, joiner_key: public_key, request: payload, expiry_minute: expiry })
     }
 
     /// Encrypts the response, and returns the body to send.
@@ -355,9 +353,26 @@ impl IncomingJoin {
 /// Parses the contents of a key file, skipping invalid lines.
 #[must_use]
 pub fn parse_keys(text: &str) -> Vec<Key> {
-    let lines = crate::config::text::lines(text);
-    let keys = lines.map(|(_, line)| line.split('#').next().unwrap_or_default());
-    keys.filter_map(|digits| strip_quotes(digits).parse().ok()).collect()
+    keys_with_digits(text).map(|(key, _)| key).collect()
+}
+
+/// Returns the first key of a key file, and the contents of a file with only that key.
+pub(crate) fn first_key(text: &str) -> Option<(Key, String)> {
+    let (key, digits) = keys_with_digits(text).next()?;
+    let file = format_key_file(&key, digits);
+    Some((key, file))
+}
+
+/// Returns the contents of a key file with one key, whose hexadecimal form is `digits`.
+pub(crate) fn format_key_file(key: &Key, digits: &str) -> String {
+    format!("# key {} of ringrift-p2p; keep it secret, mode 0600\n{digits}\n", key.id())
+}
+
+fn keys_with_digits(text: &str) -> impl Iterator<Item = (Key, &str)> {
+    crate::config::text::lines(text).filter_map(|(_, line)| {
+        let digits = strip_quotes(line.split('#').next().unwrap_or_default());
+        Some((digits.parse().ok()?, digits))
+    })
 }
 
 #[cfg(test)]
@@ -438,11 +453,7 @@ mod tests {
             ..JoinResponse::default()
         };
         let pending = PendingJoin::new(secret, &request, random).unwrap();
-        let received = IncomingJoin::open(
-            core::slice::from_ref(&key),
-            end_of_minute(29_000_001),
-            pending.body.as_bytes(),
-        );
+        let received = IncomingJoin::open(&key, end_of_minute(29_000_001), pending.body.as_bytes());
         let received = received.unwrap();
         assert_eq!((&received.request, received.expiry_minute), (&request, 29_000_060));
         let body = received.seal_response(&response, random).unwrap();
@@ -455,12 +466,12 @@ mod tests {
         );
         assert!(
             IncomingJoin::open(
-                &[Key::new([2; 32])],
+                &Key::new([2; 32]),
                 end_of_minute(29_000_001),
                 pending.body.as_bytes()
             )
             .is_none()
         );
-        assert!(IncomingJoin::open(&[key], end_of_minute(29_000_001), b"{}").is_none());
+        assert!(IncomingJoin::open(&key, end_of_minute(29_000_001), b"{}").is_none());
     }
 }

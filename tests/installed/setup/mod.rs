@@ -144,6 +144,37 @@ fn failed_join_reports_cause_and_changes_nothing() {
     b.wait_leader("a");
 }
 
+/// A rotation must lock out whoever has the old key, even if they join before it is complete.
+#[test]
+fn join_during_key_rotation_does_not_reveal_new_key() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
+    let setup_output = a.run_ok("./ringrift-p2p setup");
+    let old_join_line = join_command(&setup_output);
+    let _node_a = a.start(&setup_output);
+    a.wait_leader("a");
+    let read_keys = "cat /etc/ringrift/keys";
+    let (old_key, new_key) = (a.run_ok(read_keys), a.run_ok("./ringrift-p2p keygen"));
+    let set_keys = |keys: [&str; 2]| {
+        let text = keys.concat();
+        a.run_ok(&format!("sh -c \"printf '{text}' >/etc/ringrift/keys\""));
+        a.run_ok("ringrift-p2p reload-keys");
+    };
+
+    set_keys([&old_key, &new_key]);
+    b.run_ok(&old_join_line);
+    assert_eq!(b.run_ok(read_keys), old_key);
+    b.run_ok("./ringrift-p2p setup --remove");
+
+    set_keys([&new_key, &old_key]);
+    b.assert_refused(&old_join_line, "unknown join token");
+    let joined = b.run_ok(&join_command(&a.run_ok("./ringrift-p2p invite")));
+    assert_eq!(b.run_ok(read_keys), new_key);
+    let _node_b = b.start(&joined);
+    b.wait_leader("a");
+}
+
 /// The script of each systemd machine: runs the command that the test supplies.
 const BOOTED_SCRIPT: &str = r#"
 hostname NAME
