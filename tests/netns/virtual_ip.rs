@@ -251,8 +251,10 @@ impl Fixture {
                 self.cluster.signal_node(leader, Signal::KILL);
                 self.cluster.kill(leader);
                 wait_recovered(self, Some(leader));
+                // Without its holder, the node would turn unhealthy during the next fault. If that
+                // is a step-down to this node, the previous leader may be elected again.
+                self.restart_holder(leader);
                 self.restart(leader);
-                self.holders[leader] = hold(&self.cluster, leader, self.ip);
             }
             Fault::Partition => {
                 self.network.set(&Links::groups(&[&[leader], &others]));
@@ -285,7 +287,7 @@ impl Fixture {
             }
             Fault::KillHolder => {
                 self.holders[leader].kill();
-                self.holders[leader] = hold(&self.cluster, leader, self.ip);
+                self.restart_holder(leader);
                 wait_recovered(self, None);
             }
         }
@@ -294,6 +296,15 @@ impl Fixture {
     fn restart(&mut self, node: usize) {
         let command = self.cluster.supervised_command(node);
         self.cluster.start_with(node, command);
+    }
+
+    /// Starts a new holder on the host of `node`, and waits until it is listening.
+    fn restart_holder(&mut self, node: usize) {
+        self.holders[node] = hold(&self.cluster, node, self.ip);
+        let sockets = format!("/proc/{}/net/unix", self.holders[node].pid().as_raw_nonzero());
+        wait_for("the holder to listen", || {
+            std::fs::read_to_string(&sockets).ok()?.contains("@ringrift-address/").then_some(())
+        });
     }
 }
 
