@@ -5,8 +5,8 @@
 //! 2. The gossip key is sent only after the admission has been logged.
 //! 3. Invalid tokens are rate-limited per address. The token's 85-bit secret cannot be guessed, so
 //!    the limit only prevents log flooding.
-//! 4. Only the first gossip key is accepted and sent. Otherwise, whoever has the old key could
-//!    fetch the new one during a rotation.
+//! 4. Only the first gossip key is accepted and sent. Otherwise, a leaked key could be used to
+//!    fetch its replacement during a rotation.
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;

@@ -144,7 +144,7 @@ fn failed_join_reports_cause_and_changes_nothing() {
     b.wait_leader("a");
 }
 
-/// A rotation must lock out whoever has the old key, even if they join before it is complete.
+/// A leaked key or join token must not yield the new key while a rotation is in progress.
 #[test]
 fn join_during_key_rotation_does_not_reveal_new_key() {
     require_tools();
