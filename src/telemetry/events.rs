@@ -323,7 +323,7 @@ events! {
             }
             says job_ended(*job, *holder, *outcome, *exit_status);
     }
-    machine_admitted: "this node gave the configuration and the gossip keys to a machine with a join token" {
+    machine_admitted: "this node gave the configuration and the gossip key to a machine with a join token" {
         Event::MachineAdmitted { name, address } =>
             MEMBERSHIP INFO "machine admitted"
             { member = name.as_str(), address = address.to_string() }

@@ -1,4 +1,4 @@
-//! `setup --join`: requests the configuration and the gossip keys from a node of the cluster.
+//! `setup --join`: requests the configuration and the gossip key from a node of the cluster.
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
