@@ -160,7 +160,6 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     if arguments.peek().is_some_and(|program_name| program_name == REAPER) {
         // The reaper lives as long as its command, so it skips clap to save memory.
         let failed = |error| Failure::unavailable(format!("cannot run the command: {error}"));
-        #[cfg(target_os = "linux")]
         if arguments.nth(1).is_some_and(|argument| argument == crate::work::watchdog::ARGUMENT) {
             return finish(crate::work::watchdog::run().map_err(failed));
         }

@@ -20,7 +20,6 @@ pub struct LocalAddr {
 }
 
 /// Lists every address of every interface. The list is empty if the query fails.
-#[cfg(target_os = "linux")]
 #[must_use]
 pub fn all() -> Vec<LocalAddr> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
@@ -31,13 +30,6 @@ pub fn all() -> Vec<LocalAddr> {
         Some(LocalAddr { interface: entry.interface_name, ip })
     });
     addrs.collect()
-}
-
-/// Lists nothing: on other systems, callers rely on the routing table.
-#[cfg(not(target_os = "linux"))]
-#[must_use]
-pub fn all() -> Vec<LocalAddr> {
-    Vec::new()
 }
 
 /// Returns the source address of the route to `destination`, or the permanent address of the same

@@ -126,7 +126,7 @@ async fn write(
     to.flush().await
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

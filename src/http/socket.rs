@@ -34,7 +34,7 @@ impl Listeners {
         let mut warnings = Vec::new();
         for name in addresses.filter_map(unix_name).collect::<BTreeSet<_>>() {
             match bind_abstract(&name) {
-                Ok(listener) => self.unix.extend(listener),
+                Ok(listener) => self.unix.push(listener),
                 Err(error) => warnings.push(format!(
                     "cannot bind the Unix socket @{name}: {error}. Local clients fall back to TCP, where the \
                      node cannot identify the user of a job; `ss -xlp` shows which process has the name"
@@ -56,15 +56,9 @@ fn unix_name(address: SocketAddr) -> Option<String> {
     }
 }
 
-#[cfg(target_os = "linux")]
-fn bind_abstract(name: &str) -> io::Result<Option<UnixListener>> {
+fn bind_abstract(name: &str) -> io::Result<UnixListener> {
     use std::os::linux::net::SocketAddrExt as _;
-    UnixListener::bind_addr(&std::os::unix::net::SocketAddr::from_abstract_name(name)?).map(Some)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn bind_abstract(_: &str) -> io::Result<Option<UnixListener>> {
-    Ok(None)
+    UnixListener::bind_addr(&std::os::unix::net::SocketAddr::from_abstract_name(name)?)
 }
 
 /// An accepted connection. Clones share it, so that a request handler can watch it while hyper

@@ -319,10 +319,8 @@ mod tests {
             bind_tcp(None, tcp_port).unwrap_err(),
         ] {
             assert_eq!(error.source.kind(), io::ErrorKind::AddrInUse);
-            if cfg!(target_os = "linux") {
-                let pid = error.holder.as_ref().map(|holder| holder.pid);
-                assert_eq!(pid, Some(std::process::id()), "{error}");
-            }
+            let pid = error.holder.as_ref().map(|holder| holder.pid);
+            assert_eq!(pid, Some(std::process::id()), "{error}");
             assert!(error.to_string().contains("is in use by"), "{error}");
         }
     }

@@ -165,7 +165,6 @@ mod tests {
         assert_eq!(Ticks::parse("intr 1 2 3"), None);
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn disk_usage_is_a_percentage() {
         assert!(disk_usage(Path::new("/")).is_some_and(|share| (0.0..=100.0).contains(&share)));

@@ -4,26 +4,20 @@
 //! stop elections. Btrfs makes an exception for a file that gets the `NOCOW` attribute while it is
 //! empty. Where that is unavailable, the [disk probe](super::disk_probe) reports a full disk.
 
+use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
 use std::fs::File;
 use std::path::Path;
 
 /// Sets the `NOCOW` attribute on an empty file.
 pub(super) fn disable_cow(file: &File) {
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
-        // Other file systems reject the attribute.
-        let _ = ioctl_getflags(file).and_then(|flags| ioctl_setflags(file, flags | IFlags::NOCOW));
-    }
-    #[cfg(not(target_os = "linux"))]
-    let _ = file;
+    // Other file systems reject the attribute.
+    let _ = ioctl_getflags(file).and_then(|flags| ioctl_setflags(file, flags | IFlags::NOCOW));
 }
 
 /// Replaces a copy-on-write `votes` file from an earlier release with a `NOCOW` copy, if there is
 /// space. The promise file does not match the copy, so the voter then starts as it would after a
 /// reboot.
 pub(super) fn migrate(votes: &Path) {
-    #[cfg(target_os = "linux")]
     if needs_migration(votes) {
         let temp_path = votes.with_file_name("votes.new");
         let copied = std::fs::read(votes).and_then(|content| {
@@ -39,14 +33,10 @@ pub(super) fn migrate(votes: &Path) {
         }
         let _ = std::fs::remove_file(votes.with_file_name("check"));
     }
-    #[cfg(not(target_os = "linux"))]
-    let _ = votes;
 }
 
 /// Returns whether `votes` is on btrfs, lacks `NOCOW`, and is not in use by another process.
-#[cfg(target_os = "linux")]
 fn needs_migration(votes: &Path) -> bool {
-    use rustix::fs::{IFlags, fstatfs, ioctl_getflags};
     const BTRFS: u32 = 0x9123_683e;
     let Ok(file) = File::open(votes) else { return false };
     let is_btrfs = fstatfs(&file).is_ok_and(|stats| u32::try_from(stats.f_type) == Ok(BTRFS));

@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //!
-//! 1. Instants come from `CLOCK_BOOTTIME` on Linux, and from `CLOCK_MONOTONIC` elsewhere.
+//! 1. Instants come from `CLOCK_BOOTTIME`.
 //! 2. The timer uses the same clock, and never sleeps longer than [`MAX_SLEEP`]. That bounds the
 //!    delay caused by a suspend between reading the clock and arming the timer.
 //! 3. A wall clock step does not affect any instant.
@@ -40,11 +40,7 @@ pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> Instant {
-        #[cfg(target_os = "linux")]
-        let id = rustix::time::ClockId::Boottime;
-        #[cfg(not(target_os = "linux"))]
-        let id = rustix::time::ClockId::Monotonic;
-        Instant::from_nanos(read(id))
+        Instant::from_nanos(read(rustix::time::ClockId::Boottime))
     }
 
     fn unix(&self) -> Duration {
@@ -98,11 +94,9 @@ pub fn sleep_duration(now: Instant, deadline: Option<Instant>) -> Duration {
 }
 
 /// A one-shot timer on the boot clock, which is rearmed for every wait.
-#[cfg(target_os = "linux")]
 #[derive(Debug)]
 pub struct Timer(tokio::io::unix::AsyncFd<rustix::fd::OwnedFd>);
 
-#[cfg(target_os = "linux")]
 impl Timer {
     /// Creates an unarmed timer.
     ///
@@ -147,34 +141,6 @@ impl Timer {
                 Err(error) => return Err(error.into()),
             }
         }
-    }
-}
-
-/// A one-shot timer, which is rearmed for every wait.
-#[cfg(not(target_os = "linux"))]
-#[derive(Debug)]
-pub struct Timer;
-
-#[cfg(not(target_os = "linux"))]
-impl Timer {
-    /// Creates an unarmed timer.
-    ///
-    /// # Errors
-    /// Never fails on this platform.
-    pub fn new() -> io::Result<Self> {
-        Ok(Self)
-    }
-
-    /// Sleeps for `duration`.
-    ///
-    /// # Errors
-    /// Never fails on this platform.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn sleep(&self, duration: Duration) -> io::Result<()> {
-        tokio::time::sleep(duration).await;
-        Ok(())
     }
 }
 

@@ -14,18 +14,11 @@ pub fn random_u64() -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-#[cfg(target_os = "linux")]
 fn fill(bytes: &mut [u8; 8]) -> io::Result<()> {
     use rustix::rand::{GetRandomFlags, getrandom};
     // Reads of up to 256 bytes are never short once the kernel's pool is initialised.
     let bytes_read = getrandom(bytes.as_mut_slice(), GetRandomFlags::empty())?;
     if bytes_read == bytes.len() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn fill(bytes: &mut [u8; 8]) -> io::Result<()> {
-    use std::io::Read;
-    std::fs::File::open("/dev/urandom")?.read_exact(bytes)
 }
 
 #[cfg(test)]

@@ -36,7 +36,6 @@ pub fn apply(settings: Scheduling) -> Vec<String> {
 ///
 /// Fails if `RLIMIT_MEMLOCK` applies: the call would succeed, but the node would crash once it
 /// needed more memory than the limit.
-#[cfg(target_os = "linux")]
 fn lock_memory() -> io::Result<()> {
     use rustix::mm::{MlockAllFlags, mlockall};
     use rustix::thread::{CapabilitySet, capabilities};
@@ -50,11 +49,6 @@ fn lock_memory() -> io::Result<()> {
     }
     let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     Ok(mlockall(flags)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn lock_memory() -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Raises the limit on open files if possible, and returns the resulting limit.

@@ -174,13 +174,10 @@ fn connect(path: &OsStr) -> io::Result<UnixDatagram> {
     socket.set_nonblocking(true)?;
     match path.as_encoded_bytes().strip_prefix(b"@") {
         None => socket.connect(path)?,
-        #[cfg(target_os = "linux")]
         Some(name) => {
             use std::os::linux::net::SocketAddrExt as _;
             socket.connect_addr(&std::os::unix::net::SocketAddr::from_abstract_name(name)?)?;
         }
-        #[cfg(not(target_os = "linux"))]
-        Some(_) => return Err(io::ErrorKind::Unsupported.into()),
     }
     Ok(socket)
 }

@@ -39,7 +39,6 @@ impl LogQueue {
         thread::Builder::new().name("log".to_owned()).spawn(move || {
             // This thread never ends, and may start before `lock` blocks the signals that it reads
             // from a descriptor. Delivered here, they would kill the process.
-            #[cfg(target_os = "linux")]
             let _ = nix::sys::signal::SigSet::all().thread_block();
             loop {
                 let failed = writer.write_all(&writer_queue.wait_for_line()).is_err();

@@ -195,7 +195,6 @@ fn ports_in_use(config: &Config, me: NodeId, bind: bind_addr::BindAddrs) -> Vec<
 }
 
 /// Runs `check` on a thread with the credentials of `user`; Linux keeps them per thread.
-#[cfg(target_os = "linux")]
 fn as_user<T: Send>(user: &str, check: impl FnOnce() -> T + Send) -> Option<T> {
     use rustix::process::{Gid, Uid};
     use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
@@ -210,9 +209,4 @@ fn as_user<T: Send>(user: &str, check: impl FnOnce() -> T + Send) -> Option<T> {
         Some(check())
     };
     std::thread::scope(|scope| scope.spawn(run).join().ok().flatten())
-}
-
-#[cfg(not(target_os = "linux"))]
-fn as_user<T>(_user: &str, _check: impl FnOnce() -> T) -> Option<T> {
-    None
 }

@@ -28,7 +28,6 @@ pub(super) async fn carry(
 ) -> io::Result<()> {
     channel.socket().set_nodelay(true)?;
     // Without this timeout, Linux retransmits to a dead peer for about 15 minutes.
-    #[cfg(target_os = "linux")]
     socket2::SockRef::from(channel.socket()).set_tcp_user_timeout(Some(WRITE_TIMEOUT))?;
     let mut input = Vec::new();
     let mut window = Window::default();

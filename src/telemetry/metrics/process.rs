@@ -48,7 +48,6 @@ mod tests {
         assert_eq!(status.field("VmSize:"), None);
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn reads_own_process() {
         let status = ProcStatus::now();
