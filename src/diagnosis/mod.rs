@@ -29,7 +29,7 @@ use self::advice::{admin_command, command, rescue, sentence, unreachable_remedy}
 use crate::config::FileState;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
-use crate::telemetry::work::{CANNOT_HOLD_ADDRESS, HEALTH_PENDING};
+use crate::telemetry::work::Unhealthy;
 use ringrift_proto::node::RescueStatus;
 use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
 use ringrift_proto::node::{describe_unresponsive, format_list};
@@ -537,17 +537,17 @@ impl<'a> Problems<'a> {
             };
             let local_reason =
                 self.context.info.unhealthy.load_full().filter(|_| ids.contains(&view.status.node));
-            let fix = match local_reason {
-                Some(reason) if *reason == HEALTH_PENDING => {
-                    text += &format!(". On this node, {reason}");
-                    "Wait for the next run of the check".to_owned()
-                }
-                Some(reason) if reason.starts_with(CANNOT_HOLD_ADDRESS) => {
-                    text += &format!(". On this node, {reason}");
+            if let Some(reason) = &local_reason {
+                text += &format!(". On this node, {reason}");
+            }
+            let fix = match local_reason.as_deref() {
+                Some(Unhealthy::CheckPending) => "Wait for the next run of the check".to_owned(),
+                Some(Unhealthy::Address(_)) => {
                     "Fix the cause; the node then recovers by itself".to_owned()
                 }
-                Some(reason) => {
-                    text += &format!(". On this node, {reason}");
+                Some(
+                    Unhealthy::CheckFailing(_) | Unhealthy::HeldDown | Unhealthy::CrashLoop(_),
+                ) => {
                     let log_hint = if self.context.info.installation.is_service {
                         ": `sudo journalctl -u ringrift-p2p`"
                     } else {

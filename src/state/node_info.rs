@@ -19,7 +19,7 @@ use crate::compat::state::Shadow;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
 use crate::telemetry::tailscale::TailscaleHealth;
-use crate::telemetry::work::WorkStatus;
+use crate::telemetry::work::{Unhealthy, WorkStatus};
 
 /// The local node's configuration and runtime state.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct NodeInfo {
     /// The state of leader work.
     pub work: ArcSwap<WorkStatus>,
     /// Why this node is unhealthy; `None` while it is healthy.
-    pub unhealthy: ArcSwapOption<String>,
+    pub unhealthy: ArcSwapOption<Unhealthy>,
     /// Why the lock table cannot be written; `None` while it can.
     pub lock_table_error: ArcSwapOption<String>,
     /// Why programs that a leader needs cannot be executed, one clause each.
@@ -102,7 +102,7 @@ impl NodeInfo {
         let truncate = |reason: &String| reason.chars().take(MAX_REASON_CHARS).collect();
         LocalFaults {
             broken_programs: self.broken_programs.load().iter().map(truncate).collect(),
-            unhealthy: self.unhealthy.load().as_deref().map(truncate),
+            unhealthy: self.unhealthy.load().as_deref().map(|why| truncate(&why.to_string())),
             lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
         }
     }

@@ -1,5 +1,6 @@
 //! The reported state of leader work (hooks and the `exec` command), and crash loop detection.
 
+use core::fmt;
 use core::time::Duration;
 
 use ringrift_proto::time::Instant;
@@ -10,11 +11,33 @@ const CRASH_LOOP_THRESHOLD: u32 = 3;
 /// A command that has run for this long is considered stable.
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// The reason why a voter is unhealthy between startup and the first result of its health check.
-pub const HEALTH_PENDING: &str = "its health check has not passed yet";
+/// Why a voter is unhealthy. It is displayed as a clause in which "it" is that voter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unhealthy {
+    /// The health check has had no result since startup.
+    CheckPending,
+    /// The health check fails with this error.
+    CheckFailing(String),
+    /// The health check passes again, but has failed repeatedly while this voter was the leader.
+    HeldDown,
+    /// The leader's command keeps exiting, as described.
+    CrashLoop(String),
+    /// This machine cannot hold the leader's virtual IP, as described.
+    Address(String),
+}
 
-/// How the reason starts if a voter is unhealthy because of the virtual IP.
-pub const CANNOT_HOLD_ADDRESS: &str = "cannot hold the virtual IP";
+impl fmt::Display for Unhealthy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CheckPending => f.write_str("its health check has not passed yet"),
+            Self::CheckFailing(error) => write!(f, "its health check is failing: {error}"),
+            Self::HeldDown => f.write_str(
+                "its health check is passing again, but it stays unhealthy for up to ten minutes after repeated failures as leader",
+            ),
+            Self::CrashLoop(description) | Self::Address(description) => f.write_str(description),
+        }
+    }
+}
 
 /// The state of leader work on this node, published by the driver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -24,7 +24,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use crate::config::HealthCheck;
-use crate::telemetry::work::{HEALTH_PENDING, STABLE_AFTER, WorkStatus};
+use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkStatus};
 use crate::work::health_check::{CheckResults, CheckStatus};
 use ringrift_proto::election::{Event as ElectionEvent, Fact, LossCause};
 use ringrift_proto::time::Instant;
@@ -35,9 +35,6 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 /// [`FAILURE_MEMORY`].
 const MIN_HOLD_DOWN: Duration = Duration::from_secs(30);
 
-const CHECK_FAILING: &str = "its health check is failing";
-const HELD_DOWN: &str = "its health check is passing again, but it stays unhealthy for up to ten minutes after repeated failures as leader";
-
 /// Combines check results and failures of leader work into this voter's health.
 #[derive(Debug, Default)]
 pub struct HealthTracker {
@@ -46,7 +43,7 @@ pub struct HealthTracker {
     address: Option<Arc<CheckResults>>,
     leadership: Option<Leadership>,
     /// The last failure as leader, and when it expires.
-    remembered_failure: Option<(String, Instant)>,
+    remembered_failure: Option<(Unhealthy, Instant)>,
     hold_down: Option<HoldDown>,
     /// The health that was last reported to the node.
     reported_healthy: Option<bool>,
@@ -119,11 +116,11 @@ impl HealthTracker {
         now: Instant,
         is_leader: bool,
         work: &WorkStatus,
-    ) -> Option<String> {
+    ) -> Option<Unhealthy> {
         let verdict = self.check.as_ref().map(|check| check.state.status.load_full());
         let failure = match verdict.as_deref() {
             Some(CheckStatus::Failing { why, since }) => {
-                Some((format!("{CHECK_FAILING}: {why}"), *since))
+                Some((Unhealthy::CheckFailing(why.clone()), *since))
             }
             _ => None,
         };
@@ -132,7 +129,7 @@ impl HealthTracker {
         } else {
             self.leadership = None;
             let pending = (verdict.as_deref() == Some(&CheckStatus::Pending))
-                .then(|| HEALTH_PENDING.to_owned());
+                .then_some(Unhealthy::CheckPending);
             let failure = failure.filter(|_| self.checks_followers());
             if let Some((_, failing_since)) = failure {
                 self.hold_down.take_if(|hold_down| hold_down.since <= failing_since);
@@ -142,22 +139,18 @@ impl HealthTracker {
         self.remembered_failure.take_if(|(_, until)| *until <= now);
         let is_passing = verdict.as_deref() == Some(&CheckStatus::Passing);
         let is_held_down = !is_leader && self.hold_down.is_some_and(|hold| now < hold.end());
-        let remembered = self.remembered_failure.as_ref().and_then(|(why, _)| {
+        let remembered = self.remembered_failure.as_ref().and_then(|(why, _)| match why {
+            Unhealthy::CheckFailing(_) if is_passing => is_held_down.then_some(Unhealthy::HeldDown),
             // A passing check says nothing about leader work that kept crashing.
-            let has_recovered = is_passing && why.starts_with(CHECK_FAILING);
-            if has_recovered {
-                is_held_down.then(|| HELD_DOWN.to_owned())
-            } else {
-                Some(why.clone())
-            }
+            _ => Some(why.clone()),
         });
         current.or(remembered).or_else(|| self.address_problem())
     }
 
     /// Returns why this machine cannot hold the virtual IP. That is never remembered.
-    fn address_problem(&self) -> Option<String> {
+    fn address_problem(&self) -> Option<Unhealthy> {
         match &**self.address.as_ref()?.status.load() {
-            CheckStatus::Failing { why, .. } => Some(why.clone()),
+            CheckStatus::Failing { why, .. } => Some(Unhealthy::Address(why.clone())),
             CheckStatus::Pending | CheckStatus::Passing => None,
         }
     }
@@ -168,9 +161,9 @@ impl HealthTracker {
     fn problem_as_leader(
         &mut self,
         now: Instant,
-        failure: Option<(String, Instant)>,
+        failure: Option<(Unhealthy, Instant)>,
         work: &WorkStatus,
-    ) -> Option<String> {
+    ) -> Option<Unhealthy> {
         let check = self.check.as_ref();
         let leadership = self.leadership.get_or_insert(Leadership {
             since: now,
@@ -182,7 +175,7 @@ impl HealthTracker {
         leadership.first_pass = leadership.first_pass.or(passed_at);
         let led_for = now.since(leadership.since);
         let is_passing = failure.is_none();
-        let mut lasting_failure = work.describe_crash_loop(now);
+        let mut lasting_failure = work.describe_crash_loop(now).map(Unhealthy::CrashLoop);
         let mut current = None;
         if let Some(((why, since), check)) = failure.zip(check) {
             match leadership.first_pass {
@@ -215,7 +208,7 @@ impl HealthTracker {
         &mut self,
         now: Instant,
         event: &ElectionEvent,
-        problem: Option<&String>,
+        problem: Option<&Unhealthy>,
     ) {
         if !matches!(event, ElectionEvent::LeadershipLost { cause: LossCause::Unhealthy, .. }) {
             return;
@@ -403,11 +396,11 @@ mod tests {
     fn leader_reports_current_failure_instead_of_remembered_one() {
         let mut harness = Harness::new(false);
         harness.health.remembered_failure =
-            Some(("an earlier failure".to_owned(), START + FAILURE_MEMORY));
+            Some((Unhealthy::CrashLoop("an earlier failure".to_owned()), START + FAILURE_MEMORY));
         harness.is_unhealthy_after(1, true);
         harness.set_failing();
         let problem = harness.health.problem(harness.now, true, &harness.work);
-        assert!(problem.unwrap().ends_with("no answer"));
+        assert_eq!(problem, Some(Unhealthy::CheckFailing("no answer".to_owned())));
     }
 
     #[test]

@@ -71,7 +71,7 @@ use crate::store::{legacy_voters, removals, text_file};
 use crate::system::clock::Clock;
 use crate::telemetry::Metrics;
 use crate::telemetry::events::{is_published, log_event};
-use crate::telemetry::work::HEALTH_PENDING;
+use crate::telemetry::work::Unhealthy;
 use crate::work::supervisor::{SupervisorLink, SupervisorMessage};
 use crate::work::{RunnerReport, Work, WorkAction};
 use clock_steps::ClockMonitor;
@@ -747,9 +747,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let previous = self.handles.info.unhealthy.load_full();
         if problem.as_ref() != previous.as_deref() {
             // The check is briefly pending after every start, which is not worth logging.
-            let is_failure = |why: &&String| *why != HEALTH_PENDING;
+            let is_failure = |why: &&Unhealthy| **why != Unhealthy::CheckPending;
             match (previous.as_deref().filter(is_failure), problem.as_ref().filter(is_failure)) {
-                (None, Some(why)) => warn!(why, "this voter is unhealthy"),
+                (None, Some(why)) => warn!(why = why.to_string(), "this voter is unhealthy"),
                 (Some(_), None) => info!("this voter is healthy again"),
                 _ => {}
             }
