@@ -18,13 +18,16 @@ pub(super) fn render(
 ) -> fmt::Result {
     out.push('\n');
     let reasons = &election.why;
+    let repeats_no_leader =
+        |answer: &&String| reasons.no_leader.as_ref().is_some_and(|reason| answer.contains(reason));
+    let not_leading = reasons.not_leading.as_ref().filter(|answer| !repeats_no_leader(answer));
     for (question, answer) in [
-        ("Why is there no leader?", &reasons.no_leader),
-        ("Why is this node not the leader?", &reasons.not_leading),
-        ("Why does no other voter take over?", &reasons.no_preemption),
+        ("Why is there no leader?", reasons.no_leader.as_ref()),
+        ("Why is this node not the leader?", not_leading),
+        ("Why does no other voter take over?", reasons.no_preemption.as_ref()),
     ] {
         // Skip an explanation that the problem list or an earlier answer has already given.
-        let Some(answer) = answer.as_ref().filter(|answer| !contains_sentence(out, answer)) else {
+        let Some(answer) = answer.filter(|answer| !contains_sentence(out, answer)) else {
             continue;
         };
         writeln!(out, "{question}\n  {}", wrap(answer, 2))?;
@@ -51,7 +54,7 @@ pub(super) fn render(
 /// letter, which may be capitalized.
 fn contains_sentence(text: &str, sentence: &str) -> bool {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let sentence = words(sentence.strip_prefix("there is no leader: ").unwrap_or(sentence));
+    let sentence = words(sentence);
     let rest = sentence.char_indices().nth(1).map_or("", |(offset, _)| &sentence[offset..]);
     !rest.is_empty() && words(text).contains(rest.trim_end_matches('.'))
 }

@@ -9,6 +9,9 @@ use crate::config::ConfigErrors;
 use crate::config::identity::IdentityError;
 use crate::config::token::TokenError;
 
+/// Starts the report of a [`Failure`]. `setup` looks for it in the service's journal.
+pub(super) const ERROR_PREFIX: &str = "error: ";
+
 /// An exit status. The values follow `sysexits.h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
@@ -84,13 +87,20 @@ pub struct Failure {
     pub exit: Exit,
     /// The text to print to standard error after `error: `. It starts in lowercase.
     pub message: String,
+    /// The error code with which a node refused the request.
+    pub(super) error_code: Option<String>,
 }
 
 impl Failure {
     /// Creates a failure with the given exit status and message.
     #[must_use]
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into() }
+        Self { exit, message: message.into(), error_code: None }
+    }
+
+    /// Returns whether a node refused the request with this error code.
+    pub(super) fn has_code(&self, code: &str) -> bool {
+        self.error_code.as_deref() == Some(code)
     }
 
     /// Creates a failure for invalid arguments or configuration (status 64).

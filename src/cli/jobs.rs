@@ -94,7 +94,7 @@ fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String
     (request.forget, request.user) = (Some(job.to_string()), user);
     let describe = |_: OperatorResponse| format!("forgot {job}, run as {}\n", users.join(", "));
     post(node, false, "/jobs", &request, describe).map_err(|failure| {
-        match failure.message.starts_with("METHOD_NOT_ALLOWED") {
+        match failure.has_code("METHOD_NOT_ALLOWED") {
             true => Failure::unavailable("the node runs an earlier release: upgrade it"),
             false => failure,
         }

@@ -144,8 +144,7 @@ fn find_service(lock: LockName, node: &TargetArgs) -> Option<ServiceInfo> {
 
 /// Gives the real reason for a refused move. The leader treats an unhealthy target as not waiting.
 fn explain_refusal(failure: Failure, service: Option<&ServiceInfo>, to: NodeId) -> Failure {
-    let is_about_target =
-        ["NOT_WAITING", "NOT_HELD"].iter().any(|code| failure.message.starts_with(code));
+    let is_about_target = failure.has_code("NOT_WAITING") || failure.has_code("NOT_HELD");
     let Some(service) = service.filter(|_| is_about_target) else { return failure };
     let mut on_target = service.candidates.iter().filter(|candidate| candidate.node == to.as_str());
     if on_target.clone().any(|candidate| is_healthy_name(&candidate.health)) {

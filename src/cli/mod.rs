@@ -229,7 +229,7 @@ fn exit_with(result: Result<Exit, Failure>) -> Exit {
     match result {
         Ok(exit) => exit,
         Err(failure) => {
-            let message = format!("error: {failure}");
+            let message = format!("{}{failure}", exit::ERROR_PREFIX);
             // Wrap only for a terminal, because scripts expect one line per error.
             let message =
                 if io::stderr().is_terminal() { text::wrap(&message, 0) } else { message };

@@ -17,7 +17,7 @@ use super::client::{HttpError, NodeUrl, failure, parse, raw_json, request};
 use super::exit::{Exit, Failure};
 use super::target::{NamedArgs, TargetArgs};
 use crate::config::token;
-use crate::http::{NOT_ADMIN, UNIDENTIFIED};
+use crate::http::{NO_EXPLANATION, NOT_ADMIN, UNIDENTIFIED};
 
 /// The arguments of the admin commands that need only a node.
 #[derive(Debug, Args)]
@@ -198,7 +198,7 @@ pub(super) fn refused(
 ) -> Failure {
     let RefusalResponse { error, error_code, address, leader_id, .. } = refusal;
     let message = match (status, address) {
-        (StatusCode::UNAUTHORIZED, _) if error != "unauthorized" => {
+        (StatusCode::UNAUTHORIZED, _) if error != NO_EXPLANATION => {
             format!("{addr} refused the request: {error}")
         }
         (StatusCode::UNAUTHORIZED, _) if had_token => {
@@ -238,7 +238,7 @@ pub(super) fn refused(
     };
     // A command that timed out may still take effect, so it does not count as refused.
     let exit = if error_code == "TIMEOUT" { Exit::Unavailable } else { Exit::Refused };
-    Failure::new(exit, message)
+    Failure { error_code: Some(error_code.clone()), ..Failure::new(exit, message) }
 }
 
 fn shell_quoted(word: &str) -> String {

@@ -40,6 +40,10 @@ pub const NOT_ADMIN: &str = "NOT_ADMIN";
 /// The error code of an admin command over TCP from localhost, whose user is unknown.
 pub const UNIDENTIFIED: &str = "UNIDENTIFIED";
 
+/// The `error` of a 401 response that only lacks the admin token. It is a protocol value: commands
+/// of every release replace it with their own advice.
+pub const NO_EXPLANATION: &str = "unauthorized";
+
 /// The level that a route requires or a caller is granted. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Access {
@@ -181,7 +185,7 @@ impl Caller {
                     ),
                 )
             }
-            _ => unauthorized("UNAUTHORIZED", "unauthorized"),
+            _ => unauthorized("UNAUTHORIZED", NO_EXPLANATION),
         })
     }
 

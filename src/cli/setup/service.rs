@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
+use super::super::exit::ERROR_PREFIX;
 use super::super::operator::{self, NodeArgs};
 use super::super::target::NamedArgs;
 use super::layout::Layout;
@@ -104,10 +105,13 @@ fn journal_since(unit: &str, start: SystemTime) -> String {
 /// Returns the node's last `error:` line, with its indented continuation lines.
 fn last_error(journal: &str) -> Option<String> {
     let lines: Vec<&str> = journal.lines().collect();
-    let start = lines.iter().rposition(|line| line.starts_with("error: "))?;
+    let start = lines.iter().rposition(|line| line.starts_with(ERROR_PREFIX))?;
     let continuation_lines =
         lines[start + 1..].iter().take_while(|line| line.starts_with(' ')).count();
-    lines[start..=start + continuation_lines].join("\n").strip_prefix("error: ").map(str::to_owned)
+    lines[start..=start + continuation_lines]
+        .join("\n")
+        .strip_prefix(ERROR_PREFIX)
+        .map(str::to_owned)
 }
 
 #[cfg(test)]

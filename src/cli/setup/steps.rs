@@ -137,17 +137,17 @@ impl DesiredFile {
     /// Exit status 75 if the file exists with contents that `setup` did not write.
     pub(super) fn step(self, manifest: &Manifest) -> Result<Option<Step>, Failure> {
         let Self { path, bytes, mode, owner, overwrite } = self;
-        let verb = match fs::read(&path) {
+        let exists = match fs::read(&path) {
             // An interrupted run or a manual upgrade has replaced the file without updating its
             // checksum.
             Ok(existing)
                 if existing == bytes && manifest.lists(&path) && !manifest.is_unmodified(&path) =>
             {
-                "replace"
+                true
             }
             Ok(existing) if existing == bytes => return Ok(change_owner(path, mode, owner)),
-            Ok(_) if overwrite || manifest.is_unmodified(&path) => "replace",
-            Err(error) if error.kind() == io::ErrorKind::NotFound => "write",
+            Ok(_) if overwrite || manifest.is_unmodified(&path) => true,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
             Ok(_) | Err(_) => {
                 return Err(Failure::refused(format!(
                     "{} exists, but was not written by `setup` or has been modified: move it away \
@@ -156,8 +156,9 @@ impl DesiredFile {
                 )));
             }
         };
+        let verb = if exists { "replace" } else { "write" };
         Ok(Some(Step::new(format!("{verb} {}", path.display()), move |manifest| {
-            if verb == "replace" {
+            if exists {
                 write(&path, &bytes, mode, owner, true)?;
                 return manifest.insert(&path, &bytes);
             }
