@@ -13,8 +13,8 @@ impl Node {
     /// that applies once its lease has expired.
     pub(super) fn no_leader_reason(&self, now: Instant, election: &ElectionStatus) -> String {
         let remaining = |until: Instant| format_duration(now.until(until));
-        if let Some(RescueStatus::InProgress(reason)) = &self.rescue_status {
-            return reason.clone();
+        if let Some(RescueStatus::InProgress(wait)) = &self.rescue_status {
+            return format!("rescue: {}", wait.describe(now));
         }
         if let Some(reason) = self.no_quorum_reason(now) {
             return match &self.rescue_status {
