@@ -3,10 +3,14 @@
 //! A normal failover is too short to be logged here. A node that is waiting for another machine or
 //! for an operator would otherwise never say so.
 
+use core::mem::{Discriminant, discriminant};
 use core::time::Duration;
+use ringrift_wire::{Eligibility, NodeId};
 use tracing::{info, warn};
 
-use ringrift_proto::node::Status;
+use ringrift_proto::election::{BootstrapStatus, Ineligible};
+use ringrift_proto::node::status::VoteProblem;
+use ringrift_proto::node::{RescueStatus, Status};
 use ringrift_proto::time::Instant;
 
 /// How long the cluster must be leaderless before the reason is logged, and the minimum interval
@@ -20,8 +24,41 @@ const BOOTSTRAP_LOG_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Leaderless {
     next_check_at: Option<Instant>,
-    /// The last reason that was logged, without its digits.
-    logged: String,
+    /// The last reason that was logged, and the facts behind it.
+    logged: Option<(String, Situation)>,
+}
+
+/// The facts that a reason is derived from. The reason's text also has durations, which change
+/// without being news.
+#[derive(Debug, PartialEq, Eq)]
+struct Situation {
+    bootstrap: Option<BootstrapStatus>,
+    rescue: Option<RescueStatus>,
+    /// Each voter, whether it can vote, and whether it may lead.
+    voters: Vec<(NodeId, bool, Option<VoteProblem>, Eligibility)>,
+    ineligible: Option<Discriminant<Ineligible>>,
+    store_problem: Option<String>,
+    promised_to: Option<NodeId>,
+    is_campaigning: bool,
+    bars_legacy_candidates: bool,
+}
+
+impl Situation {
+    fn of(status: &Status) -> Self {
+        let voters = status.voters.iter().map(|voter| {
+            (voter.id, status.can_vote(voter), voter.problem, voter.priority.eligibility)
+        });
+        Self {
+            bootstrap: status.bootstrap.clone(),
+            rescue: status.rescue.clone(),
+            voters: voters.collect(),
+            ineligible: status.election.ineligible.as_ref().map(discriminant),
+            store_problem: status.election.store_problem.clone(),
+            promised_to: status.promise.map(|promise| promise.to),
+            is_campaigning: status.election.in_progress,
+            bars_legacy_candidates: status.legacy_candidates_barred_until.is_some(),
+        }
+    }
 }
 
 impl Leaderless {
@@ -36,12 +73,14 @@ impl Leaderless {
             return None;
         }
         self.next_check_at = Some(now + LOG_DELAY);
-        // Ignore digits, so that a countdown does not count as a new reason.
-        let without_digits: String =
-            status.no_leader_reason.chars().filter(|char| !char.is_ascii_digit()).collect();
-        let is_new = without_digits != self.logged;
-        self.logged = without_digits;
-        is_new.then(|| status.no_leader_reason.clone())
+        let (reason, situation) = (&status.no_leader_reason, Situation::of(status));
+        let is_repeated =
+            self.logged.as_ref().is_some_and(|logged| logged.0 == *reason || logged.1 == situation);
+        if is_repeated {
+            return None;
+        }
+        self.logged = Some((reason.clone(), situation));
+        Some(reason.clone())
     }
 
     /// Logs the reason if that is due.
@@ -66,13 +105,16 @@ mod tests {
         let mut status = fixtures::no_leader();
         let mut leaderless = Leaderless::default();
         let start = fixtures::NOW + Duration::from_secs(3_600);
-        let mut logged = |seconds, reason: &str| {
+        let mut logged = |seconds, reason: &str, lost: usize| {
             status.no_leader_reason = reason.to_owned();
+            for (index, voter) in status.voters.iter_mut().enumerate() {
+                voter.problem = (index == lost).then_some(VoteProblem::LostStore);
+            }
             leaderless.reason_to_log(start + Duration::from_secs(seconds), &status).is_some()
         };
-        assert!(!logged(0, "waiting 9 s"));
-        assert!(logged(10, "waiting 8 s"));
-        assert!(!logged(30, "waiting 7 s"));
-        assert!(logged(50, "no quorum"));
+        assert!(!logged(0, "web1 has been lost for 49 s", 1));
+        assert!(logged(10, "web1 has been lost for 59 s", 1));
+        assert!(!logged(30, "web1 has been lost for 1 min", 1));
+        assert!(logged(50, "web2 has been lost for 1 min", 2));
     }
 }
