@@ -33,9 +33,10 @@ struct Samples {
     megabytes_per_second: Vec<f64>,
     round_trip_us: Vec<f64>,
     setup_us: Vec<f64>,
-    /// The nodes' event loop deadlines during bulk transfer: the total, and the number missed by
-    /// more than 10 ms.
-    deadlines: [f64; 2],
+    /// The nodes' event loop deadlines during bulk transfer.
+    deadlines: f64,
+    /// Those that were missed by more than 10 ms.
+    late_deadlines: f64,
     leader_changes: f64,
 }
 
@@ -186,12 +187,12 @@ impl Samples {
         let mut stream = connect(to)?;
         self.round_trip_us.push(median_us(ROUND_TRIPS, || round_trip(&mut stream))?);
         self.setup_us.push(median_us(CONNECTIONS, || round_trip(&mut connect(to)?))?);
-        let (lateness_before, counts_before) = (lateness(lab), counts(lab));
+        let ([total_before, on_time_before, ..], counts_before) = (lateness(lab), counts(lab));
         self.megabytes_per_second.push(throughput(to, bench_duration() / ROUNDS)?);
-        let (lateness_after, counts_after) = (lateness(lab), counts(lab));
-        let total_deadlines = lateness_after[0] - lateness_before[0];
-        self.deadlines[0] += total_deadlines;
-        self.deadlines[1] += total_deadlines - (lateness_after[1] - lateness_before[1]);
+        let ([total_after, on_time_after, ..], counts_after) = (lateness(lab), counts(lab));
+        let (total, on_time) = (total_after - total_before, on_time_after - on_time_before);
+        self.deadlines += total;
+        self.late_deadlines += total - on_time;
         self.leader_changes += counts_after.changes - counts_before.changes;
         Ok(())
     }
@@ -200,7 +201,7 @@ impl Samples {
         let [rate, round_trip, setup] =
             [self.megabytes_per_second, self.round_trip_us, self.setup_us].map(median);
         let (late_per_mille, changes) =
-            (self.deadlines[1] / self.deadlines[0].max(1.0) * 1e3, self.leader_changes);
+            (self.late_deadlines / self.deadlines.max(1.0) * 1e3, self.leader_changes);
         report.line(json!({
             "connection": name, "mb_per_s": rate, "round_trip_us": round_trip, "setup_us": setup,
             "late_10_ms": late_per_mille, "leader_changes": changes,
