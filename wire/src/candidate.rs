@@ -77,18 +77,52 @@ impl Health {
 
 /// The virtual IPs of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct Addresses([Option<IpAddr>; MAX_ADDRESSES]);
+pub struct Addresses([Slot; MAX_ADDRESSES]);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+enum Slot {
+    #[default]
+    Empty,
+    Address(IpAddr),
+    /// An address for which a waiter gets no reply on its link. Requires revision 2.
+    Unreachable(IpAddr),
+}
+
+impl Slot {
+    const fn ip(self) -> Option<IpAddr> {
+        match self {
+            Self::Empty => None,
+            Self::Address(ip) | Self::Unreachable(ip) => Some(ip),
+        }
+    }
+}
 
 impl Addresses {
     /// Returns `None` if there are more than [`MAX_ADDRESSES`].
     #[must_use]
     pub fn new(addresses: &[IpAddr]) -> Option<Self> {
-        let slots = core::array::from_fn(|index| addresses.get(index).copied());
+        let slot = |index| addresses.get(index).copied().map_or(Slot::Empty, Slot::Address);
+        let slots = core::array::from_fn(slot);
         (addresses.len() <= MAX_ADDRESSES).then_some(Self(slots))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = IpAddr> + use<> {
-        self.0.into_iter().flatten()
+        self.0.into_iter().filter_map(Slot::ip)
+    }
+
+    /// Marks the addresses in `unreachable`, and clears the mark of the others.
+    #[must_use]
+    pub fn with_unreachable(self, unreachable: &[IpAddr]) -> Self {
+        Self(self.0.map(|slot| match slot.ip() {
+            Some(ip) if unreachable.contains(&ip) => Slot::Unreachable(ip),
+            Some(ip) => Slot::Address(ip),
+            None => Slot::Empty,
+        }))
+    }
+
+    /// Returns the addresses for which the candidate gets no reply on its link.
+    pub fn unreachable(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        self.0.into_iter().filter(|slot| matches!(slot, Slot::Unreachable(_))).filter_map(Slot::ip)
     }
 
     #[must_use]

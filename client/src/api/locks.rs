@@ -284,6 +284,8 @@ pub struct CandidateInfo {
     pub preference: Option<u8>,
     /// The virtual IPs that it holds with the lock.
     pub addresses: Vec<String>,
+    /// The virtual IPs for which it gets no reply on its link while it waits.
+    pub unreachable: Vec<String>,
 }
 
 /// A lock that is held: a [`LockInfo`] with the fields added after 0.2.0.

@@ -46,4 +46,8 @@ pub struct ServiceReport {
     pub reason: Option<String>,
     /// How long the client has been healthy during this attempt.
     pub healthy_seconds: f64,
+    /// The addresses for which a waiting client gets no reply on its link. This only raises a
+    /// warning.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<IpAddr>,
 }

@@ -12,6 +12,7 @@ mod service;
 mod tests;
 mod timing;
 
+use core::net::IpAddr;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -233,6 +234,11 @@ impl Session {
     /// Reports the health of the service from now on. Without this it is unchecked.
     pub fn report(&mut self, condition: watch::Receiver<Condition>) {
         self.reporter.follow(condition);
+    }
+
+    /// Reports the addresses that this machine cannot reach while it waits.
+    pub fn report_unreachable(&mut self, addresses: watch::Receiver<Vec<IpAddr>>) {
+        self.reporter.follow_unreachable(addresses);
     }
 
     /// Returns the configuration.

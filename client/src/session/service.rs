@@ -39,11 +39,16 @@ pub(super) struct Reporter {
     /// The health in the last report.
     reported: Health,
     healthy_since: Option<Duration>,
+    unreachable: Option<watch::Receiver<Vec<IpAddr>>>,
 }
 
 impl Reporter {
     pub(super) fn follow(&mut self, updates: watch::Receiver<Condition>) {
         self.updates = Some(updates);
+    }
+
+    pub(super) fn follow_unreachable(&mut self, addresses: watch::Receiver<Vec<IpAddr>>) {
+        self.unreachable = Some(addresses);
     }
 
     pub(super) fn condition(&self) -> Condition {
@@ -56,7 +61,10 @@ impl Reporter {
         self.reported = health;
         self.healthy_since =
             health.is_healthy().then(|| self.healthy_since.unwrap_or_else(boot_clock));
+        let unreachable =
+            self.unreachable.as_mut().map(|latest| latest.borrow_and_update().clone());
         ServiceReport {
+            unreachable: unreachable.unwrap_or_default(),
             addresses: service.addresses.clone(),
             prefer: service.prefer.clone(),
             has_program: service.has_program,
@@ -66,14 +74,20 @@ impl Reporter {
         }
     }
 
-    /// Completes when the health differs from the last report. A new reason alone waits for the
-    /// next request.
+    /// Completes when the health or the unreachable addresses differ from the last report. A new
+    /// reason alone waits for the next request.
     pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let (updates, reported) = (self.updates.clone(), self.reported);
+        let unreachable = self.unreachable.clone();
+        let health_changed = async move {
+            updates?.wait_for(|condition| condition.health != reported).await.ok().map(drop)
+        };
+        let unreachable_changed = async move { unreachable?.changed().await.ok() };
         async move {
-            let Some(mut updates) = updates else { return core::future::pending().await };
-            if updates.wait_for(|condition| condition.health != reported).await.is_err() {
-                core::future::pending::<()>().await;
+            tokio::select! {
+                Some(()) = health_changed => {}
+                Some(()) = unreachable_changed => {}
+                else => core::future::pending().await,
             }
         }
     }

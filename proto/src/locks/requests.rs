@@ -420,7 +420,10 @@ impl PendingRequest {
             (Some(Capability::Table), Some(1..), Some(caller), _) => {
                 Message::JobRequest(Box::new(JobRequest { caller, request }))
             }
-            (Some(Capability::Table), Some(1..), _, Some(candidate)) => {
+            (Some(Capability::Table), Some(revision @ 1..), _, Some(mut candidate)) => {
+                if revision < 2 {
+                    candidate.addresses = candidate.addresses.with_unreachable(&[]);
+                }
                 Message::ServiceRequest(Box::new(ServiceRequest { candidate, request }))
             }
             (Some(Capability::Table), ..) => Message::LockRequest(Box::new(request)),

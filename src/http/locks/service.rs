@@ -56,7 +56,7 @@ fn candidate(service: &ServiceReport, me: NodeId) -> Result<Candidate, String> {
         preference: (!service.prefer.is_empty())
             .then(|| position.map_or(UNLISTED, |(position, _)| position)),
         has_program: service.has_program,
-        addresses,
+        addresses: addresses.with_unreachable(&service.unreachable),
     })
 }
 

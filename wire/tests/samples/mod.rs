@@ -281,7 +281,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
         .into_iter()
         .chain(lock_messages())
         .chain([("bulletin", bulletin())])
-        .chain(lock_revision_1())
+        .chain(lock_revisions())
         .map(|(name, message)| (name, Envelope { sender, boot, message }))
         .collect()
 }
@@ -392,8 +392,8 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
     ]
 }
 
-/// The messages that revision 1 of the lock protocol has added.
-fn lock_revision_1() -> [(&'static str, Message); 8] {
+/// The messages that revisions 1 and 2 of the lock protocol have added.
+fn lock_revisions() -> [(&'static str, Message); 9] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -416,6 +416,9 @@ fn lock_revision_1() -> [(&'static str, Message); 8] {
         },
         request: request(LockOp::Release { report: None }),
     };
+    let mut standby_request = service_request;
+    let marked = service_request.candidate.addresses.with_unreachable(&addresses[..1]);
+    standby_request.candidate.addresses = marked;
     [
         ("table_revision", Message::TableSync(TableSync::Revision(1))),
         ("job_request", Message::JobRequest(Box::new(job_request))),
@@ -425,6 +428,7 @@ fn lock_revision_1() -> [(&'static str, Message); 8] {
         ("lock_holder_alive", response(LockResult::HolderAlive { by })),
         ("lock_recently_renewed", response(LockResult::RecentlyRenewed { by, ago_ms: 900 })),
         ("service_request", Message::ServiceRequest(Box::new(service_request))),
+        ("service_request_unreachable", Message::ServiceRequest(Box::new(standby_request))),
     ]
 }
 

@@ -188,6 +188,27 @@ fn outdated_health_is_not_resent_to_a_new_leader() {
 }
 
 #[test]
+fn unreachable_address_is_sent_only_to_a_leader_that_can_decode_it() {
+    let ips = [[10, 0, 0, 100].into()];
+    let unmarked = ringrift_wire::Addresses::new(&ips).unwrap();
+    let marked = unmarked.with_unreachable(&ips);
+    for (revision, expected) in [(1, unmarked), (2, marked)] {
+        let mut node = Node::new();
+        node.target.revision = Some(revision);
+        let candidate = Some(Candidate { addresses: marked, ..Candidate::default() });
+        let (lock, op, timeout) = (LockName::ANY, acquire(0, None), SECOND);
+        let command =
+            LockCommand { lock, attempt: 1, term: None, op, caller: None, candidate, timeout };
+        node.requests.submit(node.now, 1, command);
+        let sent = node.run(1);
+        let [Action::Send(Message::ServiceRequest(service))] = &sent[..] else {
+            panic!("{sent:?}")
+        };
+        assert_eq!(service.candidate.addresses, expected);
+    }
+}
+
+#[test]
 fn earlier_leader_sees_health_as_a_drain() {
     let mut node = Node::new();
     node.target.revision = Some(0);
