@@ -14,6 +14,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `process` | starts the helper, accepts connections, and decides when it exits |
+//! | `protocol` | parses and prints requests and responses |
 //! | `service` | serves requests, and decides when the address is assigned |
 //! | `lifetime` | chooses the address's kernel lifetime |
 //! | `alarm` | wakes this process on time, even after SIGSTOP |
@@ -31,6 +32,7 @@ mod lifetime;
 mod neighbors;
 mod netlink;
 mod process;
+mod protocol;
 mod service;
 
 use std::ffi::OsString;
@@ -38,18 +40,16 @@ use std::process::ExitCode;
 
 pub use lifetime::EXPIRY_MARGIN;
 pub use netlink::LinkChanges;
+pub use protocol::{Problem, Refusal, Request};
 
 /// The name of the helper's program.
 pub const PROGRAM: &str = "ringrift-address";
 
 /// The argument, after the address, that makes the helper private to its parent process.
 ///
-/// Its standard input must be a socket. The helper writes one line to it, which is empty if it has
-/// started. It exits once that socket and all connections are closed.
+/// Its standard input must be a socket. The helper writes one line to it: a [`Refusal`], or an
+/// empty one if it has started. It exits once that socket and all connections are closed.
 pub const PRIVATE: &str = "--private";
-
-/// The start of the error with which an unprivileged helper exits.
-pub const UNPRIVILEGED: &str = "this process cannot change addresses";
 
 /// Runs the helper. `arguments` does not include the program name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {

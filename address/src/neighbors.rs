@@ -24,6 +24,9 @@ use crate::netlink::{self, Assigned};
 const ATTEMPTS: u32 = 3;
 const TIMEOUT: Duration = Duration::from_millis(30);
 
+/// The timeout of [`Neighbors::is_answered`], for which no failover waits.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The maximum number of MAC addresses that are probed at once.
 const MAX_SUSPECTS: usize = 4;
 
@@ -69,6 +72,12 @@ impl Neighbors {
         self.discovery.send(&self.codec.announcement())
     }
 
+    /// Sends one request for the address, and returns whether a host or a switch replies.
+    pub(crate) fn is_answered(&self) -> io::Result<bool> {
+        self.discovery.send(&self.codec.lookup())?;
+        Ok(self.discovery.receive(ANSWER_TIMEOUT, |frame| self.codec.claim(frame))?.is_some())
+    }
+
     /// Returns another host that has the address. If there is none, this takes 90 ms.
     pub(crate) fn find_duplicate(&self) -> io::Result<Option<Duplicate>> {
         let Some(mac) = self.find_host()? else { return Ok(None) };
@@ -76,7 +85,7 @@ impl Neighbors {
         for _ in 0..ATTEMPTS {
             if hold_id.is_none() {
                 self.holds.send(&self.codec.hold_query(mac))?;
-                hold_id = self.holds.receive(|frame| self.codec.hold_id(frame))?;
+                hold_id = self.holds.receive(TIMEOUT, |frame| self.codec.hold_id(frame))?;
             }
         }
         Ok(Some(Duplicate { mac, hold_id }))
@@ -99,7 +108,8 @@ impl Neighbors {
                 true => claim.is_from_host,
                 false => suspects.len() < MAX_SUSPECTS && !local_macs.contains(&claim.mac),
             };
-            match self.discovery.receive(|frame| self.codec.claim(frame).filter(is_news))? {
+            let news = |frame: &[u8]| self.codec.claim(frame).filter(is_news);
+            match self.discovery.receive(TIMEOUT, news)? {
                 Some(Claim { mac, .. }) if suspects.contains(&mac) => return Ok(Some(mac)),
                 Some(Claim { mac, .. }) => {
                     suspects.push(mac);
@@ -177,9 +187,13 @@ impl PacketSocket {
         }
     }
 
-    /// Passes frames to `handle` until it returns a value, or until [`TIMEOUT`] has passed.
-    fn receive<T>(&self, mut handle: impl FnMut(&[u8]) -> Option<T>) -> io::Result<Option<T>> {
-        let deadline = now() + TIMEOUT;
+    /// Passes frames to `handle` until it returns a value, or until `timeout` has passed.
+    fn receive<T>(
+        &self,
+        timeout: Duration,
+        mut handle: impl FnMut(&[u8]) -> Option<T>,
+    ) -> io::Result<Option<T>> {
+        let deadline = now() + timeout;
         loop {
             // Read once more after the deadline, in case this process was descheduled.
             let is_last = now() >= deadline;

@@ -15,7 +15,7 @@ use std::thread;
 
 use crate::alarm::wait_readable;
 use crate::service::{Connection, SharedState};
-use crate::{PROGRAM, UNPRIVILEGED, neighbors, netlink};
+use crate::{PROGRAM, Refusal, neighbors, netlink};
 
 /// Serves connections until the process is terminated.
 pub(crate) fn run(ip: IpAddr) -> io::Result<()> {
@@ -65,7 +65,7 @@ pub(crate) fn run_private(ip: IpAddr) -> io::Result<()> {
 fn start(ip: IpAddr) -> io::Result<UnixListener> {
     netlink::check_privileges().and_then(|()| neighbors::check_privileges()).map_err(|error| {
         let hint = "run it as root, or with CAP_NET_ADMIN and CAP_NET_RAW";
-        io::Error::other(format!("{UNPRIVILEGED}: {error}; {hint}"))
+        Refusal::Unprivileged(format!("{error}; {hint}"))
     })?;
     // An abstract socket is scoped to the network namespace, as the address is.
     let name = SocketAddr::from_abstract_name(format!("{PROGRAM}/{ip}"))?;

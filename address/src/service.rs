@@ -1,13 +1,6 @@
 //! Serves a client's requests, and keeps the virtual IP assigned for as long as its lease allows.
 //!
-//! The client is the node or `lock`. It sends one request per line, and receives one line in
-//! response, which is empty on success:
-//!
-//! - `hold N` keeps the address until the boot clock reads N nanoseconds. It is sent on every lease
-//!   renewal.
-//! - `check N` tests whether this machine could hold the address. N is the client's current boot
-//!   clock time.
-//! - `release` removes the address on behalf of all earlier connections.
+//! See [`Request`] for the requests.
 //!
 //! Invariants:
 //! 1. The address is assigned only while the connection that holds it is open, and never past that
@@ -34,6 +27,7 @@ use crate::interface::Interface;
 use crate::lifetime::Lifetime;
 use crate::neighbors::{Duplicate, Neighbors};
 use crate::netlink::{self, LinkChanges};
+use crate::protocol::{Refusal, Request};
 
 /// No lease is longer than this. A later deadline means that the client uses a different clock.
 const MAX_LEASE: Duration = Duration::from_secs(3_600);
@@ -145,18 +139,17 @@ impl Connection {
     }
 
     fn handle_request(&mut self, line: &str) -> io::Result<()> {
-        let time = |text: &str| text.parse().map(Duration::from_nanos).map_err(io::Error::other);
-        match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["hold", deadline] => self.hold(time(deadline)?),
-            ["check"] => self.check(),
-            ["check", sent_at] => {
-                let (sent_at, now) = (time(sent_at)?, now());
-                if sent_at > now || now > sent_at + MAX_REQUEST_AGE {
+        match Request::parse(line).ok_or(Refusal::UnknownRequest)? {
+            Request::Hold(deadline) => self.hold(deadline),
+            Request::Check(sent_at) => {
+                let now = now();
+                if sent_at.is_some_and(|at| at > now || now > at + MAX_REQUEST_AGE) {
                     return Err(clock_mismatch());
                 }
                 self.check()
             }
-            ["release"] => {
+            Request::Reach => self.reach(),
+            Request::Release => {
                 let mut state = self.state.lock();
                 state.last_release_id = state.last_release_id.max(self.id);
                 if state.holder.take_if(|holder| holder.id < self.id).is_some() {
@@ -165,7 +158,6 @@ impl Connection {
                 }
                 Ok(())
             }
-            _ => Err(io::Error::other("unknown request")),
         }
     }
 
@@ -183,15 +175,19 @@ impl Connection {
         Ok(())
     }
 
+    /// Checks that another host answers for the address. The result is not recorded, because that
+    /// host is expected to be the rightful holder.
+    fn reach(&self) -> io::Result<()> {
+        let is_answered = Neighbors::open(self.ip, &self.usable_interface()?)?.is_answered()?;
+        if is_answered { Ok(()) } else { Err(Refusal::NoReply.into()) }
+    }
+
     /// Returns the interface for the address, unless something else has assigned the address.
     fn usable_interface(&self) -> io::Result<Interface> {
         let ip = self.ip;
         let interface = Interface::for_address(ip)?;
         if netlink::addresses(ip)?.iter().any(|own| own.ip == ip && !own.is_virtual()) {
-            return Err(io::Error::other(format!(
-                "{ip} is already assigned to this machine, so it cannot move: remove it with `ip \
-                 address del`"
-            )));
+            return Err(Refusal::AlreadyAssigned(ip).into());
         }
         Ok(interface)
     }
@@ -245,7 +241,7 @@ impl Connection {
         // If the lease has ended in the meantime, the probe may have found the rightful holder.
         self.ensure_not_released(&state)?;
         if held.lifetime.due(now()).is_none_or(|seconds| seconds == 0) {
-            return Err(expiring());
+            return Err(Refusal::Expiring.into());
         }
         state.duplicate = duplicate;
         if let Some(duplicate) = duplicate {
@@ -283,7 +279,7 @@ impl Connection {
         if !matches!(result, Some(Ok(()))) {
             self.end_hold();
         }
-        result.unwrap_or_else(|| Err(io::Error::other("the lease has ended")))
+        result.unwrap_or_else(|| Err(Refusal::Expired.into()))
     }
 
     /// Removes the address, unless another connection already holds it.
@@ -317,7 +313,7 @@ impl Hold {
         let mut due = self.lifetime.due(now());
         while let Some(seconds) = due {
             if seconds == 0 {
-                return Err(expiring());
+                return Err(Refusal::Expiring.into());
             }
             netlink::add(ip, self.interface.index, seconds)?;
             // This process may have been paused since it read the clock, so that the lifetime ends
@@ -336,10 +332,6 @@ fn announce(ip: IpAddr, neighbors: &Neighbors) {
     }
 }
 
-fn expiring() -> io::Error {
-    io::Error::other("the lease is about to expire")
-}
-
 fn clock_mismatch() -> io::Error {
     io::Error::other(
         "the node and ringrift-address use different clocks: run both in the same time namespace",
@@ -347,9 +339,8 @@ fn clock_mismatch() -> io::Error {
 }
 
 fn duplicate_error(ip: IpAddr, Duplicate { mac, .. }: Duplicate) -> io::Error {
-    io::Error::other(format!(
-        "{ip} is in use by another host, with MAC address {mac}: choose a free address"
-    ))
+    let details = format!(", with MAC address {mac}: choose a free address");
+    Refusal::Duplicate { ip, details }.into()
 }
 
 #[cfg(test)]

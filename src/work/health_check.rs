@@ -184,7 +184,8 @@ pub fn spawn_for_address(ip: IpAddr) -> io::Result<Arc<CheckResults>> {
         problem.mark_changed();
         while problem.changed().await.is_ok() {
             let failing = |why| CheckStatus::Failing { why, since: SystemClock.now() };
-            let status = problem.borrow_and_update().clone().map_or(CheckStatus::Passing, failing);
+            let why = problem.borrow_and_update().as_ref().map(ToString::to_string);
+            let status = why.map_or(CheckStatus::Passing, failing);
             shared.status.store(Arc::new(status));
         }
     };

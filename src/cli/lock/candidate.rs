@@ -11,6 +11,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::api::Health;
 use ringrift_client::session::{Condition, Config};
+use ringrift_p2p_address::Problem;
 use std::io;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -48,7 +49,7 @@ pub(super) struct Candidate {
 
 struct Address {
     /// Why this machine cannot hold the address.
-    problem: watch::Receiver<Option<String>>,
+    problem: watch::Receiver<Option<Problem>>,
     _helper: Helper,
 }
 
@@ -160,6 +161,7 @@ impl Candidate {
     /// Derives the condition, and publishes it if it has changed.
     fn update(&self) {
         let problem = self.addresses.iter().find_map(|address| address.problem.borrow().clone());
+        let problem = problem.map(|problem| problem.to_string());
         let problem = problem.or_else(|| self.assignment_problem.borrow().clone());
         let (health, reason) = match (problem, &*self.verdict.borrow()) {
             (Some(problem), _) => (Health::Unable, Some(problem)),

@@ -3,7 +3,7 @@
 use core::net::IpAddr;
 use core::time::Duration;
 use nix::sys::signal::{SigSet, SigmaskHow};
-use ringrift_p2p_address::{PRIVATE, PROGRAM, UNPRIVILEGED};
+use ringrift_p2p_address::{PRIVATE, PROGRAM, Problem, Refusal};
 use std::io::{self, BufRead as _, BufReader, ErrorKind};
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
@@ -104,15 +104,17 @@ impl Process {
 
         let mut line = String::new();
         BufReader::new(&process.socket).read_line(&mut line)?;
-        let reason = match line.as_str() {
+        let refusal = match line.as_str() {
             "\n" => return Ok(process),
-            "" => "the address helper exited at startup",
-            reason => reason.trim_end(),
+            "" => Refusal::Other("the address helper exited at startup".to_owned()),
+            line => Refusal::parse(line.trim_end()),
         };
         process.wait();
-        let is_unprivileged = reason.starts_with(UNPRIVILEGED);
-        let kind = if is_unprivileged { ErrorKind::PermissionDenied } else { ErrorKind::Other };
-        Err(io::Error::new(kind, super::describe(ip, &io::Error::other(reason))))
+        let kind = match refusal {
+            Refusal::Unprivileged(_) => ErrorKind::PermissionDenied,
+            _ => ErrorKind::Other,
+        };
+        Err(io::Error::new(kind, Problem { ip, refusal }.to_string()))
     }
 
     fn wait(&mut self) {

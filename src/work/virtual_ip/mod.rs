@@ -16,7 +16,7 @@ mod helper;
 
 use core::net::IpAddr;
 use core::time::Duration;
-use ringrift_p2p_address::LinkChanges;
+use ringrift_p2p_address::{LinkChanges, Problem, Refusal, Request};
 use rustix::process::geteuid;
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::os::unix::net;
@@ -103,7 +103,7 @@ pub async fn wait_removed(ip: Option<IpAddr>, expiry: Instant) {
     let removal = async {
         loop {
             let cannot_return = match connect(ip) {
-                Ok(mut helper) => request(&mut helper, "release").await.is_ok(),
+                Ok(mut helper) => request(&mut helper, Request::Release).await.is_ok(),
                 // The helper is not running, so nothing can add the address again.
                 Err(_) => true,
             };
@@ -122,14 +122,15 @@ pub async fn wait_removed(ip: Option<IpAddr>, expiry: Instant) {
 /// # Errors
 /// Returns a description of the problem.
 pub async fn check(ip: IpAddr) -> Result<(), String> {
-    request_check(ip).await.map_err(|error| describe(ip, &error))
+    request_check(ip).await.map_err(|error| Problem::new(ip, &error).to_string())
 }
 
 /// Returns why this machine cannot hold the address, or `None` if it can, and keeps that up to date
 /// until every receiver is dropped. The loss or return of a carrier shows at once.
-pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<String>> {
+pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
     let links = Links::watch();
-    let (sender, problem) = watch::channel(check(ip).await.err());
+    let describe = move |error| Problem::new(ip, &error);
+    let (sender, problem) = watch::channel(request_check(ip).await.err().map(describe));
     tokio::spawn(async move {
         let mut was_reachable = true;
         while !sender.is_closed() {
@@ -138,7 +139,7 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<String>> {
             let is_reachable = error.as_ref().is_none_or(|error| Refusal::of(error).is_some());
             // A restart of the helper is no reason for a failover, so it may miss one check.
             if is_reachable || !was_reachable {
-                update(&sender, error.map(|error| describe(ip, &error)));
+                update(&sender, error.map(describe));
             }
             was_reachable = is_reachable;
         }
@@ -148,18 +149,14 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<String>> {
 
 async fn request_check(ip: IpAddr) -> io::Result<()> {
     // Expiry times use this process's clock, so the helper verifies that its own agrees.
-    let now = SystemClock.now().as_nanos();
-    match request(&mut connect(ip)?, &format!("check {now}")).await {
+    let now = Duration::from_nanos(SystemClock.now().as_nanos());
+    match request(&mut connect(ip)?, Request::Check(Some(now))).await {
         // The first release of the helper does not accept a timestamp.
-        Err(error) if Refusal::of(&error) == Some("not a question") => {
-            request(&mut connect(ip)?, "check").await
+        Err(error) if Refusal::of(&error) == Some(&Refusal::UnknownRequest) => {
+            request(&mut connect(ip)?, Request::Check(None)).await
         }
         result => result,
     }
-}
-
-fn describe(ip: IpAddr, error: &io::Error) -> String {
-    format!("cannot hold the virtual IP {ip}: {error}")
 }
 
 /// Publishes `value`, and wakes the receivers only if it is new.
@@ -181,8 +178,8 @@ async fn keep_assigned(
         let held: io::Result<()> = async {
             let mut helper = connect(ip)?;
             loop {
-                let expiry = *until.borrow_and_update();
-                request(&mut helper, &format!("hold {}", expiry.as_nanos())).await?;
+                let expiry = Duration::from_nanos(until.borrow_and_update().as_nanos());
+                request(&mut helper, Request::Hold(expiry)).await?;
                 if *state.borrow() != AddressState::Assigned && !machine_has(ip) {
                     return Err(io::Error::other("the address was not assigned to this machine"));
                 }
@@ -205,7 +202,7 @@ async fn keep_assigned(
             warn!(%ip, %error, "cannot assign the virtual IP");
         }
         // Only a renewal helps if the lease is about to expire.
-        if Refusal::of(&error).is_some_and(|reason| reason.starts_with("the lease ")) {
+        if matches!(Refusal::of(&error), Some(Refusal::Expiring | Refusal::Expired)) {
             update(&state, AddressState::Pending);
             if until.changed().await.is_err() {
                 return;
@@ -214,7 +211,7 @@ async fn keep_assigned(
             // As in `monitor`, a restart of the helper is no reason for a failover.
             let may_be_restarting = Refusal::of(&error).is_none()
                 && assigned_at.is_some_and(|at| SystemClock.now() < at + TIMEOUT);
-            let failed = || AddressState::Failed(describe(ip, &error));
+            let failed = || AddressState::Failed(Problem::new(ip, &error).to_string());
             update(&state, if may_be_restarting { AddressState::Pending } else { failed() });
             backoff = match timeout(backoff, links.changed()).await {
                 Ok(()) => INITIAL_BACKOFF,
@@ -244,18 +241,6 @@ impl Links {
             return changes.get_ref().clear();
         }
         core::future::pending::<()>().await;
-    }
-}
-
-/// An error response from the helper, as opposed to a failure to reach it.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Refusal(String);
-
-impl Refusal {
-    /// Returns the helper's response, if that is what `error` is.
-    fn of(error: &io::Error) -> Option<&str> {
-        Some(&error.get_ref()?.downcast_ref::<Self>()?.0)
     }
 }
 
@@ -289,16 +274,16 @@ fn is_unmapped(user: u32) -> bool {
     user == NOBODY && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-async fn request(helper: &mut BufReader<UnixStream>, line: &str) -> io::Result<()> {
+async fn request(helper: &mut BufReader<UnixStream>, request: Request) -> io::Result<()> {
     let mut response = String::new();
     let exchange = async {
-        helper.get_mut().write_all(format!("{line}\n").as_bytes()).await?;
+        helper.get_mut().write_all(format!("{request}\n").as_bytes()).await?;
         helper.read_line(&mut response).await
     };
     let timed_out = |_| io::Error::other("ringrift-address is not responding");
     match timeout(TIMEOUT, exchange).await.map_err(timed_out)?? {
         0 => Err(io::Error::other("ringrift-address has stopped")),
         1 => Ok(()),
-        _ => Err(io::Error::other(Refusal(response.trim_end().to_owned()))),
+        _ => Err(Refusal::parse(response.trim_end()).into()),
     }
 }
