@@ -103,9 +103,9 @@ async fn acquire(
     candidate.wait_until_checked().await;
     let mut logged = String::new();
     let log = |waiting: &Waiting| {
-        // A reason that differs only in a duration is not news.
-        let reason = waiting.reason.replace(|c: char| c.is_ascii_digit() || c == '.', "");
-        if core::mem::replace(&mut logged, reason) != logged {
+        let state = wait_state(waiting);
+        if logged != state {
+            state.clone_into(&mut logged);
             info!(lock = %name, reason = waiting.reason, "waiting for the lock");
         }
     };
@@ -124,6 +124,15 @@ async fn acquire(
         }
     };
     Err(Failure::refused(format!("cannot acquire {name}: {}", sanitize(&reason))))
+}
+
+/// Returns what must change for a wait to be logged again.
+fn wait_state(waiting: &Waiting) -> &str {
+    match waiting.code.as_deref() {
+        // The reason names the holder. With any other code, it may include a changing duration.
+        Some("HELD") | None => &waiting.reason,
+        Some(code) => code,
+    }
 }
 
 /// Renews the lock and keeps its addresses assigned.
@@ -152,12 +161,13 @@ async fn hold(
             }
             addresses.hold(&grant);
             candidate.set_assignment_problem(addresses.problem());
-            match (core::mem::replace(&mut were_assigned, addresses.are_assigned()), were_assigned)
-            {
-                (false, true) => info!(%lock, addresses = ?ips, "assigned the addresses"),
-                (true, false) => warn!(%lock, addresses = ?ips, "lost an address"),
-                _ => {}
+            let are_assigned = addresses.are_assigned();
+            if are_assigned && !were_assigned {
+                info!(%lock, addresses = ?ips, "assigned the addresses");
+            } else if were_assigned && !are_assigned {
+                warn!(%lock, addresses = ?ips, "lost an address");
             }
+            were_assigned = are_assigned;
             tokio::select! {
                 biased;
                 Some(status) = statuses.recv() => match status {
@@ -173,5 +183,20 @@ async fn hold(
     tokio::select! {
         never = renewals => never,
         end = serve => end,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_holder_is_logged_but_a_countdown_is_not() {
+        let state = |code: &str, reason: &str| {
+            let (code, reason) = (Some(code.to_owned()), reason.to_owned());
+            wait_state(&Waiting { code, reason, ..Waiting::default() }).to_owned()
+        };
+        assert_ne!(state("HELD", "web1 holds web"), state("HELD", "web2 holds web"));
+        assert_eq!(state("UNSETTLED", "wait 9 s"), state("UNSETTLED", "wait 8 s"));
     }
 }
