@@ -15,9 +15,9 @@ use super::yaml::format_duration;
 use super::{Address, ElectionConfig, Host, Warning};
 use ringrift_proto::election::lease::{guard, under_drift};
 
-/// The longest time by which the address can expire ahead of the lease: `KERNEL_DELAY` in
-/// `address/src/lifetime.rs`, plus 250 ms for a slow round trip.
+/// The longest time by which the address can expire ahead of the lease, with a slow round trip.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(1_500);
+const _: () = assert!(EXPIRY_MARGIN.as_nanos() > ringrift_p2p_address::EXPIRY_MARGIN.as_nanos());
 
 /// The start of the warning about a virtual IP that the node does not use.
 const IGNORED: &str = "the virtual IP is ignored";

@@ -42,7 +42,6 @@ static UNNAMED_REAPERS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 /// # Errors
 /// The `prctl` call fails.
 pub fn become_subreaper() -> io::Result<()> {
-    #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     Ok(())
 }

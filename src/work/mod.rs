@@ -31,7 +31,6 @@
 //! 5. If the node cannot stop the work, each program's [`reaper`] kills it before the lease
 //!    expires.
 
-#[cfg(target_os = "linux")]
 pub mod addresses;
 pub mod descendants;
 pub mod health_check;
@@ -41,7 +40,6 @@ pub mod runner;
 pub mod running;
 pub mod supervisor;
 pub mod virtual_ip;
-#[cfg(target_os = "linux")]
 pub mod watchdog;
 
 use core::net::IpAddr;

@@ -109,12 +109,9 @@ pub fn run() -> io::Result<()> {
     // a password should fail immediately rather than hang.
     rustix::process::setsid()?;
     descendants::become_subreaper()?;
-    #[cfg(target_os = "linux")]
-    {
-        rustix::thread::set_name(&std::ffi::CString::new(REAPER)?)?;
-        // Fail early if the kernel cannot list children.
-        fs::read("/proc/thread-self/children")?;
-    }
+    rustix::thread::set_name(&std::ffi::CString::new(REAPER)?)?;
+    // Fail early if the kernel cannot list children.
+    fs::read("/proc/thread-self/children")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let sigchld = signal(SignalKind::child())?;
@@ -123,7 +120,6 @@ pub fn run() -> io::Result<()> {
         let ignored = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
         let _ignored = ignored.map(signal);
         // `lock` blocks the signals that it relays, and the mask is inherited.
-        #[cfg(target_os = "linux")]
         nix::sys::signal::SigSet::empty().thread_set_mask()?;
         let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         stream.set_nonblocking(true)?;
@@ -231,7 +227,9 @@ impl Reaper {
             let now = SystemClock.now();
             self.is_killing |= self.kill_at <= now;
             let next = if self.is_killing {
-                self.children().for_each(|child| descendants::signal(child, Signal::KILL));
+                for child in descendants::children() {
+                    descendants::signal(child, Signal::KILL);
+                }
                 now + KILL_POLL_INTERVAL
             } else {
                 self.terminate_new_groups();
@@ -246,17 +244,11 @@ impl Reaper {
         }
     }
 
-    /// Returns this process's children. The program is included even on systems that cannot list
-    /// children.
-    fn children(&self) -> impl Iterator<Item = Pid> + use<> {
-        descendants::children().into_iter().chain(self.program)
-    }
-
     /// Sends SIGTERM to each process group that has not received it yet. Many programs abort at a
     /// second SIGTERM.
     fn terminate_new_groups(&mut self) {
         let Some(mut terminated) = self.terminated.take() else { return };
-        for child in self.children() {
+        for child in descendants::children() {
             if getpgid(Some(child))
                 .is_ok_and(|group| terminated.insert(group.as_raw_nonzero().get()))
             {

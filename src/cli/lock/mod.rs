@@ -4,17 +4,12 @@
 //! the command. It then stays in the terminal's job only to relay signals and the exit status, and
 //! to report the health of a service. Without a command, it holds the lock itself.
 
-#[cfg(target_os = "linux")]
 mod candidate;
-#[cfg(target_os = "linux")]
 mod history;
-#[cfg(target_os = "linux")]
 mod hold;
 mod install;
 mod options;
-#[cfg(target_os = "linux")]
 mod relay;
-#[cfg(target_os = "linux")]
 mod run;
 
 use clap::Args;
@@ -32,7 +27,6 @@ use super::target::TargetArgs;
 use crate::config::programs::locate;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
-use crate::work::health_check::ServiceCheck;
 
 /// The longest window that the job history can store.
 const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
@@ -226,7 +220,7 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
         return install::run(&args);
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
-    start(&config, wait, args.job.command, check)
+    run::run(&config, wait, args.job.command, check)
 }
 
 /// `once`: runs the command on one of the machines that invoke it.
@@ -247,7 +241,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     let run = Job { within, due, force, no_retry, command_digest };
     let config = Config { job: Some(run), ..job.config()? };
     config.validate().map_err(Failure::usage)?;
-    start(&config, wait, job.command, None)
+    run::run(&config, wait, job.command, None)
 }
 
 /// Identifies a command line without revealing it to the node.
@@ -259,18 +253,6 @@ fn digest(command: &[OsString]) -> u64 {
         hasher.update([0]);
     }
     hasher.finalize().iter().take(8).fold(0, |digest, &byte| digest << 8 | u64::from(byte))
-}
-
-fn start(
-    config: &Config,
-    wait: Option<Duration>,
-    command: Vec<OsString>,
-    check: Option<ServiceCheck>,
-) -> Result<Exit, Failure> {
-    #[cfg(target_os = "linux")]
-    return run::run(config, wait, command, check);
-    #[cfg(not(target_os = "linux"))]
-    Err(Failure::unavailable("`lock` and `once` require Linux"))
 }
 
 #[cfg(test)]

@@ -35,7 +35,11 @@ use crate::config::{SERVICE_USER, uid_and_gid};
 use crate::system::clock::{Clock as _, SystemClock};
 pub use helper::Helper;
 pub use ringrift_p2p_address::EXPIRY_MARGIN;
+use ringrift_proto::locks::ADDRESS_MARGIN;
 use ringrift_proto::time::Instant;
+
+// The leader sizes a virtual IP's TTL by its own copy, because `proto` cannot depend on the helper.
+const _: () = assert!(ADDRESS_MARGIN.as_nanos() == EXPIRY_MARGIN.as_nanos());
 
 /// How long to wait for a response from the helper, and how long leader work waits for the address.
 const TIMEOUT: Duration = Duration::from_secs(2);
