@@ -3,7 +3,7 @@
 use nix::errno::Errno;
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
 use nix::sys::signal::{SigSet, Signal};
-use rustix::process::Pid;
+use nix::unistd::Pid;
 use std::ffi::{CString, OsString};
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
@@ -42,8 +42,7 @@ pub(super) fn spawn(
         )?;
         let (argv, environment) = (c_strings(argv)?, c_strings(&environment)?);
         let program = argv.first().ok_or(Errno::ENOENT)?;
-        let pid = posix_spawnp(program, &actions, &attributes, &argv, &environment)?;
-        Pid::from_raw(pid.as_raw()).ok_or(Errno::ESRCH)
+        posix_spawnp(program, &actions, &attributes, &argv, &environment)
     };
     let program = assignment.command.first().cloned().unwrap_or_default();
     let mut result = start(&assignment.command);

@@ -17,34 +17,34 @@
 //! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
 //!    when it is told to stop. The lock is not released until they are gone.
 
+mod driver;
 mod launch;
 pub mod signals;
 mod supervision;
 pub mod tree;
+mod warnings;
 
-use core::cell::RefCell;
 use core::time::Duration;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use ringrift_client::api::Health;
 use ringrift_client::session::{
-    Condition, Config, Grant, Handover, Outcome, RELEASE_TIMEOUT, Report, Session, Status,
+    Condition, Grant, Handover, Outcome, RELEASE_TIMEOUT, Report, Session, Status,
 };
 use serde::{Deserialize, Serialize};
 use std::ffi::{CString, OsString};
 use std::io;
 use std::os::fd::{AsFd as _, RawFd};
-use std::thread::{self, JoinHandle};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use self::driver::{Driver, now};
 use self::signals::SignalQueue;
-use self::supervision::Supervision;
+use self::warnings::Warnings;
 use super::addresses::Addresses;
 use super::descendants::{self, REAPER};
 use crate::system::clock::{MAX_SLEEP, Timer};
 use crate::system::json_lines::{LineReader, to_line};
-use crate::telemetry::log_queue::write_before_exit;
 use crate::telemetry::work::describe_exit;
 use ringrift_proto::time::format_duration;
 
@@ -192,7 +192,7 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     let Some(assignment) = inbox.assignment().await else { return Ok(()) };
     let mut session = Session::resume(assignment.session.clone());
     let config = session.config().clone();
-    let warnings = Warnings::default();
+    let mut warnings = Warnings::default();
     if let Some(condition) = assignment.condition.clone() {
         session.report(inbox.condition.insert(watch::Sender::new(condition)).subscribe());
     }
@@ -209,11 +209,11 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         let grant = grant.ok_or_else(|| not_started(75, "the lock expired immediately"))?;
         let grant =
             prepare(&assignment, grant, &timer, &mut addresses, &mut inbox, &mut statuses).await?;
-        let mut supervision = launch(&config, grant, timer, &assignment, inherited_mask)?;
+        let driver = Driver::launch(&config, grant, &assignment, inherited_mask, &mut warnings)?;
         if config.service.is_some() {
             inbox.send(&FromWatchdog::Started);
         }
-        Ok(supervision.run(&mut addresses, &mut inbox, &mut statuses, &warnings).await)
+        Ok(driver.run(&timer, &mut addresses, &mut inbox, &mut statuses).await)
     };
     let (ending, has_survivors) = tokio::select! {
         biased;
@@ -233,7 +233,7 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     }
     let has_finished = config.job.is_some() && report.outcome == Outcome::Finished;
     let deadline = session.held().map_or(Duration::ZERO, |grant| grant.deadline);
-    let remaining = || deadline.saturating_sub(supervision::now());
+    let remaining = || deadline.saturating_sub(now());
     if !has_finished && remaining() <= EXPIRES_SOON {
         let _ = timeout(RELEASE_TIMEOUT, session.release(Some(report))).await;
         return Ok(());
@@ -291,7 +291,7 @@ async fn prepare(
         if !inbox.is_open {
             return Err(not_started(75, "`lock` was killed"));
         }
-        let remaining = grant.stop_at().saturating_sub(supervision::now());
+        let remaining = grant.stop_at().saturating_sub(now());
         if remaining.is_zero() {
             return Err(not_started(75, "the lock expired immediately"));
         }
@@ -317,23 +317,6 @@ async fn prepare(
             },
         }
     }
-}
-
-/// Starts the command.
-fn launch(
-    config: &Config,
-    grant: Grant,
-    timer: Timer,
-    assignment: &Assignment,
-    inherited_mask: SigSet,
-) -> Result<Supervision, Ending> {
-    let group = nix::unistd::getpgrp();
-    let command = launch::spawn(assignment, inherited_mask, &config.name, grant.token)?;
-    // A new session, not just a new group: a parent in the same session would keep the job's
-    // process group from ever being orphaned. This cannot fail, because the watchdog is not a group
-    // leader.
-    let _ = rustix::process::setsid();
-    Ok(Supervision::new(config.clone(), grant, timer, command, group, assignment.parent))
 }
 
 /// The watchdog's inputs from `lock` and from the kernel.
@@ -449,25 +432,5 @@ impl Inbox {
     fn send(&self, message: &FromWatchdog) {
         // The few short messages fit in the socket's buffer, and `lock` may be dead.
         let _ = rustix::io::write(&self.stream, &to_line(message));
-    }
-}
-
-/// Prints on standard error from other threads, so that a full pipe or a paused terminal never
-/// delays a deadline.
-#[derive(Default)]
-struct Warnings(RefCell<Vec<JoinHandle<()>>>);
-
-impl Warnings {
-    fn print(&self, text: String) {
-        let print = move || {
-            write_before_exit(&format!("warning: {}\n", text.replace(char::is_control, " ")));
-        };
-        self.0.borrow_mut().extend(thread::Builder::new().spawn(print));
-    }
-}
-
-impl Drop for Warnings {
-    fn drop(&mut self) {
-        self.0.take().into_iter().for_each(|thread| drop(thread.join()));
     }
 }

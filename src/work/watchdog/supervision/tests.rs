@@ -1,0 +1,251 @@
+use ringrift_client::session::Job;
+use ringrift_proto::rng::Rng;
+use serde_json::json;
+
+use super::Action::{Abandon, Forward, Kill, Release, ReportSurvivors, ResetTerminated, Terminate};
+use super::*;
+
+const TTL: Duration = Duration::from_secs(15);
+const GRACE: Duration = Duration::from_secs(2);
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+fn grant(at: Duration, yields: bool) -> Grant {
+    let fields = json!({
+        "token": 1, "term": 1, "deadline": at + TTL, "ttl": TTL, "grace": GRACE,
+        "max_outage": TTL, "yields": yields,
+    });
+    serde_json::from_value(fields).unwrap()
+}
+
+fn renewal(at: u64, yields: bool) -> Event {
+    Event::Renewal(Status::Renewed(grant(ms(at), yields)))
+}
+
+fn signal(signal: Signal, is_broadcast: bool) -> Event {
+    Event::Signal { signal, is_broadcast, is_in_group: true }
+}
+
+/// Starts with a grant that leaves only the grace period at 12.9 s, and expires at 15 s.
+fn start(is_job: bool) -> Supervision {
+    let job = Job {
+        within: TTL,
+        due: Duration::ZERO,
+        force: false,
+        no_retry: false,
+        command_digest: None,
+    };
+    let config = Config {
+        node: String::new(),
+        admin_token: None,
+        name: "db".to_owned(),
+        ttl: None,
+        grace: None,
+        rank: 0,
+        job: is_job.then_some(job),
+        service: None,
+    };
+    Supervision::new(&config, grant(Duration::ZERO, false))
+}
+
+/// Asserts the actions that each event causes at its time in milliseconds, together with the tick
+/// that follows it.
+#[track_caller]
+fn assert_run(mut supervision: Supervision, steps: &[(u64, Event, &[Action])]) {
+    for (at, event, expected) in steps {
+        let mut actions = supervision.handle(ms(*at), event.clone());
+        if !matches!(event, Event::Tick | Event::Gone) {
+            actions.extend(supervision.handle(ms(*at), Event::Tick));
+        }
+        assert_eq!(actions, *expected, "{event:?} at {at} ms");
+    }
+}
+
+fn failed() -> Event {
+    Event::Renewal(Status::Failed("no leader".to_owned()))
+}
+
+#[test]
+fn unrenewed_lock_terminates_and_then_kills() {
+    let lost = Ending::Lost { status: Some(137), reason: "no leader".to_owned() };
+    let steps: &[(_, _, &[_])] = &[
+        (12_899, failed(), &[]),
+        (12_900, Event::Tick, &[Terminate]),
+        (14_899, Event::Tick, &[]),
+        (14_900, Event::Tick, &[Kill]),
+        (14_901, Event::Exited(137), &[Terminate, Kill]),
+        (14_901, Event::Gone, &[Release(lost)]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn exit_counts_as_the_commands_own_only_after_the_grace_period() {
+    let stopped = Ending::Stopped { status: 0, reason: "no leader".to_owned() };
+    for (at, actions, ending) in
+        [(14_899, Terminate, stopped), (14_900, ResetTerminated, Ending::Exited(0))]
+    {
+        let steps: &[(_, _, &[_])] = &[
+            (12_900, failed(), &[Terminate]),
+            (13_000, renewal(13_000, false), &[]),
+            (at, Event::Exited(0), &[actions]),
+            (at, Event::Gone, &[Release(ending)]),
+        ];
+        assert_run(start(true), steps);
+    }
+}
+
+#[test]
+fn move_has_its_own_grace_period_and_spares_a_job() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, renewal(1_000, true), &[Terminate]),
+        (9_000, renewal(9_000, false), &[]),
+        (9_001, Event::Exited(143), &[Terminate]),
+        (15_999, Event::Tick, &[]),
+        (16_000, Event::Tick, &[Kill]),
+        (16_001, Event::Gone, &[Release(Ending::Moved(143))]),
+    ];
+    assert_run(start(false), steps);
+    assert_run(start(true), &[(1_000, renewal(1_000, true), &[])]);
+}
+
+#[test]
+fn leftover_processes_get_two_grace_periods() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, Event::Exited(3), &[]),
+        (2_999, Event::Tick, &[]),
+        (3_000, Event::Tick, &[Terminate]),
+        (4_999, Event::Tick, &[]),
+        (5_000, Event::Tick, &[Kill]),
+        (5_001, Event::Gone, &[Release(Ending::Exited(3))]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn signal_reaches_the_command_once() {
+    let steps: &[(_, _, &[_])] = &[
+        (1, signal(Signal::SIGHUP, true), &[]),
+        (2, signal(Signal::SIGHUP, false), &[Forward(Signal::SIGHUP)]),
+        (3, signal(Signal::SIGTERM, false), &[ResetTerminated, Terminate]),
+        (4, Event::Exited(143), &[Terminate]),
+        (4, Event::Interrupted, &[]),
+        (5, Event::Gone, &[Release(Ending::Signalled(143))]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn lock_is_kept_for_a_survivor_until_it_is_lost() {
+    let lost = Ending::Lost { status: None, reason: "no leader".to_owned() };
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, Event::Orphaned { has_protected: true }, &[Terminate]),
+        (3_000, Event::Tick, &[Kill]),
+        (4_000, Event::Tick, &[Kill, ReportSurvivors]),
+        (14_999, failed(), &[Kill]),
+        (15_000, Event::Tick, &[Kill, Abandon(lost)]),
+    ];
+    assert_run(start(false), steps);
+}
+
+/// A command and a lock, as the property test knows them.
+struct World {
+    rng: Rng,
+    now: Duration,
+    deadline: Duration,
+    /// The deadline at the time when `lock` was suspended.
+    suspended_deadline: Option<Duration>,
+    has_exited: bool,
+    is_gone: bool,
+}
+
+impl World {
+    fn next_event(&mut self) -> Event {
+        let flag = self.rng.below(2) == 0;
+        match self.rng.below(100) {
+            0..20 if self.now < self.deadline => {
+                // A reply may be late, and so move the deadline backwards.
+                let sent_at = self.now.saturating_sub(self.rng.duration_below(TTL - GRACE));
+                self.deadline = sent_at + TTL;
+                Event::Renewal(Status::Renewed(grant(sent_at, self.rng.below(8) == 0)))
+            }
+            20..30 => failed(),
+            30 => {
+                self.deadline = self.now;
+                Event::Renewal(Status::Revoked("broken".to_owned()))
+            }
+            31..37 => {
+                self.suspended_deadline =
+                    flag.then(|| self.suspended_deadline.unwrap_or(self.deadline));
+                Event::Suspended(flag)
+            }
+            37..41 => signal(Signal::SIGTERM, flag),
+            41..45 => signal(Signal::SIGUSR1, flag),
+            45 => Event::Orphaned { has_protected: flag },
+            46..50 if !self.has_exited => {
+                self.has_exited = true;
+                Event::Exited(0)
+            }
+            50..54 if self.has_exited => {
+                self.is_gone = true;
+                Event::Gone
+            }
+            _ => Event::Tick,
+        }
+    }
+}
+
+/// Runs one random history, in which time passes only as far as the supervision allows. Returns the
+/// last action, and whether the command was killed.
+fn run_random(seed: u64) -> (Action, bool) {
+    let mut supervision = start(seed.is_multiple_of(2));
+    let mut world = World {
+        rng: Rng::new(seed),
+        now: Duration::ZERO,
+        deadline: TTL,
+        suspended_deadline: None,
+        has_exited: false,
+        is_gone: false,
+    };
+    let (mut is_terminated, mut is_killed) = (false, false);
+    for _ in 0..100_000 {
+        let mut events = Vec::new();
+        while !world.is_gone && !matches!(events.last(), Some(Event::Tick)) {
+            events.push(world.next_event());
+        }
+        for action in events.into_iter().flat_map(|event| supervision.handle(world.now, event)) {
+            match action {
+                Terminate => is_terminated = true,
+                Kill => is_killed = true,
+                Release(_) => {
+                    assert!(world.is_gone, "seed {seed}: released while the command runs");
+                    return (action, is_killed);
+                }
+                Abandon(_) => {
+                    assert!(is_killed && world.now >= world.deadline, "seed {seed}: gave up early");
+                    return (action, is_killed);
+                }
+                Forward(_) | ResetTerminated | ReportSurvivors => {}
+            }
+        }
+        assert!(!world.is_gone, "seed {seed}: not released");
+        assert!(is_terminated || !is_killed, "seed {seed}: killed without SIGTERM");
+        assert!(!(supervision.is_serving() && (is_killed || world.has_exited)), "seed {seed}");
+        let due = supervision.next_deadline(world.now).expect("a deadline");
+        let deadline = world.deadline.min(world.suspended_deadline.unwrap_or(Duration::MAX));
+        assert!(is_killed || due < deadline, "seed {seed}: may run past the deadline");
+        world.now = due.min(world.now + world.rng.duration_below(2 * GRACE));
+    }
+    panic!("seed {seed}: the supervision did not end");
+}
+
+#[test]
+fn command_is_killed_by_the_deadline_and_outlived_by_the_lock() {
+    let results: Vec<_> = (0..5_000).map(run_random).collect();
+    let count = |is_match: fn(&&(Action, bool)) -> bool| results.iter().filter(is_match).count();
+    assert!(count(|result| matches!(result, (Release(_), false))) > 100);
+    assert!(count(|result| matches!(result, (Release(_), true))) > 100);
+    assert!(count(|result| matches!(result, (Abandon(_), _))) > 10);
+}

@@ -1,0 +1,71 @@
+//! The warnings that the watchdog prints on the standard error of `lock`.
+
+use ringrift_client::session::{Config, Grant};
+use std::thread::{self, JoinHandle};
+
+use crate::telemetry::log_queue::write_before_exit;
+use ringrift_proto::locks::MAX_TTL;
+use ringrift_proto::time::format_duration;
+
+/// Prints from other threads, so that a full pipe or a paused terminal never delays a deadline.
+#[derive(Default)]
+pub(super) struct Warnings {
+    threads: Vec<JoinHandle<()>>,
+    has_reported_limit: bool,
+    has_reported_margin: bool,
+}
+
+impl Warnings {
+    pub(super) fn print(&mut self, text: String) {
+        let print = move || {
+            write_before_exit(&format!("warning: {}\n", text.replace(char::is_control, " ")));
+        };
+        self.threads.extend(thread::Builder::new().spawn(print));
+    }
+
+    /// Warns if the grant protects the command less than the user would expect.
+    pub(super) fn check_grant(&mut self, config: &Config, grant: &Grant) {
+        self.report_limit(config, grant);
+        self.report_margin(config, grant);
+    }
+
+    /// Warns once if the cluster cannot provide the TTL or the grace period that the user asked
+    /// for.
+    fn report_limit(&mut self, config: &Config, grant: &Grant) {
+        let Grant { ttl, grace, limited_by: Some(node), .. } = grant else { return };
+        let is_short = config.ttl.is_some_and(|requested| *ttl < requested)
+            || config.grace.is_some_and(|requested| *grace < requested);
+        if is_short && !core::mem::replace(&mut self.has_reported_limit, true) {
+            self.print(format!(
+                "the TTL of {} is limited to {} and its grace period to {}, because {node} runs ringrift-p2p 0.2.0",
+                config.name,
+                format_duration(*ttl),
+                format_duration(*grace),
+            ));
+        }
+    }
+
+    /// Warns once if the grace period leaves too little of the TTL for a failover.
+    fn report_margin(&mut self, config: &Config, grant: &Grant) {
+        if !grant.grace_leaves_no_margin(config)
+            || core::mem::replace(&mut self.has_reported_margin, true)
+        {
+            return;
+        }
+        let Grant { ttl, grace, max_outage, .. } = *grant;
+        let remedy = if ttl >= MAX_TTL { "shorten --grace" } else { "raise or omit --ttl" };
+        self.print(format!(
+            "with a TTL of {} and a grace period of {}, {} tolerates an outage of only {}, so a leader failure may stop the command; {remedy}",
+            format_duration(ttl),
+            format_duration(grace),
+            config.name,
+            format_duration(max_outage),
+        ));
+    }
+}
+
+impl Drop for Warnings {
+    fn drop(&mut self) {
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
