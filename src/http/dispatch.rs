@@ -24,7 +24,7 @@ use super::client::Client;
 use super::connections::ConnectionSlot;
 use super::context::RequestContext;
 use super::guard::ConnAddrs;
-use super::leader_wait::LeaderWait;
+use super::leader_wait::LongPoll;
 use super::operator;
 use super::peer::Peer;
 use super::response::{HttpResponse, Payload, Stream};
@@ -110,7 +110,7 @@ impl Server {
         yield_now().await;
         let (parts, body) = request.into_parts();
         let addrs = client.addrs;
-        let leader_wait = LeaderWait::read(&parts.uri).ok().flatten();
+        let leader_wait = LongPoll::read(&parts.uri).ok().flatten();
         let route = self.authorize(&parts, &client).await;
         let response = match route {
             Ok((Route::Events, _)) if parts.method == Method::HEAD => {
@@ -167,7 +167,7 @@ impl Server {
         parts: &Parts,
         client: &Client,
     ) -> Result<(Route, Caller), HttpResponse> {
-        let is_long_poll = LeaderWait::read(&parts.uri)?.is_some();
+        let is_long_poll = LongPoll::read(&parts.uri)?.is_some();
         let (access, route) = route::resolve(parts, client.addrs, &self.shared.info)?;
         // A long poll occupies a subscriber slot, and reveals when leadership changes.
         let required = if is_long_poll { access.max(Access::Read) } else { access };

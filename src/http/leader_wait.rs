@@ -26,12 +26,12 @@ const OVERFLOW_DELAY: Duration = Duration::from_secs(1);
 
 /// The parameters of a long poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LeaderWait {
+pub(super) struct LongPoll {
     pub(super) duration: Duration,
     pub(super) after: Option<u64>,
 }
 
-impl LeaderWait {
+impl LongPoll {
     /// Parses the query. Returns `None` if the request is not a long poll.
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl LeaderWait {
 
 impl Server {
     /// Waits until the leader changes or is lost, or the wait times out.
-    pub(super) async fn wait_for_leader(self: &Arc<Self>, wait: LeaderWait, client: &Client) {
+    pub(super) async fn wait_for_leader(self: &Arc<Self>, wait: LongPoll, client: &Client) {
         let Some(_permit) = SubscriberPermit::take(self, client.id()) else {
             // The delay keeps a client that retries immediately from costing more than one that
             // waits.
@@ -102,18 +102,16 @@ mod tests {
 
     #[test]
     fn parses_wait_and_after() {
-        let read =
-            |query: &str| LeaderWait::read(&format!("/leader?{query}").parse().unwrap()).ok();
-        let wait = |millis, after| {
-            Some(Some(LeaderWait { duration: Duration::from_millis(millis), after }))
-        };
+        let read = |query: &str| LongPoll::read(&format!("/leader?{query}").parse().unwrap()).ok();
+        let wait =
+            |millis, after| Some(Some(LongPoll { duration: Duration::from_millis(millis), after }));
         assert_eq!(read("wait=30s&after=7"), wait(30_000, Some(7)));
         assert_eq!(read("wait=1.5"), wait(1_500, None));
         assert_eq!(read("wait=2h"), wait(60_000, None));
         assert_eq!(read("wait=2.99999999999"), wait(3_000, None));
         assert_eq!(read("wait=5e-1"), wait(500, None));
         assert_eq!(read("after=7"), Some(None));
-        assert_eq!(LeaderWait::read(&Uri::from_static("/status?wait=soon")).ok(), Some(None));
+        assert_eq!(LongPoll::read(&Uri::from_static("/status?wait=soon")).ok(), Some(None));
         for invalid in ["wait=soon", "wait=-1", "wait=1s&after=x"] {
             assert_eq!(read(invalid), None, "{invalid}");
         }

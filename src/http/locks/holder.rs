@@ -13,7 +13,7 @@ use crate::http::access::{Access, Caller};
 use crate::http::client::Client;
 use crate::http::context::{RequestContext, seconds};
 use crate::http::known_locks::{Holder, HolderResult};
-use crate::http::leader_wait::LeaderWait;
+use crate::http::leader_wait::LongPoll;
 use crate::http::probes;
 use crate::http::response::HttpResponse;
 use crate::http::state::Server;
@@ -38,9 +38,9 @@ impl Server {
             let is_held = self.shared.locks.local_grant((self.shared.now)(), lock).is_some();
             return Ok(probes::public_leader(is_held));
         }
-        let wait = LeaderWait::read(uri)?;
+        let wait = LongPoll::read(uri)?;
         let mut holder = self.current_holder(lock).await;
-        if let Some(LeaderWait { duration, after }) = wait {
+        if let Some(LongPoll { duration, after }) = wait {
             client.extend_timeout(duration);
             // Any reader can start a long poll, so let these connections be evicted when slots run
             // out.
