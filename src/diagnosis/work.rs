@@ -323,7 +323,6 @@ mod tests {
     use crate::telemetry::fixtures::{self, NOW};
     use ringrift_client::api::Problem;
     use ringrift_proto::node::Status;
-    use std::sync::Arc;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -338,7 +337,7 @@ mod tests {
         let (info, leader) = (info_of(status), status.leader_at(NOW).unwrap());
         let summary = summary.map(|(summary, age)| (summary, NOW - SECOND * age));
         let latest = LatestSummary { leader: Some((leader, NOW - SECOND * known)), summary, error };
-        info.summary.store(Arc::new(latest));
+        info.summary.store(latest);
         let mut problems = problems(&context_at(status, &info, NOW));
         // The fixture has these two regardless of the summary.
         problems

@@ -108,10 +108,9 @@ impl Acceptor {
                 slot.set_busy();
                 let (id, server) = (slot.id(), Arc::clone(&self.server));
                 let task = self.worker.spawn(async move {
-                    if let Err(error) = server.serve_node(incoming).await {
+                    if let Err(error) = server.serve_node(incoming, slot).await {
                         debug!(%peer, %error, "node connection ended");
                     }
-                    drop(slot);
                 });
                 self.server.connections.set_task(id, task.abort_handle());
             }

@@ -148,6 +148,9 @@ impl Server {
                 self.holder(&parts.uri, &client, caller).await.unwrap_or_else(|error| error)
             }
             Ok((Route::Jobs, _)) => self.jobs(&parts.uri).await.unwrap_or_else(|error| error),
+            Ok((Route::Summary, _)) => {
+                self.summary(&parts.uri, &client.slot).await.unwrap_or_else(|error| error)
+            }
             Ok((Route::Post(action), _)) => {
                 self.post(action, &parts, body, &client).await.unwrap_or_else(|error| error)
             }

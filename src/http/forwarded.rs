@@ -11,11 +11,13 @@ use ringrift_client::api::RefusalResponse;
 use ringrift_wire::NodeId;
 use std::io;
 use std::sync::Arc;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::connections::ConnectionSlot;
 use super::response::{HttpResponse, Payload};
 use super::state::Server;
-use super::{operator, route, status, summary};
+use super::{operator, route, status};
 use crate::config::text::decode_strict;
 use crate::peer::{CommandError, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
@@ -46,28 +48,45 @@ impl Server {
         Ok(HttpResponse::text(status, "application/json", String::from_utf8_lossy(&body).into()))
     }
 
-    /// Serves the single request of an encrypted connection.
-    pub(super) async fn serve_node(self: Arc<Self>, incoming: Incoming) -> io::Result<()> {
+    /// Serves an encrypted connection, which carries one command or any number of reads.
+    pub(super) async fn serve_node(
+        self: Arc<Self>,
+        incoming: Incoming,
+        slot: ConnectionSlot,
+    ) -> io::Result<()> {
         let is_command = incoming.request.purpose == Purpose::Command;
         let revocation = incoming.request.revocation.clone();
+        let progress = Notify::new();
         let service = service_fn(|request| async {
-            let response = self.respond_to_node(is_command, &revocation, request).await;
+            progress.notify_one();
+            slot.set_busy();
+            let response = self.respond_to_node(is_command, &revocation, &slot, request).await;
+            slot.set_idle();
             Ok::<Response<Payload>, Infallible>(response.unwrap_or_else(|error| error).into())
         });
         let channel = TokioIo::new(incoming.accept().await?);
-        let connection = http1::Builder::new().keep_alive(false).serve_connection(channel, service);
-        timeout(self.limits.exchange, connection).await?.map_err(io::Error::other)
+        let connection =
+            http1::Builder::new().keep_alive(!is_command).serve_connection(channel, service);
+        let stalled =
+            async { while timeout(self.limits.exchange, progress.notified()).await.is_ok() {} };
+        tokio::select! {
+            biased;
+            // A command is still answered, because it may itself have removed the key.
+            () = revocation.revoked(), if !is_command => Ok(()),
+            result = connection => result.map_err(io::Error::other),
+            () = stalled => Err(io::ErrorKind::TimedOut.into()),
+        }
     }
 
     async fn respond_to_node(
         &self,
         is_command: bool,
         revocation: &Revocation,
+        slot: &ConnectionSlot,
         request: Request<Body>,
     ) -> Result<HttpResponse, HttpResponse> {
         let (parts, body) = request.into_parts();
         let body = self.read(body).await?;
-        // Only a request is refused, not a response: this command may itself remove the key.
         if revocation.is_revoked() {
             let message = "the gossip key of this connection has been removed";
             return Err(super::admission::unauthorized("UNAUTHORIZED", message));
@@ -77,9 +96,7 @@ impl Server {
             (Method::GET, "/status") => {
                 Ok(self.with_context(|context| status::page(context, true, false)))
             }
-            (Method::GET, SUMMARY_PATH) => {
-                Ok(HttpResponse::json(StatusCode::OK, &self.with_context(summary::response)))
-            }
+            (Method::GET, SUMMARY_PATH) => self.summary(&parts.uri, slot).await,
             (Method::GET, "/locks") => Ok(self.locks(&parts.uri).await),
             (Method::GET, path) if path == "/jobs" || path.starts_with("/jobs/") => {
                 self.jobs(&parts.uri).await

@@ -32,19 +32,23 @@ pub(super) struct LongPoll {
 }
 
 impl LongPoll {
+    /// Like [`Self::parse`], but only for the routes that end in `/leader`.
+    pub(super) fn read(uri: &Uri) -> Result<Option<Self>, HttpResponse> {
+        Self::parse(uri.query().filter(|_| uri.path().ends_with("/leader")))
+    }
+
     /// Parses the query. Returns `None` if the request is not a long poll.
     ///
     /// # Errors
     /// Returns a 400 response if `wait` or `after` is malformed.
-    pub(super) fn read(uri: &Uri) -> Result<Option<Self>, HttpResponse> {
-        let query = uri.query().filter(|_| uri.path().ends_with("/leader"));
+    pub(super) fn parse(query: Option<&str>) -> Result<Option<Self>, HttpResponse> {
         let value = |name: &str| {
             let mut pairs = query.into_iter().flat_map(|query| query.split('&'));
             pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
         };
         let invalid = |message: &str| HttpResponse::bad_request(message);
         let after = value("after").map(str::parse).transpose();
-        let after = after.map_err(|_| invalid("`after` must be a term, such as after=7"))?;
+        let after = after.map_err(|_| invalid("`after` must be a number, such as after=7"))?;
         let Some(text) = value("wait") else { return Ok(None) };
         // Clients also send their remaining timeout as a raw float, such as 2.9999999999 or 5e-05.
         let seconds =

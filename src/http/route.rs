@@ -31,6 +31,8 @@ pub(super) enum Route {
     LockHolder,
     /// The history of all jobs, or of one.
     Jobs,
+    /// The summary, or a long poll for its next change.
+    Summary,
     Post(Action),
 }
 
@@ -44,7 +46,9 @@ impl Route {
             Self::Get(Page { is_expensive: false, .. }) | Self::LockHolder => {
                 &["GET", "HEAD", "OPTIONS"]
             }
-            Self::Get(_) | Self::Events | Self::Locks | Self::Jobs => &["GET", "HEAD"],
+            Self::Get(_) | Self::Events | Self::Locks | Self::Jobs | Self::Summary => {
+                &["GET", "HEAD"]
+            }
         }
     }
 }
@@ -106,7 +110,7 @@ const ROUTES: [(&str, Access, Route); 31] = [
     ),
     ("/members", Read, expensive(|request| fields::members(&members::response(request.context)))),
     ("/voters", Read, expensive(|request| json(&voters::response(request.context)))),
-    ("/summary", Read, expensive(|request| json(&summary::response(request.context)))),
+    ("/summary", Read, Route::Summary),
     ("/sd", Read, expensive(|request| json(&discovery::response(request.context)))),
     ("/metrics", Read, expensive(render_metrics)),
     ("/metrics/prometheus", Read, expensive(render_metrics)),
@@ -154,9 +158,12 @@ fn json(body: &impl Serialize) -> HttpResponse {
 /// Returns the method and path of every route.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
     ROUTES.iter().map(|(path, _, route)| match route {
-        Route::Get(_) | Route::Events | Route::Locks | Route::LockHolder | Route::Jobs => {
-            ("GET", *path)
-        }
+        Route::Get(_)
+        | Route::Events
+        | Route::Locks
+        | Route::LockHolder
+        | Route::Jobs
+        | Route::Summary => ("GET", *path),
         Route::Post(_) => ("POST", *path),
     })
 }
@@ -198,7 +205,12 @@ pub(super) fn resolve(
         // These requests carry their credentials in the body.
         Route::Post(Action::Forwarded | Action::Join) => {}
         Route::Post(_) => guard::admit_post(parts, addrs, info)?,
-        Route::Get(_) | Route::Events | Route::Locks | Route::LockHolder | Route::Jobs => {
+        Route::Get(_)
+        | Route::Events
+        | Route::Locks
+        | Route::LockHolder
+        | Route::Jobs
+        | Route::Summary => {
             guard::admit_get(parts, info)?;
         }
     }

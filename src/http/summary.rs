@@ -1,13 +1,67 @@
 //! `GET /summary`: what this node tells the others about the work.
+//!
+//! With `?wait=10s&after=VERSION`, the request is a long poll. It is answered as soon as the version
+//! differs, or else with a short confirmation once the wait is over.
 
+use core::time::Duration;
+use hyper::{StatusCode, Uri};
 use ringrift_client::api::ServiceInfo;
+use tokio::time::timeout;
 
+use super::connections::ConnectionSlot;
 use super::context::{RequestContext, seconds};
+use super::leader_wait::LongPoll;
+use super::response::HttpResponse;
+use super::state::Server;
 use crate::state::services::describe_all;
-use crate::state::summary::{Summary, SummaryResponse};
+use crate::state::summary::{PollResponse, Summary, SummaryResponse, Topic, version_of};
 
-pub(super) fn response(context: &RequestContext<'_>) -> SummaryResponse {
-    SummaryResponse { faults: context.info.local_faults(), summary: current(context) }
+/// Stays below `Limits::exchange`, after which the connection is closed.
+const MAX_WAIT: Duration = Duration::from_secs(20);
+
+/// Bounds the connections that long polls keep open. Further clients are answered immediately, so
+/// they fall back to polling.
+const MAX_WAITERS: usize = 256;
+
+impl Server {
+    /// Serves `GET /summary` on the connection that occupies `slot`.
+    pub(super) async fn summary(
+        &self,
+        uri: &Uri,
+        slot: &ConnectionSlot,
+    ) -> Result<HttpResponse, HttpResponse> {
+        let only_faults =
+            uri.query().unwrap_or_default().split('&').any(|pair| pair == Topic::ONLY_FAULTS);
+        let topic = if only_faults { Topic::Faults } else { Topic::Summary };
+        let poll = LongPoll::parse(uri.query())?;
+        let known = poll.and_then(|poll| poll.after);
+        let feed = &self.shared.info.summary;
+        let may_wait = feed.waiters(topic) < MAX_WAITERS;
+        if let Some((poll, known)) = poll.zip(known).filter(|_| may_wait) {
+            // A long poll may be evicted, unlike a request that is being served.
+            slot.set_idle();
+            let _ = timeout(poll.duration.min(MAX_WAIT), feed.changed(topic, known)).await;
+            slot.set_busy();
+        }
+        let body = self.with_context(|context| response(context, topic, known));
+        let response = HttpResponse::json(StatusCode::OK, &body);
+        Ok(if may_wait { response } else { response.closing() })
+    }
+}
+
+/// Builds the response for a client that has the version `known` of `topic`.
+fn response(context: &RequestContext<'_>, topic: Topic, known: Option<u64>) -> PollResponse {
+    let faults = context.info.local_faults();
+    let summary = (topic == Topic::Summary).then(|| current(context)).flatten();
+    let version = Some(match topic {
+        Topic::Summary => Summary::version(summary.as_ref()),
+        Topic::Faults => version_of(&faults),
+    });
+    if version == known {
+        let age_seconds = summary.map_or(0.0, |summary| summary.age_seconds);
+        return PollResponse::Unchanged { age_seconds };
+    }
+    PollResponse::Changed(Box::new(SummaryResponse { faults, summary, version }))
 }
 
 /// Returns the leader's summary with its current age, if this node has a recent one.

@@ -1,14 +1,45 @@
-//! The daemon's HTTP client, which sends one request over any kind of connection.
+//! The daemon's HTTP client, which works over any kind of connection.
 
 use core::error::Error;
 use core::iter::successors;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
+use hyper::client::conn::http1::{self, SendRequest};
 use hyper::http::request::Builder;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
+
+/// An HTTP/1.1 connection, which carries one request at a time. Dropping it closes it.
+#[derive(Debug)]
+pub(super) struct Connection(SendRequest<Full<Bytes>>);
+
+impl Connection {
+    pub(super) async fn new(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> Result<Self, String> {
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = handshake.map_err(|error| error_chain(&error))?;
+        // The connection only makes progress while it is polled. The task exits when it closes.
+        tokio::spawn(connection);
+        Ok(Self(sender))
+    }
+
+    /// Returns whether the server has kept the connection open for another request.
+    pub(super) async fn is_open(&mut self) -> bool {
+        self.0.ready().await.is_ok()
+    }
+
+    /// Sends a request, and waits for the response head.
+    pub(super) async fn send(
+        &mut self,
+        request: Builder,
+        body: String,
+    ) -> Result<Response<Incoming>, String> {
+        let request = request.body(Full::from(body)).map_err(|error| error.to_string())?;
+        self.0.send_request(request).await.map_err(|error| error_chain(&error))
+    }
+}
 
 /// Sends a request over a dedicated connection, and waits for the response head.
 ///
@@ -19,14 +50,7 @@ pub async fn send(
     request: Builder,
     body: String,
 ) -> Result<Response<Incoming>, String> {
-    let request = request.header("connection", "close").body(Full::<Bytes>::from(body));
-    let request = request.map_err(|error| error.to_string())?;
-    let describe_error = |error: hyper::Error| error_chain(&error);
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(describe_error)?;
-    // The connection only makes progress while it is polled. The task exits after the response.
-    tokio::spawn(connection);
-    sender.send_request(request).await.map_err(describe_error)
+    Connection::new(stream).await?.send(request.header("connection", "close"), body).await
 }
 
 /// Like [`send`], but reads the whole response, up to `max_length` bytes.
@@ -39,7 +63,14 @@ pub async fn exchange(
     body: String,
     max_length: usize,
 ) -> Result<(StatusCode, Bytes), String> {
-    let response = send(stream, request, body).await?;
+    collect(send(stream, request, body).await?, max_length).await
+}
+
+/// Reads a response's body, up to `max_length` bytes.
+pub(super) async fn collect(
+    response: Response<Incoming>,
+    max_length: usize,
+) -> Result<(StatusCode, Bytes), String> {
     let status = response.status();
     let body = Limited::new(response.into_body(), max_length).collect().await;
     let body =

@@ -1,4 +1,4 @@
-//! HTTP requests that one node sends to another, so that an operator can use any node.
+//! Admin commands that one node sends to another, so that an operator can use any node.
 //!
 //! A follower forwards a command that needs the leader, and any node forwards one with
 //! `?node=NAME`. The receiver never forwards it again. A node with an admin token accepts commands
@@ -8,13 +8,10 @@ use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
 use ringrift_wire::NodeId;
-use std::sync::Arc;
 use tokio::time::timeout;
 
-use super::channel::Protocol;
 use super::client::exchange;
-use super::other_sources::retry_read;
-use super::{Channel, Peers, Purpose};
+use super::{Peers, Purpose};
 
 /// The timeout for connecting and for the handshake.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,38 +51,5 @@ impl Peers {
         timeout(CONNECT_TIMEOUT + execution_timeout, forward)
             .await
             .map_err(|_| "it did not respond in time")?
-    }
-
-    /// Sends `GET path` to another node, and reads a response of at most `max_length` bytes.
-    ///
-    /// # Errors
-    /// Fails if no response arrives.
-    pub async fn read(
-        &self,
-        node: NodeId,
-        path: &str,
-        max_length: usize,
-    ) -> Result<(StatusCode, Bytes), String> {
-        let connect = async {
-            let target = self.target(node)?;
-            let channel = match self.connect_secure(target, Purpose::Read).await? {
-                Some(channel) => channel,
-                None => {
-                    Channel::from(Arc::clone(&self.dialer).connect_anywhere(target.address).await?)
-                }
-            };
-            Ok::<_, std::io::Error>((channel, target.address))
-        };
-        let (channel, address) = connect.await.map_err(|error| error.to_string())?;
-        let is_direct = channel.protocol() == Protocol::Legacy && self.dialer.proxy.is_none();
-        let direct_address = channel.socket().peer_addr().ok().filter(|_| is_direct);
-        let path = path.to_owned();
-        let request = move || Request::get(&path).header("host", address.to_string());
-        let response = exchange(channel, request(), String::new(), max_length).await?;
-        // Without encryption, the other node can recognize this one only by its source address.
-        match direct_address.filter(|_| response.0 == StatusCode::UNAUTHORIZED) {
-            Some(to) => Ok(retry_read(to, request, max_length).await.unwrap_or(response)),
-            None => Ok(response),
-        }
     }
 }

@@ -13,7 +13,7 @@
 //! | `revocation` | ends a connection when its key is removed |
 //! | `secure_stream`, `channel` | the byte stream that follows |
 //! | `upgrade` | the HTTP heads around a handshake |
-//! | `commands` | admin commands and reads that one node sends to another |
+//! | `commands`, `reader` | admin commands and reads that one node sends to another |
 //! | `legacy`, `sealed_json` | the unencrypted protocol |
 //! | `invitation` | join tokens, and the exchange through which a joining machine gets the key |
 //! | `replay` | replay windows, for handshakes and datagrams |
@@ -45,6 +45,7 @@ mod legacy;
 pub mod noise;
 pub mod other_sources;
 mod outbound;
+mod reader;
 pub mod replay;
 mod revocation;
 pub mod sealed_json;
@@ -72,6 +73,7 @@ pub use channel::{Channel, Protocol};
 pub use hello::{Purpose, Refusal, StreamOrigin};
 pub use inbound::{Authenticated, Incoming, is_peer_request};
 pub use legacy::{COMMAND_PATH, CommandError};
+pub use reader::Reader;
 pub use revocation::Revocation;
 
 /// This node's end of its connections with other nodes.

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Installation;
-use super::summary::{LatestSummary, LocalFaults};
+use super::summary::{LocalFaults, SummaryFeed};
 use crate::compat::state::Shadow;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
@@ -42,7 +42,7 @@ pub struct NodeInfo {
     /// Why programs that a leader needs cannot be executed, one clause each.
     pub broken_programs: ArcSwap<Vec<String>>,
     /// The state of the work in the whole cluster, according to the leader.
-    pub summary: ArcSwap<LatestSummary>,
+    pub summary: SummaryFeed,
     /// The state of Tailscale, updated by its monitor.
     pub tailscale: ArcSwap<TailscaleHealth>,
     /// The PID of the supervisor process, if there is one.

@@ -1,11 +1,15 @@
 //! The summary: the leader's short account of the work in the whole cluster.
 //!
 //! Only the leader knows the lock table, and which voters acknowledge it. It condenses that into a
-//! [`Summary`] of bounded size, which every other node fetches in the background. All nodes thus
+//! [`Summary`] of bounded size, which every other node follows in the background. All nodes thus
 //! diagnose the same facts, and no request has to wait for the leader.
+//!
+//! A summary is sent again only when its *version* changes. The version covers everything but the
+//! durations, which each node advances by itself.
 //!
 //! These types are exchanged between releases, so every field has a default.
 
+use arc_swap::{ArcSwap, Guard};
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::node::status::{Status, VoteProblem};
@@ -13,6 +17,9 @@ use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher as _};
+use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The route at which a node serves its [`SummaryResponse`].
 pub const PATH: &str = "/summary";
@@ -20,8 +27,32 @@ pub const PATH: &str = "/summary";
 /// The maximum number of locks, and of services, that a summary lists.
 pub const MAX_LISTED_LOCKS: usize = 20;
 
-/// The age at which a summary is discarded. Twice the longest interval between fetches.
+/// The age at which a summary is discarded, unless its source has confirmed it since.
 const MAX_AGE: Duration = Duration::from_secs(20);
+
+/// The part of a [`SummaryResponse`] that a long poll waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topic {
+    Summary,
+    /// The node's own faults. The response then omits the summary.
+    Faults,
+}
+
+impl Topic {
+    /// The query parameter that selects [`Topic::Faults`].
+    pub const ONLY_FAULTS: &str = "only=faults";
+}
+
+/// The body of a response to a long poll.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum PollResponse {
+    /// The client's version was still current this long ago.
+    Unchanged {
+        age_seconds: f64,
+    },
+    Changed(Box<SummaryResponse>),
+}
 
 /// The body of `GET /summary`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,6 +62,8 @@ pub struct SummaryResponse {
     pub faults: LocalFaults,
     /// The current leader's summary, if the node has a recent one.
     pub summary: Option<Summary>,
+    /// The version of the requested [`Topic`]. 0.4.0 sends none, and cannot wait for a change.
+    pub version: Option<u64>,
 }
 
 /// The faults that only the affected node can see.
@@ -58,6 +91,73 @@ pub struct Summary {
     pub commit_stall: Option<CommitStall>,
     /// `None` until the leader has recovered the lock table.
     pub table: Option<TableSummary>,
+}
+
+impl Summary {
+    /// Returns the version of a summary, or of its absence.
+    #[must_use]
+    pub fn version(summary: Option<&Self>) -> u64 {
+        let mut timeless = summary.cloned();
+        if let Some(summary) = &mut timeless {
+            summary.age_seconds = 0.0;
+            summary.update_durations(|seconds, _| *seconds = 0.0);
+        }
+        version_of(&timeless)
+    }
+
+    /// Advances the durations by `elapsed`, during which nothing else has changed.
+    pub fn advance(&mut self, elapsed: Duration) {
+        self.update_durations(|seconds, trend| {
+            let advanced = match trend {
+                Trend::Rising => duration(*seconds) + elapsed,
+                Trend::Falling => duration(*seconds).saturating_sub(elapsed),
+                Trend::Renewed => return,
+            };
+            *seconds = (advanced.as_secs_f64() * 1e3).round() / 1e3;
+        });
+    }
+
+    fn update_durations(&mut self, update: impl Fn(&mut f64, Trend)) {
+        let rise = |seconds: &mut f64| update(seconds, Trend::Rising);
+        for voter in self.voters.values_mut() {
+            voter
+                .unacknowledged_seconds
+                .iter_mut()
+                .chain(&mut voter.lagging_seconds)
+                .for_each(rise);
+        }
+        if let Some(stall) = &mut self.commit_stall {
+            rise(&mut stall.seconds);
+        }
+        let Some(table) = &mut self.table else { return };
+        if let Some(quarantine) = &mut table.quarantine {
+            update(&mut quarantine.seconds_left, Trend::Falling);
+        }
+        for held in &mut table.locks {
+            rise(&mut held.since_seconds);
+            held.silent_seconds.iter_mut().for_each(rise);
+            let trend = if held.silent_seconds.is_some() { Trend::Falling } else { Trend::Renewed };
+            update(&mut held.seconds_left, trend);
+        }
+    }
+}
+
+/// How a duration in a summary develops while nothing else changes.
+#[derive(Clone, Copy)]
+enum Trend {
+    Rising,
+    Falling,
+    /// The time left of a lock, which its holder keeps restoring.
+    Renewed,
+}
+
+/// Returns a digest that is small enough for any JSON parser to keep it exact. Only the node that
+/// computed a version interprets it, so the algorithm may differ between releases.
+#[must_use]
+pub fn version_of(content: &impl Serialize) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&serde_json::to_vec(content).unwrap_or_default());
+    hasher.finish() >> (u64::BITS - f64::MANTISSA_DIGITS)
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,7 +303,7 @@ pub enum FetchError {
 pub struct LatestSummary {
     /// The leader, and when this node learned of it.
     pub leader: Option<(NodeId, Instant)>,
-    /// The latest summary, and when the leader compiled it.
+    /// The latest summary, and when it was last known to be current.
     pub summary: Option<(Summary, Instant)>,
     /// Why the latest fetch from the leader failed, unless a summary has arrived since.
     pub error: Option<FetchError>,
@@ -235,8 +335,99 @@ impl LatestSummary {
     }
 }
 
+/// The published [`LatestSummary`], and the versions that long polls wait on.
+#[derive(Debug, Default)]
+pub struct SummaryFeed {
+    latest: ArcSwap<LatestSummary>,
+    summary_version: watch::Sender<u64>,
+    faults_version: watch::Sender<u64>,
+}
+
+impl SummaryFeed {
+    #[must_use]
+    pub fn load(&self) -> Guard<Arc<LatestSummary>> {
+        self.latest.load()
+    }
+
+    /// Replaces the summary, and ends the long polls for any other version.
+    pub fn store(&self, latest: LatestSummary) {
+        let version = Summary::version(latest.summary.as_ref().map(|(summary, _)| summary));
+        self.latest.store(Arc::new(latest));
+        self.set_version(Topic::Summary, version);
+    }
+
+    /// Ends the long polls for any version of `topic` but this one.
+    pub fn set_version(&self, topic: Topic, version: u64) {
+        self.sender(topic).send_if_modified(|old| core::mem::replace(old, version) != version);
+    }
+
+    /// Completes once the version of `topic` differs from `known`.
+    pub async fn changed(&self, topic: Topic, known: u64) {
+        // The sender lives as long as `self`, so this cannot fail.
+        let _ = self.sender(topic).subscribe().wait_for(|version| *version != known).await;
+    }
+
+    /// Returns the number of long polls that are waiting for `topic`.
+    #[must_use]
+    pub fn waiters(&self, topic: Topic) -> usize {
+        self.sender(topic).receiver_count()
+    }
+
+    const fn sender(&self, topic: Topic) -> &watch::Sender<u64> {
+        match topic {
+            Topic::Summary => &self.summary_version,
+            Topic::Faults => &self.faults_version,
+        }
+    }
+}
+
 /// Converts seconds that came from another node, and so may be out of range.
 #[must_use]
 pub fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.min(f64::from(u32::MAX))).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a summary in which every duration has been running for `elapsed` seconds.
+    fn summary_after(elapsed: f64) -> Summary {
+        let (rising, falling) = (20.0 + elapsed, 7_200.0 - elapsed);
+        let voter = VoterSummary {
+            unacknowledged_seconds: Some(rising),
+            lagging_seconds: Some(rising),
+            ..VoterSummary::default()
+        };
+        let renewed = HeldLock { since_seconds: rising, seconds_left: 3.0, ..HeldLock::default() };
+        let silent =
+            HeldLock { silent_seconds: Some(rising), seconds_left: falling, ..renewed.clone() };
+        let table = TableSummary {
+            quarantine: Some(Quarantine { seconds_left: falling, cause: String::new() }),
+            locks: vec![silent, renewed],
+            ..TableSummary::default()
+        };
+        Summary {
+            voters: [("b".to_owned(), voter)].into(),
+            commit_stall: Some(CommitStall { seconds: rising, voters: Vec::new() }),
+            table: Some(table),
+            ..Summary::default()
+        }
+    }
+
+    #[test]
+    fn advanced_summary_equals_a_fresh_one() {
+        let mut summary = summary_after(0.0);
+        summary.advance(Duration::from_secs(3_600));
+        assert_eq!(summary, summary_after(3_600.0));
+    }
+
+    #[test]
+    fn version_ignores_durations_but_not_their_presence() {
+        let version = |summary| Summary::version(Some(&summary));
+        let mut later = Summary { age_seconds: 5.0, ..summary_after(60.0) };
+        assert_eq!(version(summary_after(0.0)), version(later.clone()));
+        later.table.as_mut().unwrap().locks[0].silent_seconds = None;
+        assert_ne!(version(summary_after(0.0)), version(later));
+    }
 }

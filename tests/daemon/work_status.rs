@@ -359,6 +359,57 @@ fn outdated_summary_is_not_mistaken_for_health() {
     fixture.wait_healthy();
 }
 
+/// Returns the number of bytes that a node has sent and received over TCP with the other nodes.
+fn tcp_bytes(fixture: &Fixture, node: usize) -> u64 {
+    let mut list = fixture.cluster.net(node).command("nft");
+    let output = list.args(["list", "counter", "inet", "traffic", "total"]).output();
+    let text = String::from_utf8(output.expect("run nft").stdout).expect("UTF-8");
+    let mut words = text.split_whitespace().skip_while(|word| *word != "bytes");
+    words.nth(1).and_then(|bytes| bytes.parse().ok()).expect("a byte count")
+}
+
+#[test]
+fn unchanged_summary_is_confirmed_instead_of_sent() {
+    let mut fixture = Fixture::new();
+    fixture.cluster.encrypt();
+    let [leader, follower, _] = fixture.start();
+    let holder = fixture.spawn(leader, "lock steady -- sleep 600");
+    ALL.into_iter().for_each(|node| fixture.wait_status(node, "steady on"));
+    for node in [follower, OBSERVER] {
+        fixture.cluster.net(node).nft(
+            "add table inet traffic\n\
+             add counter inet traffic total\n\
+             add chain inet traffic input { type filter hook input priority 0; }\n\
+             add chain inet traffic output { type filter hook output priority 0; }\n\
+             add rule inet traffic input iif eth0 meta l4proto tcp counter name total\n\
+             add rule inet traffic output oif eth0 meta l4proto tcp counter name total\n",
+        );
+    }
+    // Returns for how long the lock has been held, and the age of that information.
+    let held_for = |node| {
+        let summary = fixture.cluster.status(node).0["summary"].clone();
+        let age = summary["age_seconds"].as_f64().expect("the summary should stay current");
+        let since = summary["table"]["locks"][0]["since_seconds"].as_f64().expect("a lock");
+        (since + age, age)
+    };
+    let started_at = Instant::now();
+    wait_for("a confirmation to reach the observer", || {
+        let (_, age) = held_for(OBSERVER);
+        (started_at.elapsed().as_secs_f64() - age > 5.0).then_some(())
+    });
+    let [before, observed, after] = [leader, OBSERVER, leader].map(|node| held_for(node).0);
+    assert!(before - 1.0 < observed && observed < after + 1.0, "{before} {observed} {after}");
+    // Polling took more than 1,500 bytes/s on either node.
+    for node in [follower, OBSERVER] {
+        let rate = tcp_bytes(&fixture, node) / started_at.elapsed().as_secs();
+        assert!(rate < 400, "{}: {rate} bytes/s", NAMES[node]);
+    }
+    holder.signal(Signal::TERM);
+    let is_released = || fixture.cluster.status(OBSERVER).0["summary"]["table"]["lock_count"] == 0;
+    let released = poll_until(Duration::from_secs(5), || is_released().then_some(()));
+    assert!(released.is_some(), "a change should not wait for the next confirmation");
+}
+
 #[test]
 fn busy_locks_and_a_rolling_restart_raise_no_alarm() {
     const ALARMS: [&str; 5] = [

@@ -1,35 +1,48 @@
 //! Keeps the [summary](crate::state::summary) up to date, on a thread of its own.
 //!
-//! The leader fetches each voter's local faults, and compiles the summary. The other voters fetch
-//! it from the leader. Observers fetch it from those voters, and less often in a large cluster, so
-//! the leader's load does not grow with the number of nodes.
+//! The leader follows each voter's local faults, and compiles the summary. The other voters follow
+//! the leader's summary, and observers follow those voters, so the leader's load does not grow with
+//! the number of nodes. While nothing changes, each [`Subscription`] costs one short exchange every
+//! ten seconds.
 
 mod compile;
 mod services;
+mod subscription;
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
-use hyper::StatusCode;
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::{io, thread};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use self::compile::{Compiler, LeaderSetup};
+use self::subscription::Subscription;
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
 use crate::state::NodeInfo;
-use crate::state::summary::{self, FetchError, LatestSummary, Summary, SummaryResponse};
+use crate::state::summary::{
+    self, FetchError, LatestSummary, Summary, SummaryResponse, Topic, version_of,
+};
 use crate::system::clock::{Clock as _, SystemClock};
 
 /// How often the thread looks at the status. The leader compiles its summary this often.
 const TICK: Duration = Duration::from_millis(200);
 
-/// The interval between fetches, except on the observers of a large cluster.
+/// The age at which a node has its copy confirmed: half of the age at which it discards a summary.
+const CONFIRM_AFTER: Duration = Duration::from_secs(10);
+
+/// The same for a copy from a relay, which by then has had its own copy confirmed.
+const CONFIRM_RELAYED_AFTER: Duration = Duration::from_secs(13);
+
+/// The interval between fetches while the content keeps changing, except on the observers of a
+/// large cluster.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Short enough that a silent holder, which takes 15 s to detect, is known everywhere within 30 s.
@@ -43,11 +56,6 @@ const SPREAD_PER_MEMBER: Duration = Duration::from_millis(5);
 
 /// The interval for a leader that has no summary. It gains one only by being upgraded.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Allows for connecting, the handshake and the request at a round-trip time of a second.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-
-const MAX_RESPONSE_BYTES: usize = 128 << 10;
 
 /// How many followers an observer tries before it turns to the leader.
 const MAX_RELAYS: usize = 2;
@@ -79,7 +87,7 @@ impl Updater {
             let since = SystemClock.now();
             let leader_since = leader.map(|leader| (leader, since));
             let latest = LatestSummary { leader: leader_since, ..LatestSummary::default() };
-            self.info.summary.store(Arc::new(latest));
+            self.info.summary.store(latest);
             let update = async {
                 match leader {
                     Some(leader) if leader == self.info.node => self.lead().await,
@@ -89,6 +97,8 @@ impl Updater {
             };
             let leader_change = async {
                 while self.leader() == leader {
+                    let faults = version_of(&self.info.local_faults());
+                    self.info.summary.set_version(Topic::Faults, faults);
                     sleep(TICK).await;
                 }
             };
@@ -108,19 +118,19 @@ impl Updater {
         let virtual_ip = self.info.config.virtual_ip;
         let has_work = self.info.work.load().configured;
         let mut compiler = Compiler::new(LeaderSetup { virtual_ip, has_work });
-        let mut fetches = JoinSet::new();
-        let mut fetch_at = Instant::ZERO;
+        let (sender, mut fetches) = mpsc::unbounded_channel();
+        let mut subscriptions = BTreeMap::new();
         loop {
             let (status, now) = (self.status.load_full(), SystemClock.now());
-            while let Some(Ok((voter, fetched))) = fetches.try_join_next() {
+            while let Ok((voter, fetched)) = fetches.try_recv() {
                 compiler.record_fetch(voter, fetched);
             }
-            if now >= fetch_at && fetches.is_empty() {
-                fetch_at = now + MIN_INTERVAL;
-                for voter in followers(&status, status.node) {
-                    let peers = Arc::clone(&self.peers);
-                    fetches.spawn(async move { (voter, fetch(&peers, voter).await) });
-                }
+            let voters = followers(&status, status.node);
+            subscriptions.retain(|voter, _| voters.contains(voter));
+            for voter in voters {
+                subscriptions
+                    .entry(voter)
+                    .or_insert_with(|| self.follow_faults(voter, sender.clone()));
             }
             let is_assigned = virtual_ip.is_some_and(machine_has);
             let summary = compiler.compile(now, &status, self.info.local_faults(), is_assigned);
@@ -129,37 +139,68 @@ impl Updater {
         }
     }
 
-    /// Fetches the summary of `leader` until the future is dropped.
+    /// Sends every update of a voter's faults to `updates`, until the returned task is dropped.
+    fn follow_faults(
+        &self,
+        voter: NodeId,
+        updates: mpsc::UnboundedSender<(NodeId, Fetched)>,
+    ) -> JoinSet<()> {
+        let mut faults =
+            Subscription::new(Arc::clone(&self.peers), voter, Topic::Faults, CONFIRM_AFTER);
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            while updates.send((voter, faults.next(MIN_INTERVAL).await)).is_ok() {}
+        });
+        task
+    }
+
+    /// Follows the summary of `leader` until the future is dropped.
     async fn follow(&self, leader: NodeId) {
         let seed = RandomState::new().hash_one(self.info.node) as u16;
         let spread = per_member(&self.status.load(), SPREAD_PER_MEMBER);
         sleep(spread.mul_f64(f64::from(seed) / f64::from(u16::MAX))).await;
         let (mut first_relay, mut failures) = (usize::from(seed), 0);
+        let mut kept: Option<Subscription> = None;
+        let mut interval = Duration::ZERO;
         loop {
-            let status = self.status.load_full();
-            let source = source(&status, leader, first_relay, failures);
-            let interval = per_member(&status, INTERVAL_PER_MEMBER).max(MIN_INTERVAL);
-            let term = status.leader_term_at(SystemClock.now());
-            drop(status);
-            // A relay may be out of touch with the leader, or even belong to another cluster.
-            let is_current = |summary: &Summary| {
-                let is_fresh = summary::duration(summary.age_seconds) < 3 * MIN_INTERVAL;
-                summary.leader_id == leader.as_str()
-                    && (source == leader || (is_fresh && Some(summary.term) == term))
+            let choose_source = || source(&self.status.load(), leader, first_relay, failures);
+            let source = choose_source();
+            if kept.take_if(|subscription| subscription.node != source).is_some() {
+                sleep(interval).await;
+            }
+            let subscription = kept.get_or_insert_with(|| {
+                let confirm_after =
+                    if source == leader { CONFIRM_AFTER } else { CONFIRM_RELAYED_AFTER };
+                Subscription::new(Arc::clone(&self.peers), source, Topic::Summary, confirm_after)
+            });
+            // A relay that has lost power does not end the long poll.
+            let source_change = async {
+                while choose_source() == source {
+                    sleep(TICK).await;
+                }
             };
-            let requested_at = SystemClock.now();
-            let result = fetch(&self.peers, source).await.and_then(|response| {
-                let missing = || FetchError::Failed("it has no summary".to_owned());
-                response.summary.filter(is_current).ok_or_else(missing)
+            let fetched = tokio::select! {
+                fetched = subscription.next(interval) => fetched,
+                () = source_change => {
+                    interval = Duration::ZERO;
+                    continue;
+                }
+            };
+            let (status, now) = (self.status.load(), SystemClock.now());
+            let result = fetched.and_then(|response| {
+                let summary = response.summary;
+                let summary = summary.filter(|summary| is_current(summary, source, &status, now));
+                summary.ok_or_else(|| FetchError::Failed("it has no summary".to_owned()))
             });
             let is_complete = result.as_ref().is_ok_and(|summary| {
                 summary.table.is_some()
                     && summary.virtual_ip.as_ref().is_none_or(|ip| !ip.is_pending)
             });
-            let delay = match &result {
+            let regular = per_member(&status, INTERVAL_PER_MEMBER).max(MIN_INTERVAL);
+            interval = match &result {
                 Err(FetchError::Unsupported) if source == leader => UNSUPPORTED_INTERVAL,
-                _ if is_complete => interval,
-                _ => interval / (8 >> failures.min(3)),
+                _ if is_complete => regular,
+                _ => backoff(regular, failures),
             };
             if is_complete {
                 // Keep a relay that works.
@@ -169,11 +210,10 @@ impl Updater {
             }
             if result.is_ok() || source == leader {
                 self.publish(result.map(|summary| {
-                    let compiled_at = requested_at - summary::duration(summary.age_seconds);
-                    (summary, compiled_at)
+                    let confirmed_at = now - summary::duration(summary.age_seconds);
+                    (summary, confirmed_at)
                 }));
             }
-            sleep(delay).await;
         }
     }
 
@@ -184,8 +224,29 @@ impl Updater {
             Err(error) => (previous.summary.clone(), Some(error)),
         };
         let latest = LatestSummary { leader: previous.leader, summary, error };
-        self.info.summary.store(Arc::new(latest));
+        self.info.summary.store(latest);
     }
+}
+
+/// Returns whether a summary from `source` is that of this node's leader. A relay may be out of touch
+/// with the leader, or even belong to another cluster.
+fn is_current(summary: &Summary, source: NodeId, status: &Status, now: Instant) -> bool {
+    let Some(leader) = status.leader_at(now) else { return false };
+    let is_fresh = summary::duration(summary.age_seconds) < CONFIRM_RELAYED_AFTER;
+    summary.leader_id == leader.as_str()
+        && (source == leader || (is_fresh && Some(summary.term) == status.leader_term_at(now)))
+}
+
+/// Returns the delay before a retry, which doubles with each earlier failure until it reaches the
+/// `regular` interval.
+fn backoff(regular: Duration, failures: usize) -> Duration {
+    let divisor = match failures {
+        0 => 8,
+        1 => 4,
+        2 => 2,
+        _ => 1,
+    };
+    regular / divisor
 }
 
 /// Returns the working voters other than `leader`.
@@ -213,21 +274,6 @@ fn is_voter(status: &Status) -> bool {
 fn per_member(status: &Status, delay: Duration) -> Duration {
     let members = if is_voter(status) { 0 } else { status.members.len() };
     delay.saturating_mul(u32::try_from(members).unwrap_or(u32::MAX)).min(MAX_INTERVAL)
-}
-
-async fn fetch(peers: &Peers, node: NodeId) -> Fetched {
-    let read = peers.read(node, summary::PATH, MAX_RESPONSE_BYTES);
-    let problem = match timeout(FETCH_TIMEOUT, read).await {
-        Ok(Ok((StatusCode::OK, body))) => match serde_json::from_slice(&body) {
-            Ok(response) => return Ok(response),
-            Err(error) => format!("it sent an invalid response: {error}"),
-        },
-        Ok(Ok((StatusCode::NOT_FOUND, _))) => return Err(FetchError::Unsupported),
-        Ok(Ok((status, _))) => format!("it responded with {status}"),
-        Ok(Err(error)) => error,
-        Err(_) => "it did not respond".to_owned(),
-    };
-    Err(FetchError::Failed(problem))
 }
 
 #[cfg(test)]

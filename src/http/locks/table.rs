@@ -11,6 +11,7 @@ use ringrift_proto::node::status::{Health, LockStatus, LockTableStatus};
 use ringrift_wire::{JobKey, LockName, LockOp, NodeId, Outcome, Run};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -21,6 +22,7 @@ use crate::http::known_locks::Unavailable;
 use crate::http::response::HttpResponse;
 use crate::http::shared::{LockCall, Shared};
 use crate::http::state::Server;
+use crate::peer::Reader;
 use crate::state::services;
 
 /// How long a new leader may take to recover the table.
@@ -94,7 +96,8 @@ impl Shared {
             })
         })?;
         let path = format!("{path}?{FORWARDED_QUERY}");
-        let fetch = self.peers.read(leader, &path, MAX_VIEW_BYTES);
+        let mut reader = Reader::new(Arc::clone(&self.peers), leader);
+        let fetch = reader.get(&path, MAX_VIEW_BYTES);
         let problem = match timeout(FETCH_TIMEOUT, fetch).await {
             Ok(Ok((StatusCode::OK, body))) => match serde_json::from_slice(&body) {
                 Ok(view) => return Ok(view),
