@@ -88,15 +88,21 @@ fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, Fail
         return Err(Failure::usage(problem));
     }
     let port = host.map_or(DEFAULT_PORT, |host| host.http_port);
-    token_with_ttl(&config, SocketAddr::new(ip, port), ttl)
+    token_with_ttl(&config, SocketAddr::new(ip, port), ttl, status.gossip.keys.first())
 }
 
 /// Creates a token with the default lifetime for the node at `addr`.
 pub(super) fn token(config: &Config, addr: SocketAddr) -> Result<Invitation, Failure> {
-    token_with_ttl(config, addr, MAX_TTL)
+    token_with_ttl(config, addr, MAX_TTL, None)
 }
 
-fn token_with_ttl(config: &Config, addr: SocketAddr, ttl: Duration) -> Result<Invitation, Failure> {
+/// Creates a token from the key with the ID `active_key`, or else from the first in the key file.
+fn token_with_ttl(
+    config: &Config,
+    addr: SocketAddr,
+    ttl: Duration,
+    active_key: Option<&String>,
+) -> Result<Invitation, Failure> {
     let Some(file) = config.gossip.key_file.as_ref().filter(|_| config.gossip.requires_key())
     else {
         let message = "gossip in this cluster is not encrypted, so a token cannot restrict who \
@@ -110,9 +116,18 @@ fn token_with_ttl(config: &Config, addr: SocketAddr, ttl: Duration) -> Result<In
         Failure::usage(format!("cannot read the key file {}: {error}{hint}", file.display()))
     })?;
     let keys = parse_keys(&text);
-    let key = keys
-        .first()
-        .ok_or_else(|| Failure::usage(format!("{} contains no key", file.display())))?;
+    let key = match active_key {
+        Some(id) => keys.iter().find(|key| key.id().to_string() == *id).ok_or_else(|| {
+            Failure::usage(format!(
+                "the node uses the key {id}, which {} does not contain: run `ringrift-p2p \
+                 reload-keys` first",
+                file.display()
+            ))
+        }),
+        None => keys
+            .first()
+            .ok_or_else(|| Failure::usage(format!("{} contains no key", file.display()))),
+    }?;
     let node = match (addr.port(), addr.ip()) {
         (DEFAULT_PORT, IpAddr::V4(ip)) => ip.to_string(),
         (DEFAULT_PORT, IpAddr::V6(ip)) => format!("[{ip}]"),

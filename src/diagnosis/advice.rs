@@ -14,7 +14,8 @@ pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
 /// Returns how to run an admin command against `node`. Nodes forward commands only if they share a
 /// gossip key or an admin token.
 pub(super) fn command(context: &Snapshot<'_>, node: NodeId, command: &str) -> String {
-    let can_forward = context.info.token.is_some() || !context.info.keys.load().keys.is_empty();
+    let can_forward =
+        context.info.token.is_some() || !context.info.keys.load().public.keys.is_empty();
     if can_forward && node != context.view.status.node {
         return admin_command(context, &format!("{command} --node {node}"));
     }
@@ -94,7 +95,8 @@ mod tests {
         assert_eq!(command(&context, status.node, "resume"), "`ringrift-p2p resume`");
         assert_eq!(command(&context, other, "resume"), "On hetzner-cpu1: `ringrift-p2p resume`");
         let keys = vec!["0badcafe".to_owned()];
-        info.keys.store(Arc::new(ringrift_client::api::GossipKeys { keys, ..Default::default() }));
+        let public = ringrift_client::api::GossipKeys { keys, ..Default::default() };
+        info.keys.store(Arc::new(crate::state::ActiveKeys { public, ..Default::default() }));
         let advice = command(&context, other, "resume");
         assert_eq!(advice, "`ringrift-p2p resume --node hetzner-cpu1`");
     }

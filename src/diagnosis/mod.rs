@@ -685,7 +685,7 @@ impl<'a> Problems<'a> {
         }
         self.check_removal();
         self.check_files();
-        let plaintext = plaintext_warning(&context.info.keys.load());
+        let plaintext = plaintext_warning(&context.info.keys.load().public);
         for warning in context.info.warnings.iter().chain(&plaintext) {
             self.add(Kind::Configuration, sentence(context, warning), None);
         }

@@ -84,7 +84,7 @@ impl Problems<'_> {
         let ids: Vec<NodeId> = failures.iter().map(|(id, _)| *id).collect();
         let Some((_, error)) = failures.first() else { return };
         let peers = format_list(&ids);
-        let file = self.context.info.config.gossip.key_file.as_ref();
+        let file = self.context.info.keys.load().file.clone();
         let file =
             file.map_or_else(|| "the key file".to_owned(), |file| file.display().to_string());
         // If this node disagrees with several others and reaches none, its own key is the wrong

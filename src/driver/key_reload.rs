@@ -15,7 +15,7 @@ use crate::http::ReloadRequest;
 use crate::net::encryption::PlaintextPolicy;
 use crate::net::encryption::keyring::{Keyring, KeyringError};
 use crate::peer::Peers;
-use crate::state::NodeInfo;
+use crate::state::{ActiveKeys, NodeInfo};
 
 /// Reads the key ring that the configuration names, if any.
 ///
@@ -28,20 +28,22 @@ pub fn read_keyring(
     Ok(Some((Arc::new(Keyring::read(path)?), gossip.plaintext)))
 }
 
-/// Describes the keys by their public IDs, for `/status`.
+/// Describes the keys that were read for these settings.
 #[must_use]
-pub fn describe_keys(keys: Option<&(Arc<Keyring>, PlaintextPolicy)>) -> GossipKeys {
-    let Some((keyring, plaintext)) = keys else { return GossipKeys::default() };
-    GossipKeys {
-        sealed: *plaintext != PlaintextPolicy::Send,
-        plaintext: Some(plaintext.as_str().to_owned()),
+pub fn active_keys(gossip: &GossipConfig, keyring: Option<&Arc<Keyring>>) -> ActiveKeys {
+    let Some(keyring) = keyring else { return ActiveKeys::default() };
+    let public = GossipKeys {
+        sealed: gossip.plaintext != PlaintextPolicy::Send,
+        plaintext: Some(gossip.plaintext.as_str().to_owned()),
         keys: keyring.ids().iter().map(ToString::to_string).collect(),
-    }
+    };
+    let required = gossip.requires_key().then(|| Arc::clone(keyring));
+    ActiveKeys { public, file: gossip.key_file.clone(), required }
 }
 
 /// The task that reloads the keys.
 pub struct Reloader {
-    /// Provides the startup configuration, and receives the key IDs that the HTTP API shows.
+    /// Provides the startup configuration, and receives the keys that the HTTP API uses.
     pub info: Arc<NodeInfo>,
     /// Receives the new keys for its connections.
     pub peers: Arc<Peers>,
@@ -94,23 +96,24 @@ impl Reloader {
         }
         let config = Arc::clone(&self.info.config);
         let read = spawn_blocking(move || reload_keyring(&config)).await;
-        let keys = read.map_err(|error| error.to_string())??;
-        let key_info = describe_keys(Some(&keys));
-        self.peers.set_keys(keys.0.keys(), keys.1);
-        self.keyrings.send(keys).await.map_err(|_| "the node is stopping".to_owned())?;
-        self.info.keys.store(Arc::new(key_info.clone()));
-        Ok(key_info)
+        let (gossip, keyring) = read.map_err(|error| error.to_string())??;
+        let active = Arc::new(active_keys(&gossip, Some(&keyring)));
+        self.peers.set_keys(keyring.keys(), gossip.plaintext);
+        let sent = self.keyrings.send((keyring, gossip.plaintext)).await;
+        sent.map_err(|_| "the node is stopping".to_owned())?;
+        self.info.keys.store(Arc::clone(&active));
+        Ok(active.public.clone())
     }
 }
 
 /// Rereads the configuration, which may name a different key file, and then reads that file.
-fn reload_keyring(config: &Config) -> Result<(Arc<Keyring>, PlaintextPolicy), String> {
+fn reload_keyring(config: &Config) -> Result<(GossipConfig, Arc<Keyring>), String> {
     let gossip = match &config.path {
         Some(path) => config::load(path).map_err(|errors| errors.to_string())?.config.gossip,
         None => config.gossip.clone(),
     };
     let keys = read_keyring(&gossip).map_err(|error| error.to_string())?;
-    keys.ok_or_else(|| {
+    keys.map(|(keyring, _)| (gossip, keyring)).ok_or_else(|| {
         "the configuration no longer sets `gossip.key_file`; restart the node to disable encryption"
             .to_owned()
     })

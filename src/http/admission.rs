@@ -7,6 +7,7 @@
 //!    the limit only prevents log flooding.
 //! 4. Only the first gossip key is accepted and sent. Otherwise, a leaked key could be used to
 //!    fetch its replacement during a rotation.
+//! 5. The keys are those of the last reload, whatever the files contain by now.
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
@@ -27,14 +28,11 @@ use super::response::HttpResponse;
 use super::state::Server;
 use crate::config::{self, Config, LoadedConfig, MAX_FILE_BYTES, text};
 use crate::peer::invitation::{
-    IncomingJoin, JoinOptions, JoinRequest, JoinResponse, MAX_TTL, first_key, unix_minute,
+    IncomingJoin, JoinOptions, JoinRequest, JoinResponse, MAX_TTL, unix_minute,
 };
 
 /// The timeout for connecting back to the joining node.
 const CONNECT_BACK_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The maximum size of the key file, in bytes.
-const MAX_KEY_FILE_BYTES: u64 = 4_096;
 
 /// The largest configuration file that is sent verbatim. A larger one is reduced to the hosts that
 /// the joining node needs.
@@ -51,7 +49,7 @@ impl Server {
         source: IpAddr,
     ) -> Result<HttpResponse, HttpResponse> {
         let shared = &self.shared;
-        let (config, local_node) = (&shared.info.config, shared.info.node);
+        let local_node = shared.info.node;
         let now = (shared.wall_clock)();
         let this_minute = unix_minute(now);
         let limiter = &self.join_limiter;
@@ -62,21 +60,16 @@ impl Server {
             let response = HttpResponse::error(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY", message);
             return Err(response.with_header(header::RETRY_AFTER, retry_after.into()));
         }
-        let Some(key_file) =
-            config.gossip.key_file.as_ref().filter(|_| config.gossip.requires_key())
+        let keyring = shared.info.keys.load().required.clone();
+        let Some((keyring, keys)) =
+            keyring.as_ref().and_then(|keys| Some((keys, keys.first_key_file()?)))
         else {
             let message = "cannot invite a machine, because this cluster's gossip is not encrypted. \
                        Copy the configuration file instead, or first give all nodes a key with \
                        `ringrift-p2p keygen`";
             return Err(HttpResponse::error(StatusCode::CONFLICT, "NO_KEY", message));
         };
-        let key_text = text::read(key_file, MAX_KEY_FILE_BYTES).map_err(|error| {
-            let message = format!("the node cannot read its key file: {error}");
-            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "NO_KEY", message)
-        })?;
-        let opened = first_key(&key_text)
-            .and_then(|(key, keys)| Some((IncomingJoin::open(&key, now, body)?, keys)));
-        let Some((received, keys)) = opened else {
+        let Some(received) = IncomingJoin::open(keyring.first(), now, body) else {
             limiter.record_failure(this_minute, source);
             // The caller is unauthenticated, so the message does not name this node.
             let message = "unknown join token: it belongs to another cluster, is mistyped, or predates \
@@ -125,6 +118,7 @@ impl Server {
             keys,
             seeds,
             address: Some(address.ip()),
+            has_other_keys: keyring.keys().len() > 1,
         };
         let response = received.seal_response(&join_response, shared.random).map_err(|error| {
             HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", error.to_string())
@@ -177,6 +171,17 @@ impl Server {
             );
             return Err(HttpResponse::error(StatusCode::CONFLICT, "BAD_CONFIG", message));
         };
+        // The default of `membership.open` follows the encryption settings, but only at startup.
+        let is_ignored =
+            !running_config.membership.open && !running_config.hosts.contains_key(&name);
+        if config.membership.open && is_ignored {
+            let message = format!(
+                "{} would ignore {name}, because it has not been restarted since the cluster was \
+                 encrypted or `membership.open` was set. Restart the nodes one at a time, and try again",
+                self.shared.info.node
+            );
+            return Err(HttpResponse::error(StatusCode::CONFLICT, "BAD_CONFIG", message));
+        }
         let is_verbatim = options.wants_same_file
             && text.len() <= MAX_VERBATIM_BYTES
             && config.is_valid_for_joining_node(name, key_file);

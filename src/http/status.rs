@@ -2,8 +2,8 @@
 
 use hyper::StatusCode;
 use ringrift_client::api::{
-    AdvertisedAddress, ConfigVersion, GossipKeys, LeaderConsensus, LeadershipConsistency,
-    LostLeader, NextLeader, OldStatusFields, PartitionInfo, StatusResponse, VoteStoreInfo,
+    AdvertisedAddress, ConfigVersion, LeaderConsensus, LeadershipConsistency, LostLeader,
+    NextLeader, OldStatusFields, PartitionInfo, StatusResponse, VoteStoreInfo,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -163,7 +163,7 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
             works: status.election.store_works,
             problem: status.election.store_problem.clone(),
         },
-        gossip: GossipKeys::clone(&info.keys.load()),
+        gossip: info.keys.load().public.clone(),
         admits_others: info.config.membership.open || info.config.gossip.key_file.is_some(),
         shadow: info
             .shadow

@@ -240,6 +240,9 @@ pub struct JoinResponse {
     /// The address at which the node reached the machine.
     #[serde(default)]
     pub address: Option<IpAddr>,
+    /// Whether the node has further keys, as it does during a rotation. They are not sent.
+    #[serde(default)]
+    pub has_other_keys: bool,
 }
 
 /// The body of a join request.
@@ -353,26 +356,13 @@ impl IncomingJoin {
 /// Parses the contents of a key file, skipping invalid lines.
 #[must_use]
 pub fn parse_keys(text: &str) -> Vec<Key> {
-    keys_with_digits(text).map(|(key, _)| key).collect()
-}
-
-/// Returns the first key of a key file, and the contents of a file with only that key.
-pub(crate) fn first_key(text: &str) -> Option<(Key, String)> {
-    let (key, digits) = keys_with_digits(text).next()?;
-    let file = format_key_file(&key, digits);
-    Some((key, file))
+    let parse = |line: &str| strip_quotes(line.split('#').next().unwrap_or_default()).parse().ok();
+    crate::config::text::lines(text).filter_map(|(_, line)| parse(line)).collect()
 }
 
 /// Returns the contents of a key file with one key, whose hexadecimal form is `digits`.
 pub(crate) fn format_key_file(key: &Key, digits: &str) -> String {
     format!("# key {} of ringrift-p2p; keep it secret, mode 0600\n{digits}\n", key.id())
-}
-
-fn keys_with_digits(text: &str) -> impl Iterator<Item = (Key, &str)> {
-    crate::config::text::lines(text).filter_map(|(_, line)| {
-        let digits = strip_quotes(line.split('#').next().unwrap_or_default());
-        Some((digits.parse().ok()?, digits))
-    })
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ impl HostMetrics {
                 let cpu = previous
                     .zip(ticks)
                     .and_then(|(previous, current)| current.busy_since(previous));
-                let file = match file.poll(info.keys.load().plaintext.as_deref()) {
+                let file = match file.poll(info.keys.load().public.plaintext.as_deref()) {
                     FileState::Unchanged | FileState::Changed
                         if has_unusable_keys(file.gossip()) =>
                     {

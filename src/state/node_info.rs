@@ -18,6 +18,7 @@ use super::summary::{LocalFaults, SummaryFeed};
 use crate::compat::state::Shadow;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
+use crate::net::encryption::keyring::Keyring;
 use crate::telemetry::tailscale::TailscaleHealth;
 use crate::telemetry::work::{Unhealthy, WorkStatus};
 
@@ -50,7 +51,7 @@ pub struct NodeInfo {
     /// Startup warnings, one sentence each.
     pub warnings: Vec<String>,
     /// The gossip encryption keys in use.
-    pub keys: ArcSwap<GossipKeys>,
+    pub keys: ArcSwap<ActiveKeys>,
     /// The peers whose gossip cannot be decoded.
     pub unreadable: ArcSwap<UnreadablePeers>,
     /// When `forward` last reached its connection limit.
@@ -63,6 +64,17 @@ pub struct NodeInfo {
     pub tcp_peers: Arc<ArcSwap<BTreeSet<SocketAddr>>>,
     /// In shadow mode, the latest comparison with the process that this node will replace.
     pub shadow: Option<Arc<ArcSwap<Shadow>>>,
+}
+
+/// The `gossip` settings and keys of the last successful reload. Those in [`NodeInfo::config`] date
+/// from startup.
+#[derive(Clone, Debug, Default)]
+pub struct ActiveKeys {
+    /// The IDs and the policy, as `/status` shows them.
+    pub public: GossipKeys,
+    pub file: Option<PathBuf>,
+    /// The keys, if gossip must be encrypted. Only then does a join token restrict anything.
+    pub required: Option<Arc<Keyring>>,
 }
 
 /// The connection limit of `forward`, and when a connection last ran into it.

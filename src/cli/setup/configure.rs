@@ -36,6 +36,15 @@ pub(super) fn plan(
                 replaces: args.replace,
             };
             let (local, response) = join::request_admission(token, &request, args, layout)?;
+            if response.has_other_keys {
+                plan.notes += &format!(
+                    "Warning: a key rotation is in progress, and this machine has received only the \
+                     first key of {}.\nBefore you continue the rotation, repeat its step 1 here: append \
+                     the other key to {},\nand run `ringrift-p2p reload-keys`.\n",
+                    response.from,
+                    layout.key_file.display()
+                );
+            }
             (local, response.config, response.keys)
         }
         None if args.replace.is_some() || args.witness == Some(true) => {

@@ -145,7 +145,8 @@ mod tests {
     fn status_has_legacy_aliases() {
         let (leader, info) = (fixtures::leader(), info());
         let plaintext = Some("deny".to_owned());
-        info.keys.store(Arc::new(GossipKeys { sealed: true, plaintext, keys: Vec::new() }));
+        let public = GossipKeys { sealed: true, plaintext, keys: Vec::new() };
+        info.keys.store(Arc::new(crate::state::ActiveKeys { public, ..Default::default() }));
         let body = parse(&status::page(&context(&leader, &info), true, false));
         let gossip = r#"{"sealed":true,"plaintext":"deny","keys":[],"unsealed":"refuse"}"#;
         assert_eq!(body["gossip"].to_string(), gossip);

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::scalar::strip_quotes;
 use crate::config::{SERVICE_USER, text, uid_and_gid};
+use crate::peer::invitation::format_key_file;
 
 /// The maximum number of keys. A datagram with a foreign key costs one decryption attempt per key.
 pub const MAX_KEYS: usize = 4;
@@ -26,9 +27,17 @@ pub const MAX_KEYS: usize = 4;
 const MAX_FILE_BYTES: u64 = 4_096;
 
 /// A non-empty list of keys.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Keyring {
     keys: Vec<Key>,
+    /// The first key in hexadecimal, if it was read from a file. A [`Key`] cannot be exported.
+    first_digits: Option<String>,
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Keyring").field(&self.ids()).finish()
+    }
 }
 
 impl Keyring {
@@ -59,12 +68,12 @@ impl Keyring {
     }
 
     fn parse(text: &str) -> Result<Self, KeyringProblem> {
-        let mut keys: Vec<Key> = Vec::new();
+        let (mut keys, mut first_digits) = (Vec::<Key>::new(), None);
         for (line, text) in text::lines(text) {
             // A comment may follow the key.
-            let digits = text.split('#').next().unwrap_or_default();
-            let key: Key =
-                strip_quotes(digits).parse().map_err(|BadKey| KeyringProblem::Line(line))?;
+            let digits = strip_quotes(text.split('#').next().unwrap_or_default());
+            let key: Key = digits.parse().map_err(|BadKey| KeyringProblem::Line(line))?;
+            first_digits.get_or_insert_with(|| digits.to_owned());
             if keys.iter().any(|existing| existing.id() == key.id()) {
                 return Err(KeyringProblem::Duplicate(line));
             }
@@ -73,13 +82,13 @@ impl Keyring {
             }
             keys.push(key);
         }
-        if keys.is_empty() { Err(KeyringProblem::Empty) } else { Ok(Self { keys }) }
+        if keys.is_empty() { Err(KeyringProblem::Empty) } else { Ok(Self { keys, first_digits }) }
     }
 
     /// Creates a keyring whose first key encrypts. Returns `None` if `keys` is empty.
     #[must_use]
     pub fn new(keys: Vec<Key>) -> Option<Self> {
-        (!keys.is_empty()).then_some(Self { keys })
+        (!keys.is_empty()).then_some(Self { keys, first_digits: None })
     }
 
     /// Returns the key that encrypts.
@@ -87,6 +96,11 @@ impl Keyring {
     pub fn first(&self) -> &Key {
         // A keyring is never empty.
         &self.keys[0]
+    }
+
+    /// Returns the contents of a key file with only the first key, if that came from a file.
+    pub(crate) fn first_key_file(&self) -> Option<String> {
+        Some(format_key_file(self.first(), self.first_digits.as_ref()?))
     }
 
     /// Returns all keys, starting with the one that encrypts.

@@ -6,6 +6,7 @@ mod booted;
 mod capture;
 mod cluster;
 mod hosts;
+mod keys;
 mod machine;
 
 use core::time::Duration;
