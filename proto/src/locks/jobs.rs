@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use super::io::{LeaderContext, LockEvent};
 use super::replica::Replica;
-use super::table::{Job, Table};
+use super::table::{Job, Jobs, Table};
 use super::waiters::Request;
 use super::{MAX_JOBS, MAX_JOBS_PER_USER, MAX_RUNS, MAX_UNPRIVILEGED_JOBS, clock_ms, millis_u64};
 
@@ -372,8 +372,8 @@ pub(super) fn forget(
     true
 }
 
-/// Ensures that the table can hold the history of this job, evicting one of the same user's one-off
-/// jobs if necessary. Returns `false` if there is no room.
+/// Ensures that the table can hold the history of this job, evicting a one-off job if necessary.
+/// Returns `false` if there is no room.
 pub(super) fn make_room(
     cx: LeaderContext,
     replica: &mut Replica,
@@ -390,25 +390,100 @@ pub(super) fn make_room(
     {
         return true;
     }
-    let Some(job) = evictable(replica.table(), invocation) else { return false };
+    let Some(job) = evictable(jobs, invocation, cx.unix_ms) else { return false };
     replica.append(cx.term, Change::ForgetJob { job });
     true
 }
 
-/// Chooses the job that gives way to a new name: the same user's oldest job that has run only once,
-/// has succeeded, and is outside its window. Forgetting any other would stop a recurring job, hide
-/// a failure, or repeat a run.
-fn evictable(table: &Table, invocation: &Invocation) -> Option<JobKey> {
+/// Chooses the job that gives way to a new name.
+///
+/// That is normally one of the same user's. But 0.3.0 had no limit per user, so a user who is still
+/// above it gives way first. The caller must not decide that another user's window has ended, so
+/// the leader's clock, `unix_ms`, does.
+fn evictable(jobs: &Jobs, invocation: &Invocation, unix_ms: u64) -> Option<JobKey> {
+    let mut counts: BTreeMap<UserName, usize> = BTreeMap::new();
+    for (key, _) in jobs.iter() {
+        *counts.entry(key.user).or_default() += 1;
+    }
+    // Such a user has most of the history, so the caller is far below every limit of its own.
+    let above_limit = counts
+        .into_iter()
+        .find(|&(user, count)| user != invocation.user && count > MAX_JOBS_PER_USER);
+    above_limit
+        .and_then(|(user, _)| oldest_one_off(jobs, user, unix_ms))
+        .or_else(|| oldest_one_off(jobs, invocation.user, invocation.due_ms))
+}
+
+/// Returns the oldest job of `user` that has run only once, has succeeded, and is outside its window
+/// at `now_ms`. Forgetting any other would stop a recurring job, hide a failure, or repeat a run.
+fn oldest_one_off(jobs: &Jobs, user: UserName, now_ms: u64) -> Option<JobKey> {
     let is_disposable = |run: &Run| {
         let window_end = run.invocation.due_ms.saturating_add(run.invocation.within_ms.into());
-        run.outcome == Outcome::Finished
-            && run.exit_status.unwrap_or(0) == 0
-            && window_end < invocation.due_ms
+        run.outcome == Outcome::Finished && run.exit_status.unwrap_or(0) == 0 && window_end < now_ms
     };
-    let own_jobs = table.jobs().iter().filter(|(key, _)| key.user == invocation.user);
+    let own_jobs = jobs.iter().filter(|(key, _)| key.user == user);
     let one_off_jobs = own_jobs.filter_map(|(key, job)| match job.runs[..] {
         [run] if is_disposable(&run) => Some((run.token, key)),
         _ => None,
     });
     one_off_jobs.min().map(|(_, key)| key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::locks::StoredTable;
+
+    /// The end of the window of every recorded run.
+    const WINDOW_END_MS: u64 = 31_000;
+
+    fn invocation(user: &str, due_ms: u64) -> Invocation {
+        let user = user.parse().unwrap();
+        Invocation { user, due_ms, within_ms: 30_000, force: false, retry: true }
+    }
+
+    /// Returns the user whose job gives way to `caller`, in a history with this many one-off jobs
+    /// for each user. The caller's clock is far ahead.
+    fn victim(
+        history: &[(&str, usize)],
+        exit_status: u8,
+        caller: &str,
+        unix_ms: u64,
+    ) -> Option<String> {
+        let mut replica = Replica::new(StoredTable::default());
+        let users = history.iter().flat_map(|&(user, count)| core::iter::repeat_n(user, count));
+        for (token, user) in (1..).zip(users) {
+            let run = Run {
+                token,
+                node: "a".parse().unwrap(),
+                attempt: token,
+                invocation: invocation(user, 1_000),
+                started_ms: 1_000,
+                outcome: Outcome::Finished,
+                exit_status: Some(exit_status),
+                duration_ms: Some(0),
+            };
+            replica.append(1, Change::Run { lock: format!("job{token}").parse().unwrap(), run });
+        }
+        let job = evictable(replica.table().jobs(), &invocation(caller, u64::MAX), unix_ms);
+        job.map(|job| job.user.to_string())
+    }
+
+    #[test]
+    fn another_users_job_is_evicted_only_above_the_limit() {
+        let victim = |history, caller| victim(history, 0, caller, WINDOW_END_MS + 1);
+        assert_eq!(victim(&[("root", 1_024)], "ann").unwrap(), "root");
+        assert_eq!(victim(&[("ann", 255), ("root", 769)], "ann").unwrap(), "root");
+        assert_eq!(victim(&[("bob", 900)], "ann").unwrap(), "bob");
+        assert_eq!(victim(&[("bob", 1_024)], "root").unwrap(), "bob");
+        assert_eq!(victim(&[("root", 768), ("ann", 256)], "ann").unwrap(), "ann");
+        assert_eq!(victim(&[("root", 768), ("bob", 256)], "ann"), None);
+    }
+
+    #[test]
+    fn another_users_failure_or_open_window_is_kept() {
+        let history = [("root", MAX_JOBS)];
+        assert_eq!(victim(&history, 1, "ann", WINDOW_END_MS + 1), None);
+        assert_eq!(victim(&history, 0, "ann", WINDOW_END_MS), None);
+    }
 }
