@@ -1,6 +1,7 @@
 //! Locates the configuration file, the data directory and the promise file.
 
 use std::env;
+use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -65,13 +66,19 @@ impl Env {
     /// count as unset, except as [`token::is_empty`] describes.
     #[must_use]
     pub fn from_process() -> Self {
-        let text = |name| {
-            let text = env::var_os(name)?.to_string_lossy().into_owned();
+        Self::from_variables(|name| env::var_os(name))
+    }
+
+    /// Like [`Self::from_process`], for a process with these environment variables.
+    #[must_use]
+    pub fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Self {
+        let text = |name: &str| {
+            let text = variable(name)?.to_string_lossy().into_owned();
             (!text.trim().is_empty()).then_some(text)
         };
         // Some loaders of environment files leave quotes and CRLF line endings in the values.
-        let path = |name| {
-            let value = env::var_os(name).filter(|value| !value.is_empty())?;
+        let path = |name: &str| {
+            let value = variable(name).filter(|value| !value.is_empty())?;
             Some(
                 value
                     .to_str()
@@ -85,7 +92,7 @@ impl Env {
             config: path("RINGRIFT_CONFIG"),
             node: text("RINGRIFT_NODE_ID"),
             node_file: read_node_file(Path::new(NODE_FILE)),
-            has_voters_variable: env::var_os("RINGRIFT_P2P_VOTERS").is_some(),
+            has_voters_variable: variable("RINGRIFT_P2P_VOTERS").is_some(),
             is_root: rustix::process::geteuid().is_root(),
             home: absolute("HOME"),
             state_home: absolute("XDG_STATE_HOME"),
@@ -94,7 +101,9 @@ impl Env {
             token_file: path("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"),
             has_empty_token_variable: [token::VARIABLE, "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"]
                 .into_iter()
-                .any(|name| env::var(name).is_ok_and(|value| value.trim().is_empty())),
+                .any(|name| {
+                    variable(name).is_some_and(|value| value.to_string_lossy().trim().is_empty())
+                }),
             read_token: text(token::READ_VARIABLE),
         }
     }

@@ -5,11 +5,13 @@
 
 use core::net::{Ipv6Addr, SocketAddr};
 use ringrift_wire::NodeId;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::super::preflight;
+use super::super::setup::environment_file;
 use super::super::setup::service::property;
 use crate::config::{self, Config, Env, Probe, SEARCH_PATHS};
 use crate::net::bind_addr;
@@ -22,6 +24,8 @@ pub(super) struct Service {
     user: Option<String>,
     /// The service's command line and environment, split into words.
     words: Vec<String>,
+    /// The service's environment variables, unless this user may not read them.
+    variables: Option<BTreeMap<String, String>>,
 }
 
 impl Service {
@@ -34,13 +38,18 @@ impl Service {
         if !command.contains("ringrift-p2p ") {
             return None;
         }
-        let defaults = fs::read_to_string("/etc/default/ringrift-p2p").unwrap_or_default();
+        let defaults = fs::read_to_string(environment_file::PATH);
+        let is_denied =
+            defaults.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+        let (defaults, environment) = (defaults.unwrap_or_default(), property("Environment"));
+        let assignments = environment.split(' ').chain(defaults.lines());
+        let variables = (!is_denied).then(|| environment_file::parse(assignments));
         let defaults: Vec<&str> = defaults.lines().filter(|line| !line.starts_with('#')).collect();
-        let text = format!("{} {} {command}", property("Environment"), defaults.join(" "));
+        let text = format!("{environment} {} {command}", defaults.join(" "));
         let words = text.split([' ', '=', '"', '\'']).filter(|word| !word.is_empty());
         let user =
             Some(property("User")).filter(|user| !["", "root", "0"].contains(&user.as_str()));
-        Some(Self { user, words: words.map(str::to_owned).collect() })
+        Some(Self { user, words: words.map(str::to_owned).collect(), variables })
     }
 
     fn value_of(&self, key: &str) -> Option<&str> {
@@ -50,7 +59,13 @@ impl Service {
     /// Returns the environment in which the service runs the node.
     pub(super) fn env(&self, shell_env: &Env) -> Env {
         let node = self.value_of("--node").or_else(|| self.value_of("RINGRIFT_NODE_ID"));
+        let own = Env::from_variables(|name| Some(self.variables.as_ref()?.get(name)?.into()));
         Env {
+            token: own.token,
+            // systemd provides a credential only to the running service.
+            token_file: own.token_file.filter(|file| !file.starts_with("/run/credentials")),
+            has_empty_token_variable: own.has_empty_token_variable,
+            read_token: own.read_token,
             node: node.map(str::to_owned),
             home: Some(if self.user.is_some() { "/var/lib/ringrift-p2p" } else { "/root" }.into()),
             state_home: Some("/var/lib".into()),
@@ -109,8 +124,8 @@ pub(super) struct Prediction {
     pub(super) startup_errors: Vec<String>,
     /// The hooks and health checks that the node could not run, although it would start.
     pub(super) program_errors: Vec<String>,
-    /// A note on anything that this user lacks the permission to check.
-    pub(super) unchecked: Option<String>,
+    /// A note on each file that this user lacks the permission to check.
+    pub(super) unchecked: Vec<String>,
 }
 
 /// Checks whether node `me` would start on this machine. If `is_deployed`, also checks that no
@@ -129,12 +144,17 @@ pub(super) fn predict(
     };
     let is_other_user = !env.is_root
         && (service.is_some() || config.path.as_ref().is_some_and(|path| path.starts_with("/etc")));
-    if let Some(file) = config.gossip.key_file.take_if(|file| is_other_user && is_denied(file)) {
-        prediction.unchecked =
-            Some(format!("{} was not checked: run this command with sudo", file.display()));
-    }
     // Another user's node does not look for tokens in this user's home.
-    let env = &Env { home: env.home.clone().filter(|_| !is_other_user), ..env.clone() };
+    let mut env = Env { home: env.home.clone().filter(|_| !is_other_user), ..env.clone() };
+    let secrets = [&mut config.gossip.key_file, &mut env.token_file];
+    let denied = secrets.map(|file| file.take_if(|file| is_other_user && is_denied(file)));
+    let denied_variables = service.filter(|service| service.variables.is_none());
+    let denied =
+        denied.into_iter().flatten().chain(denied_variables.map(|_| environment_file::PATH.into()));
+    let describe =
+        |file: PathBuf| format!("{} was not checked: run this command with sudo", file.display());
+    prediction.unchecked = denied.map(describe).collect();
+    let env = &env;
     let preflight = || {
         let mut errors = preflight::startup_errors(&config, Some(me), env);
         let installed = config.path.as_deref().filter(|path| path.starts_with("/etc"));

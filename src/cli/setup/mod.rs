@@ -10,6 +10,7 @@
 //! | `machine` | detects this machine's name and address |
 //! | `proxy` | chooses the proxy and the address under Tailscale's userspace mode |
 //! | `install` | plans the binary, the units and the user |
+//! | `environment_file` | reads and amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
@@ -21,6 +22,7 @@
 
 mod args;
 mod configure;
+pub(super) mod environment_file;
 mod install;
 mod join;
 mod layout;
