@@ -1,10 +1,21 @@
 //! The service's environment file, which belongs to the administrator.
 
 use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
+use super::layout::is_read_only;
+use super::service::property;
+use super::steps::Step;
 use crate::config::scalar::strip_quotes;
+use crate::config::{SERVICE_USER, uid_and_gid};
 
 pub(in crate::cli) const PATH: &str = "/etc/default/ringrift-p2p";
+
+/// Tells clients which user's listener may receive the admin token.
+const USER_VARIABLE: &str = "RINGRIFT_NODE_USER";
 
 /// Parses assignments of the form `NAME=VALUE`. As in systemd, the last one wins.
 pub(in crate::cli) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
@@ -13,6 +24,39 @@ pub(in crate::cli) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMa
     pairs
         .map(|(name, value)| (name.trim().to_owned(), strip_quotes(value.trim()).to_owned()))
         .collect()
+}
+
+/// Returns the step that records the UID of the service, unless the file names a user already.
+///
+/// A client in a container gets this file with the admin token, but cannot look up the host's
+/// accounts.
+pub(super) fn record_node_user() -> Option<Step> {
+    let path = Path::new(PATH);
+    let text = match fs::read(path) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        Err(_) => return None,
+    };
+    let user = Some(property("User")).filter(|user| !user.is_empty() && uid_and_gid(user).is_ok());
+    let is_needed = !parse(text.lines()).contains_key(USER_VARIABLE) && !is_read_only(path);
+    is_needed.then(|| {
+        Step::new(format!("record {USER_VARIABLE} in {PATH}"), move |_| {
+            // On a new machine, an earlier step has only just created the account.
+            let (uid, _) = uid_and_gid(user.as_deref().unwrap_or(SERVICE_USER))?;
+            append(path, &text, &format!("{USER_VARIABLE}={uid}"))
+        })
+    })
+}
+
+/// Appends a line to a file that contains `text`, keeping its mode, its owner and any link to it.
+fn append(path: &Path, text: &str, line: &str) -> io::Result<()> {
+    if let Some(directory) = path.parent() {
+        DirBuilder::new().recursive(true).create(directory)?;
+    }
+    let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o644).open(path)?;
+    file.write_all(format!("{separator}{line}\n").as_bytes())?;
+    file.sync_all()
 }
 
 #[cfg(test)]
@@ -24,5 +68,15 @@ mod tests {
         let variables = parse("#A=1\n ;A=2\nB=x\nB=\r\nC=\"a=b\"".lines());
         let expected = [("B", ""), ("C", "a=b")].map(|(name, value)| (name.into(), value.into()));
         assert_eq!(variables, expected.into());
+    }
+
+    #[test]
+    fn appending_keeps_the_contents_and_the_mode() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "TOKEN=secret").unwrap();
+        append(file.path(), "TOKEN=secret", "USER=1").unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "TOKEN=secret\nUSER=1\n");
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     }
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 
 use super::super::exit::Failure;
+use super::environment_file;
 use super::layout::{
     BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit, is_read_only,
 };
@@ -86,6 +87,7 @@ pub(super) fn steps(
     }
     if layout.is_service() {
         steps.extend(add_user());
+        steps.extend(note.is_none().then(environment_file::record_node_user).flatten());
         steps.extend(make_directory_accessible(layout.directory()));
     }
     Ok((steps, note))

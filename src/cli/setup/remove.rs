@@ -284,7 +284,7 @@ fn purged_paths(layout: &Layout, data_dirs: &[PathBuf], owns_address_unit: bool)
         paths.retain(|path| {
             *path != units.join("ringrift-lock@.service") && *path != layout.address_unit()
         });
-        paths.push("/etc/default/ringrift-p2p".into());
+        paths.push(super::environment_file::PATH.into());
     }
     paths.retain(|path| fs::symlink_metadata(path).is_ok());
     paths
