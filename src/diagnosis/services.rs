@@ -77,7 +77,7 @@ impl Problems<'_> {
         let others = service.candidates.iter().filter(|other| other.node != *holder);
         let fix = match others.clone().next() {
             None => format!(
-                "Run the same lock command on another machine. Where it is already installed: `sudo systemctl start ringrift-lock@{lock}`"
+                "Run the same lock command on another machine. Where it is already installed: `sudo systemctl start ringrift-lock@{lock}.service`"
             ),
             Some(next) if is_healthy_name(&next.health) => {
                 "Start or resume the other voters, or add one if there are fewer than three. To list them: `ringrift-p2p voters`"
@@ -136,7 +136,7 @@ fn repair<'a>(lock: &str, candidates: impl Iterator<Item = &'a CandidateInfo>) -
     let subject = if is_network { "network link or the address" } else { "service" };
     let nodes: Vec<&str> = faulty.iter().map(|candidate| candidate.node.as_str()).collect();
     format!(
-        "Repair the {subject} on {}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}`",
+        "Repair the {subject} on {}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}.service`",
         nodes.join(" or ")
     )
 }
