@@ -10,6 +10,8 @@ use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::request_first::RequestFirst;
+
 /// An HTTP/1.1 connection, which carries one request at a time. Dropping it closes it.
 #[derive(Debug)]
 pub(super) struct Connection(SendRequest<Full<Bytes>>);
@@ -18,7 +20,7 @@ impl Connection {
     pub(super) async fn new(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) -> Result<Self, String> {
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let handshake = http1::handshake(TokioIo::new(RequestFirst::new(stream))).await;
         let (sender, connection) = handshake.map_err(|error| error_chain(&error))?;
         // The connection only makes progress while it is polled. The task exits when it closes.
         tokio::spawn(connection);

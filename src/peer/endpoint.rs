@@ -1,5 +1,7 @@
 //! Sends requests to a user-supplied URL: another node's `/status`, or a health check.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::http::request::Builder;
@@ -142,12 +144,34 @@ pub async fn status_of(url: &Uri) -> Result<StatusCode, String> {
     send(stream, get(url), String::new()).await.map(|response| response.status())
 }
 
-/// Builds a `GET` request for a URL, leaving any credentials out of the `Host` header.
+/// Builds a `GET` request for a URL. As in curl, its credentials become Basic authentication.
 fn get(url: &Uri) -> Builder {
-    let host = url.authority().map_or("", |authority| authority.as_str()).rsplit('@').next();
+    let authority = url.authority().map_or("", |authority| authority.as_str());
+    let (credentials, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     // Formatting adds the slash that a URL with only a query lacks.
     let path = url.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
-    Request::get(path).header("host", host.unwrap_or_default())
+    let request = Request::get(path).header("host", host);
+    if credentials.is_empty() {
+        return request;
+    }
+    let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+    let pair = percent_decode(format!("{user}:{password}").as_bytes());
+    request.header("authorization", format!("Basic {}", STANDARD.encode(pair)))
+}
+
+/// Decodes `%XX` escapes. Any other `%` stands for itself.
+fn percent_decode(mut text: &[u8]) -> Vec<u8> {
+    let digit = |byte: Option<&u8>| u8::try_from(char::from(*byte?).to_digit(16)?).ok();
+    let mut decoded = Vec::new();
+    while let [first, rest @ ..] = text {
+        let (byte, rest) = match (first, digit(rest.first()), digit(rest.get(1))) {
+            (b'%', Some(high), Some(low)) => (high * 16 + low, &rest[2..]),
+            _ => (*first, rest),
+        };
+        decoded.push(byte);
+        text = rest;
+    }
+    decoded
 }
 
 #[cfg(test)]
@@ -163,6 +187,18 @@ mod tests {
             assert_eq!(request.uri(), path);
             assert!(request.headers()["host"].as_bytes().starts_with(b"a"));
         }
+    }
+
+    #[test]
+    fn credentials_become_basic_authentication() {
+        let sent = |url: &str| {
+            let request = get(&url.parse().unwrap()).body(()).unwrap();
+            let header = request.headers().get("authorization")?.to_str().unwrap();
+            String::from_utf8(STANDARD.decode(header.strip_prefix("Basic ").unwrap()).unwrap()).ok()
+        };
+        assert_eq!(sent("http://a/x@y"), None);
+        assert_eq!(sent("http://u@a").unwrap(), "u:");
+        assert_eq!(sent("http://u%40x:p%2f%C3%A9:+%zz%4@a:1").unwrap(), "u@x:p/é:+%zz%4");
     }
 
     #[test]

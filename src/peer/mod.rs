@@ -18,7 +18,7 @@
 //! | `invitation` | join tokens, and the exchange through which a joining machine gets the key |
 //! | `replay` | replay windows, for handshakes and datagrams |
 //! | `dial`, `known_hosts` | TCP connections, directly or through a proxy |
-//! | `client`, `endpoint` | the HTTP client |
+//! | `client`, `endpoint`, `request_first` | the HTTP client |
 //!
 //! # Invariants
 //!
@@ -47,6 +47,7 @@ pub mod other_sources;
 mod outbound;
 mod reader;
 pub mod replay;
+mod request_first;
 mod revocation;
 pub mod sealed_json;
 mod secrets;
