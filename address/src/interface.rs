@@ -1,13 +1,17 @@
-//! Finds the interface for a virtual IP.
+//! Finds the interface for a virtual IP, and checks its carrier.
 
+use core::cmp::Reverse;
 use core::net::IpAddr;
-use nix::ifaddrs::getifaddrs;
-use nix::libc::ARPHRD_ETHER;
-use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::LinkAddr;
-use std::{fs, io};
+use nix::libc::{IFF_LOOPBACK, IFF_LOWER_UP, IFF_RUNNING, IFF_UP};
+use std::io;
 
 use crate::frame::Mac;
+use crate::netlink;
+use crate::protocol::Refusal;
+use crate::rtnetlink::{Assigned, Link};
+
+/// The kernel nests links at most this deeply.
+const MAX_NESTING: usize = 8;
 
 /// An Ethernet interface that has a carrier.
 #[derive(Clone, PartialEq, Eq)]
@@ -15,93 +19,110 @@ pub(crate) struct Interface {
     pub(crate) name: String,
     pub(crate) index: u32,
     pub(crate) mac: Mac,
-    /// The socket address for sending frames through this interface.
-    pub(crate) link: LinkAddr,
 }
 
 impl Interface {
-    /// Returns the interface on whose subnet `ip` lies.
+    /// Returns the interface on whose link `ip` lies, given this machine's `addresses`.
     ///
     /// # Errors
-    /// Fails if there is no such interface, if it is not Ethernet, or if it has no carrier.
-    pub(crate) fn for_address(ip: IpAddr) -> io::Result<Self> {
-        let table = if ip.is_ipv4() { "/proc/net/route" } else { "/proc/net/ipv6_route" };
-        let name = longest_match(&fs::read_to_string(table)?, ip).ok_or_else(|| {
-            io::Error::other(format!("no interface that is up is on the subnet of {ip}"))
-        })?;
-        let ethernet = getifaddrs()?.find_map(|entry| {
-            let link = *entry.address?.as_link_addr()?;
-            let is_match = entry.interface_name == name && link.hatype() == ARPHRD_ETHER;
-            is_match.then_some((link, link.addr()?, entry.flags))
-        });
-        let (link, mac, flags) = ethernet.ok_or_else(|| {
+    /// Fails if there is no such interface, if it is not Ethernet, if it has no carrier, or if `ip`
+    /// is its broadcast address.
+    pub(crate) fn for_address(ip: IpAddr, addresses: &[Assigned]) -> io::Result<Self> {
+        let links = netlink::links()?;
+        let link = select(ip, &links, addresses).ok_or_else(|| no_interface(ip))?;
+        let Link { name, index, .. } = link;
+        let mac = link.mac.ok_or_else(|| {
             io::Error::other(format!(
                 "{name} is not an Ethernet interface, so it cannot hold a virtual IP"
             ))
         })?;
-        // The kernel keeps the routes of such a link. `IFF_RUNNING` also covers a port that awaits
-        // authentication, but can lag behind `IFF_LOWER_UP`.
-        if !flags.contains(InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_LOWER_UP) {
-            return Err(io::Error::other(format!("{name} has no carrier")));
+        if addresses.iter().any(|own| own.interface == *index && own.has_broadcast(ip)) {
+            return Err(Refusal::Broadcast(ip).into());
         }
-        Ok(Self { name, index: link.ifindex() as u32, mac: Mac(mac), link })
+        check_carrier(link, &links)?;
+        Ok(Self { name: name.clone(), index: *index, mac })
     }
 }
 
-/// Returns the MAC addresses of all of this machine's interfaces.
-pub(crate) fn local_macs() -> io::Result<Vec<Mac>> {
-    Ok(getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).map(Mac).collect())
+pub(crate) fn no_interface(ip: IpAddr) -> io::Error {
+    io::Error::other(format!("no interface that is up is on the subnet of {ip}"))
 }
 
-/// Returns the interface of the longest directly connected prefix that matches `ip`, given the text
-/// of the kernel's routing table.
-fn longest_match(table: &str, ip: IpAddr) -> Option<String> {
-    let hex = |word: &str| u128::from_str_radix(word, 16).ok();
-    let networks = table.lines().filter_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let (name, network, mask, gateway, ip_bits) = match (ip, words.as_slice()) {
-            // The kernel prints the four bytes as a native-endian integer.
-            (IpAddr::V4(ip), [name, network, gateway, _, _, _, _, mask, ..]) => {
-                let ip_bits = u32::from_ne_bytes(ip.octets());
-                (name, hex(network)?, hex(mask)?, hex(gateway)?, ip_bits.into())
-            }
-            (IpAddr::V6(ip), [network, length, _, _, gateway, .., name]) => {
-                let mask = u128::MAX.checked_shl(128 - u32::try_from(hex(length)?).ok()?);
-                (name, hex(network)?, mask.unwrap_or(0), hex(gateway)?, ip.to_bits())
-            }
-            _ => return None,
-        };
-        let is_direct = gateway == 0 && mask != 0 && *name != "lo";
-        (is_direct && ip_bits & mask == network).then(|| (mask.count_ones(), (*name).to_owned()))
+/// Returns the link that already has `ip`, or else the one with the most specific direct route to
+/// it, or else one with an address in its subnet. This never lists the routes, of which a router
+/// may have a million.
+fn select<'a>(ip: IpAddr, links: &'a [Link], addresses: &[Assigned]) -> Option<&'a Link> {
+    let links = links.iter().filter(|link| link.has_flags(IFF_UP) && !link.has_flags(IFF_LOOPBACK));
+    let link = |index| links.clone().find(|link| link.index == index);
+    let usual = netlink::direct_route(ip, None).filter(|route| route.is_main);
+    if let Some(link) = usual.and_then(|route| link(route.interface)) {
+        return Some(link);
+    }
+    // A gateway or another table has taken precedence, so ask for the route through each link. A
+    // VPN such as Tailscale has its own table, which may include the machine's own subnet.
+    let routes = links.clone().filter_map(|link| {
+        let route = netlink::direct_route(ip, Some(link.index))?;
+        (route.is_main || link.mac.is_some()).then_some(route)
     });
-    // On a tie, take the first route, as the kernel does.
-    let networks: Vec<_> = networks.collect();
-    networks.into_iter().rev().max_by_key(|(length, _)| *length).map(|(_, name)| name)
+    let best = routes.min_by_key(|route| (!route.is_main, Reverse(route.prefix_len), route.metric));
+    // No lookup finds a table that is selected by the source address or by a mark.
+    best.and_then(|route| link(route.interface)).or_else(|| {
+        let neighbors = addresses.iter().filter(|own| own.is_neighbor(ip));
+        let subnets = neighbors.filter_map(|own| Some((own.prefix_len, link(own.interface)?)));
+        subnets.min_by_key(|(prefix_len, _)| Reverse(*prefix_len)).map(|(_, link)| link)
+    })
+}
+
+/// Checks the carrier of `link`, and the uplinks of any bridge that it is, or is stacked on.
+fn check_carrier(link: &Link, links: &[Link]) -> io::Result<()> {
+    // `IFF_RUNNING` also covers a port that awaits authentication, but can lag behind
+    // `IFF_LOWER_UP`.
+    let has_carrier = |link: &Link| link.has_flags(IFF_RUNNING | IFF_LOWER_UP);
+    if !has_carrier(link) {
+        return Err(io::Error::other(format!("{} has no carrier", link.name)));
+    }
+    let parent = |child: &&Link| links.iter().find(|link| Some(link.index) == child.parent);
+    let stack = core::iter::successors(Some(link), parent).take(MAX_NESTING);
+    for bridge in stack.filter(|link| link.kind == "bridge") {
+        // The port of a guest keeps the bridge's own carrier up.
+        let ports = links.iter().filter(|port| port.master == Some(bridge.index));
+        let mut uplinks = ports.filter(|port| !matches!(&*port.kind, "tun" | "veth"));
+        if let Some(first) = uplinks.clone().next()
+            && !uplinks.any(has_carrier)
+        {
+            let (uplink, bridge) = (&first.name, &bridge.name);
+            return Err(io::Error::other(format!(
+                "{uplink}, the uplink of {bridge}, has no carrier"
+            )));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn longest_direct_prefix_wins() {
-        // As /proc/net/route and /proc/net/ipv6_route show them.
-        let v4 = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
-                  eth0\t00000000\t0100000A\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
-                  eth0\t0000000A\t00000000\t0001\t0\t0\t0\t000000FF\t0\t0\t0\n\
-                  eth1\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
-        let lookup = |table, ip: &str| longest_match(table, ip.parse().unwrap());
-        assert_eq!(lookup(v4, "10.0.0.100").as_deref(), Some("eth1"));
-        assert_eq!(lookup(v4, "10.9.0.100").as_deref(), Some("eth0"));
-        assert_eq!(lookup(v4, "192.0.2.1"), None);
-        let zero = "0".repeat(32);
-        let line = |network: &str, length: &str, name: &str| {
-            format!(
-                "{network:0<32} {length} {zero} 00 {zero} 00000100 00000001 00000000 00000001 {name}\n"
-            )
+    /// Checks a VLAN on a bridge with these ports, each of which has a kind and a carrier or none.
+    fn has_carrier(ports: &[(&str, bool)]) -> bool {
+        let link = |index, kind: &str, has_carrier| {
+            let flags = if has_carrier { IFF_RUNNING | IFF_LOWER_UP } else { 0 };
+            Link { index, kind: kind.to_owned(), flags, ..Link::default() }
         };
-        let v6 = line("fd", "40", "eth0") + &line("", "00", "eth1") + &line("fd", "80", "lo");
-        assert_eq!(lookup(&v6, "fd00::100").as_deref(), Some("eth0"));
-        assert_eq!(lookup(&v6, "fe80::1"), None);
+        let mut links = vec![Link { parent: Some(2), ..link(1, "vlan", true) }];
+        links.push(link(2, "bridge", true));
+        for (index, &(kind, has_carrier)) in (3..).zip(ports) {
+            links.push(Link { master: Some(2), ..link(index, kind, has_carrier) });
+        }
+        check_carrier(&links[0], &links).is_ok()
+    }
+
+    #[test]
+    fn bridge_needs_a_carrier_on_one_uplink_if_it_has_any() {
+        assert!(has_carrier(&[("tun", true), ("veth", false)]));
+        assert!(has_carrier(&[("tun", true), ("", false), ("bond", true)]));
+        for uplink in ["", "bond", "vlan"] {
+            assert!(!has_carrier(&[("tun", true), ("veth", true), (uplink, false)]), "{uplink}");
+        }
     }
 }

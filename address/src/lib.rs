@@ -22,7 +22,8 @@
 //! | `neighbors` | announces the address, and detects duplicates |
 //! | `frame` | encodes and decodes the frames for that |
 //! | `interface` | finds the interface for the address |
-//! | `netlink` | lists, adds and removes addresses, and watches links |
+//! | `netlink` | lists, adds and removes addresses, watches links, and looks up routes |
+//! | `rtnetlink` | decodes the kernel's responses |
 
 mod alarm;
 mod announcer;
@@ -33,6 +34,7 @@ mod neighbors;
 mod netlink;
 mod process;
 mod protocol;
+pub mod rtnetlink;
 mod service;
 
 use std::ffi::OsString;

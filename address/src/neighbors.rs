@@ -8,6 +8,7 @@
 use core::net::IpAddr;
 use core::time::Duration;
 use nix::errno::Errno;
+use nix::ifaddrs::getifaddrs;
 use nix::libc;
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
@@ -16,8 +17,8 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 
 use crate::alarm::{now, wait_readable};
 use crate::frame::{self, Claim, Codec, ETHERTYPE_ARP, ETHERTYPE_HOLD, ETHERTYPE_IPV6, Mac};
-use crate::interface::{Interface, local_macs};
-use crate::netlink::{self, Assigned};
+use crate::interface::Interface;
+use crate::netlink;
 
 /// How often a request is sent, and the timeout for each. A host on the same Ethernet responds
 /// within a millisecond. Both are small, because every failover waits for all attempts.
@@ -57,12 +58,13 @@ impl Neighbors {
         addresses
             .retain(|own| own.interface == interface.index && own.ip != ip && !own.is_virtual());
         // A host may ignore a request from another subnet.
-        let source = addresses.iter().min_by_key(|own| !is_in_subnet(ip, own)).map(|own| own.ip);
+        let source = addresses.iter().min_by_key(|own| !own.is_neighbor(ip)).map(|own| own.ip);
         let ethertype = if ip.is_ipv4() { ETHERTYPE_ARP } else { ETHERTYPE_IPV6 };
+        let link = link_address(interface)?;
         Ok(Self {
             codec: Codec { ip, mac: interface.mac, source },
-            discovery: PacketSocket::open(ethertype, interface)?,
-            holds: PacketSocket::open(ETHERTYPE_HOLD, interface)?,
+            discovery: PacketSocket::open(ethertype, link)?,
+            holds: PacketSocket::open(ETHERTYPE_HOLD, link)?,
         })
     }
 
@@ -95,7 +97,7 @@ impl Neighbors {
         // Discard what has arrived since the last search.
         self.discovery.pending().for_each(drop);
         // Linux answers ARP on every interface, so a holder may hear from its own other ports.
-        let local_macs = local_macs()?;
+        let local_macs: Vec<Mac> = netlink::links()?.iter().filter_map(|link| link.mac).collect();
         let mut suspects: Vec<Mac> = Vec::new();
         let mut attempts = 0;
         while attempts < ATTEMPTS {
@@ -144,13 +146,10 @@ fn packet_socket(ethertype: u16) -> io::Result<Socket> {
     Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(protocol))
 }
 
-fn is_in_subnet(ip: IpAddr, own: &Assigned) -> bool {
-    let common_prefix_len = match (ip, own.ip) {
-        (IpAddr::V4(ip), IpAddr::V4(own)) => (ip.to_bits() ^ own.to_bits()).leading_zeros(),
-        (IpAddr::V6(ip), IpAddr::V6(own)) => (ip.to_bits() ^ own.to_bits()).leading_zeros(),
-        _ => return false,
-    };
-    common_prefix_len >= own.prefix_len.into()
+/// Returns the socket address for sending frames through `interface`.
+fn link_address(interface: &Interface) -> io::Result<LinkAddr> {
+    let mut links = getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr().copied());
+    Ok(links.find(|link| link.ifindex() == interface.index as usize).ok_or(Errno::ENODEV)?)
 }
 
 /// Sends and receives frames on one interface.
@@ -160,7 +159,7 @@ struct PacketSocket {
 }
 
 impl PacketSocket {
-    fn open(ethertype: u16, interface: &Interface) -> io::Result<Self> {
+    fn open(ethertype: u16, link: LinkAddr) -> io::Result<Self> {
         // The socket stays unbound, because binding is as slow as closing.
         let socket = packet_socket(ethertype)?;
         if ethertype == ETHERTYPE_IPV6 {
@@ -176,7 +175,7 @@ impl PacketSocket {
                 instruction(libc::BPF_RET, 0, 0),
             ])?;
         }
-        Ok(Self { socket, link: interface.link })
+        Ok(Self { socket, link })
     }
 
     fn send(&self, frame: &[u8]) -> io::Result<()> {

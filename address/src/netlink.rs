@@ -1,5 +1,5 @@
 //! The few rtnetlink(7) operations that the helper needs: listing, adding and removing addresses,
-//! and watching links.
+//! listing and watching links, and looking up a route.
 
 use core::net::IpAddr;
 use nix::errno::Errno;
@@ -11,58 +11,59 @@ use nix::sys::socket::{
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
-/// The sizes of `nlmsghdr`, `ifaddrmsg` and `rtattr`.
-const HEADER_LEN: usize = 16;
-const ADDRESS_HEADER_LEN: usize = 8;
-const ATTRIBUTE_HEADER_LEN: usize = 4;
+use crate::frame::octets;
+use crate::rtnetlink::{
+    ADDRESS_HEADER_LEN, ATTRIBUTE_HEADER_LEN, Assigned, DirectRoute, HEADER_LEN, LINK_HEADER_LEN,
+    Link, ROUTE_HEADER_LEN, Response, host_prefix_len,
+};
 
 /// The kernel splits a dump into datagrams of at most this size.
 const MAX_DATAGRAM: usize = 32 * 1024;
 
-/// An address of one of this machine's interfaces.
-pub(crate) struct Assigned {
-    pub(crate) ip: IpAddr,
-    pub(crate) prefix_len: u8,
-    pub(crate) interface: u32,
-    flags: u32,
-}
-
-impl Assigned {
-    /// Returns whether the address has the form that [`add`] gives it. Any other belongs to the
-    /// machine or to another program, and is never changed.
-    pub(crate) fn is_virtual(&self) -> bool {
-        let flags = self.flags & (libc::IFA_F_DEPRECATED | libc::IFA_F_PERMANENT);
-        self.prefix_len == host_prefix_len(self.ip) && flags == libc::IFA_F_DEPRECATED
-    }
-
-    fn decode(payload: &[u8]) -> Option<Self> {
-        let (&[_, prefix_len, flags, _, index @ ..], mut attributes) =
-            payload.split_first_chunk::<ADDRESS_HEADER_LEN>()?;
-        let mut ip = None;
-        while let Some(&[length @ .., kind_0, kind_1]) = attributes.first_chunk::<4>() {
-            let length = usize::from(u16::from_ne_bytes(length));
-            let value = attributes.get(ATTRIBUTE_HEADER_LEN..length)?;
-            let v4 = <[u8; 4]>::try_from(value).map(IpAddr::from);
-            let value = v4.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok();
-            // If both are present, `IFA_ADDRESS` may be the peer's.
-            match u16::from_ne_bytes([kind_0, kind_1]) {
-                libc::IFA_LOCAL => ip = value,
-                libc::IFA_ADDRESS => ip = ip.or(value),
-                _ => {}
-            }
-            attributes = attributes.get(length.next_multiple_of(4)..).unwrap_or_default();
-        }
-        let interface = u32::from_ne_bytes(index);
-        Some(Self { ip: ip?, prefix_len, interface, flags: flags.into() })
-    }
-}
+/// How often an interrupted dump is attempted.
+const DUMP_ATTEMPTS: u32 = 5;
 
 /// Lists this machine's addresses in the family of `ip`.
 pub(crate) fn addresses(ip: IpAddr) -> io::Result<Vec<Assigned>> {
     let mut message = [0; ADDRESS_HEADER_LEN];
     message[0] = family(ip);
-    let payloads = request(libc::RTM_GETADDR, libc::NLM_F_DUMP, &message)?;
+    let payloads = consistent(|| request(libc::RTM_GETADDR, libc::NLM_F_DUMP, &message))?;
     Ok(payloads.iter().filter_map(|payload| Assigned::decode(payload)).collect())
+}
+
+/// Lists this machine's links.
+pub(crate) fn links() -> io::Result<Vec<Link>> {
+    let message = [0; LINK_HEADER_LEN];
+    let payloads = consistent(|| request(libc::RTM_GETLINK, libc::NLM_F_DUMP, &message))?;
+    Ok(payloads.iter().filter_map(|payload| Link::decode(payload)).collect())
+}
+
+/// Repeats a dump until it is not interrupted. On a machine that changes constantly, this settles
+/// for the last attempt, because an error would cause a failover.
+fn consistent(mut dump: impl FnMut() -> nix::Result<Response>) -> nix::Result<Vec<Vec<u8>>> {
+    for _ in 1..DUMP_ATTEMPTS {
+        let response = dump()?;
+        if !response.is_interrupted {
+            return Ok(response.payloads);
+        }
+    }
+    Ok(dump()?.payloads)
+}
+
+/// Returns the route that a packet to `ip` would take, if it is direct. With `interface`, routes
+/// through any other are ignored.
+pub(crate) fn direct_route(ip: IpAddr, interface: Option<u32>) -> Option<DirectRoute> {
+    let mut message = vec![family(ip), host_prefix_len(ip)];
+    message.resize(ROUTE_HEADER_LEN - 4, 0);
+    message.extend((libc::RTM_F_FIB_MATCH | libc::RTM_F_LOOKUP_TABLE).to_ne_bytes());
+    push_attribute(&mut message, libc::RTA_DST, &octets(ip));
+    if let Some(interface) = interface {
+        push_attribute(&mut message, libc::RTA_OIF, &interface.to_ne_bytes());
+    }
+    // The kernel reports the lack of a route with one of several errors.
+    let response = request(libc::RTM_GETROUTE, libc::NLM_F_ACK, &message).ok()?;
+    let route = DirectRoute::decode(response.payloads.first()?)?;
+    interface.is_none_or(|interface| interface == route.interface).then_some(route)
 }
 
 /// Adds the address, or refreshes it, with a lifetime of `seconds`.
@@ -140,17 +141,13 @@ const fn family(ip: IpAddr) -> u8 {
     (if ip.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 }) as u8
 }
 
-const fn host_prefix_len(ip: IpAddr) -> u8 {
-    if ip.is_ipv4() { 32 } else { 128 }
-}
-
 fn address_message(ip: IpAddr, interface: u32) -> Vec<u8> {
     // With a host prefix, the address is neither the primary nor a secondary address of its subnet,
     // so removing it never removes another.
     let mut message = vec![family(ip), host_prefix_len(ip), 0, 0];
     message.extend(interface.to_ne_bytes());
     for kind in [libc::IFA_LOCAL, libc::IFA_ADDRESS] {
-        push_attribute(&mut message, kind, &crate::frame::octets(ip));
+        push_attribute(&mut message, kind, &octets(ip));
     }
     message
 }
@@ -167,9 +164,7 @@ fn open() -> nix::Result<OwnedFd> {
     socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)
 }
 
-/// Sends a request, and returns the payloads that precede the acknowledgment or the end of the
-/// dump.
-fn request(kind: u16, flags: libc::c_int, payload: &[u8]) -> nix::Result<Vec<Vec<u8>>> {
+fn request(kind: u16, flags: libc::c_int, payload: &[u8]) -> nix::Result<Response> {
     let length = ((HEADER_LEN + payload.len()) as u32).to_ne_bytes();
     let flags = ((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes();
     // The socket is used once, so the sequence number and the port ID can stay zero.
@@ -177,21 +172,41 @@ fn request(kind: u16, flags: libc::c_int, payload: &[u8]) -> nix::Result<Vec<Vec
     let socket = open()?;
     send(socket.as_raw_fd(), &message, MsgFlags::empty())?;
 
-    let mut payloads = Vec::new();
+    let mut response = Response::default();
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         let length = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
-        let mut messages = &buffer[..length];
-        while let Some(&[length @ .., kind_0, kind_1]) = messages.first_chunk::<6>() {
-            let length = u32::from_ne_bytes(length) as usize;
-            let payload = messages.get(HEADER_LEN..length).ok_or(Errno::EBADMSG)?;
-            let kind = libc::c_int::from(u16::from_ne_bytes([kind_0, kind_1]));
-            if kind == libc::NLMSG_ERROR || kind == libc::NLMSG_DONE {
-                let code = i32::from_ne_bytes(*payload.first_chunk().ok_or(Errno::EBADMSG)?);
-                return if code < 0 { Err(Errno::from_raw(-code)) } else { Ok(payloads) };
-            }
-            payloads.push(payload.to_vec());
-            messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
+        if response.push(&buffer[..length])? {
+            return Ok(response);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a dump of one entry, whose end has these flags.
+    fn dump(entry: u8, flags: libc::c_int) -> nix::Result<Response> {
+        let message = |kind: u16, flags: u16, payload: [u8; 4]| {
+            let fields = [kind, flags].map(u16::to_ne_bytes);
+            [&20_u32.to_ne_bytes()[..], fields.as_flattened(), &[0; 8], &payload].concat()
+        };
+        let mut response = Response::default();
+        assert!(!response.push(&message(libc::RTM_NEWADDR, 0, [entry; 4]))?);
+        assert!(response.push(&message(libc::NLMSG_DONE as u16, flags as u16, [0; 4]))?);
+        Ok(response)
+    }
+
+    #[test]
+    fn interrupted_dump_is_repeated_a_few_times() {
+        for (interruptions, expected) in [(0, 1), (2, 3), (100, 5)] {
+            let mut attempt = 0;
+            let payloads = consistent(|| {
+                attempt += 1;
+                dump(attempt, if attempt <= interruptions { libc::NLM_F_DUMP_INTR } else { 0 })
+            });
+            assert_eq!(payloads, Ok(vec![vec![expected; 4]]));
         }
     }
 }

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::alarm::{Alarm, now, wait_readable};
 use crate::announcer::Announcer;
-use crate::interface::Interface;
+use crate::interface::{Interface, no_interface};
 use crate::lifetime::Lifetime;
 use crate::neighbors::{Duplicate, Neighbors};
 use crate::netlink::{self, LinkChanges};
@@ -43,6 +43,8 @@ struct State {
     last_release_id: u64,
     /// Another host that had the address at a time when only this machine was entitled to it.
     duplicate: Option<Duplicate>,
+    /// Before the address was assigned, its interface had another in the same subnet.
+    had_subnet: bool,
 }
 
 /// The connection that holds the address.
@@ -128,7 +130,7 @@ impl Connection {
         let fds = [stream.as_fd(), held.alarm.as_fd(), held.link_changes.as_fd()];
         if let [_, _, true] = wait_readable(fds, None)? {
             held.link_changes.clear();
-            match Interface::for_address(self.ip) {
+            match self.usable_interface() {
                 Ok(interface) if interface == held.interface => return Ok(()),
                 Ok(interface) => eprintln!("{} has changed", interface.name),
                 Err(error) => eprintln!("cannot keep {}: {error}", self.ip),
@@ -185,9 +187,20 @@ impl Connection {
     /// Returns the interface for the address, unless something else has assigned the address.
     fn usable_interface(&self) -> io::Result<Interface> {
         let ip = self.ip;
-        let interface = Interface::for_address(ip)?;
-        if netlink::addresses(ip)?.iter().any(|own| own.ip == ip && !own.is_virtual()) {
+        let addresses = netlink::addresses(ip)?;
+        if addresses.iter().any(|own| own.ip == ip && !own.is_virtual()) {
             return Err(Refusal::AlreadyAssigned(ip).into());
+        }
+        let interface = Interface::for_address(ip, &addresses)?;
+        // While the address is assigned, its local route hides whether the route to its subnet still
+        // exists. That route goes with the machine's own address.
+        let has_subnet =
+            addresses.iter().any(|own| own.interface == interface.index && own.is_neighbor(ip));
+        let mut state = self.state.lock();
+        if !addresses.iter().any(|own| own.ip == ip) {
+            state.had_subnet = has_subnet;
+        } else if state.had_subnet && !has_subnet {
+            return Err(no_interface(ip));
         }
         Ok(interface)
     }
@@ -228,7 +241,7 @@ impl Connection {
         let neighbors = Neighbors::open(ip, &interface)?;
         let duplicate = neighbors.find_duplicate()?;
         // The carrier may have been lost while probing.
-        if Interface::for_address(ip)? != interface {
+        if self.usable_interface()? != interface {
             return Err(io::Error::other(format!("{} has changed", interface.name)));
         }
         let (lifetime, alarm) = (Lifetime::default(), Alarm::new()?);

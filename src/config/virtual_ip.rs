@@ -36,6 +36,8 @@ enum Invalid {
     Options(String, IpAddr),
     #[error("`{0}` is a network, not an address in it")]
     Network(String, IpAddr),
+    #[error("`{0}` is the broadcast address of its subnet")]
+    Broadcast(String, IpAddr),
     #[error("{0} cannot move between machines")]
     Immovable(IpAddr),
 }
@@ -44,7 +46,7 @@ impl Invalid {
     /// Returns the remedy, which is `for_several` if there is more than one address.
     fn remedy(&self, for_several: &str) -> String {
         match self {
-            Self::Syntax(_) | Self::Network(..) => {
+            Self::Syntax(_) | Self::Network(..) | Self::Broadcast(..) => {
                 "use an unused address on the machines' subnet, such as 10.0.0.100".to_owned()
             }
             Self::Several(_) => for_several.to_owned(),
@@ -70,11 +72,19 @@ fn parse(text: &str) -> Result<IpAddr, Invalid> {
     let Some((ip, prefix_len)) = words.next().and_then(parse_word) else {
         return Err(Invalid::Syntax(text.to_owned()));
     };
+    // Both addresses of a point-to-point subnet are usable.
+    let subnet =
+        IpNet::new(ip, prefix_len).ok().filter(|net| prefix_len + 1 < net.max_prefix_len());
     match words.next() {
         Some(word) if parse_word(word).is_some() => Err(Invalid::Several(text.to_owned())),
         Some(_) => Err(Invalid::Options(text.to_owned(), ip)),
         None if is_immovable(ip) => Err(Invalid::Immovable(ip)),
-        None if is_network(ip, prefix_len) => Err(Invalid::Network(text.to_owned(), ip)),
+        None if subnet.is_some_and(|net| net.network() == ip) => {
+            Err(Invalid::Network(text.to_owned(), ip))
+        }
+        None if subnet.is_some_and(|net| ip.is_ipv4() && net.broadcast() == ip) => {
+            Err(Invalid::Broadcast(text.to_owned(), ip))
+        }
         None => Ok(ip),
     }
 }
@@ -87,12 +97,6 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 fn parse_word(word: &str) -> Option<(IpAddr, u8)> {
     let (ip, prefix_len) = word.split_once('/').unwrap_or((word, "0"));
     Some((ip.parse().ok()?, prefix_len.parse().ok()?))
-}
-
-fn is_network(ip: IpAddr, prefix_len: u8) -> bool {
-    // Both addresses of a point-to-point subnet are usable.
-    IpNet::new(ip, prefix_len)
-        .is_ok_and(|net| net.network() == ip && prefix_len + 1 < net.max_prefix_len())
 }
 
 /// Returns whether the address survives one lost heartbeat. The kernel counts its lifetime in whole
@@ -145,7 +149,7 @@ pub(super) fn read(
     let ip = match parse(strip_quotes(top.text("address")?)) {
         Ok(ip) => ip,
         // Linux can assign such an address, so an existing cluster may depend on it.
-        Err(invalid @ Invalid::Network(_, ip)) => {
+        Err(invalid @ (Invalid::Network(_, ip) | Invalid::Broadcast(_, ip))) => {
             top.warn("address", invalid.to_string(), invalid.remedy(ONE_ADDRESS));
             ip
         }
@@ -232,6 +236,7 @@ mod tests {
             ("10.0.0.100 fd00::5", "lock NAME --address", None),
             ("10.0.0.100, 10.0.0.101", "lock NAME --address", None),
             ("10.0.0.0/24", "is a network", "10.0.0.0".parse().ok()),
+            ("10.0.0.255/24", "broadcast", "10.0.0.255".parse().ok()),
         ] {
             let loaded = parse(&format!("voters: [a, b, c]\naddress: {value}\n")).unwrap();
             assert_eq!(loaded.config.virtual_ip, ip, "{value}");
@@ -250,6 +255,7 @@ mod tests {
             ("10.0.0.100/24 dev eth0", "keepalived"),
             ("10.0.0.100,fd00::5", "repeat --address"),
             ("fd00::/64", "is a network"),
+            ("10.0.0.255/24", "broadcast"),
             ("100.100.1.1", "cannot move"),
         ] {
             let error = parse_virtual_ip(invalid).unwrap_err();

@@ -123,6 +123,26 @@ impl Fixture {
         serde_json::from_slice(&json).expect("parse the JSON")
     }
 
+    /// Holds the address, checks it, releases it, and returns the interface that it was on.
+    #[track_caller]
+    fn chosen_interface(&mut self) -> String {
+        wait_for("the carrier", || self.client.request("check").is_empty().then_some(()));
+        assert_eq!(self.client.hold(in_seconds(60)), "");
+        assert_eq!(self.client.request("check"), "");
+        let interfaces = self.query(0, &format!("address show to {}", self.ip));
+        let name = interfaces.iter().find_map(|interface| interface["ifname"].as_str());
+        self.client = Client::connect(self.cluster.net(0), self.ip);
+        assert_eq!(self.client.request("release"), "");
+        name.expect("the address should be assigned").to_owned()
+    }
+
+    /// Adds `eth1` to the first host. Its peer, `cable`, controls its carrier.
+    fn add_interface(&self) {
+        self.cluster.net(0).ip("link add eth1 type veth peer name cable");
+        self.cluster.net(0).ip("link set eth1 up");
+        self.cluster.net(0).ip("link set cable up");
+    }
+
     /// Adds or deletes the virtual IP on the second host, as an administrator would.
     fn on_other_host(&self, action: &str) {
         let length = if self.ip.is_ipv4() { "24" } else { "64 nodad" };
@@ -329,6 +349,96 @@ fn address_is_assigned_only_with_a_carrier() {
         wait_for("the carrier", || fixture.client.hold(in_seconds(600)).is_empty().then_some(()));
         wait_for("an announcement", || fixture.cached_mac(1).filter(|mac| mac == MACS[0]));
     }
+}
+
+#[test]
+fn uplink_of_a_bridge_is_its_carrier() {
+    let mut fixture = Fixture::new([10, 79, 0, 100].into());
+    fixture.add_interface();
+    for command in [
+        "link add vmbr0 up type bridge",
+        // A veth would count as the port of a guest.
+        "link add uplink link eth1 master vmbr0 up type macvlan",
+        "link add guest0 master vmbr0 up type veth peer name guest",
+        "link set guest up",
+        // A VLAN is stacked on a bridge in the same way, but not every kernel has them.
+        "link add stacked link vmbr0 up type macvlan",
+    ] {
+        fixture.cluster.net(0).ip(command);
+    }
+    for interface in ["vmbr0", "stacked"] {
+        fixture.cluster.net(0).ip(&format!("address add 10.79.0.1/24 dev {interface}"));
+        wait_for("the carrier", || fixture.client.hold(in_seconds(600)).is_empty().then_some(()));
+        fixture.cluster.net(0).ip("link set cable down");
+        wait_for("the removal, without a request", || fixture.lifetime().is_none().then_some(()));
+        assert_eq!(fixture.client.request("check"), "uplink, the uplink of vmbr0, has no carrier");
+        fixture.cluster.net(0).ip("link set cable up");
+        fixture.cluster.net(0).ip(&format!("address flush dev {interface}"));
+    }
+}
+
+#[test]
+fn interface_has_the_most_specific_direct_route() {
+    for (ip, family, subnet, half, gateway) in [
+        (IP, "-4", "10.77.0.0/24", "10.77.0.0/25", "10.77.0.2"),
+        (IP6, "-6", "fd00:77::/64", "fd00:77::/65", "fd00:77::2"),
+    ] {
+        let mut fixture = Fixture::new(ip);
+        fixture.add_interface();
+        // Linux deletes an interface's routes along with its last IPv4 address.
+        fixture.cluster.net(0).ip("address add 10.80.0.1/24 dev eth1");
+        fixture.cluster.net(0).ip("tuntap add vpn mode tun");
+        fixture.cluster.net(0).ip("link set vpn up");
+        for (command, expected) in [
+            (format!("route add {half} via {gateway}"), "eth0"),
+            (format!("route add {ip} dev eth1"), "eth1"),
+            // Like Tailscale, when it accepts a route to the machine's own subnet.
+            (format!("route add {subnet} dev vpn table 52"), "eth1"),
+            ("rule add priority 5270 table 52".to_owned(), "eth1"),
+            (format!("route del {ip} dev eth1"), "eth0"),
+        ] {
+            fixture.cluster.net(0).ip(&format!("{family} {command}"));
+            assert_eq!(fixture.chosen_interface(), expected, "after `{command}`");
+        }
+    }
+}
+
+#[test]
+fn interface_is_found_under_policy_routing() {
+    for (selector, has_own_address) in [("from", true), ("to", false)] {
+        let mut fixture = Fixture::new([10, 79, 0, 100].into());
+        fixture.add_interface();
+        let net = fixture.cluster.net(0);
+        if has_own_address {
+            net.ip("address add 10.79.0.1/24 dev eth1 noprefixroute");
+        }
+        net.ip("route add default via 10.77.0.2");
+        net.ip("route add 10.79.0.0/24 dev eth1 table 7");
+        net.ip(&format!("rule add {selector} 10.79.0.0/24 table 7"));
+        assert_eq!(fixture.chosen_interface(), "eth1");
+    }
+}
+
+#[test]
+fn interface_is_found_among_many_routes() {
+    let mut fixture = Fixture::new(IP6);
+    let route = |n: u32| format!("route add 2001:db8:{n:x}::/64 via fd00:77::2\n");
+    let batch = fixture.cluster.dir.path().join("routes");
+    std::fs::write(&batch, (0..50_000).map(route).collect::<String>()).expect("write the file");
+    fixture.cluster.net(0).ip(&format!("-batch {}", batch.display()));
+    // A client gives up after this time.
+    let deadline = in_seconds(2);
+    assert_eq!(fixture.client.request("check"), "");
+    assert!(SystemClock.now() < deadline);
+}
+
+#[test]
+fn check_fails_once_the_machine_has_left_the_subnet() {
+    let mut fixture = Fixture::new(IP);
+    assert_eq!(fixture.client.hold(in_seconds(60)), "");
+    fixture.cluster.net(0).ip("address del 10.77.0.1/24 dev eth0");
+    let refusal = fixture.client.request("check");
+    assert!(refusal.starts_with("no interface"), "{refusal}");
 }
 
 #[test]

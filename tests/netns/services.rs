@@ -425,6 +425,11 @@ fn unusable_address_is_reported() {
     fixture.wait_for_log(2, "already assigned to this machine");
     assert_eq!(fixture.owners(IP), [2]);
 
+    let broadcast = fixture.cluster.cli(0, &["lock", "web", "--address", "10.77.0.255"]).output();
+    let output = broadcast.expect("run the command");
+    assert_eq!(output.status.code(), Some(64), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("broadcast"), "{output:?}");
+
     let mut unprivileged = fixture.cluster.net(0).command("setpriv");
     unprivileged.args([
         "--bounding-set=-all",

@@ -11,7 +11,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::api::Health;
 use ringrift_client::session::{Condition, Config};
-use ringrift_p2p_address::Problem;
+use ringrift_p2p_address::{Problem, Refusal};
 use std::io;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -20,7 +20,6 @@ use tracing::{info, warn};
 use super::super::exit::Failure;
 use super::super::text::sanitize;
 use super::relay;
-use crate::config::local_addrs::machine_has;
 use crate::system::systemd::ServiceManager;
 use crate::work::addresses::{first_of, ips_of};
 use crate::work::health_check::{CheckError, ServiceCheck};
@@ -59,14 +58,22 @@ impl Address {
             io::ErrorKind::PermissionDenied => Failure::usage(error.to_string()),
             _ => Failure::unavailable(error.to_string()),
         })?;
+        let problem = virtual_ip::monitor(ip).await;
         // The helper has already removed what an earlier one may have left behind.
-        if machine_has(ip) {
-            return Err(Failure::usage(format!(
-                "{ip} is already assigned to this machine, so it cannot move: choose an unused \
-                 address, or stop whatever assigned it and remove it with `ip address del`"
-            )));
+        match problem.borrow().as_ref().map(|problem| &problem.refusal) {
+            Some(Refusal::AlreadyAssigned(_)) => {
+                return Err(Failure::usage(format!(
+                    "{ip} is already assigned to this machine, so it cannot move: choose an unused \
+                     address, or stop whatever assigned it, such as keepalived, and remove it with \
+                     `ip address del`"
+                )));
+            }
+            Some(refusal @ Refusal::Broadcast(_)) => {
+                return Err(Failure::usage(refusal.to_string()));
+            }
+            _ => {}
         }
-        Ok(Self { problem: virtual_ip::monitor(ip).await, _helper: helper })
+        Ok(Self { problem, _helper: helper })
     }
 }
 
