@@ -8,7 +8,7 @@ use std::os::fd::AsFd as _;
 use std::thread;
 
 use crate::alarm::{now, wait_readable};
-use crate::neighbors::{Duplicate, Neighbors};
+use crate::neighbors::{ATTEMPTS, Duplicate, Neighbors};
 
 /// Announcements are repeated so that a host that was partitioned during the move learns of it.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -41,12 +41,16 @@ fn run(
 ) {
     let hold_id = now().as_nanos() as u64;
     let mut due = now() + FIRST_INTERVAL;
+    // The first round directly follows the search that preceded the assignment.
+    let mut lookups = 0;
     while let Ok([false, _]) = wait_readable([stopped.as_fd(), neighbors.queries()], Some(due)) {
         // Sending fails only if the link is down, which ends the hold.
         let _ = neighbors.answer_queries(hold_id);
         if now() >= due {
             due = now() + INTERVAL;
-            if let Ok(duplicate) = neighbors.find_duplicate() {
+            if let Ok(duplicate) = neighbors.find_duplicate(lookups) {
+                // One lost packet must not clear a known duplicate.
+                lookups = if duplicate.is_some() { ATTEMPTS } else { 1 };
                 announce(neighbors, duplicate);
             }
         }

@@ -29,6 +29,7 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
+const FLAG_ROUTER: u8 = 0x80;
 const FLAG_SOLICITED: u8 = 0x40;
 const FLAG_OVERRIDE: u8 = 0x20;
 const OPTION_SOURCE_MAC: u8 = 1;
@@ -64,12 +65,14 @@ pub(crate) struct Codec {
 }
 
 impl Codec {
-    /// Encodes a gratuitous ARP request, or an unsolicited neighbor advertisement.
-    pub(crate) fn announcement(&self) -> Vec<u8> {
+    /// Encodes a gratuitous ARP request, or an unsolicited neighbor advertisement. If the latter
+    /// denies `is_router`, hosts stop using the address as a gateway (RFC 4861, 7.2.5).
+    pub(crate) fn announcement(&self, is_router: bool) -> Vec<u8> {
         match self.ip {
             IpAddr::V4(ip) => self.arp_request(BROADCAST, ip, ip),
             IpAddr::V6(ip) => {
-                let mut message = discovery_message(ADVERTISEMENT, FLAG_OVERRIDE, ip);
+                let flags = if is_router { FLAG_OVERRIDE | FLAG_ROUTER } else { FLAG_OVERRIDE };
+                let mut message = discovery_message(ADVERTISEMENT, flags, ip);
                 message.extend(self.mac_option(OPTION_TARGET_MAC));
                 self.icmpv6(multicast_mac(ALL_NODES), ip, ALL_NODES, message)
             }
@@ -286,7 +289,7 @@ mod tests {
         assert_claim(&ours, &reply([10, 0, 0, 100], [10, 0, 0, 1]), false);
         assert_claim(&ours, &reply([10, 0, 0, 100], [0; 4]), true);
         assert_eq!(ours.claim(&reply([10, 0, 0, 101], [0; 4])), None);
-        assert_eq!(ours.claim(&theirs.announcement()), None);
+        assert_eq!(ours.claim(&theirs.announcement(false)), None);
     }
 
     #[test]
@@ -302,8 +305,8 @@ mod tests {
         let options: Vec<u8> = unknown_option.chain(theirs.mac_option(OPTION_TARGET_MAC)).collect();
         assert_claim(&ours, &reply(&options), false);
         assert_claim(&ours, &reply(&[]), true);
-        assert_claim(&ours, &theirs.announcement(), true);
-        assert_eq!(ours.claim(&ours.announcement()), None);
+        assert_claim(&ours, &theirs.announcement(false), true);
+        assert_eq!(ours.claim(&ours.announcement(false)), None);
         assert_eq!(target_mac(&[0; 8]), None, "an empty option must not loop forever");
     }
 

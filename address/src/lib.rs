@@ -20,6 +20,7 @@
 //! | `alarm` | wakes this process on time, even after SIGSTOP |
 //! | `announcer` | repeats the announcement while the address is held |
 //! | `neighbors` | announces the address, and detects duplicates |
+//! | `pace` | limits the rate of ARP packets |
 //! | `frame` | encodes and decodes the frames for that |
 //! | `interface` | finds the interface for the address |
 //! | `netlink` | lists, adds and removes addresses, watches links, and looks up routes |
@@ -32,6 +33,7 @@ mod interface;
 mod lifetime;
 mod neighbors;
 mod netlink;
+mod pace;
 mod process;
 mod protocol;
 pub mod rtnetlink;

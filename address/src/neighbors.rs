@@ -12,17 +12,17 @@ use nix::ifaddrs::getifaddrs;
 use nix::libc;
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
-use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::{fs, io};
 
 use crate::alarm::{now, wait_readable};
 use crate::frame::{self, Claim, Codec, ETHERTYPE_ARP, ETHERTYPE_HOLD, ETHERTYPE_IPV6, Mac};
 use crate::interface::Interface;
-use crate::netlink;
+use crate::{netlink, pace};
 
 /// How often a request is sent, and the timeout for each. A host on the same Ethernet responds
 /// within a millisecond. Both are small, because every failover waits for all attempts.
-const ATTEMPTS: u32 = 3;
+pub(crate) const ATTEMPTS: u32 = 3;
 const TIMEOUT: Duration = Duration::from_millis(30);
 
 /// The timeout of [`Neighbors::is_answered`], for which no failover waits.
@@ -45,6 +45,7 @@ pub(crate) struct Duplicate {
 /// is waiting.
 pub(crate) struct Neighbors {
     codec: Codec,
+    interface_name: String,
     /// The socket for ARP or neighbor discovery.
     discovery: PacketSocket,
     /// The socket for hold queries.
@@ -63,6 +64,7 @@ impl Neighbors {
         let link = link_address(interface)?;
         Ok(Self {
             codec: Codec { ip, mac: interface.mac, source },
+            interface_name: interface.name.clone(),
             discovery: PacketSocket::open(ethertype, link)?,
             holds: PacketSocket::open(ETHERTYPE_HOLD, link)?,
         })
@@ -71,18 +73,35 @@ impl Neighbors {
     /// Announces the address, so that neighbors do not keep sending to the previous machine until
     /// their caches expire.
     pub(crate) fn announce(&self) -> io::Result<()> {
-        self.discovery.send(&self.codec.announcement())
+        if self.codec.ip.is_ipv4() {
+            pace::count_announcement();
+        }
+        self.discovery.send(&self.codec.announcement(self.is_ipv6_router()))
+    }
+
+    fn is_ipv6_router(&self) -> bool {
+        let setting = format!("/proc/sys/net/ipv6/conf/{}/forwarding", self.interface_name);
+        self.codec.ip.is_ipv6()
+            && fs::read_to_string(setting).is_ok_and(|value| value.trim() != "0")
+    }
+
+    fn request(&self, frame: &[u8]) -> io::Result<()> {
+        if self.codec.ip.is_ipv4() {
+            pace::wait_for_request();
+        }
+        self.discovery.send(frame)
     }
 
     /// Sends one request for the address, and returns whether a host or a switch replies.
     pub(crate) fn is_answered(&self) -> io::Result<bool> {
-        self.discovery.send(&self.codec.lookup())?;
+        self.request(&self.codec.lookup())?;
         Ok(self.discovery.receive(ANSWER_TIMEOUT, |frame| self.codec.claim(frame))?.is_some())
     }
 
-    /// Returns another host that has the address. If there is none, this takes 90 ms.
-    pub(crate) fn find_duplicate(&self) -> io::Result<Option<Duplicate>> {
-        let Some(mac) = self.find_host()? else { return Ok(None) };
+    /// Returns another host that has the address. If there is none, this sends `lookups` requests,
+    /// and waits 30 ms for each.
+    pub(crate) fn find_duplicate(&self, lookups: u32) -> io::Result<Option<Duplicate>> {
+        let Some(mac) = self.find_host(lookups)? else { return Ok(None) };
         let mut hold_id = None;
         for _ in 0..ATTEMPTS {
             if hold_id.is_none() {
@@ -93,19 +112,19 @@ impl Neighbors {
         Ok(Some(Duplicate { mac, hold_id }))
     }
 
-    fn find_host(&self) -> io::Result<Option<Mac>> {
+    fn find_host(&self, lookups: u32) -> io::Result<Option<Mac>> {
         // Discard what has arrived since the last search.
         self.discovery.pending().for_each(drop);
         // Linux answers ARP on every interface, so a holder may hear from its own other ports.
         let local_macs: Vec<Mac> = netlink::links()?.iter().filter_map(|link| link.mac).collect();
         let mut suspects: Vec<Mac> = Vec::new();
-        let mut attempts = 0;
-        while attempts < ATTEMPTS {
+        let mut attempts_left = lookups;
+        while attempts_left > 0 {
             let requests = match suspects.as_slice() {
                 [] => vec![self.codec.lookup()],
                 suspects => suspects.iter().flat_map(|mac| self.codec.probes(*mac)).collect(),
             };
-            requests.iter().try_for_each(|request| self.discovery.send(request))?;
+            requests.iter().try_for_each(|request| self.request(request))?;
             let is_news = |claim: &Claim| match suspects.contains(&claim.mac) {
                 true => claim.is_from_host,
                 false => suspects.len() < MAX_SUSPECTS && !local_macs.contains(&claim.mac),
@@ -115,9 +134,9 @@ impl Neighbors {
                 Some(Claim { mac, .. }) if suspects.contains(&mac) => return Ok(Some(mac)),
                 Some(Claim { mac, .. }) => {
                     suspects.push(mac);
-                    attempts = 0;
+                    attempts_left = ATTEMPTS;
                 }
-                None => attempts += 1,
+                None => attempts_left -= 1,
             }
         }
         Ok(None)

@@ -25,7 +25,7 @@ use crate::alarm::{Alarm, now, wait_readable};
 use crate::announcer::Announcer;
 use crate::interface::{Interface, no_interface};
 use crate::lifetime::Lifetime;
-use crate::neighbors::{Duplicate, Neighbors};
+use crate::neighbors::{ATTEMPTS, Duplicate, Neighbors};
 use crate::netlink::{self, LinkChanges};
 use crate::protocol::{Refusal, Request};
 
@@ -170,7 +170,7 @@ impl Connection {
         // holder for one.
         let Some(duplicate) = self.state.lock().duplicate else { return Ok(()) };
         // If the same host has since been granted the address, its hold ID has changed.
-        if Neighbors::open(self.ip, &interface)?.find_duplicate()? == Some(duplicate) {
+        if Neighbors::open(self.ip, &interface)?.find_duplicate(ATTEMPTS)? == Some(duplicate) {
             return Err(duplicate_error(self.ip, duplicate));
         }
         self.state.lock().duplicate.take_if(|current| *current == duplicate);
@@ -239,7 +239,7 @@ impl Connection {
         let link_changes = LinkChanges::subscribe()?;
         let interface = self.usable_interface()?;
         let neighbors = Neighbors::open(ip, &interface)?;
-        let duplicate = neighbors.find_duplicate()?;
+        let duplicate = neighbors.find_duplicate(ATTEMPTS)?;
         // The carrier may have been lost while probing.
         if self.usable_interface()? != interface {
             return Err(io::Error::other(format!("{} has changed", interface.name)));

@@ -6,8 +6,9 @@ use ringrift_p2p::internals::system::{Clock as _, SystemClock};
 use ringrift_proto::time::Instant;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use socket2::{Domain, Protocol, Socket, Type};
 use std::io::ErrorKind::ConnectionRefused;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt as _;
@@ -349,6 +350,54 @@ fn address_is_assigned_only_with_a_carrier() {
         wait_for("the carrier", || fixture.client.hold(in_seconds(600)).is_empty().then_some(()));
         wait_for("an announcement", || fixture.cached_mac(1).filter(|mac| mac == MACS[0]));
     }
+}
+
+#[test]
+fn ipv6_announcement_says_whether_the_machine_forwards() {
+    let mut fixture = Fixture::new(IP6);
+    for is_router in [true, false] {
+        let value = u8::from(is_router).to_string();
+        let set = || std::fs::write("/proc/sys/net/ipv6/conf/eth0/forwarding", value);
+        fixture.cluster.net(0).within(set).expect("change the setting");
+        fixture.client = Client::connect(fixture.cluster.net(0), IP6);
+        assert_eq!(fixture.client.request("release"), "");
+        assert_eq!(fixture.client.hold(in_seconds(60)), "");
+        fixture.wait_for_announcement(IP6);
+        let entry = &fixture.query(1, &format!("neighbor show {IP6}"))[0];
+        assert_eq!(entry.get("router").is_some(), is_router, "{entry}");
+    }
+}
+
+/// A standby's request, retries against a duplicate, and two takeovers follow each other at once.
+#[test]
+fn at_most_seven_arp_packets_are_sent_in_a_second() {
+    let mut fixture = Fixture::new(IP);
+    let arp = Protocol::from(i32::from(0x0806_u16.to_be()));
+    let open = || Socket::new(Domain::PACKET, Type::RAW, Some(arp));
+    let capture = fixture.cluster.net(1).within(open).expect("open a packet socket");
+    capture.set_read_timeout(Some(SECOND * 2)).expect("set the timeout");
+    let arrivals = thread::spawn(move || {
+        let (mut frame, mut arrivals) = ([0; 64], Vec::new());
+        while (&capture).read(&mut frame).is_ok() {
+            if IpAddr::from(*frame[38..].first_chunk::<4>().expect("the target")) == IP {
+                arrivals.push(SystemClock.now());
+            }
+        }
+        arrivals
+    });
+    fixture.on_other_host("add");
+    assert_eq!(fixture.client.request("reach"), "");
+    assert_eq!(fixture.client.request("check"), "", "an answer is not a duplicate");
+    (0..2).for_each(|_| fixture.assert_refused_as_duplicate());
+    fixture.on_other_host("del");
+    for _ in 0..2 {
+        fixture.client = Client::connect(fixture.cluster.net(0), IP);
+        assert_eq!(fixture.client.request("release"), "");
+        assert_eq!(fixture.client.hold(in_seconds(60)), "");
+    }
+    let arrivals = arrivals.join().expect("capture the packets");
+    assert!(arrivals.len() >= 17, "{arrivals:?}");
+    assert!(arrivals.windows(8).all(|eight| eight[7].since(eight[0]) > SECOND), "{arrivals:?}");
 }
 
 #[test]
