@@ -59,6 +59,19 @@ fn forged_lock_messages_do_not_block_elections() {
     }
 }
 
+/// Each seed is named after the parser that accepts it.
+#[test]
+fn address_corpus() {
+    let check = harnesses::address::parsers_accept_any_input;
+    replay("address", |bytes| (0..=bytes.len()).for_each(|length| drop(check(&bytes[..length]))));
+    let frames = ["arp", "ndp", "hold_query", "hold_reply"];
+    let others = ["netlink_address", "netlink_link", "netlink_route", "request", "problem"];
+    for name in frames.into_iter().chain(others) {
+        let seed = std::fs::read(corpus("address").join(name)).unwrap();
+        assert!(check(&seed).contains(&name), "{name}");
+    }
+}
+
 #[test]
 fn config_corpus() {
     replay("config", harnesses::config::config_round_trips);

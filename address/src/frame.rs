@@ -40,7 +40,7 @@ const HOLD_REPLY: &[u8] = b"ringrift-address!";
 
 /// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mac(pub(crate) [u8; 6]);
+pub struct Mac(pub [u8; 6]);
 
 impl fmt::Display for Mac {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -50,18 +50,18 @@ impl fmt::Display for Mac {
 
 /// A reply which says that a host has the virtual IP.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
-    pub(crate) mac: Mac,
+pub struct Claim {
+    pub mac: Mac,
     /// The reply has a form that a switch's cached replies do not have.
-    pub(crate) is_from_host: bool,
+    pub is_from_host: bool,
 }
 
 /// Encodes and decodes the frames for one virtual IP on one interface.
-pub(crate) struct Codec {
-    pub(crate) ip: IpAddr,
-    pub(crate) mac: Mac,
+pub struct Codec {
+    pub ip: IpAddr,
+    pub mac: Mac,
     /// The interface's own address, if it has one in the family of `ip`.
-    pub(crate) source: Option<IpAddr>,
+    pub source: Option<IpAddr>,
 }
 
 impl Codec {
@@ -110,8 +110,8 @@ impl Codec {
         }
     }
 
-    /// Decodes a reply to [`Self::lookup`] or [`Self::probes`].
-    pub(crate) fn claim(&self, frame: &[u8]) -> Option<Claim> {
+    /// Decodes a reply to a lookup or a probe.
+    pub fn claim(&self, frame: &[u8]) -> Option<Claim> {
         let claim = match self.ip {
             IpAddr::V4(ip) => {
                 let (_, packet) = split(frame, ETHERTYPE_ARP)?;
@@ -139,12 +139,12 @@ impl Codec {
     }
 
     /// Encodes a hold query.
-    pub(crate) fn hold_query(&self, to: Mac) -> Vec<u8> {
+    pub fn hold_query(&self, to: Mac) -> Vec<u8> {
         self.ethernet(to, ETHERTYPE_HOLD, &[HOLD_QUERY, &self.hold_key()])
     }
 
     /// Encodes the reply to `frame`, if that is a hold query for the virtual IP.
-    pub(crate) fn hold_reply(&self, frame: &[u8], hold_id: u64) -> Option<Vec<u8>> {
+    pub fn hold_reply(&self, frame: &[u8], hold_id: u64) -> Option<Vec<u8>> {
         let (sender, payload) = split(frame, ETHERTYPE_HOLD)?;
         payload.strip_prefix(HOLD_QUERY)?.strip_prefix(&self.hold_key())?;
         let reply = [HOLD_REPLY, &self.hold_key(), &hold_id.to_be_bytes()];
@@ -152,7 +152,7 @@ impl Codec {
     }
 
     /// Decodes the reply to a hold query.
-    pub(crate) fn hold_id(&self, frame: &[u8]) -> Option<u64> {
+    pub fn hold_id(&self, frame: &[u8]) -> Option<u64> {
         let (_, payload) = split(frame, ETHERTYPE_HOLD)?;
         let id = payload.strip_prefix(HOLD_REPLY)?.strip_prefix(&self.hold_key())?;
         Some(u64::from_be_bytes(*id.first_chunk()?))

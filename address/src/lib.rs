@@ -9,7 +9,8 @@
 //! Changing addresses requires privileges that the node does not have, so the helper is a separate,
 //! minimal process. It manages only the address given on its command line:
 //! `ringrift-address 10.0.0.100`. `ringrift-p2p` links this crate, and runs the helper when it is
-//! invoked under that name. The library has no stable API.
+//! invoked under that name. The library has no stable API, and its decoders are public only for
+//! the fuzz target.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -28,7 +29,7 @@
 
 mod alarm;
 mod announcer;
-mod frame;
+pub mod frame;
 mod interface;
 mod lifetime;
 mod neighbors;
