@@ -48,8 +48,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// lifetime, in case the helper is dead too.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Set by `ringrift-lock@.service`. In any other unit, the notification socket belongs to the
-/// command.
+/// Set by `ringrift-lock@.service`. In any other unit, the status text belongs to the command.
 const STATUS_VARIABLE: &str = "RINGRIFT_LOCK_STATUS";
 
 /// Returns whether `lock` reports its status to systemd.
@@ -132,7 +131,8 @@ fn spawn_watchdog(socket: OwnedFd) -> io::Result<Child> {
     let mut command = Command::new(SELF_EXE);
     command.arg0(REAPER).arg(watchdog::ARGUMENT).env_remove(token::VARIABLE).stdin(socket);
     if reports_status() {
-        command.env_remove(STATUS_VARIABLE).env_remove("NOTIFY_SOCKET");
+        // `NOTIFY_SOCKET` stays, because the unit may have `Type=notify` for the command.
+        command.env_remove(STATUS_VARIABLE);
     }
     command.spawn()
 }

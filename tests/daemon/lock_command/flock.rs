@@ -207,7 +207,7 @@ fn status_is_reported_to_systemd_only_on_request() {
         machine.run(&format!("{setting} NOTIFY_SOCKET=notify $P lock {name} -- {command}")).1
     };
     assert_eq!(lock("quiet", ""), "notify\n");
-    assert_eq!(lock("db", "RINGRIFT_LOCK_STATUS=1"), "unset\n");
+    assert_eq!(lock("db", "RINGRIFT_LOCK_STATUS=1"), "notify\n", "for Type=notify");
     for expected in ["STATUS=waiting for db\n", "STATUS=holding db with token "] {
         let mut message = [0; 256];
         let length = systemd.recv(&mut message).expect("receive a notification");
