@@ -53,6 +53,7 @@ pub struct ServiceArgs {
     /// The lock returns to a preferred machine once that has been healthy for a minute. Unlisted
     /// machines come last. Use the same list on every machine.
     #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with = "rank")]
+    #[arg(value_parser = |name: &str| name.trim().parse::<NodeId>())]
     pub prefer: Vec<NodeId>,
 }
 

@@ -21,7 +21,7 @@ fn invalid_service_options_are_rejected_before_waiting() {
         ("--health localhost:8080/ready -- true", "http://localhost:8080/ready"),
         ("--health true --health-interval 0 -- true", "between 100ms and 1h"),
         ("--health-interval 1s -- true", "--health <CHECK>"),
-        ("--prefer a,b,a -- true", "lists a twice"),
+        ("--prefer 'a, b, a' -- true", "lists a twice"),
         ("--prefer a --rank 1 -- true", "cannot be used with"),
     ] {
         let (status, _, log) = machine.run(&format!("$P lock web {arguments}"));
