@@ -405,6 +405,30 @@ fn command_runs_only_with_its_address() {
 }
 
 #[test]
+fn command_outlasts_a_stall_of_the_helper() {
+    let mut fixture = Fixture::new(IP);
+    fixture.start_pair([0, 1], &[LONG_TTL, "--", "sh", "-c", PROGRAM]);
+    fixture.wait("the command", || fixture.file(0, "started").exists());
+    let helper = fixture.helper(0);
+    signal(helper, Signal::STOP);
+    // Changes of links, as on a host with containers, cause extra checks.
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            thread::sleep(Duration::from_secs(4));
+            signal(helper, Signal::CONT);
+        });
+        for mtu in 1_400..1_406 {
+            fixture.cluster.net(0).ip(&format!("link set eth0 mtu {mtu}"));
+            thread::sleep(Duration::from_millis(400));
+        }
+    });
+    let exit = fixture.lock(0).wait_timeout(Duration::from_secs(2));
+    let log = fixture.lock(0).log();
+    assert!(exit.is_none() && !log.contains("unable to hold"), "{log}");
+    fixture.wait_for_owner(0);
+}
+
+#[test]
 fn unhealthy_command_is_stopped_for_an_unchecked_waiter() {
     let mut fixture = Fixture::new(IP);
     fixture.start_pair([0, 1], &[CHECK, "--", "sh", "-c", PROGRAM]);

@@ -44,6 +44,10 @@ const _: () = assert!(ADDRESS_MARGIN.as_nanos() == EXPIRY_MARGIN.as_nanos());
 /// How long to wait for a response from the helper, and how long leader work waits for the address.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long to wait for the response to a renewal. An overloaded machine may stall the helper for
+/// seconds, and closing the connection would make it remove the address when it resumes.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The delay between attempts to add the address, which doubles with each failure.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
@@ -138,10 +142,15 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
     tokio::spawn(async move {
         let mut was_reachable = true;
         while !sender.is_closed() {
-            let _ = timeout(CHECK_INTERVAL, links.changed()).await;
+            if was_reachable {
+                let _ = timeout(CHECK_INTERVAL, links.changed()).await;
+            } else {
+                sleep(CHECK_INTERVAL).await;
+            }
             let error = request_check(ip).await.err();
             let is_reachable = error.as_ref().is_none_or(|error| Refusal::of(error).is_some());
-            // A restart of the helper is no reason for a failover, so it may miss one check.
+            // A restart or a stall of the helper is no reason for a failover, so it may miss one
+            // check. With both timeouts, that allows a stall of 5 s.
             if is_reachable || !was_reachable {
                 update(&sender, error.map(describe));
             }
@@ -153,8 +162,11 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
 
 async fn request_check(ip: IpAddr) -> io::Result<()> {
     // Expiry times use this process's clock, so the helper verifies that its own agrees.
-    let now = Duration::from_nanos(SystemClock.now().as_nanos());
-    match request(&mut connect(ip)?, Request::Check(Some(now))).await {
+    let sent_at = SystemClock.now();
+    let check = Request::Check(Some(Duration::from_nanos(sent_at.as_nanos())));
+    match request(&mut connect(ip)?, check).await {
+        // If this process has stalled too, the helper takes the old timestamp for another clock.
+        Err(_) if SystemClock.now() >= sent_at + TIMEOUT => Err(not_responding()),
         // The first release of the helper does not accept a timestamp.
         Err(error) if Refusal::of(&error) == Some(&Refusal::UnknownRequest) => {
             request(&mut connect(ip)?, Request::Check(None)).await
@@ -278,14 +290,18 @@ fn is_unmapped(user: u32) -> bool {
     user == NOBODY && !uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
+fn not_responding() -> io::Error {
+    io::Error::other("ringrift-address is not responding")
+}
+
 async fn request(helper: &mut BufReader<UnixStream>, request: Request) -> io::Result<()> {
     let mut response = String::new();
     let exchange = async {
         helper.get_mut().write_all(format!("{request}\n").as_bytes()).await?;
         helper.read_line(&mut response).await
     };
-    let timed_out = |_| io::Error::other("ringrift-address is not responding");
-    match timeout(TIMEOUT, exchange).await.map_err(timed_out)?? {
+    let limit = if matches!(request, Request::Hold(_)) { HOLD_TIMEOUT } else { TIMEOUT };
+    match timeout(limit, exchange).await.map_err(|_| not_responding())?? {
         0 => Err(io::Error::other("ringrift-address has stopped")),
         1 => Ok(()),
         _ => Err(Refusal::parse(response.trim_end()).into()),
