@@ -15,6 +15,7 @@ use super::virtual_ip::{IP, IP6};
 use super::{Links, Network};
 use crate::support::cluster::{Cluster, Timing};
 use crate::support::harness::needs;
+use crate::support::lan::{self, Lan};
 use crate::support::net::Net;
 use crate::support::process::Process;
 use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
@@ -274,6 +275,28 @@ fn address_leaves_a_link_without_carrier() {
     fixture.wait("no owner", || fixture.owners(fixture.ip).is_empty());
     fixture.cluster.net(0).ip("link set cable up");
     fixture.wait_for_owner(0);
+}
+
+#[test]
+fn standby_reports_an_unreachable_address_and_moves_nothing() {
+    let mut fixture = Fixture::new(lan::address(100).into());
+    let lan = Lan::new([0, 1].map(|node| &**fixture.cluster.net(node)));
+    fixture.start_pair([0, 1], &[LONG_TTL]);
+    let unreachable = |fixture: &Fixture| {
+        let body = fixture.cluster.request(2, "GET", "/locks")?.body;
+        let table: serde_json::Value = serde_json::from_str(&body).ok()?;
+        Some(table["services"][0]["candidates"][1]["unreachable"].as_array()?.len())
+    };
+    // The holder's port keeps its carrier.
+    lan.switch.ip("link set port0 nomaster");
+    let cut_at = std::time::Instant::now();
+    let is_reported = || unreachable(&fixture).filter(|&count| count == 1);
+    assert!(poll_until(2 * WAIT_TIMEOUT, is_reported).is_some(), "{}", fixture.lock(1).log());
+    assert!(cut_at.elapsed() > Duration::from_secs(13), "fewer than four requests were missed");
+    lan.switch.ip("link set port0 master switch");
+    fixture.wait("the report to end", || unreachable(&fixture) == Some(0));
+    let log = fixture.lock(1).log();
+    assert!(!log.contains("acquired") && !log.contains("unable to hold"), "{log}");
 }
 
 #[test]

@@ -10,8 +10,9 @@ use core::future::pending;
 use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::api::Health;
-use ringrift_client::session::{Condition, Config};
+use ringrift_client::session::{Condition, Config, Session};
 use ringrift_p2p_address::{Problem, Refusal};
+use ringrift_proto::rng::Rng;
 use std::io;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -20,6 +21,7 @@ use tracing::{info, warn};
 use super::super::exit::Failure;
 use super::super::text::sanitize;
 use super::relay;
+use crate::system::entropy::random_u64;
 use crate::system::systemd::ServiceManager;
 use crate::work::addresses::{first_of, ips_of};
 use crate::work::health_check::{CheckError, ServiceCheck};
@@ -32,6 +34,13 @@ pub(super) const START_PERIOD: Duration = Duration::from_secs(60);
 /// machines that all fail would pass the lock around as fast as they can.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// A waiter asks for each address at this interval, plus a random part of [`REACH_JITTER`].
+const REACH_INTERVAL: Duration = Duration::from_millis(4_500);
+const REACH_JITTER: Duration = Duration::from_secs(1);
+
+/// The number of unanswered requests in a row after which an address is unreachable.
+const MAX_MISSES: u32 = 4;
+
 pub(super) struct Candidate {
     name: String,
     check: Option<ServiceCheck>,
@@ -41,12 +50,15 @@ pub(super) struct Candidate {
     /// Why the holder's attempt to assign an address has failed.
     assignment_problem: RefCell<Option<String>>,
     condition: watch::Sender<Condition>,
+    /// The addresses for which this machine gets no reply while it waits.
+    unreachable: watch::Sender<Vec<IpAddr>>,
     unit: ServiceManager,
     /// What `lock` is doing, for the unit's status text.
     activity: RefCell<String>,
 }
 
 struct Address {
+    ip: IpAddr,
     /// Why this machine cannot hold the address.
     problem: watch::Receiver<Option<Problem>>,
     _helper: Helper,
@@ -73,7 +85,7 @@ impl Address {
             }
             _ => {}
         }
-        Ok(Self { problem, _helper: helper })
+        Ok(Self { ip, problem, _helper: helper })
     }
 }
 
@@ -94,6 +106,7 @@ impl Candidate {
             verdict: watch::Sender::new(None),
             assignment_problem: RefCell::default(),
             condition: watch::Sender::new(Condition::default()),
+            unreachable: watch::Sender::default(),
             unit: relay::reports_status().then(ServiceManager::from_env).unwrap_or_default(),
             activity: RefCell::new(format!("waiting for {}", config.name)),
         };
@@ -106,7 +119,14 @@ impl Candidate {
         self.condition.subscribe()
     }
 
+    /// Makes `session` report this machine's state with each request.
+    pub(super) fn report_to(&self, session: &mut Session) {
+        session.report(self.condition());
+        session.report_unreachable(self.unreachable.subscribe());
+    }
+
     pub(super) fn set_holding(&self, token: u64) {
+        self.unreachable.send_if_modified(|ips| !core::mem::take(ips).is_empty());
         self.activity.replace(format!("holding {} with token {token}", self.name));
         self.show_status();
     }
@@ -121,11 +141,33 @@ impl Candidate {
         self.update();
     }
 
-    /// Forgets a failed assignment after [`RETRY_DELAY`]. Poll this while waiting for the lock.
-    pub(super) async fn retry_assignment(&self) -> Infallible {
+    /// Forgets a failed assignment after [`RETRY_DELAY`], and then tracks whether the addresses are
+    /// reachable. Poll this while waiting for the lock.
+    pub(super) async fn stand_by(&self) -> Infallible {
         sleep(RETRY_DELAY).await;
         self.set_assignment_problem(None);
-        pending().await
+        first_of(self.addresses.iter().map(|address| self.watch_reachability(address.ip))).await
+    }
+
+    /// This does not affect the condition, because either machine may be at fault. It also runs
+    /// while no machine holds the lock, which only the leader can tell at every moment.
+    async fn watch_reachability(&self, ip: IpAddr) -> Infallible {
+        let mut rng = Rng::new(random_u64().unwrap_or_default());
+        let mut misses: u32 = 0;
+        loop {
+            let interval = sleep(REACH_INTERVAL + rng.duration_below(REACH_JITTER));
+            let is_missed = virtual_ip::is_answered(ip).await == Some(false);
+            misses = if is_missed { misses.saturating_add(1) } else { 0 };
+            let was_unreachable = self.unreachable.borrow().contains(&ip);
+            if misses >= MAX_MISSES && !was_unreachable {
+                warn!(lock = %self.name, %ip, "the address is unreachable from this machine");
+                self.unreachable.send_modify(|ips| ips.push(ip));
+            } else if misses == 0 && was_unreachable {
+                info!(lock = %self.name, %ip, "the address is no longer unreachable");
+                self.unreachable.send_modify(|ips| ips.retain(|other| *other != ip));
+            }
+            interval.await;
+        }
     }
 
     /// Runs the health check, if there is one, until this future is dropped.

@@ -41,7 +41,7 @@ pub(super) async fn run(
     let mut limits = limits(wait);
     loop {
         let mut session = Session::new(config.clone())?;
-        session.report(candidate.condition());
+        candidate.report_to(&mut session);
         let grant = tokio::select! {
             biased;
             signal = termination(signals) => Err(signal),
@@ -111,7 +111,7 @@ async fn acquire(
     };
     let acquired = tokio::select! {
         acquired = session.acquire(limits, log) => acquired,
-        never = candidate.retry_assignment() => match never {},
+        never = candidate.stand_by() => match never {},
     };
     let reason = match acquired {
         Ok(Acquired::Held(grant)) => return Ok(grant),

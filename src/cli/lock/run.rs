@@ -88,7 +88,7 @@ async fn run_command(
 ) -> Result<Option<Exit>, Failure> {
     let mut session = Session::new(config.clone())?;
     if config.service.is_some() {
-        session.report(candidate.condition());
+        candidate.report_to(&mut session);
     }
     let mut display = WaitDisplay::new(config);
     let mut standby = None;
@@ -103,7 +103,7 @@ async fn run_command(
         biased;
         signal = termination(signals) => Err(signal),
         acquired = session.acquire(limits(wait), on_wait) => Ok(acquired),
-        never = candidate.retry_assignment() => match never {},
+        never = candidate.stand_by() => match never {},
     };
     drop(display);
     match acquired {

@@ -160,6 +160,15 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
     problem
 }
 
+/// Asks once for the address on its link. Returns whether another host has answered, or `None` if
+/// this machine could not ask.
+pub async fn is_answered(ip: IpAddr) -> Option<bool> {
+    match request(&mut connect(ip).ok()?, Request::Reach).await {
+        Ok(()) => Some(true),
+        Err(error) => (Refusal::of(&error) == Some(&Refusal::NoReply)).then_some(false),
+    }
+}
+
 async fn request_check(ip: IpAddr) -> io::Result<()> {
     // Expiry times use this process's clock, so the helper verifies that its own agrees.
     let sent_at = SystemClock.now();
