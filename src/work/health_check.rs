@@ -3,40 +3,24 @@
 //! This module only reports results. The caller interprets them, since a check of a service that
 //! only the leader or the lock's holder runs is expected to fail elsewhere.
 
-mod sandbox;
-
 use arc_swap::{ArcSwap, ArcSwapOption};
-use core::cell::Cell;
 use core::convert::Infallible;
-use core::fmt;
 use core::net::IpAddr;
 use core::time::Duration;
 use hyper::Uri;
 use ringrift_wire::NodeId;
 use std::collections::VecDeque;
 use std::io;
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::thread;
-use tokio::io::AsyncReadExt as _;
-use tokio::net::UnixStream;
-use tokio::process::ChildStderr;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use self::sandbox::Sandbox;
 use crate::config::{HealthCheck, Probe};
 use crate::peer::endpoint;
 use crate::system::clock::{Clock as _, SystemClock};
-use crate::telemetry::work::describe_exit;
-use crate::work::{Job, SELF_EXE, reaper, virtual_ip};
+use crate::work::timed_command::{RunError, TimedCommand};
+use crate::work::virtual_ip;
 use ringrift_proto::time::Instant;
-
-/// The number of trailing bytes of a command's stderr that are kept.
-const MAX_STDERR: usize = 1_000;
-
-/// How long to wait for a killed command to exit.
-const KILL_TIMEOUT: Duration = Duration::from_secs(1);
-const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The thresholds of `lock --health`, which are also the defaults of the node's check.
 const SERVICE_RISE: u32 = 2;
@@ -62,28 +46,6 @@ pub enum CheckStatus {
         /// When the first of the latest `fall` consecutive failures started.
         since: Instant,
     },
-}
-
-/// Why one run of a check failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckError {
-    /// A description that contains nothing from the command's arguments or output.
-    pub reason: String,
-    /// The last line of the command's stderr, which may contain secrets.
-    pub output: Option<String>,
-}
-
-impl From<String> for CheckError {
-    fn from(reason: String) -> Self {
-        Self { reason, output: None }
-    }
-}
-
-impl fmt::Display for CheckError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)?;
-        self.output.iter().try_for_each(|output| write!(f, ": {output}"))
-    }
 }
 
 /// The check of `lock --health`.
@@ -113,13 +75,13 @@ impl ServiceCheck {
         &self,
         lock: &str,
         start_period: Duration,
-        mut publish: impl FnMut(Result<(), CheckError>),
+        mut publish: impl FnMut(Result<(), RunError>),
     ) -> Infallible {
         let Self { probe, interval } = self;
         let schedule = Schedule { interval: *interval, rise: SERVICE_RISE, fall: SERVICE_FALL };
         let start_period_end = SystemClock.now() + start_period;
         let (mut streak, mut status) = (Streak::default(), CheckStatus::Pending);
-        let on_result = |started, result: Result<(), CheckError>| {
+        let on_result = |started, result: Result<(), RunError>| {
             let summary = result.clone().map_err(|error| error.reason);
             let next = match (&status, summary) {
                 (CheckStatus::Pending, Err(why)) => (started >= start_period_end)
@@ -133,7 +95,7 @@ impl ServiceCheck {
         };
         match probe {
             ServiceProbe::Shell(code) => {
-                let command = CommandCheck::for_lock(lock, code, *interval);
+                let command = TimedCommand::for_lock(lock, code, *interval);
                 repeat(*interval, async || command.run().await, on_result).await
             }
             ServiceProbe::Http(url) => {
@@ -161,7 +123,7 @@ pub fn spawn(me: NodeId, check: HealthCheck) -> io::Result<Arc<CheckResults>> {
     let schedule = Schedule { interval, rise, fall };
     match check.probe {
         Probe::Command(argv) => {
-            let command = CommandCheck::for_node(me, argv, interval);
+            let command = TimedCommand::for_node(me, argv, interval);
             let check = async move || command.run().await.map_err(|error| error.to_string());
             spawn_periodic(schedule, check)
         }
@@ -282,144 +244,6 @@ impl Streak {
     }
 }
 
-/// The command of a health check.
-struct CommandCheck {
-    job: Job,
-    /// The command's name in errors. Those are shown in `/status`, and arguments may be secret.
-    program: String,
-    time_limit: Duration,
-    /// Whether processes that the command leaves behind keep running.
-    keeps_descendants: bool,
-    /// The reaper process of a killed check that is still running, for example because it is
-    /// blocked on a dead disk. No new check starts until the reaper exits.
-    stuck_reaper: Cell<Option<Child>>,
-}
-
-impl CommandCheck {
-    fn for_node(me: NodeId, command: Vec<String>, time_limit: Duration) -> Self {
-        let program = command.first().cloned().unwrap_or_default();
-        let environment = vec![("RINGRIFT_NODE_ID".to_owned(), me.to_string())];
-        let job = Job { command, environment, store: None };
-        Self { job, program, time_limit, keeps_descendants: true, stuck_reaper: Cell::default() }
-    }
-
-    fn for_lock(lock: &str, code: &str, time_limit: Duration) -> Self {
-        // The first word may also be an assignment, such as PGPASSWORD=secret.
-        let is_path =
-            |word: &&str| word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-        let program = code.split_whitespace().next().filter(is_path).unwrap_or("sh").to_owned();
-        let command = ["/bin/sh", "-c", code].map(str::to_owned).to_vec();
-        let environment = vec![("RINGRIFT_LOCK".to_owned(), lock.to_owned())];
-        let job = Job { command, environment, store: None };
-        Self { job, program, time_limit, keeps_descendants: false, stuck_reaper: Cell::default() }
-    }
-
-    async fn run(&self) -> Result<(), CheckError> {
-        let program = &self.program;
-        let timed_out =
-            || format!("`{program}` timed out after {} s", self.time_limit.as_secs_f32());
-        if let Some(stuck_reaper) = self.stuck_reaper.take() {
-            self.wait_for_exit(stuck_reaper).await;
-            if let Some(stuck_reaper) = self.stuck_reaper.take() {
-                self.stuck_reaper.set(Some(stuck_reaper));
-                return Err(timed_out().into());
-            }
-        }
-        let failed = |error: io::Error| format!("cannot run `{program}`: {error}");
-        let mut command = Command::new(SELF_EXE);
-        command.stdout(Stdio::null()).stderr(Stdio::piped());
-        let (mut reaper, stream) =
-            reaper::start_with(command, &self.job, Instant::NEVER).map_err(failed)?;
-        let stderr = reaper.stderr.take().map(ChildStderr::from_std);
-        let mut stderr_tail = StderrTail {
-            stderr: stderr.transpose().map_err(failed)?,
-            bytes: Vec::with_capacity(8 * MAX_STDERR),
-        };
-        stream.set_nonblocking(true).map_err(failed)?;
-        let mut stream = UnixStream::from_std(stream).map_err(failed)?;
-        let Ok(reply) = timeout(self.time_limit, stderr_tail.read_until_exit(&mut stream)).await
-        else {
-            // Closing the stream makes the reaper kill the command and its descendants.
-            drop(stream);
-            self.wait_for_exit(reaper).await;
-            return Err(timed_out().into());
-        };
-        if self.keeps_descendants {
-            let _ = reaper.kill().and_then(|()| reaper.wait());
-        } else {
-            drop(stream);
-            self.wait_for_exit(reaper).await;
-        }
-        let mut reason = match reply.as_slice() {
-            [0] => return Ok(()),
-            [code] => format!("`{program}` failed with {}", describe_exit(*code)),
-            [_, reason @ ..] => String::from_utf8_lossy(reason).into_owned(),
-            [] => return Err(format!("`{program}` was killed").into()),
-        };
-        if let Some(cause) = Sandbox::detect().explain(&self.job.command) {
-            reason = format!("{reason} ({cause})");
-        }
-        Err(CheckError { reason, output: stderr_tail.last_line() })
-    }
-
-    /// Waits briefly for a killed run to exit, and records it as stuck otherwise.
-    async fn wait_for_exit(&self, mut reaper: Child) {
-        for _ in 0..KILL_TIMEOUT.as_millis() / KILL_POLL_INTERVAL.as_millis() {
-            if !matches!(reaper.try_wait(), Ok(None)) {
-                return;
-            }
-            sleep(KILL_POLL_INTERVAL).await;
-        }
-        self.stuck_reaper.set(Some(reaper));
-    }
-}
-
-/// Keeps the tail of a program's stderr. The pipe is always drained, so that the program never
-/// blocks on it.
-struct StderrTail {
-    stderr: Option<ChildStderr>,
-    bytes: Vec<u8>,
-}
-
-impl StderrTail {
-    /// Reads stderr until the reaper reports the program's exit, and returns that report. It does
-    /// not wait for EOF, because the program's children may keep the pipe open.
-    async fn read_until_exit(&mut self, stream: &mut UnixStream) -> Vec<u8> {
-        let mut reply = Vec::new();
-        loop {
-            tokio::select! {
-                biased;
-                more = self.read() => if !more {
-                    self.stderr = None;
-                },
-                _ = stream.read_buf(&mut reply) => {
-                    // The last output may still be in the pipe.
-                    if self.stderr.is_some() {
-                        let rest = async { while self.read().await {} };
-                        let _ = timeout(Duration::from_millis(10), rest).await;
-                    }
-                    return reply;
-                }
-            }
-        }
-    }
-
-    /// Reads one chunk. Returns whether the pipe is still open.
-    async fn read(&mut self) -> bool {
-        let Some(stderr) = &mut self.stderr else { return core::future::pending().await };
-        let length = stderr.read_buf(&mut self.bytes).await;
-        let surplus = self.bytes.len().saturating_sub(MAX_STDERR);
-        self.bytes.drain(..surplus);
-        matches!(length, Ok(1..))
-    }
-
-    /// Returns the last non-blank line.
-    fn last_line(&self) -> Option<String> {
-        let text = String::from_utf8_lossy(&self.bytes);
-        Some(text.lines().rfind(|line| !line.trim().is_empty())?.trim().to_owned())
-    }
-}
-
 async fn check_http(url: &Uri, time_limit: Duration) -> Result<(), String> {
     // These errors are shown in `/status`, and credentials or a query may be secret.
     let authority = url.authority().map_or("", |authority| authority.as_str());
@@ -465,7 +289,7 @@ mod tests {
     }
 
     /// Checks a server that never responds, and returns the failure that the first run publishes.
-    async fn first_failure(start_period: Duration) -> Option<CheckError> {
+    async fn first_failure(start_period: Duration) -> Option<RunError> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://user:secret@{}/?secret", listener.local_addr().unwrap());
         let probe = ServiceProbe::Http(url.parse().unwrap());

@@ -39,6 +39,7 @@ pub mod reaper;
 pub mod runner;
 pub mod running;
 pub mod supervisor;
+pub mod timed_command;
 pub mod virtual_ip;
 pub mod watchdog;
 

@@ -24,7 +24,8 @@ use super::relay;
 use crate::system::entropy::random_u64;
 use crate::system::systemd::ServiceManager;
 use crate::work::addresses::{first_of, ips_of};
-use crate::work::health_check::{CheckError, ServiceCheck};
+use crate::work::health_check::ServiceCheck;
+use crate::work::timed_command::RunError;
 use crate::work::virtual_ip::{self, Helper};
 
 /// How long a command has to pass its health check for the first time.
@@ -46,7 +47,7 @@ pub(super) struct Candidate {
     check: Option<ServiceCheck>,
     addresses: Vec<Address>,
     /// The health check's verdict, or `None` before the first one.
-    verdict: watch::Sender<Option<Result<(), CheckError>>>,
+    verdict: watch::Sender<Option<Result<(), RunError>>>,
     /// Why the holder's attempt to assign an address has failed.
     assignment_problem: RefCell<Option<String>>,
     condition: watch::Sender<Condition>,
@@ -173,7 +174,7 @@ impl Candidate {
     /// Runs the health check, if there is one, until this future is dropped.
     pub(super) async fn watch_health(&self, start_period: Duration) -> Infallible {
         let Some(check) = &self.check else { return pending().await };
-        let publish = |verdict: Result<(), CheckError>| {
+        let publish = |verdict: Result<(), RunError>| {
             let passed = self.verdict.borrow().as_ref().map(Result::is_ok);
             match &verdict {
                 _ if passed == Some(verdict.is_ok()) => {}
