@@ -54,6 +54,8 @@ pub struct ServiceCheck {
     pub probe: ServiceProbe,
     /// The interval between runs, and the timeout of each.
     pub interval: Duration,
+    /// Whether processes that a shell check leaves behind keep running.
+    pub keeps_descendants: bool,
 }
 
 /// The test that a [`ServiceCheck`] performs.
@@ -77,7 +79,7 @@ impl ServiceCheck {
         start_period: Duration,
         mut publish: impl FnMut(Result<(), RunError>),
     ) -> Infallible {
-        let Self { probe, interval } = self;
+        let Self { probe, interval, keeps_descendants } = self;
         let schedule = Schedule { interval: *interval, rise: SERVICE_RISE, fall: SERVICE_FALL };
         let start_period_end = SystemClock.now() + start_period;
         let (mut streak, mut status) = (Streak::default(), CheckStatus::Pending);
@@ -95,7 +97,8 @@ impl ServiceCheck {
         };
         match probe {
             ServiceProbe::Shell(code) => {
-                let command = TimedCommand::for_lock(lock, code, *interval);
+                let variables = [("RINGRIFT_LOCK", lock)];
+                let command = TimedCommand::shell(code, &variables, *interval, *keeps_descendants);
                 repeat(*interval, async || command.run().await, on_result).await
             }
             ServiceProbe::Http(url) => {
@@ -293,7 +296,8 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://user:secret@{}/?secret", listener.local_addr().unwrap());
         let probe = ServiceProbe::Http(url.parse().unwrap());
-        let check = ServiceCheck { probe, interval: Duration::from_secs(1) };
+        let check =
+            ServiceCheck { probe, interval: Duration::from_secs(1), keeps_descendants: true };
         let mut failure = None;
         let watch = check.watch("web", start_period, |result| failure = result.err());
         let _ = timeout(Duration::from_millis(1_500), watch).await;

@@ -68,15 +68,22 @@ impl TimedCommand {
         Self { job, program, time_limit, keeps_descendants: true, stuck_reaper: Cell::default() }
     }
 
-    pub fn for_lock(lock: &str, code: &str, time_limit: Duration) -> Self {
+    /// Creates a command from shell code. Its descendants are always killed if it times out.
+    pub fn shell(
+        code: &str,
+        variables: &[(&str, &str)],
+        time_limit: Duration,
+        keeps_descendants: bool,
+    ) -> Self {
         // The first word may also be an assignment, such as PGPASSWORD=secret.
         let is_path =
             |word: &&str| word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
         let program = code.split_whitespace().next().filter(is_path).unwrap_or("sh").to_owned();
         let command = ["/bin/sh", "-c", code].map(str::to_owned).to_vec();
-        let environment = vec![("RINGRIFT_LOCK".to_owned(), lock.to_owned())];
+        let environment =
+            variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         let job = Job { command, environment, store: None };
-        Self { job, program, time_limit, keeps_descendants: false, stuck_reaper: Cell::default() }
+        Self { job, program, time_limit, keeps_descendants, stuck_reaper: Cell::default() }
     }
 
     /// Runs the command. Dropping the future kills it and its descendants.
@@ -116,6 +123,11 @@ impl TimedCommand {
             drop(stream);
             self.wait_for_exit(reaper).await;
         }
+        let output = stderr_tail.last_line();
+        if stderr_tail.stderr.is_some() {
+            // A service that the command has started would die of SIGPIPE if the pipe were closed.
+            tokio::spawn(async move { while stderr_tail.read().await {} });
+        }
         let mut reason = match reply.as_slice() {
             [0] => return Ok(()),
             [code] => format!("`{program}` failed with {}", describe_exit(*code)),
@@ -125,7 +137,7 @@ impl TimedCommand {
         if let Some(cause) = Sandbox::detect().explain(&self.job.command) {
             reason = format!("{reason} ({cause})");
         }
-        Err(RunError { reason, output: stderr_tail.last_line() })
+        Err(RunError { reason, output })
     }
 
     /// Waits briefly for a killed run to exit, and records it as stuck otherwise.

@@ -259,6 +259,16 @@ fn unhealthy_holder_yields_to_neither_a_failing_nor_a_flapping_waiter() {
 }
 
 #[test]
+fn service_that_a_check_has_started_keeps_running() {
+    let mut fixture = Fixture::new(IP);
+    // The service logs to the standard error that it has inherited from the check.
+    let service = "while [ ! -e $HOST.down ]; do echo log >&2; echo >>$HOST.runs; sleep 0.1; done";
+    fixture.start(0, &[&format!("--health=! mkdir $HOST.once || {{ {service}; }} & sleep 0.1")]);
+    fixture.wait_for_checks(0, 25);
+    fixture.set_healthy(0, false);
+}
+
+#[test]
 fn address_leaves_a_link_without_carrier() {
     let mut fixture = Fixture::new(Ipv4Addr::new(10, 79, 0, 100).into());
     for (node, net) in fixture.network.hosts().iter().enumerate() {

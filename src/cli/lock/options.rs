@@ -108,7 +108,8 @@ impl ServiceArgs {
             let interval = format_duration(interval);
             return Err(format!("--health-interval must be between 100ms and 1h, got {interval}"));
         }
-        Ok(Some(ServiceCheck { probe, interval }))
+        // A check may restart the service. If that is the lock's command, it would outlive the lock.
+        Ok(Some(ServiceCheck { probe, interval, keeps_descendants: job.command.is_empty() }))
     }
 
     /// Returns warnings about options that are valid but probably mistaken.
