@@ -1,5 +1,6 @@
 //! The `health` section: a periodic check that a voter must pass to lead.
 
+use core::net::IpAddr;
 use core::time::Duration;
 use hyper::Uri;
 use serde_json::{Map, Value as Json, json};
@@ -100,14 +101,49 @@ fn probe(section: &mut Section<'_>, is_mapping: bool) -> Option<Probe> {
     None
 }
 
+/// Recognizes a URL without a scheme, such as `web1:8080/ready`, which names no program. Returns the
+/// remedy.
+#[must_use]
+pub fn missing_scheme(text: &str) -> Option<String> {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+    };
+    let authority = text.split(|c: char| c == '/' || c.is_whitespace()).next()?;
+    let endpoint = match authority.rsplit_once('@') {
+        Some((credentials, endpoint)) if credentials.split(':').next().is_some_and(is_name) => {
+            endpoint
+        }
+        _ => authority,
+    };
+    let with_port = endpoint.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    let host = with_port.map_or(endpoint, |(host, _)| host);
+    let is_url = host == "localhost"
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || (with_port.is_some() && is_name(host));
+    is_url.then(|| format!("use http://{}", hide_password(text)))
+}
+
+/// Masks the password in a URL that may be invalid, because errors are logged.
+fn hide_password(url: &str) -> String {
+    let start = url.find("://").map_or(0, |scheme_len| scheme_len + 3);
+    let credentials = url[start..].rsplit_once('@');
+    match credentials.and_then(|(credentials, rest)| Some((credentials.split_once(':')?.0, rest))) {
+        Some((user, rest)) => format!("{}{user}:***@{rest}", &url[..start]),
+        None => url.to_owned(),
+    }
+}
+
 impl Section<'_> {
     fn url(&mut self, name: &str) -> Option<Uri> {
         self.parse_with(name, |text| {
             let url: Option<Uri> = strip_quotes(text).parse().ok();
             let is_url = |url: &Uri| url.scheme_str() == Some("http") && url.host().is_some();
             let url = url.filter(is_url).ok_or_else(|| {
-                let problem = format!("`{}` is not an http:// URL", escaped(text));
-                (problem, "for other schemes, use a command such as [curl, -fsS, URL]")
+                let problem = format!("`{}` is not an http:// URL", escaped(&hide_password(text)));
+                match missing_scheme(strip_quotes(text)) {
+                    Some(_) => (problem, "put http:// in front of it"),
+                    None => (problem, "for other schemes, use a command such as [curl, -fsS, URL]"),
+                }
             })?;
             match port_of(&url) {
                 Ok(_) => Ok(url),
@@ -137,7 +173,9 @@ mod tests {
             ("{}", "neither `command` nor `http`"),
             ("{interval: 5}", "neither `command` nor `http`"),
             ("{http: 'https://a/'}", "curl"),
-            ("{http: localhost}", "curl"),
+            ("{http: localhost}", "put http:// in front"),
+            ("{http: 'me:secret@web1:8080/up'}", "`me:***@web1:8080/up` is not"),
+            ("{http: 'https://me:secret@a/'}", "`https://me:***@a/` is not"),
             ("{http: 'http://a/', command: [x]}", "both"),
             ("{command: [x], fall: 0}", "health.fall"),
             ("{comand: [x]}", "did you mean `command`?"),

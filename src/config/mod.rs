@@ -84,7 +84,7 @@ pub use file::{
 };
 pub use forward::{Forward, Service};
 pub use gossip::{GossipConfig, PlaintextPolicy};
-pub use health::{HealthCheck, Probe};
+pub use health::{HealthCheck, Probe, missing_scheme};
 pub use hooks::Hooks;
 pub use hosts::Host;
 pub use http::{ADMIN_GROUP, HttpConfig};

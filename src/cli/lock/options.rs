@@ -9,8 +9,8 @@ use ringrift_wire::NodeId;
 
 use super::super::client::{NodeUrl, block_on, get_json};
 use super::{JobArgs, parse_duration};
-use crate::config::parse_virtual_ip;
 use crate::config::scalar::port_of;
+use crate::config::{missing_scheme, parse_virtual_ip};
 use crate::work::health_check::{ServiceCheck, ServiceProbe};
 use crate::work::virtual_ip::EXPIRY_MARGIN;
 use ringrift_proto::time::format_duration;
@@ -148,12 +148,12 @@ fn first_duplicate<T: PartialEq>(items: &[T]) -> Option<&T> {
 
 fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
     let text = text.trim();
+    if let Some(hint) = missing_scheme(text) {
+        return Err(format!("a URL in --health needs its scheme: {hint}"));
+    }
     let scheme = text.split_once("://").map(|(scheme, _)| scheme);
     match scheme.filter(|scheme| scheme.chars().all(|c| c.is_ascii_alphabetic())) {
         None if text.is_empty() => Err("--health is empty: give a URL or a command".to_owned()),
-        None if starts_with_host(text) => {
-            Err(format!("a URL in --health needs its scheme: use http://{text}"))
-        }
         None => Ok(ServiceProbe::Shell(text.to_owned())),
         Some(scheme) if scheme.eq_ignore_ascii_case("http") => {
             let invalid = |problem: &str| format!("invalid URL in --health: {problem}");
@@ -167,12 +167,6 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
              --health 'curl -fsS URL'"
         )),
     }
-}
-
-/// Recognizes a URL without a scheme, such as `localhost/ready`, which names no program.
-fn starts_with_host(text: &str) -> bool {
-    let host = text.split([':', '/']).next().unwrap_or_default();
-    host == "localhost" || host.parse::<IpAddr>().is_ok()
 }
 
 /// Recognizes `pgrep -f` and `ps | grep`, unless the pattern avoids matching itself as `[n]ginx`
@@ -195,12 +189,26 @@ mod tests {
     #[test]
     fn health_is_a_url_only_if_it_starts_with_a_scheme() {
         assert!(matches!(parse_probe("HTTP://localhost:81/a?b"), Ok(ServiceProbe::Http(_))));
-        for code in ["curl -f https://localhost/", "URL=http://a/ check", "pidof haproxy"] {
+        for code in [
+            "curl -f https://localhost/",
+            "URL=http://a/ check",
+            "pidof haproxy",
+            "bin/check",
+            "AT=me@db:5432 check",
+            "nc -z db:80",
+            "[ -e a:1 ]",
+            ":",
+        ] {
             assert_eq!(parse_probe(code), Ok(ServiceProbe::Shell(code.to_owned())));
         }
         for invalid in [" ", "https://a/", "tcp://a:1", "http://", "http://a:0/", "http://a/ b"] {
             assert!(parse_probe(invalid).is_err(), "{invalid}");
         }
+        for url in ["localhost", "10.0.0.1/up", "web1:8080/health", "[::1]:80/x", "[::1]/x"] {
+            assert!(parse_probe(url).unwrap_err().ends_with(&format!("use http://{url}")), "{url}");
+        }
+        let error = parse_probe("admin:secret@web1:8080/").unwrap_err();
+        assert!(error.contains("@web1:8080/") && !error.contains("secret"), "{error}");
     }
 
     #[test]
