@@ -32,6 +32,10 @@ const CHECK: &str = "--health=echo >>$HOST.runs; test ! -e $HOST.down";
 /// Records whether the address was present when it started, and then idles.
 const PROGRAM: &str = "ip -o address >$HOST.new; mv $HOST.new $HOST.started; exec sleep 600";
 
+/// Records its variables, and how many virtual IPs the host has.
+const NOTIFY: &str = "--notify=echo $RINGRIFT_STATE $RINGRIFT_CAUSE $RINGRIFT_LOCK \
+    $RINGRIFT_NODE_ID $RINGRIFT_READ_TOKEN $(ip -o address | grep -c /32) >>$HOST.notified";
+
 /// What the sampler has seen.
 #[derive(Default)]
 struct Samples {
@@ -79,6 +83,7 @@ impl Fixture {
             self.cluster.cli(node, &["lock", "web", "--address", &self.ip.to_string()]);
         let dir = self.cluster.dir.path();
         command.args(arguments).current_dir(dir).env("HOST", NAMES[node]);
+        command.env("RINGRIFT_READ_TOKEN", "withheld-from-every-child");
         let _ = fs::remove_file(self.file(node, "started"));
         self.locks[node] = Some(Process::start(command, dir, &format!("lock-{node}")));
     }
@@ -110,6 +115,16 @@ impl Fixture {
         let runs = || fs::metadata(self.file(node, "runs")).map_or(0, |file| file.len());
         let target = runs() + count;
         self.wait("more checks", || runs() >= target);
+    }
+
+    /// Waits until the host has recorded exactly these states and causes.
+    #[track_caller]
+    fn wait_for_notifications(&self, node: usize, expected: &[&str]) {
+        let read = || fs::read_to_string(self.file(node, "notified")).unwrap_or_default();
+        self.wait("a notification", || read().lines().count() >= expected.len());
+        let recorded = read();
+        let states = recorded.lines().map(|line| line.split(" web ").next().unwrap_or(line));
+        assert_eq!(states.collect::<Vec<_>>(), expected);
     }
 
     fn owners(&self, ip: IpAddr) -> Vec<usize> {
@@ -266,6 +281,57 @@ fn service_that_a_check_has_started_keeps_running() {
     fixture.start(0, &[&format!("--health=! mkdir $HOST.once || {{ {service}; }} & sleep 0.1")]);
     fixture.wait_for_checks(0, 25);
     fixture.set_healthy(0, false);
+}
+
+#[test]
+fn notifications_follow_the_address() {
+    let mut fixture = Fixture::new(IP);
+    fixture.start_pair([0, 1], &[NOTIFY, CHECK, LONG_TTL]);
+    let mut expected = vec!["standby started", "holding assigned"];
+    fixture.wait_for_notifications(0, &expected);
+    fixture.wait_for_notifications(1, &expected[..1]);
+    fixture.set_healthy(0, false);
+    fixture.wait_for_notifications(1, &expected);
+    expected.push("standby unhealthy");
+    fixture.wait_for_notifications(0, &expected);
+
+    // `lock` dies of SIGINT, but only after the notification.
+    fixture.lock(1).signal(Signal::INT);
+    fixture.lock(1).wait();
+    let recorded = fs::read_to_string(fixture.file(1, "notified")).expect("read the file");
+    let last = format!("holding assigned web {0} 1\nstandby stopped web {0} 0\n", NAMES[1]);
+    assert!(recorded.ends_with(&last), "{recorded}");
+    expected.push("holding assigned");
+    fixture.wait_for_notifications(0, &expected);
+    fixture.network.bridge().ip("link set port0 down");
+    expected.push("standby address_lost");
+    fixture.wait_for_notifications(0, &expected);
+}
+
+#[test]
+fn hanging_or_failing_notification_does_not_delay_a_handover() {
+    let mut fixture = Fixture::new(IP);
+    let hanging = format!("{NOTIFY}; sleep 600 & echo $! >>$HOST.pids; wait");
+    fixture.start(0, &[&hanging, LONG_TTL]);
+    fixture.wait_for_owner(0);
+    let failing = format!("{NOTIFY}; sleep 20 & echo $! >>$HOST.pids; echo no mail >&2; exit 3");
+    fixture.start(1, &[&failing, LONG_TTL]);
+    fixture.wait_for_waiter(1);
+    fixture.wait_for_log(1, "exit status 3: no mail");
+
+    fixture.lock(0).signal(Signal::TERM);
+    fixture.wait_for_owner(1);
+    assert!(fixture.lock(0).wait_timeout(Duration::ZERO).is_none(), "it released only on exit");
+    let exit = fixture.lock(0).wait_timeout(Duration::from_secs(15));
+    assert_eq!(exit.and_then(|status| status.code()), Some(143));
+    fixture.wait_for_notifications(0, &["standby started", "standby stopped"]);
+    let descendants = |node| {
+        let pids = fs::read_to_string(fixture.file(node, "pids")).expect("read the file");
+        let running = fixture.cluster.net(node).pids().into_iter();
+        running.filter(|pid| pids.lines().any(|line| line == pid.to_string())).count()
+    };
+    fixture.wait("the descendants to be killed", || descendants(0) == 0);
+    assert_eq!(descendants(1), 2);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use core::future::pending;
 use core::time::Duration;
 use nix::sys::signal::Signal;
+use ringrift_client::api::Health;
 use ringrift_client::session::{
     AcquireError, Acquired, Config, Grant, Limits, RELEASE_TIMEOUT, Session, Status, Waiting,
 };
@@ -13,10 +14,12 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::super::exit::{Exit, Failure};
+use super::super::exit::Failure;
 use super::super::text::sanitize;
 use super::candidate::Candidate;
-use super::run::{exit_for_signal, limits, request_failure, termination};
+use super::notify::{Cause, Notifier};
+use super::run::{limits, request_failure, termination};
+use crate::config::local_addrs::machine_has;
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
 use crate::work::addresses::{Addresses, ips_of};
 use crate::work::watchdog::signals::SignalQueue;
@@ -28,14 +31,15 @@ enum End {
     Lost(String),
 }
 
-/// Runs until a termination signal arrives. With a limit on the wait, the user has not asked for a
-/// standby, so this also ends when the lock moves or is lost.
+/// Runs until a termination signal arrives, and returns it. With a limit on the wait, the user has
+/// not asked for a standby, so this also ends when the lock moves or is lost.
 pub(super) async fn run(
     config: &Config,
     wait: Option<Duration>,
     candidate: &Candidate,
+    notifier: &Notifier<'_>,
     signals: &SignalQueue,
-) -> Result<Exit, Failure> {
+) -> Result<Signal, Failure> {
     let name = &config.name;
     let timer = Timer::new()?;
     let mut limits = limits(wait);
@@ -51,7 +55,7 @@ pub(super) async fn run(
             Ok(grant) => grant,
             Err(signal) => {
                 session.cancel().await;
-                return Ok(exit_for_signal(signal));
+                return Ok(signal);
             }
         };
         candidate.set_holding(grant.token);
@@ -61,7 +65,7 @@ pub(super) async fn run(
         let end = tokio::select! {
             biased;
             signal = termination(signals) => End::Signalled(signal),
-            end = hold(&mut session, grant, &mut addresses, candidate, &timer) => end,
+            end = hold(&mut session, grant, &mut addresses, candidate, notifier, &timer) => end,
         };
         match &end {
             End::Signalled(signal) => info!(lock = %name, %signal, "releasing the lock"),
@@ -72,11 +76,23 @@ pub(super) async fn run(
             }
             End::Lost(reason) => warn!(lock = %name, reason, "lost the lock"),
         }
+        let cause = match (&end, candidate.condition().borrow().health) {
+            (End::Signalled(_), _) => Cause::Stopped,
+            (End::Lost(_), _) => Cause::LockLost,
+            (End::Moved, Health::Failing) => Cause::Unhealthy,
+            (End::Moved, Health::Unable) => Cause::AddressLost,
+            (End::Moved, _) => Cause::Moved,
+        };
         addresses.wait_removed().await;
+        // The release comes first, unless the lock is lost: then it is likely to time out.
+        if cause == Cause::LockLost {
+            notifier.notify(cause);
+        }
         let _ = timeout(RELEASE_TIMEOUT, session.release(None)).await;
+        notifier.notify(cause);
 
         match (end, wait) {
-            (End::Signalled(signal), _) => return Ok(exit_for_signal(signal)),
+            (End::Signalled(signal), _) => return Ok(signal),
             (End::Moved, Some(_)) => {
                 return Err(Failure::refused(format!("the lock {name} moved to another machine")));
             }
@@ -141,6 +157,7 @@ async fn hold(
     mut grant: Grant,
     addresses: &mut Addresses,
     candidate: &Candidate,
+    notifier: &Notifier<'_>,
     timer: &Timer,
 ) -> End {
     let (lock, ips) = (session.config().name.clone(), ips_of(session.config()).to_vec());
@@ -168,6 +185,11 @@ async fn hold(
                 warn!(%lock, addresses = ?ips, "lost an address");
             }
             were_assigned = are_assigned;
+            if are_assigned {
+                notifier.notify(Cause::Assigned);
+            } else if !ips.iter().copied().any(machine_has) {
+                notifier.notify(Cause::AddressLost);
+            }
             tokio::select! {
                 biased;
                 Some(status) = statuses.recv() => match status {

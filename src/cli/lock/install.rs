@@ -57,7 +57,7 @@ pub(super) fn run(args: &LockArgs) -> Result<Exit, Failure> {
             unit.name
         )));
     }
-    let drop_in = settings(args, installed_binary(&template)?)?;
+    let drop_in = settings(args, installed_binary(&template, args)?)?;
     let text = drop_in.render()?;
 
     let has_changed = old_text.as_ref() != Some(&text);
@@ -153,13 +153,14 @@ fn exec_start(path: &Path) -> Option<String> {
 
 /// Returns the binary that the template runs. Unlike this process's own, which may be a download in
 /// a home directory, it stays in place and is upgraded with the node.
-fn installed_binary(template: &Path) -> Result<OsString, Failure> {
+fn installed_binary(template: &Path, args: &LockArgs) -> Result<OsString, Failure> {
     let line = exec_start(template).unwrap_or_default();
     let binary = line.split_whitespace().next().filter(|word| word.ends_with("/ringrift-p2p"));
     let binary = binary.ok_or_else(|| {
         refuse(&format!("{} has been edited to run another program", template.display()))
     })?;
-    if command(&[binary, "lock", "--install", "--help"], "").is_err() {
+    let newest_option = if args.service.notify.is_some() { "--notify=:" } else { "--install" };
+    if command(&[binary, "lock", newest_option, "--help"], "").is_err() {
         return Err(refuse(&format!(
             "the unit would run {binary}, which is missing or from an earlier release: upgrade \
              this machine first"
@@ -177,18 +178,18 @@ fn settings(args: &LockArgs, binary: OsString) -> Result<DropIn, Failure> {
         command_line.remove(index);
     }
     let has_command = !args.job.command.is_empty();
-    let has_shell_check =
-        args.service.health.as_deref().is_some_and(|check| !check.starts_with("http://"));
+    let has_shell_code = args.service.notify.is_some()
+        || args.service.health.as_deref().is_some_and(|check| !check.starts_with("http://"));
     let is_required =
         has_command || args.job.target.config.as_deref().is_some_and(Path::is_relative);
-    let directory = if is_required || has_shell_check {
+    let directory = if is_required || has_shell_code {
         let path = env::current_dir()
             .map_err(|error| refuse(&format!("cannot determine the current directory: {error}")))?;
         Some(Directory { path, is_required })
     } else {
         None
     };
-    let search_path = env::var_os("PATH").filter(|_| has_command || has_shell_check);
+    let search_path = env::var_os("PATH").filter(|_| has_command || has_shell_code);
     Ok(DropIn { command_line, directory, search_path, grace: args.job.grace })
 }
 

@@ -8,6 +8,7 @@ mod candidate;
 mod history;
 mod hold;
 mod install;
+mod notify;
 mod options;
 mod relay;
 mod run;
@@ -93,7 +94,7 @@ Exit status: the command's exit status on the machine that runs it, and 0 on the
 /// The arguments of `lock`.
 #[derive(Debug, Args)]
 #[command(after_long_help = LOCK_HELP)]
-#[command(mut_arg("command", |arg| arg.required(false).required_unless_present("addresses")))]
+#[command(mut_arg("command", |arg| arg.required(false).required_unless_present_any(["addresses", "notify"])))]
 pub struct LockArgs {
     /// Exit with status 75 instead of waiting if the lock is held
     #[arg(long, short, visible_alias = "nonblock", conflicts_with = "wait")]
@@ -220,7 +221,7 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
         return install::run(&args);
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
-    run::run(&config, wait, args.job.command, check)
+    run::run(&config, wait, args.job.command, check, args.service.notify.as_deref())
 }
 
 /// `once`: runs the command on one of the machines that invoke it.
@@ -241,7 +242,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     let run = Job { within, due, force, no_retry, command_digest };
     let config = Config { job: Some(run), ..job.config()? };
     config.validate().map_err(Failure::usage)?;
-    run::run(&config, wait, job.command, None)
+    run::run(&config, wait, job.command, None, None)
 }
 
 /// Identifies a command line without revealing it to the node.

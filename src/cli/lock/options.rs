@@ -1,4 +1,4 @@
-//! The options that make a lock a service: `--address`, `--health` and `--prefer`.
+//! The options that make a lock a service: `--address`, `--health`, `--prefer` and `--notify`.
 
 use clap::Args;
 use core::net::IpAddr;
@@ -55,12 +55,31 @@ pub struct ServiceArgs {
     #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with = "rank")]
     #[arg(value_parser = |name: &str| name.trim().parse::<NodeId>())]
     pub prefer: Vec<NodeId>,
+    /// Run this shell command at startup, and whenever this machine gains or loses the address
+    ///
+    /// RINGRIFT_STATE is `holding` or `standby`; RINGRIFT_LOCK, RINGRIFT_NODE_ID and RINGRIFT_CAUSE
+    /// say which lock, where and why. It is killed after 30s, and never affects failover. It
+    /// requires --address, and cannot be combined with a command after `--`.
+    #[arg(long, value_name = "COMMAND")]
+    pub notify: Option<String>,
 }
 
 impl ServiceArgs {
     /// Returns the service that the options describe, or `None` for a plain lock.
     pub(super) fn service(&self, job: &JobArgs) -> Result<Option<Service>, String> {
-        let Self { addresses, health, prefer, .. } = self;
+        let Self { addresses, health, prefer, notify, .. } = self;
+        let misuse = match notify {
+            Some(_) if !job.command.is_empty() => Some(
+                "cannot be combined with a command, which is its own notification: it starts when \
+                 this machine gains the lock, and gets SIGTERM when it loses it",
+            ),
+            Some(_) if addresses.is_empty() => Some("requires --address"),
+            Some(code) if code.trim().is_empty() => Some("is empty: give a shell command"),
+            _ => None,
+        };
+        if let Some(misuse) = misuse {
+            return Err(format!("--notify {misuse}"));
+        }
         if addresses.is_empty() && health.is_none() && prefer.is_empty() {
             return Ok(None);
         }

@@ -19,6 +19,7 @@ use super::super::text::sanitize;
 use super::candidate::Candidate;
 use super::history::{self, format_node_and_time};
 use super::hold;
+use super::notify::Notifier;
 use super::relay::{self, Launch, RELAYED, Standby};
 use crate::config::token;
 use crate::telemetry::log_queue::write_before_exit;
@@ -41,6 +42,7 @@ pub(super) fn run(
     wait: Option<Duration>,
     command: Vec<OsString>,
     check: Option<ServiceCheck>,
+    notify: Option<&str>,
 ) -> Result<Exit, Failure> {
     block_on(async {
         let signals = SignalQueue::new(&RELAYED)?;
@@ -58,10 +60,14 @@ pub(super) fn run(
                     candidate.set_waiting();
                 }
             }
-            tokio::select! {
-                result = hold::run(config, wait, &candidate, &signals) => result,
-                never = candidate.watch_health(Duration::ZERO) => match never {},
-            }
+            let notifier = Notifier::new(config, notify);
+            let hold = async {
+                tokio::select! {
+                    result = hold::run(config, wait, &candidate, &notifier, &signals) => result,
+                    never = candidate.watch_health(Duration::ZERO) => match never {},
+                }
+            };
+            notifier.deliver_during(hold).await.map(exit_for_signal)
         };
         tokio::select! {
             result = work => result,
@@ -155,7 +161,7 @@ pub(super) async fn termination(signals: &SignalQueue) -> Signal {
     }
 }
 
-pub(super) fn exit_for_signal(signal: Signal) -> Exit {
+fn exit_for_signal(signal: Signal) -> Exit {
     propagate(exit_code(None, Some(signal as i32)), signal == Signal::SIGINT)
 }
 

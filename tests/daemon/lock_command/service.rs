@@ -22,6 +22,9 @@ fn invalid_service_options_are_rejected_before_waiting() {
         ("--health true --health-interval 0 -- true", "between 100ms and 1h"),
         ("--health-interval 1s -- true", "--health <CHECK>"),
         ("--prefer 'a, b, a' -- true", "lists a twice"),
+        ("--notify true", "requires --address"),
+        ("--address 10.0.0.100 --notify true -- true", "its own notification"),
+        ("--address 10.0.0.100 --notify ''", "is empty"),
         ("--prefer a --rank 1 -- true", "cannot be used with"),
     ] {
         let (status, _, log) = machine.run(&format!("$P lock web {arguments}"));
