@@ -26,7 +26,7 @@ group! {
         fall: u32 = integer(1..=100_u32), or 3;
         /// Time allowed for a new leader's service to start before failed checks count.
         start_period: Duration = duration(ms(0)..=DAY), or minutes(1);
-        /// Whether to run the check only while this node is the leader.
+        /// Whether a failed check counts only on the leader. The check runs on every node either way.
         only_leader: Option<bool> = boolean(), "`true` with `exec`, `on_gain` or `on_lose`";
     }
 }
