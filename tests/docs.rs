@@ -203,11 +203,14 @@ fn documented_commands_parse() {
     let mut count = 0;
     for document in documents() {
         for line in code(&text(&document)) {
-            // A quoted health check is one argument.
-            let line = match line.split_once("--health '").map(|(a, b)| (a, b.split_once('\''))) {
-                Some((before, Some((_, after)))) => format!("{before}--health CHECK{after}"),
-                _ => line,
-            };
+            // Quoted shell code is one argument.
+            let line = ["--health", "--notify"].into_iter().fold(line, |line, option| {
+                match line.split_once(&format!("{option} '")).map(|(a, b)| (a, b.split_once('\'')))
+                {
+                    Some((before, Some((_, after)))) => format!("{before}{option} CODE{after}"),
+                    _ => line,
+                }
+            });
             let words = line.split_whitespace().skip_while(|&word| word != "ringrift-p2p");
             let words: Vec<&str> =
                 words.take_while(|word| !["#", ">", "|", "&&"].contains(word)).collect();

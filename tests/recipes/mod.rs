@@ -3,6 +3,7 @@
 
 mod booted_install;
 mod booted_jobs;
+mod booted_keepalived;
 mod booted_services;
 mod celery;
 mod cron;
