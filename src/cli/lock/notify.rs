@@ -111,7 +111,7 @@ impl<'a> Notifier<'a> {
                 warn!(lock = %self.config.name, "killing a notification in order to exit");
                 deliveries.set(self.deliver());
                 self.queue.send_modify(|queue| {
-                    drop(queue.drain(..queue.len().saturating_sub(remaining)))
+                    queue.drain(..queue.len().saturating_sub(remaining));
                 });
             }
         }
