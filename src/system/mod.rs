@@ -1,8 +1,9 @@
-//! Operating system services: clocks, randomness, scheduling, IPC framing and systemd notification.
+//! Operating system services: clocks, randomness, scheduling, IPC framing and systemd.
 
 pub mod clock;
 pub mod entropy;
 pub mod json_lines;
+pub(crate) mod lock_unit;
 pub mod scheduling;
 pub mod systemd;
 

@@ -15,7 +15,6 @@
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
 //! | `service` | controls the systemd service, and reads its errors |
-//! | `lock_unit` | identifies the units that `lock --install` has created |
 //! | `replace` | takes the place of another machine |
 //! | `summary` | waits until the cluster has settled, and describes it |
 //! | `remove` | undoes all of this |
@@ -26,7 +25,6 @@ pub(super) mod environment_file;
 mod install;
 mod join;
 mod layout;
-pub(super) mod lock_unit;
 mod machine;
 mod plan;
 mod proxy;
@@ -49,6 +47,7 @@ use super::exit::Failure;
 use super::invite;
 use super::terminal::print;
 use crate::config;
+pub(super) use crate::system::lock_unit;
 
 /// Sets up this machine, or removes it with `--remove`.
 ///

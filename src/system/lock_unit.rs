@@ -9,16 +9,16 @@ use std::path::PathBuf;
 const DIRECTORY: &str = "/etc/systemd/system";
 
 /// The first line of the drop-in. The package's `postrm` looks for it too.
-pub(in crate::cli) const MARKER: &str = "# Written by `ringrift-p2p lock --install`.\n";
+pub(crate) const MARKER: &str = "# Written by `ringrift-p2p lock --install`.\n";
 
 /// The unit of one lock.
-pub(in crate::cli) struct LockUnit {
-    pub(in crate::cli) name: String,
-    pub(in crate::cli) drop_in: PathBuf,
+pub(crate) struct LockUnit {
+    pub(crate) name: String,
+    pub(crate) drop_in: PathBuf,
 }
 
 impl LockUnit {
-    pub(in crate::cli) fn new(lock: &LockName) -> Self {
+    pub(crate) fn new(lock: &LockName) -> Self {
         let name = format!("ringrift-lock@{lock}.service");
         // Drop-ins apply in order of their names, so the administrator's take precedence.
         let drop_in = format!("{DIRECTORY}/{name}.d/00-install.conf").into();
@@ -26,7 +26,7 @@ impl LockUnit {
     }
 
     /// Lists the units that `lock --install` has created, sorted by name.
-    pub(super) fn all_installed() -> Vec<Self> {
+    pub(crate) fn all_installed() -> Vec<Self> {
         let entries = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
         let units = entries.filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
@@ -39,7 +39,7 @@ impl LockUnit {
     }
 
     /// Returns the contents of the drop-in, if `lock --install` wrote it.
-    pub(in crate::cli) fn installed_text(&self) -> Option<String> {
+    pub(crate) fn installed_text(&self) -> Option<String> {
         fs::read_to_string(&self.drop_in).ok().filter(|text| text.starts_with(MARKER))
     }
 }
