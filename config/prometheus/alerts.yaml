@@ -293,7 +293,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'A service of {{ $labels.job }} has no healthy machine'
-          description: '`ringrift-p2p status` names the service, and gives the reason for each machine.'
+          description: '`ringrift-p2p status` names the service, and says whether it is stopped or why each machine fails.'
           runbook: docs/runbook.md#a-service-has-no-healthy-machine
       - alert: RingriftServiceNoFailover
         expr: max by (job) (ringrift_p2p_problem{problem="service_no_failover"}) == 1

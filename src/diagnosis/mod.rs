@@ -84,7 +84,8 @@ kinds! {
     LocksQuarantined = "locks_quarantined" Critical:
         "the leader grants no locks, because the record of earlier grants may be incomplete",
     HolderSilent = "holder_silent" Critical: "the holder of a lock has not renewed it for 15 seconds",
-    ServiceDown = "service_down" Critical: "a service has had no healthy machine for ten seconds",
+    ServiceDown = "service_down" Critical:
+        "a service has had no healthy machine for ten seconds, or is installed but has been stopped everywhere for 30",
     ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
     ServiceAddressesDiffer = "service_addresses_differ" Warning: "the machines of a service disagree about its addresses",
     ServiceAddressShared = "service_address_shared" Warning:

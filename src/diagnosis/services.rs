@@ -7,7 +7,7 @@ use super::advice::command;
 use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
-use crate::state::summary::{Affected, ServicesSummary, SharedAddress};
+use crate::state::summary::{Affected, ServicesSummary, SharedAddress, StoppedService};
 
 const CHANGE_OPTIONS: &str =
     "To change the options of an installed service, repeat its command with --install";
@@ -21,6 +21,7 @@ impl Problems<'_> {
             self.report_down(service);
         }
         self.report_rest(Kind::ServiceDown, &services.down, "Services with no healthy machine");
+        self.report_stopped(&services.stopped);
         for service in named(&services.no_failover) {
             self.report_no_failover(service);
         }
@@ -63,6 +64,26 @@ impl Problems<'_> {
             fix += &format!(". Or end the drain of {node}{separator} {resume}");
         }
         self.add(Kind::ServiceDown, text, fix);
+    }
+
+    fn report_stopped(&mut self, stopped: &Affected<StoppedService>) {
+        for StoppedService { lock, enabled_on } in &stopped.first {
+            let text = format!(
+                "The service {lock} is down: no machine holds it or waits for it, although it is enabled on {}",
+                join(enabled_on, enabled_on.len())
+            );
+            let unit = format!("ringrift-lock@{lock}.service");
+            let fix = format!(
+                "Start it there: `sudo systemctl start {unit}`. If it exits again, see `sudo journalctl -u {unit}`. If it is retired: `sudo systemctl disable {unit}`"
+            );
+            self.add(Kind::ServiceDown, text, fix);
+        }
+        let rest = stopped.count.saturating_sub(stopped.first.len());
+        if rest > 0 {
+            let text = format!("Services that are enabled, but stopped everywhere: {rest} more");
+            let fix = "To list a machine's units: `systemctl list-units --all 'ringrift-lock@*'`";
+            self.add(Kind::ServiceDown, text, fix.to_owned());
+        }
     }
 
     fn report_no_failover(&mut self, service: &ServiceInfo) {

@@ -14,7 +14,7 @@ use super::leader_wait::LongPoll;
 use super::response::HttpResponse;
 use super::state::Server;
 use crate::state::services::describe_all;
-use crate::state::summary::{PollResponse, Summary, SummaryResponse, Topic, version_of};
+use crate::state::summary::{PollResponse, Summary, SummaryResponse, Topic};
 
 /// Stays below `Limits::exchange`, after which the connection is closed.
 const MAX_WAIT: Duration = Duration::from_secs(20);
@@ -51,17 +51,20 @@ impl Server {
 
 /// Builds the response for a client that has the version `known` of `topic`.
 fn response(context: &RequestContext<'_>, topic: Topic, known: Option<u64>) -> PollResponse {
-    let faults = context.info.local_faults();
-    let summary = (topic == Topic::Summary).then(|| current(context)).flatten();
-    let version = Some(match topic {
-        Topic::Summary => Summary::version(summary.as_ref()),
-        Topic::Faults => version_of(&faults),
-    });
+    let response = match topic {
+        Topic::Summary => SummaryResponse {
+            faults: context.info.local_faults(),
+            summary: current(context),
+            ..SummaryResponse::default()
+        },
+        Topic::Faults => context.info.local_report(),
+    };
+    let version = Some(response.version(topic));
     if version == known {
-        let age_seconds = summary.map_or(0.0, |summary| summary.age_seconds);
+        let age_seconds = response.summary.map_or(0.0, |summary| summary.age_seconds);
         return PollResponse::Unchanged { age_seconds };
     }
-    PollResponse::Changed(Box::new(SummaryResponse { faults, summary, version }))
+    PollResponse::Changed(Box::new(SummaryResponse { version, ..response }))
 }
 
 /// Returns the leader's summary with its current age, if this node has a recent one.

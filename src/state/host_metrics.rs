@@ -1,5 +1,5 @@
-//! Samples the host's disk, memory and CPU usage for `/health`, and watches the configuration file
-//! and the programs that a leader needs.
+//! Samples the host's disk, memory and CPU usage for `/health`, and watches the configuration file,
+//! the programs that a leader needs, and the installed lock units.
 //!
 //! A hung disk can block a system call indefinitely, so a dedicated thread takes the samples and
 //! responses use the latest one.
@@ -15,8 +15,12 @@ use super::node_info::NodeInfo;
 use crate::config::programs::{why_denied, why_not_executable};
 use crate::config::{FileState, FileWatch, GossipConfig};
 use crate::net::encryption::keyring::Keyring;
+use crate::system::{lock_unit, systemd};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps the list that the leader fetches within its size limit.
+const MAX_ENABLED_LOCKS: usize = 1_024;
 
 /// Resource usage in percent; `None` where it is unavailable.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -46,6 +50,8 @@ impl HostMetrics {
         let (stop, stopped) = channel();
         let published = Arc::clone(&latest);
         thread::Builder::new().name("machine".to_owned()).spawn(move || {
+            // Any other node on this machine may belong to another cluster than the units.
+            let is_service = systemd::is_system_service();
             let mut previous = Ticks::now();
             loop {
                 let ticks = Ticks::now();
@@ -63,6 +69,11 @@ impl HostMetrics {
                 let disk = disk_usage(&info.data_dir);
                 published.store(Arc::new(HostUsage { disk, memory: memory_usage(), cpu, file }));
                 info.broken_programs.store(Arc::new(broken_programs(&info)));
+                if is_service {
+                    let locks = lock_unit::enabled_locks().into_iter().take(MAX_ENABLED_LOCKS);
+                    let locks = locks.map(|lock| lock.to_string()).collect();
+                    info.summary.enabled_locks.store(Arc::new(locks));
+                }
                 previous = ticks;
                 if stopped.recv_timeout(SAMPLE_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;

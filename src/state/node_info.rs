@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Installation;
-use super::summary::{LocalFaults, SummaryFeed};
+use super::summary::{LocalFaults, SummaryFeed, SummaryResponse};
 use crate::compat::state::Shadow;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
@@ -107,7 +107,12 @@ pub fn plaintext_warning(keys: &GossipKeys) -> Option<String> {
 }
 
 impl NodeInfo {
-    /// Returns the faults that the leader collects from this node.
+    /// Returns what the leader collects from this node.
+    pub(crate) fn local_report(&self) -> SummaryResponse {
+        let enabled_locks = Vec::clone(&self.summary.enabled_locks.load());
+        SummaryResponse { faults: self.local_faults(), enabled_locks, ..SummaryResponse::default() }
+    }
+
     pub(crate) fn local_faults(&self) -> LocalFaults {
         /// Bounds the summary, since a reason may quote the output of a health check.
         const MAX_REASON_CHARS: usize = 400;

@@ -34,7 +34,7 @@ const MAX_AGE: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     Summary,
-    /// The node's own faults. The response then omits the summary.
+    /// The node's own faults and enabled locks. The response then omits the summary.
     Faults,
 }
 
@@ -60,10 +60,24 @@ pub enum PollResponse {
 pub struct SummaryResponse {
     /// The responding node's own faults, which the leader collects from each voter.
     pub faults: LocalFaults,
+    /// The locks of the node's enabled `ringrift-lock@` units. Only for [`Topic::Faults`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub enabled_locks: Vec<String>,
     /// The current leader's summary, if the node has a recent one.
     pub summary: Option<Summary>,
     /// The version of the requested [`Topic`]. 0.4.0 sends none, and cannot wait for a change.
     pub version: Option<u64>,
+}
+
+impl SummaryResponse {
+    /// Returns the version of the part that belongs to `topic`.
+    #[must_use]
+    pub fn version(&self, topic: Topic) -> u64 {
+        match topic {
+            Topic::Summary => Summary::version(self.summary.as_ref()),
+            Topic::Faults => version_of(&(&self.faults, &self.enabled_locks)),
+        }
+    }
 }
 
 /// The faults that only the affected node can see.
@@ -153,8 +167,7 @@ enum Trend {
 
 /// Returns a digest that is small enough for any JSON parser to keep it exact. Only the node that
 /// computed a version interprets it, so the algorithm may differ between releases.
-#[must_use]
-pub fn version_of(content: &impl Serialize) -> u64 {
+fn version_of(content: &impl Serialize) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(&serde_json::to_vec(content).unwrap_or_default());
     hasher.finish() >> (u64::BITS - f64::MANTISSA_DIGITS)
@@ -225,6 +238,8 @@ pub struct ServicesSummary {
     /// The services whose candidates disagree about the addresses.
     pub addresses_differ: Affected<String>,
     pub shared_addresses: Affected<SharedAddress>,
+    /// The installed services that have neither a holder nor a waiter. They are not `listed`.
+    pub stopped: Affected<StoppedService>,
     /// Why an automatic TTL exceeds the minimum and how to shorten it, in full sentences.
     pub ttl_note: Option<String>,
 }
@@ -245,6 +260,14 @@ pub struct SharedAddress {
     pub services: Affected<String>,
     /// Whether it is also the leader's virtual IP.
     pub is_leaders: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoppedService {
+    pub lock: String,
+    /// The voters on which its unit is enabled.
+    pub enabled_on: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -335,9 +358,11 @@ impl LatestSummary {
     }
 }
 
-/// The published [`LatestSummary`], and the versions that long polls wait on.
+/// What this node publishes at [`PATH`] besides its faults, and the versions that long polls wait on.
 #[derive(Debug, Default)]
 pub struct SummaryFeed {
+    /// See [`SummaryResponse::enabled_locks`].
+    pub enabled_locks: ArcSwap<Vec<String>>,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,
     faults_version: watch::Sender<u64>,

@@ -182,6 +182,15 @@ fn connect(path: &OsStr) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
+/// Returns whether this process belongs to the system's `ringrift-p2p.service`.
+#[must_use]
+pub fn is_system_service() -> bool {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    groups
+        .lines()
+        .any(|group| group.ends_with("/ringrift-p2p.service") && !group.contains("/user@"))
+}
+
 /// Formats the status line that `systemctl status` shows.
 fn describe(view: &View<'_>) -> String {
     let term = view.term();

@@ -21,7 +21,7 @@ words=('' ' ' 'two words' % %i %% '$' '$$' '$HOME' '${HOME}' 'a$HOME' '"' "'" '`
 
 fn binaries() -> TempDir {
     needs_root();
-    needs(&["curl", "nsenter", "setpriv", "systemd-analyze", "unshare"]);
+    needs(&["curl", "jq", "nsenter", "setpriv", "systemd-analyze", "unshare"]);
     let directory = tempfile::tempdir().unwrap();
     fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), directory.path().join("ringrift-p2p")).unwrap();
     directory
@@ -121,6 +121,31 @@ fn install_changes_only_its_own_units() {
     );
     assert_eq!(drop_ins(), "");
     a.run(&format!("ls {edit} {UNITS}/ringrift-lock@edited.service.d/x.conf"));
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn service_that_is_stopped_everywhere_is_down_until_it_is_disabled() {
+    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(2));
+    let [a, b] =
+        [0, 1].map(|index| Machine::boot(["a", "b"][index], &nets[index], binaries.path()));
+    a.run(SETUP);
+    b.run(&format!("{SETUP} --join {}", a.run("ringrift-p2p invite --quiet")));
+    a.wait_until("ringrift-p2p voters add b");
+    b.run("ringrift-p2p lock running --install -- sleep 600");
+    b.run("umask 077; ringrift-p2p lock app --install -- sleep 600");
+    b.run("systemctl stop ringrift-lock@app");
+    for machine in [&a, &b] {
+        machine.wait_until("sleep 0.5; ! ringrift-p2p status --check");
+        let problems = machine.run("curl -s localhost:8770/status | jq -r '.problems[] | select(.code == \"service_down\").text'");
+        assert!(
+            problems.starts_with("The service app is down") && problems.ends_with("on b."),
+            "{problems}"
+        );
+        assert_eq!(problems.lines().count(), 1, "{problems}");
+    }
+    b.run("systemctl disable ringrift-lock@app");
+    a.wait_until("sleep 0.5; ringrift-p2p status --check");
 }
 
 /// Uses the package's files and maintainer scripts, so that no release build is needed.

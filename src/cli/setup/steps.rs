@@ -203,8 +203,12 @@ pub(in crate::cli) fn write(
     owner: Option<&str>,
     overwrite: bool,
 ) -> io::Result<()> {
-    if let Some(directory) = path.parent() {
+    if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
         DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
+        // The service's user must be able to read what root installs, whatever root's umask is.
+        if rustix::process::geteuid().is_root() {
+            fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
+        }
     }
     temporary_files(path).into_iter().try_for_each(fs::remove_file)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 
 use super::Fetched;
 use super::services::Tracker;
+use super::stopped::StoppedTracker;
 use crate::state::summary::{
-    CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, LocalFaults, MAX_LISTED_LOCKS,
-    Quarantine, Summary, TableSummary, VirtualIp, VoterSummary,
+    CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, MAX_LISTED_LOCKS, Quarantine,
+    ServicesSummary, Summary, SummaryResponse, TableSummary, VirtualIp, VoterSummary,
 };
 use crate::telemetry::metrics::jobs::failed_run;
 
@@ -26,7 +27,7 @@ const MAX_LISTED_JOBS: usize = 5;
 
 /// How long a commit, a voter's catch-up or fetching its faults may take. A slow disk or a restart
 /// stays below this.
-const STALL_AFTER: Duration = Duration::from_secs(10);
+pub(super) const STALL_AFTER: Duration = Duration::from_secs(10);
 
 /// How long a voter's acknowledgement may be overdue.
 const UNACKNOWLEDGED_AFTER: Duration = Duration::from_secs(5);
@@ -44,6 +45,7 @@ pub(super) struct Compiler {
     started: Condition,
     voters: BTreeMap<NodeId, Observed>,
     services: Tracker,
+    stopped: StoppedTracker,
 }
 
 /// The parts of the leader's configuration that the summary depends on.
@@ -56,7 +58,8 @@ pub(super) struct LeaderSetup {
 /// The leader's observations of a reachable voter.
 #[derive(Debug, Default)]
 struct Observed {
-    faults: LocalFaults,
+    /// The voter's latest response.
+    report: SummaryResponse,
     fetch_error: Option<String>,
     unfetched: Condition,
     unacknowledged: Condition,
@@ -83,11 +86,12 @@ impl Compiler {
     /// Records the result of fetching a voter's faults.
     pub(super) fn record_fetch(&mut self, voter: NodeId, fetched: Fetched) {
         let Some(observed) = self.voters.get_mut(&voter) else { return };
-        (observed.faults, observed.fetch_error) = match fetched {
-            Ok(response) => (response.faults, None),
-            Err(FetchError::Unsupported) => (LocalFaults::default(), None),
-            Err(FetchError::Failed(error)) => (observed.faults.clone(), Some(error)),
-        };
+        observed.fetch_error = None;
+        match fetched {
+            Ok(report) => observed.report = report,
+            Err(FetchError::Unsupported) => observed.report = SummaryResponse::default(),
+            Err(FetchError::Failed(error)) => observed.fetch_error = Some(error),
+        }
     }
 
     /// Compiles a summary. `is_assigned` is whether this machine has the leader's virtual IP.
@@ -95,7 +99,7 @@ impl Compiler {
         &mut self,
         now: Instant,
         status: &Status,
-        own_faults: LocalFaults,
+        own: SummaryResponse,
         is_assigned: bool,
     ) -> Summary {
         // Other problems cover a voter that is unreachable or cannot vote.
@@ -109,8 +113,8 @@ impl Compiler {
             .collect();
         let leader_id = status.node.to_string();
         let is_new = self.started.update(now, true, UNASSIGNED_AFTER).is_none();
-        let is_pending = !is_assigned && is_new && own_faults.unhealthy.is_none();
-        let leader = VoterSummary { faults: own_faults, ..VoterSummary::default() };
+        let is_pending = !is_assigned && is_new && own.faults.unhealthy.is_none();
+        let leader = VoterSummary { faults: own.faults, ..VoterSummary::default() };
         voters.insert(leader_id.clone(), leader);
         let stall = status.commit_stall.as_ref();
         Summary {
@@ -129,10 +133,25 @@ impl Compiler {
                 },
             ),
             table: status.lock_table.as_ref().map(|table| TableSummary {
-                services: self.services.summarize(now, status, &table.services, self.leader),
+                services: self.summarize_services(now, status, table, &own.enabled_locks),
                 ..summarize_table(now, status, table)
             }),
             leader_id,
+        }
+    }
+
+    fn summarize_services(
+        &mut self,
+        now: Instant,
+        status: &Status,
+        table: &LockTableStatus,
+        own_locks: &[String],
+    ) -> ServicesSummary {
+        let others = self.voters.iter().map(|(id, voter)| (*id, &voter.report.enabled_locks[..]));
+        let enabled = others.chain([(status.node, own_locks)]);
+        ServicesSummary {
+            stopped: self.stopped.summarize(now, status, table, enabled),
+            ..self.services.summarize(now, status, &table.services, self.leader)
         }
     }
 
@@ -152,12 +171,11 @@ impl Compiler {
         }
         let is_lagging = status.lagging_voters.contains(&voter.id);
         let unfetched = observed.unfetched.update(now, observed.fetch_error.is_some(), STALL_AFTER);
+        if unfetched.is_some() {
+            observed.report = SummaryResponse::default();
+        }
         VoterSummary {
-            faults: if unfetched.is_some() {
-                LocalFaults::default()
-            } else {
-                observed.faults.clone()
-            },
+            faults: observed.report.faults.clone(),
             fetch_error: unfetched.and(observed.fetch_error.clone()),
             unacknowledged_seconds,
             lagging_seconds: observed.lagging.update(now, is_lagging, STALL_AFTER),
@@ -250,7 +268,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn compile(compiler: &mut Compiler, status: &Status, seconds: u32) -> Summary {
-        compiler.compile(NOW + SECOND * seconds, status, LocalFaults::default(), false)
+        compiler.compile(NOW + SECOND * seconds, status, SummaryResponse::default(), false)
     }
 
     /// Returns the index of a working follower.

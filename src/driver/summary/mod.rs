@@ -7,6 +7,7 @@
 
 mod compile;
 mod services;
+mod stopped;
 mod subscription;
 
 use arc_swap::ArcSwap;
@@ -27,9 +28,7 @@ use self::subscription::Subscription;
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
 use crate::state::NodeInfo;
-use crate::state::summary::{
-    self, FetchError, LatestSummary, Summary, SummaryResponse, Topic, version_of,
-};
+use crate::state::summary::{self, FetchError, LatestSummary, Summary, SummaryResponse, Topic};
 use crate::system::clock::{Clock as _, SystemClock};
 
 /// How often the thread looks at the status. The leader compiles its summary this often.
@@ -97,7 +96,7 @@ impl Updater {
             };
             let leader_change = async {
                 while self.leader() == leader {
-                    let faults = version_of(&self.info.local_faults());
+                    let faults = self.info.local_report().version(Topic::Faults);
                     self.info.summary.set_version(Topic::Faults, faults);
                     sleep(TICK).await;
                 }
@@ -133,7 +132,7 @@ impl Updater {
                     .or_insert_with(|| self.follow_faults(voter, sender.clone()));
             }
             let is_assigned = virtual_ip.is_some_and(machine_has);
-            let summary = compiler.compile(now, &status, self.info.local_faults(), is_assigned);
+            let summary = compiler.compile(now, &status, self.info.local_report(), is_assigned);
             self.publish(Ok((summary, now)));
             sleep(TICK).await;
         }

@@ -113,7 +113,7 @@ impl Tracker {
 }
 
 /// Counts one more item, and returns whether there was room to name it.
-fn add<T>(affected: &mut Affected<T>, item: impl FnOnce() -> T) -> bool {
+pub(super) fn add<T>(affected: &mut Affected<T>, item: impl FnOnce() -> T) -> bool {
     affected.count += 1;
     let has_room = affected.first.len() < MAX_NAMED;
     affected.first.extend(has_room.then(item));
