@@ -685,6 +685,48 @@ tests:
       - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
         eval_time: 8m
         exp_samples: []
+  - name: RingriftServiceUnreachable fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_unreachable"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="service_unreachable"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="service_unreachable"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 2m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftServiceUnreachable",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftServiceUnreachable is quiet if the problem is brief
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_unreachable"}', values: '1x2 0x20'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
+  - name: RingriftServicePreferenceTied fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_preference_tied"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="service_preference_tied"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="service_preference_tied"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftServicePreferenceTied",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftServicePreferenceTied is quiet if the problem is brief
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_preference_tied"}', values: '1x16 0x20'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
   - name: RingriftServiceAddressesDiffer fires once for the cluster, and no other alert does
     interval: 15s
     input_series:

@@ -303,6 +303,22 @@ groups:
           summary: 'No other machine could take over a service of {{ $labels.job }}'
           description: It stops if its holder fails. `ringrift-p2p status` names the service and the cause.
           runbook: docs/runbook.md#a-service-could-not-fail-over
+      - alert: RingriftServiceUnreachable
+        expr: max by (job) (ringrift_p2p_problem{problem="service_unreachable"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A machine of {{ $labels.job }} cannot reach the virtual IP of a service'
+          description: Clients cannot reach it either, or could not after a failover. `ringrift-p2p status` names the address and both machines.
+          runbook: docs/runbook.md#a-virtual-ip-is-unreachable
+      - alert: RingriftServicePreferenceTied
+        expr: max by (job) (ringrift_p2p_problem{problem="service_preference_tied"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The machines of a service of {{ $labels.job }} disagree about --prefer'
+          description: It does not return to the preferred machine. `ringrift-p2p status` names the service and the machines.
+          runbook: docs/runbook.md#the-options-of-services-conflict
       - alert: RingriftServiceAddressesDiffer
         expr: max by (job) (ringrift_p2p_problem{problem="service_addresses_differ"}) == 1
         for: 5m
@@ -310,7 +326,7 @@ groups:
         annotations:
           summary: 'The machines of a service of {{ $labels.job }} disagree about its addresses'
           description: A failover would change its addresses. `ringrift-p2p status` names the service and the machines.
-          runbook: docs/runbook.md#the-addresses-of-services-conflict
+          runbook: docs/runbook.md#the-options-of-services-conflict
       - alert: RingriftServiceAddressShared
         expr: max by (job) (ringrift_p2p_problem{problem="service_address_shared"}) == 1
         for: 1m
@@ -318,7 +334,7 @@ groups:
         annotations:
           summary: 'A virtual IP of {{ $labels.job }} is claimed more than once'
           description: Two machines may compete for it. `ringrift-p2p status` names the address and the services.
-          runbook: docs/runbook.md#the-addresses-of-services-conflict
+          runbook: docs/runbook.md#the-options-of-services-conflict
       - alert: RingriftCommitsStalled
         expr: max by (job) (ringrift_p2p_problem{problem="commits_stalled"}) == 1
         for: 30s

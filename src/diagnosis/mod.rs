@@ -87,6 +87,10 @@ kinds! {
     ServiceDown = "service_down" Critical:
         "a service has had no healthy machine for ten seconds, or is installed but has been stopped everywhere for 30",
     ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
+    ServiceUnreachable = "service_unreachable" Warning:
+        "a machine that waits for a service gets no reply from the holder's virtual IP",
+    ServicePreferenceTied = "service_preference_tied" Warning:
+        "two machines of a service claim the same position in `--prefer`",
     ServiceAddressesDiffer = "service_addresses_differ" Warning: "the machines of a service disagree about its addresses",
     ServiceAddressShared = "service_address_shared" Warning:
         "two services, or a service and the leader, claim the same address",

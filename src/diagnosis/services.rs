@@ -3,11 +3,13 @@
 use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_wire::{Health, NodeId};
 
-use super::advice::command;
+use super::advice::{admin_command, command};
 use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
-use crate::state::summary::{Affected, ServicesSummary, SharedAddress, StoppedService};
+use crate::state::summary::{
+    Affected, ServicesSummary, SharedAddress, StoppedService, TiedPreference, UnreachableAddress,
+};
 
 const CHANGE_OPTIONS: &str =
     "To change the options of an installed service, repeat its command with --install";
@@ -27,6 +29,16 @@ impl Problems<'_> {
         }
         let what = "Services that no other machine could take over";
         self.report_rest(Kind::ServiceNoFailover, &services.no_failover, what);
+        for unreachable in &services.unreachable.first {
+            self.report_unreachable(unreachable);
+        }
+        let what = "Services with an address that a waiting machine cannot reach";
+        self.report_rest(Kind::ServiceUnreachable, &services.unreachable, what);
+        for tie in &services.tied_preferences.first {
+            self.report_tie(tie);
+        }
+        let what = "Services whose machines disagree about --prefer";
+        self.report_rest(Kind::ServicePreferenceTied, &services.tied_preferences, what);
         for service in named(&services.addresses_differ) {
             self.report_disagreement(service);
         }
@@ -110,6 +122,28 @@ impl Problems<'_> {
             }
         };
         self.add(Kind::ServiceNoFailover, text, fix);
+    }
+
+    fn report_unreachable(&mut self, unreachable: &UnreachableAddress) {
+        let UnreachableAddress { lock, address, holder, waiter } = unreachable;
+        let text = format!(
+            "{waiter} gets no reply from {address}, which {holder} holds for the service {lock}. Either clients cannot reach it now, or they could not after a failover"
+        );
+        let move_lock = admin_command(self.context, &format!("locks move {lock} {waiter}"));
+        let fix = format!(
+            "Check the switch ports and VLANs of {holder} and {waiter}. If clients cannot reach {address}: {move_lock}"
+        );
+        self.add(Kind::ServiceUnreachable, text, fix);
+    }
+
+    fn report_tie(&mut self, tie: &TiedPreference) {
+        let TiedPreference { lock, nodes: [first, second], position } = tie;
+        let text = format!(
+            "{first} and {second} both claim position {} in --prefer for the service {lock}, so it does not return from one to the other",
+            u16::from(*position) + 1
+        );
+        let fix = format!("Use the same --prefer list on every machine. {CHANGE_OPTIONS}");
+        self.add(Kind::ServicePreferenceTied, text, fix);
     }
 
     fn report_disagreement(&mut self, service: &ServiceInfo) {

@@ -5,10 +5,14 @@ use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_proto::locks::{CandidateStatus, STALE_AFTER, ServiceStatus};
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
-use ringrift_wire::{Eligibility, Health, NodeId};
-use std::collections::BTreeSet;
+use ringrift_wire::{Eligibility, Health, LAST_RANK, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::summary::{TiedPreference, UnreachableAddress};
 use crate::telemetry::View;
+
+/// The preference of the machines that `--prefer` does not list.
+pub(crate) const UNLISTED: u8 = LAST_RANK - 1;
 
 /// Describes every service if this node leads and has recovered the lock table.
 pub(crate) fn describe_all(view: &View<'_>) -> Option<Vec<ServiceInfo>> {
@@ -94,6 +98,38 @@ impl<'a> Service<'a> {
         self.record.candidates.iter().position(|entry| addresses(entry) != expected)
     }
 
+    /// Returns the first address of a working holder for which a waiter gets no reply.
+    pub(crate) fn unreachable_address(self) -> Option<UnreachableAddress> {
+        // A machine without a link is reported as such.
+        let has_link = |entry: &&CandidateStatus| entry.candidate.health != Health::Unable;
+        let holder = self.holder.filter(has_link)?;
+        let held = addresses(holder);
+        let waiters = self.record.candidates.iter().filter(|entry| entry.node != holder.node);
+        waiters.filter(has_link).find_map(|waiter| {
+            let address = waiter.candidate.addresses.unreachable().find(|ip| held.contains(ip))?;
+            Some(UnreachableAddress {
+                lock: self.record.lock.to_string(),
+                address: address.to_string(),
+                holder: holder.node.to_string(),
+                waiter: waiter.node.to_string(),
+            })
+        })
+    }
+
+    /// Returns the first two machines that have the same position in their `--prefer` lists.
+    pub(crate) fn tied_preference(self) -> Option<TiedPreference> {
+        let mut claims = BTreeMap::new();
+        self.record.candidates.iter().find_map(|entry| {
+            let position = entry.candidate.preference.filter(|position| *position < UNLISTED)?;
+            let other = *claims.entry(position).or_insert(entry.node);
+            (other != entry.node).then(|| TiedPreference {
+                lock: self.record.lock.to_string(),
+                nodes: [other.min(entry.node), other.max(entry.node)].map(|node| node.to_string()),
+                position,
+            })
+        })
+    }
+
     /// Returns the addresses that any candidate claims.
     pub(crate) fn claimed_addresses(self) -> BTreeSet<IpAddr> {
         self.record.candidates.iter().flat_map(|entry| entry.candidate.addresses.iter()).collect()
@@ -150,6 +186,7 @@ fn describe_candidate(entry: &CandidateStatus) -> CandidateInfo {
     info.drained = entry.is_drained;
     info.preference = report.preference;
     info.addresses = addresses(entry).iter().map(ToString::to_string).collect();
+    info.unreachable = report.addresses.unreachable().map(|ip| ip.to_string()).collect();
     info
 }
 

@@ -238,6 +238,10 @@ pub struct ServicesSummary {
     /// The services whose candidates disagree about the addresses.
     pub addresses_differ: Affected<String>,
     pub shared_addresses: Affected<SharedAddress>,
+    /// The services with an address that a waiter cannot reach.
+    pub unreachable: Affected<UnreachableAddress>,
+    /// The services in which two machines have the same position in `--prefer`.
+    pub tied_preferences: Affected<TiedPreference>,
     /// The installed services that have neither a holder nor a waiter. They are not `listed`.
     pub stopped: Affected<StoppedService>,
     /// Why an automatic TTL exceeds the minimum and how to shorten it, in full sentences.
@@ -260,6 +264,25 @@ pub struct SharedAddress {
     pub services: Affected<String>,
     /// Whether it is also the leader's virtual IP.
     pub is_leaders: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnreachableAddress {
+    pub lock: String,
+    pub address: String,
+    pub holder: String,
+    /// The first waiter that gets no reply.
+    pub waiter: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TiedPreference {
+    pub lock: String,
+    pub nodes: [String; 2],
+    /// Counted from 0.
+    pub position: u8,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,6 +6,7 @@ use core::time::Duration;
 use ringrift_client::api::Health;
 use ringrift_client::session::{Condition, Config, Limits, Service, Session, Status};
 use serde_json::Value;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::{fs, thread};
 use tokio::sync::{Notify, watch};
@@ -23,7 +24,10 @@ const ALL: [usize; 4] = [0, 1, 2, OBSERVER];
 const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 4_000 };
 
 /// A client of a service that obeys the leader, but assigns no address. Dropping it stops it.
-pub struct Candidate(watch::Sender<Condition>);
+pub struct Candidate {
+    condition: watch::Sender<Condition>,
+    unreachable: watch::Sender<Vec<IpAddr>>,
+}
 
 impl Candidate {
     pub fn start(
@@ -38,6 +42,16 @@ impl Candidate {
             prefer: vec![NAMES[0].to_owned(), NAMES[1].to_owned()],
             has_program: false,
         };
+        Self::of_service(cluster, node, name, service, condition)
+    }
+
+    fn of_service(
+        cluster: &Cluster,
+        node: usize,
+        name: &str,
+        service: Service,
+        condition: Condition,
+    ) -> Self {
         let config = Config {
             node: cluster.http(node).to_string(),
             admin_token: None,
@@ -48,25 +62,31 @@ impl Candidate {
             job: None,
             service: Some(service),
         };
-        let (sender, conditions) = watch::channel(condition);
+        let (condition, conditions) = watch::channel(condition);
+        let (unreachable, misses) = watch::channel(Vec::new());
         let net = Arc::clone(cluster.net(node));
         thread::spawn(move || {
             net.enter();
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.expect("start the runtime").block_on(compete(config, conditions));
+            runtime.expect("start the runtime").block_on(compete(config, conditions, misses));
         });
-        Self(sender)
+        Self { condition, unreachable }
     }
 
     fn report(&self, condition: Condition) {
-        self.0.send_replace(condition);
+        self.condition.send_replace(condition);
     }
 }
 
-async fn compete(config: Config, mut conditions: watch::Receiver<Condition>) {
+async fn compete(
+    config: Config,
+    mut conditions: watch::Receiver<Condition>,
+    misses: watch::Receiver<Vec<IpAddr>>,
+) {
     while conditions.has_changed().is_ok() {
         let mut session = Session::new(config.clone()).expect("a valid configuration");
         session.report(conditions.clone());
+        session.report_unreachable(misses.clone());
         let yields = Notify::new();
         let hold = async {
             let _ = session.acquire(Limits { wait: None, connect: WAIT_TIMEOUT }, |_| {}).await;
@@ -177,6 +197,13 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
     let _api = fixture.candidate(0, "api", "10.77.0.102", PASSING);
     fixture.wait_printed(0, "locks", &format!("api 10.77.0.102 {a} passing none"));
     let misconfigured = fixture.candidate(2, "api", "10.77.0.100", failing("status 503"));
+    let _mail = fixture.candidate(0, "mail", "10.77.0.103", PASSING);
+    fixture.wait_printed(0, "locks", &format!("mail 10.77.0.103 {a} passing none"));
+    let addresses = vec![IpAddr::from([10, 77, 0, 103])];
+    let service =
+        Service { addresses: addresses.clone(), prefer: vec![c.to_owned()], has_program: false };
+    let isolated = Candidate::of_service(&fixture.cluster, 2, "mail", service, PASSING);
+    isolated.unreachable.send_replace(addresses);
 
     let web_down = fixture.expect("service_down", &format!("web has no healthy machine: {a} is"));
     assert_eq!(web_down["severity"], "critical");
@@ -184,6 +211,10 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
     fixture.expect("service_no_failover", &format!("{c} is unhealthy (status 503)"));
     fixture.expect("service_addresses_differ", &format!("but {c} has 10.77.0.100"));
     fixture.expect("service_address_shared", "10.77.0.100 is claimed by the services api and web");
+    fixture
+        .expect("service_unreachable", &format!("{c} gets no reply from 10.77.0.103, which {a}"));
+    fixture.expect("service_preference_tied", "both claim position 1");
+    isolated.unreachable.send_replace(Vec::new());
     let (code, printed) = fixture.run(OBSERVER, "status --check");
     assert!(code == Some(1) && !printed.contains('\u{1b}'), "{printed}");
     assert!(printed.contains("dns 10.77.0.101 - - none"), "{printed}");
@@ -209,7 +240,12 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
     fixture.wait_printed(OBSERVER, "status", &format!("web 10.77.0.100 {b} passing none"));
     web[0].report(PASSING);
     dns.iter().for_each(|candidate| candidate.report(PASSING));
-    drop(misconfigured);
+    wait_for("the address to count as reachable", || {
+        let problems = fixture.service_problems(OBSERVER);
+        problems.iter().all(|problem| problem["code"] != "service_unreachable").then_some(())
+    });
+    drop((misconfigured, isolated));
+    let _mail_waiter = fixture.candidate(1, "mail", "10.77.0.103", PASSING);
     let _api_waiter = fixture.candidate(1, "api", "10.77.0.102", PASSING);
     wait_for("the problems to clear", || {
         ALL.iter().all(|&node| fixture.service_problems(node).is_empty()).then_some(())

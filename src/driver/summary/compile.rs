@@ -76,6 +76,16 @@ impl Condition {
         self.0 = holds.then(|| self.0.unwrap_or(now));
         self.0.map(|since| now.since(since)).filter(|held| *held >= threshold).map(seconds)
     }
+
+    /// Returns `fault` if there has been one for `threshold` or more.
+    pub(super) fn filter<T>(
+        &mut self,
+        now: Instant,
+        fault: Option<T>,
+        threshold: Duration,
+    ) -> Option<T> {
+        self.update(now, fault.is_some(), threshold).and(fault)
+    }
 }
 
 impl Compiler {

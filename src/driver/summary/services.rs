@@ -20,6 +20,10 @@ const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// How long the other faults may last, as while a former holder restarts and queues again.
 const DEGRADED_AFTER: Duration = Duration::from_secs(15);
 
+/// A waiter also gets no reply while nobody has the address, so its report counts only once it has
+/// had time for another request.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(7);
+
 /// How long a missing candidate is remembered. The leader has no record of a waiter between two of
 /// its long polls.
 const POLL_GAP: Duration = Duration::from_secs(1);
@@ -52,6 +56,8 @@ struct Tracked {
     down: Condition,
     no_failover: Condition,
     addresses_differ: Condition,
+    unreachable: Condition,
+    tied_preference: Condition,
 }
 
 impl Tracker {
@@ -65,8 +71,15 @@ impl Tracker {
         self.record(now, records);
         let mut summary = ServicesSummary { count: self.services.len(), ..Default::default() };
         let mut services = Vec::with_capacity(summary.count);
-        for Tracked { record, down, no_failover, addresses_differ, .. } in
-            self.services.values_mut()
+        for Tracked {
+            record,
+            down,
+            no_failover,
+            addresses_differ,
+            unreachable,
+            tied_preference,
+            ..
+        } in self.services.values_mut()
         {
             let service = Service::new(now, status, record);
             let is_down = service.is_down();
@@ -82,6 +95,16 @@ impl Tracker {
                 ),
             ] {
                 is_named |= lasted.is_some() && add(affected, || record.lock.to_string());
+            }
+            if let Some(address) =
+                unreachable.filter(now, service.unreachable_address(), UNREACHABLE_AFTER)
+            {
+                add(&mut summary.unreachable, || address);
+            }
+            if let Some(tie) =
+                tied_preference.filter(now, service.tied_preference(), DEGRADED_AFTER)
+            {
+                add(&mut summary.tied_preferences, || tie);
             }
             services.push(((!is_named, !is_down, !is_alone && !differs), service));
         }
@@ -101,6 +124,8 @@ impl Tracker {
                 down: Condition::default(),
                 no_failover: Condition::default(),
                 addresses_differ: Condition::default(),
+                unreachable: Condition::default(),
+                tied_preference: Condition::default(),
             });
             let has_lost_waiter = record.holder == tracked.record.holder
                 && record.candidates.len() < tracked.record.candidates.len();

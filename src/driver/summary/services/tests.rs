@@ -120,6 +120,40 @@ fn leaders_address_conflicts_with_a_service() {
 }
 
 #[test]
+fn address_is_unreachable_only_if_a_working_holder_has_it() {
+    let address: IpAddr = [10, 0, 0, 100].into();
+    let missed = |healths: &[Health]| {
+        with(service("web", healths), |index, entry| {
+            let missed = if index == 1 { &[address][..] } else { &[] };
+            entry.candidate.addresses =
+                Addresses::new(&[address]).unwrap().with_unreachable(missed);
+        })
+    };
+    let unreachable =
+        |record| lasting(&fixtures::leader(), &[record], LeaderSetup::default()).unreachable.first;
+    assert_eq!(unreachable(missed(&[Passing; 3]))[0].waiter, VOTERS[1]);
+    assert_eq!(unreachable(missed(&[Unable, Passing])), []);
+    assert_eq!(unreachable(missed(&[Passing, Unable])), []);
+    assert_eq!(unreachable(with(missed(&[Passing; 2]), |_, entry| entry.is_holder = false)), []);
+    let first = summarize(&mut Tracker::default(), &[missed(&[Passing; 2])], Duration::ZERO);
+    assert_eq!(first.unreachable.count, 0, "the holder may be new");
+}
+
+#[test]
+fn only_listed_machines_can_tie_in_preference() {
+    let ties = |positions: [Option<u8>; 3]| {
+        let record = with(service("web", &[Passing; 3]), |index, entry| {
+            entry.candidate.preference = positions[index];
+        });
+        lasting(&fixtures::leader(), &[record], LeaderSetup::default()).tied_preferences.count
+    };
+    let unlisted = Some(crate::state::services::UNLISTED);
+    assert_eq!(ties([Some(0), Some(1), Some(0)]), 1);
+    assert_eq!(ties([Some(0), unlisted, unlisted]), 0);
+    assert_eq!(ties([Some(0), None, None]), 0);
+}
+
+#[test]
 fn summary_of_thousands_is_small_and_lists_what_it_names() {
     let record = |index: usize| {
         let health = if index >= 4_000 { Failing } else { Passing };
