@@ -1,5 +1,6 @@
 //! Builds the commands that problems suggest, adapted to this machine and cluster.
 
+use ringrift_p2p_address::{Problem, Refusal};
 use ringrift_wire::NodeId;
 
 use crate::state::Snapshot;
@@ -45,6 +46,19 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     };
     let lost: Vec<&str> = lost.iter().map(NodeId::as_str).collect();
     Some(prefix + &admin_command(context, &format!("voters rescue --lost {}", lost.join(","))))
+}
+
+/// Returns a sentence to append if one of `reasons` says that the virtual IP is already in use.
+pub(super) fn keepalived_hint<'a>(mut reasons: impl Iterator<Item = &'a str>) -> &'static str {
+    let is_in_use = |reason| {
+        let refusal = Problem::parse(reason).map(|problem| problem.refusal);
+        matches!(refusal, Some(Refusal::Duplicate { .. } | Refusal::AlreadyAssigned(_)))
+    };
+    if reasons.any(is_in_use) {
+        ". A leftover keepalived is a likely cause: `sudo systemctl disable --now keepalived` on the host that has the address"
+    } else {
+        ""
+    }
 }
 
 /// Capitalizes `text`, unless it starts with a node name or a configuration key.
@@ -99,6 +113,16 @@ mod tests {
         info.keys.store(Arc::new(crate::state::ActiveKeys { public, ..Default::default() }));
         let advice = command(&context, other, "resume");
         assert_eq!(advice, "`ringrift-p2p resume --node hetzner-cpu1`");
+    }
+
+    #[test]
+    fn keepalived_is_suspected_only_if_the_address_is_in_use() {
+        let ip = [10, 0, 0, 100].into();
+        let hint =
+            |refusal| keepalived_hint([Problem { ip, refusal }.to_string().as_str()].into_iter());
+        assert_ne!(hint(Refusal::Duplicate { ip, details: String::new() }), "");
+        assert_ne!(hint(Refusal::AlreadyAssigned(ip)), "");
+        assert_eq!(hint(Refusal::Broadcast(ip)), "");
     }
 
     #[test]

@@ -25,7 +25,7 @@ use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::advice::{admin_command, command, rescue, sentence, unreachable_remedy};
+use self::advice::{admin_command, command, keepalived_hint, rescue, sentence, unreachable_remedy};
 use crate::config::FileState;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
@@ -547,8 +547,9 @@ impl<'a> Problems<'a> {
             }
             let fix = match local_reason.as_deref() {
                 Some(Unhealthy::CheckPending) => "Wait for the next run of the check".to_owned(),
-                Some(Unhealthy::Address(_)) => {
-                    "Fix the cause; the node then recovers by itself".to_owned()
+                Some(Unhealthy::Address(reason)) => {
+                    let hint = keepalived_hint([reason.as_str()].into_iter());
+                    format!("Fix the cause; the node then recovers by itself{hint}")
                 }
                 Some(
                     Unhealthy::CheckFailing(_) | Unhealthy::HeldDown | Unhealthy::CrashLoop(_),

@@ -3,7 +3,7 @@
 use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_wire::{Health, NodeId};
 
-use super::advice::{admin_command, command};
+use super::advice::{admin_command, command, keepalived_hint};
 use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
@@ -190,8 +190,9 @@ fn repair<'a>(lock: &str, candidates: impl Iterator<Item = &'a CandidateInfo>) -
     let is_network = faulty.iter().all(|candidate| candidate.health == Health::Unable.as_str());
     let subject = if is_network { "network link or the address" } else { "service" };
     let nodes: Vec<&str> = faulty.iter().map(|candidate| candidate.node.as_str()).collect();
+    let hint = keepalived_hint(faulty.iter().filter_map(|candidate| candidate.reason.as_deref()));
     format!(
-        "Repair the {subject} on {}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}.service`",
+        "Repair the {subject} on {}{hint}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}.service`",
         nodes.join(" or ")
     )
 }
