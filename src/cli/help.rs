@@ -4,7 +4,8 @@ use clap::Command;
 use core::fmt::Write as _;
 
 pub(super) const LONG_ABOUT: &str = "\
-Gossip membership, leader election and distributed locks for a small cluster.
+Gossip membership, leader election and distributed locks for a small cluster. `lock` makes a \
+service highly available: it keeps a program or a virtual IP on one healthy machine at a time.
 
 Nodes track each other's liveness by gossip over UDP. The voters elect at most one leader, which \
 holds a lease granted by a majority. Each node serves its status, metrics and admin API over HTTP \
@@ -56,7 +57,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Set up a cluster", &["setup", "invite", "check", "keygen"]),
     ("Run a node", &["run", "exec", "cluster"]),
     ("Inspect a cluster", &["status", "leader", "members", "events", "history"]),
-    ("Use locks and jobs", &["lock", "once", "locks", "jobs"]),
+    ("Run services, locks and jobs", &["lock", "once", "locks", "jobs"]),
     (
         "Operate a cluster",
         &["voters", "step-down", "transfer", "drain", "resume", "trigger", "reload-keys"],

@@ -122,7 +122,7 @@ pub enum CliCommand {
     /// Unlike `step-down`, this also works when there is no leader: the node then starts an
     /// election itself. If no other voter is ready, the current leader keeps leading.
     Trigger(operator::TriggerArgs),
-    /// Run a command while holding a cluster-wide lock
+    /// Run a service or hold a virtual IP under a cluster-wide lock
     ///
     /// The command runs on one machine at a time. When it exits or its machine is lost, the next
     /// waiter acquires the lock. Locks need no configuration, and any node can hold one.
