@@ -4,6 +4,7 @@
 
 mod connections;
 mod locks;
+mod services;
 mod table;
 mod witness;
 
@@ -95,7 +96,7 @@ fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
 /// Asserts that no node has rejected a datagram since it started.
 #[track_caller]
 fn assert_all_decoded(cluster: &Cluster, allows_unknown_kinds: bool) {
-    for other in ALL {
+    for other in cluster.running() {
         let rejected = |labels: &str| {
             cluster.metric(other, &format!("ringrift_p2p_datagrams_rejected_total{labels}"))
         };
@@ -185,6 +186,11 @@ fn encrypted_cluster_upgrades_from_0_2_0_and_rolls_back() {
 #[test]
 fn encrypted_cluster_upgrades_from_0_3_0_and_rolls_back() {
     upgrade_and_roll_back("95b44bc", true);
+}
+
+#[test]
+fn encrypted_cluster_upgrades_from_0_4_0_and_rolls_back() {
+    upgrade_and_roll_back("b126740", true);
 }
 
 /// The documented procedure: install the new binary on each machine in turn, without waiting.
