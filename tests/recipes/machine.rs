@@ -29,10 +29,29 @@ done
 "#;
 
 /// Creates the user `myapp` and sets an admin token that only root can read.
-const PREPARE: &str = "
+pub const PREPARE: &str = "
 useradd myapp
 (umask 077; echo RINGRIFT_CLUSTER_AUTH_TOKEN=3f9c1b7e5a2d48c6b0e7f1a9 >/etc/default/ringrift-p2p)
 ";
+
+/// Builds the image `localhost/web` from the machine's own files, with the user `$IMAGE_USER` or
+/// else root. A sandbox may lack the `pids` controller and the right to raise limits.
+pub const BUILD_IMAGE: &str = r#"
+mkdir -p /var/lib/containers
+mount -t tmpfs tmpfs /var/lib/containers
+cat >/etc/containers/containers.conf <<END
+[containers]
+default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+pids_limit = 0
+[engine]
+runtime = "runc"
+cgroup_manager = "cgroupfs"
+END
+programs="/bin/sh /bin/sleep /bin/date"
+libraries=$(ldd $programs /usr/local/bin/ringrift-p2p | grep -o '/[^ ]*\.so[^ ]*' | sort -u)
+tar -ch $programs $libraries /usr/local/bin/myapp |
+    podman import -q -c "USER ${IMAGE_USER:-0}" -c 'CMD ["/usr/local/bin/myapp"]' - localhost/web
+"#;
 
 /// One booted machine, with an unprivileged user `myapp`.
 pub struct Machine {
@@ -175,7 +194,12 @@ impl Machine {
 /// Returns the first code block in `language` below a heading of `docs/recipes.md`.
 #[track_caller]
 pub fn recipe(heading: &str, language: &str) -> String {
-    let page = text("docs/recipes.md");
+    recipe_in(&text("docs/recipes.md"), heading, language)
+}
+
+/// Like [`recipe`], for another version of that page.
+#[track_caller]
+pub fn recipe_in(page: &str, heading: &str, language: &str) -> String {
     let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
     let section = rest.split("\n## ").next().unwrap_or_default();
     let (_, block) = section.split_once(&format!("```{language}\n")).expect(language);

@@ -5,6 +5,7 @@
 //! here means that a format changed without a new version number.
 
 pub mod binaries;
+mod booted_recipes;
 mod frozen;
 mod rolling;
 #[path = "../../wire/tests/samples/mod.rs"]

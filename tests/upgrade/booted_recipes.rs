@@ -1,0 +1,117 @@
+//! Upgrades machines that follow `docs/recipes.md` as an earlier release printed it, under systemd
+//! and with an admin token.
+
+use std::fs;
+use tempfile::TempDir;
+
+use super::binaries::{current_binary, released_binary};
+use crate::installed::hosts::bridged_hosts;
+use crate::recipes::machine::{BUILD_IMAGE, Machine, PREPARE, recipe_in};
+use crate::support::harness::{needs, needs_root};
+use crate::support::net::Net;
+
+/// Prints the PIDs of the instances of `myapp`.
+const FIND_MYAPP: &str = "pgrep -fx '/bin/sleep 4242'";
+
+/// The unit from "Existing systemd unit", before the recipe is applied.
+const EXISTING_UNIT: &str = "printf '[Service]\\nType=notify\\nUser=myapp\\nExecStart=/usr/local/bin/myapp\\n' \
+                             >/etc/systemd/system/myapp.service";
+
+/// A machine that an earlier release has set up, and that release's recipes.
+struct OldMachine {
+    machine: Machine,
+    page: String,
+    _network: (Net, Vec<Net>),
+    _binaries: TempDir,
+}
+
+impl OldMachine {
+    fn boot(release: &str) -> Self {
+        needs_root();
+        needs(&["nsenter", "pgrep", "systemd-analyze", "unshare"]);
+        let page = fs::read_to_string(released_binary(&format!("{release}-recipes.md"))).unwrap();
+        let (binaries, network) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
+        fs::copy(released_binary(release), binaries.path().join("old")).unwrap();
+        fs::copy(current_binary(), binaries.path().join("new")).unwrap();
+        let machine = Machine::boot("a", &network.1[0], binaries.path());
+        machine.run(&format!("{PREPARE}/tmp/dist/old setup"));
+        machine.install("myapp", "exec /bin/sleep 4242");
+        Self { machine, page, _network: network, _binaries: binaries }
+    }
+
+    #[track_caller]
+    fn recipe(&self, heading: &str, language: &str) -> String {
+        recipe_in(&self.page, heading, language)
+    }
+
+    fn upgrade(&self) {
+        self.machine.run("/tmp/dist/new setup");
+        self.machine.wait_until("ringrift-p2p leader");
+    }
+
+    /// Runs `script`, and waits until that many instances of `myapp` run.
+    #[track_caller]
+    fn expect_instances(&self, script: &str, count: usize) {
+        self.machine.run(script);
+        self.machine.wait_until(&format!("[ $({FIND_MYAPP} | wc -l) = {count} ]"));
+    }
+}
+
+fn services_and_jobs_survive_an_upgrade_from(release: &str) {
+    needs(&["podman", "runc"]);
+    let old = OldMachine::boot(release);
+    let machine = &old.machine;
+    let drop_in = "/etc/systemd/system/ringrift-lock@myapp.service.d/override.conf";
+    let settings = old.recipe("Service", "ini");
+    machine.run(&format!("install -D -m 644 /dev/stdin {drop_in} <<'EOF'\n{settings}EOF"));
+    old.expect_instances(&old.recipe("Service", "sh"), 1);
+    machine.run(&format!("{EXISTING_UNIT}\n{}", old.recipe("Existing systemd unit", "sh")));
+    old.expect_instances(&format!("IMAGE_USER=1000{BUILD_IMAGE}{}", old.recipe("Podman", "sh")), 2);
+    machine.install("nightly", "touch /run/nightly");
+    machine.run(&old.recipe("systemd timer", "sh"));
+
+    old.upgrade();
+    let units = ["myapp", "ringrift-lock@myapp", "ringrift-lock@web"];
+    old.expect_instances(&format!("systemctl stop {}", units.join(" ")), 0);
+    for unit in units {
+        old.expect_instances(&format!("systemctl start {unit}"), 1);
+        old.expect_instances(&format!("systemctl stop {unit}"), 0);
+    }
+    machine.run("systemctl start nightly.service; ls /run/nightly");
+
+    // The upgrade steps say to recreate the container, which reads the variables only then.
+    let docker = "podman rm --force --ignore web; docker() { podman \"$@\"; }";
+    old.expect_instances(&format!("{docker}\n{}", old.recipe("Docker", "sh")), 1);
+    assert_eq!(machine.run(&format!("echo $(ps -o uid= -p $({FIND_MYAPP}))")), "1000");
+    assert_eq!(machine.run("stat -c %a /etc/default/ringrift-p2p"), "600");
+    assert!(machine.run("ringrift-p2p setup").starts_with("Already up to date"));
+
+    machine.run("sed -i 's/AUTH_TOKEN=.*/AUTH_TOKEN=/' /etc/default/ringrift-p2p");
+    assert!(machine.run("ringrift-p2p check").contains("the admin token is empty"));
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn services_and_jobs_of_0_3_0_keep_working() {
+    services_and_jobs_survive_an_upgrade_from("95b44bc");
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn services_and_jobs_of_0_4_0_keep_working() {
+    services_and_jobs_survive_an_upgrade_from("b126740");
+}
+
+/// 0.4.0 printed the same recipe.
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn units_on_the_leader_of_0_3_0_keep_working() {
+    let old = OldMachine::boot("95b44bc");
+    old.machine.run(
+        "cd /etc/systemd/system; printf '[Service]\\nExecStart=/usr/local/bin/myapp\\n' | tee myapp.service worker.service",
+    );
+    old.expect_instances(&old.recipe("Units on the leader", "sh"), 2);
+    old.upgrade();
+    old.expect_instances("systemctl stop ringrift-p2p", 0);
+    old.expect_instances("systemctl start ringrift-p2p", 2);
+}
