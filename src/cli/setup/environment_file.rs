@@ -17,6 +17,9 @@ pub(in crate::cli) const PATH: &str = "/etc/default/ringrift-p2p";
 /// Tells clients which user's listener may receive the admin token.
 const USER_VARIABLE: &str = "RINGRIFT_NODE_USER";
 
+/// Precedes a value that `setup` has recorded, as opposed to one that the administrator has chosen.
+const COMMENT: &str = "# The UID of the node on this machine, recorded by `ringrift-p2p setup`.";
+
 /// Parses assignments of the form `NAME=VALUE`. As in systemd, the last one wins.
 pub(in crate::cli) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
     let assignments = lines.map(str::trim).filter(|line| !line.starts_with(['#', ';']));
@@ -26,7 +29,7 @@ pub(in crate::cli) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMa
         .collect()
 }
 
-/// Returns the step that records the UID of the service, unless the file names a user already.
+/// Returns the step that records the UID of the service, unless the administrator has named a user.
 ///
 /// A client in a container gets this file with the admin token, but cannot look up the host's
 /// accounts.
@@ -38,24 +41,31 @@ pub(super) fn record_node_user() -> Option<Step> {
         Err(_) => return None,
     };
     let user = Some(property("User")).filter(|user| !user.is_empty() && uid_and_gid(user).is_ok());
-    let is_needed = !parse(text.lines()).contains_key(USER_VARIABLE) && !is_read_only(path);
-    is_needed.then(|| {
+    // On a new machine, the account does not exist until an earlier step has run.
+    let uid = move || uid_and_gid(user.as_deref().unwrap_or(SERVICE_USER)).map(|(uid, _)| uid);
+    (needs_record(&text, uid().ok()) && !is_read_only(path)).then(|| {
         Step::new(format!("record {USER_VARIABLE} in {PATH}"), move |_| {
-            // On a new machine, an earlier step has only just created the account.
-            let (uid, _) = uid_and_gid(user.as_deref().unwrap_or(SERVICE_USER))?;
-            append(path, &text, &format!("{USER_VARIABLE}={uid}"))
+            append(path, &text, &format!("{COMMENT}\n{USER_VARIABLE}={}", uid()?))
         })
     })
 }
 
-/// Appends a line to a file that contains `text`, keeping its mode, its owner and any link to it.
-fn append(path: &Path, text: &str, line: &str) -> io::Result<()> {
+/// Returns whether `text` names no user, or has a recorded UID other than `uid`, as it may if it was
+/// copied from another machine.
+fn needs_record(text: &str, uid: Option<u32>) -> bool {
+    parse(text.lines()).get(USER_VARIABLE).is_none_or(|value| {
+        text.contains(&format!("{COMMENT}\n{USER_VARIABLE}={value}\n")) && value.parse().ok() != uid
+    })
+}
+
+/// Appends lines to a file that contains `text`, keeping its mode, its owner and any link to it.
+fn append(path: &Path, text: &str, lines: &str) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         DirBuilder::new().recursive(true).create(directory)?;
     }
     let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     let mut file = OpenOptions::new().append(true).create(true).mode(0o644).open(path)?;
-    file.write_all(format!("{separator}{line}\n").as_bytes())?;
+    file.write_all(format!("{separator}{lines}\n").as_bytes())?;
     file.sync_all()
 }
 
@@ -68,6 +78,15 @@ mod tests {
         let variables = parse("#A=1\n ;A=2\nB=x\nB=\r\nC=\"a=b\"".lines());
         let expected = [("B", ""), ("C", "a=b")].map(|(name, value)| (name.into(), value.into()));
         assert_eq!(variables, expected.into());
+    }
+
+    #[test]
+    fn only_a_recorded_uid_is_corrected() {
+        let recorded = format!("{COMMENT}\n{USER_VARIABLE}=994\n");
+        assert!(needs_record("#RINGRIFT_NODE_USER=1\n", Some(994)));
+        assert!(!needs_record(&recorded, Some(994)));
+        assert!(needs_record(&recorded, Some(995)));
+        assert!(!needs_record(&format!("{recorded}{USER_VARIABLE}=tunnel\n"), Some(995)));
     }
 
     #[test]
