@@ -21,7 +21,7 @@ const MAX_WAIT: Duration = Duration::from_secs(20);
 
 /// Bounds the connections that long polls keep open. Further clients are answered immediately, so
 /// they fall back to polling.
-const MAX_WAITERS: usize = 256;
+pub(super) const MAX_WAITERS: usize = 256;
 
 impl Server {
     /// Serves `GET /summary` on the connection that occupies `slot`.

@@ -10,6 +10,8 @@ use crate::http::shared::{ReloadRequest, Request};
 use crate::http::{Feed, LockCall, feed};
 use crate::peer::Peers;
 use crate::peer::dial::Dialer;
+use crate::state::NodeInfo;
+use crate::state::summary::Topic;
 use crate::telemetry::Metrics;
 use crate::telemetry::fixtures::{self, NOW};
 use arc_swap::ArcSwap;
@@ -47,6 +49,7 @@ struct TestServer {
     reload_requests: mpsc::Receiver<ReloadRequest>,
     status: Arc<ArcSwap<ringrift_proto::node::Status>>,
     feed: Feed,
+    info: Arc<NodeInfo>,
 }
 
 fn start(limits: Limits) -> TestServer {
@@ -63,7 +66,7 @@ fn start(limits: Limits) -> TestServer {
         now: || NOW,
         wall_clock: wall,
         metrics,
-        info,
+        info: Arc::clone(&info),
         commands: sender,
         lock_calls: lock_sender,
         reloads,
@@ -78,7 +81,7 @@ fn start(limits: Limits) -> TestServer {
     let (feed, events) = feed();
     let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
     let handle = spawn(vec![listener], shared, events, limits).unwrap();
-    TestServer { handle, commands, lock_calls, reload_requests, status, feed }
+    TestServer { handle, commands, lock_calls, reload_requests, status, feed, info }
 }
 
 struct Client(net::TcpStream);
@@ -465,4 +468,36 @@ fn key_reload_reports_outcome() {
         assert!(head.contains(status), "{head}");
         assert!(body.contains(expected), "{body}");
     }
+}
+
+#[test]
+fn summary_long_poll_confirms_a_version_or_waits_for_another() {
+    let server = start(unlimited());
+    let (feed, mut client) = (&server.info.summary, Client::new(&server));
+    let json = |(_, body): Received| serde_json::from_str::<Value>(&body).unwrap();
+    let version = json(client.get("/summary?only=faults"))["version"].as_u64().unwrap();
+    feed.set_version(Topic::Faults, version);
+    let poll = |wait| format!("/summary?only=faults&wait={wait}&after={version}");
+    assert_eq!(json(client.get(&poll("10ms"))), serde_json::json!({ "age_seconds": 0.0 }));
+
+    client.send(&format!("GET {} HTTP/1.1\r\nhost: localhost\r\n\r\n", poll("20s")));
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while feed.waiters(Topic::Faults) == 0 {
+        assert!(std::time::Instant::now() < deadline, "the request does not wait");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    feed.enabled_locks.store(Arc::new(vec!["web".to_owned()]));
+    feed.set_version(Topic::Faults, server.info.local_report().version(Topic::Faults));
+    assert_eq!(json(client.receive())["enabled_locks"][0], "web");
+}
+
+#[test]
+fn summary_falls_back_to_polling_if_too_many_clients_wait() {
+    let server = start(unlimited());
+    let wait = |_| Box::pin(server.info.summary.changed(Topic::Summary, 0));
+    let mut waiters: Vec<_> = (0..crate::http::summary::MAX_WAITERS).map(wait).collect();
+    let mut context = core::task::Context::from_waker(core::task::Waker::noop());
+    assert!(waiters.iter_mut().all(|waiter| waiter.as_mut().poll(&mut context).is_pending()));
+    let (head, _) = Client::new(&server).get("/summary?wait=20s&after=0");
+    assert!(head.contains("connection: close"), "{head}");
 }
