@@ -484,7 +484,7 @@ fn summary_long_poll_confirms_a_version_or_waits_for_another() {
     let deadline = std::time::Instant::now() + TIMEOUT;
     while feed.waiters(Topic::Faults) == 0 {
         assert!(std::time::Instant::now() < deadline, "the request does not wait");
-        std::thread::sleep(Duration::from_millis(1));
+        thread::sleep(Duration::from_millis(1));
     }
     feed.enabled_locks.store(Arc::new(vec!["web".to_owned()]));
     feed.set_version(Topic::Faults, server.info.local_report().version(Topic::Faults));
