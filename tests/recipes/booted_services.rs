@@ -1,6 +1,6 @@
 //! Runs the recipes for services and containers verbatim, under systemd and with an admin token.
 
-use super::machine::{Machine, Pair, recipe};
+use super::machine::{BUILD_IMAGE, Machine, Pair, recipe};
 use crate::support::harness::needs;
 
 /// A service that logs when it starts, reloads and finishes shutting down. Its shutdown takes 0.3
@@ -16,24 +16,6 @@ while :; do sleep 0.1 & wait; done
 /// Prints the PID of `myapp`. The pattern does not match the command line of the `lock` that wraps
 /// it.
 const FIND_MYAPP: &str = "pgrep -of '^/bin/sh /usr/local/bin/myapp'";
-
-/// Builds the image `localhost/web` from the machine's own files. A sandbox may lack the `pids`
-/// controller and the right to raise limits.
-const BUILD_IMAGE: &str = r#"
-mkdir -p /var/lib/containers
-mount -t tmpfs tmpfs /var/lib/containers
-cat >/etc/containers/containers.conf <<END
-[containers]
-default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
-pids_limit = 0
-[engine]
-runtime = "runc"
-cgroup_manager = "cgroupfs"
-END
-programs="/bin/sh /bin/sleep /bin/date"
-libraries=$(ldd $programs /usr/local/bin/ringrift-p2p | grep -o '/[^ ]*\.so[^ ]*' | sort -u)
-tar -ch $programs $libraries /usr/local/bin/myapp | podman import -q -c 'CMD ["/usr/local/bin/myapp"]' - localhost/web
-"#;
 
 fn boot() -> Pair {
     let pair = Pair::boot();

@@ -47,7 +47,6 @@ use super::exit::Failure;
 use super::invite;
 use super::terminal::print;
 use crate::config;
-pub(super) use crate::system::lock_unit;
 
 /// Sets up this machine, or removes it with `--remove`.
 ///

@@ -15,13 +15,13 @@ use super::super::terminal::print;
 use super::args::SetupArgs;
 use super::install::has_admin_group;
 use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit};
-use super::lock_unit::LockUnit;
 use super::service;
 use super::steps::{Manifest, Step, command, execute, temporary_files};
 use crate::config::identity::identify;
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, ADMIN_GROUP, Env, SERVICE_USER, uid_and_gid};
+use crate::system::lock_unit::LockUnit;
 
 pub(super) fn run(
     layout: &Layout,

@@ -2,15 +2,11 @@
 
 use ringrift_client::api::{self, ExtendedLockRequest, ServiceReport};
 use ringrift_proto::locks::LockCommand;
-use ringrift_wire::{
-    Addresses, Candidate, Health, LAST_RANK, LockOp, MAX_ADDRESSES, NodeId, Reason,
-};
+use ringrift_wire::{Addresses, Candidate, Health, LockOp, MAX_ADDRESSES, NodeId, Reason};
 
 use super::request::{concerns_job, millis_u32, parse_seconds};
 use crate::http::response::HttpResponse;
-
-/// The preference of the machines that `prefer` does not list.
-const UNLISTED: u8 = LAST_RANK - 1;
+use crate::state::services::UNLISTED;
 
 /// Adds the request's service, if it has one, to a command of the node `me`.
 ///

@@ -7,7 +7,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
 use crate::cli::exit::Failure;
-use crate::cli::setup::lock_unit::MARKER;
+use crate::system::lock_unit::MARKER;
 
 /// The template's `TimeoutStopSec=`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
