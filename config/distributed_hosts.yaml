@@ -18,6 +18,9 @@ election:
   heartbeat_interval: 15 # seconds
   peer_timeout: 60 # seconds
   election_timeout: 30 # seconds
+  # Because `peer_timeout` is set, a stall lengthens the lease for 10 to 20 days: a leader is rarely deposed, but failover
+  # then takes up to 10 s. With this line, a stall is forgotten within a minute, and failover takes at most about 3 s:
+  # lease_memory: short
 
 # Encrypts the gossip. Create the file with `ringrift-p2p keygen`.
 # gossip:

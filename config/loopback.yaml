@@ -1,6 +1,7 @@
 # Five voters on one machine: `ringrift-p2p cluster --config config/loopback.yaml`.
 #
-# Names, priorities and GPUs match distributed_hosts.yaml. The lease is short, so that failovers are quick to watch.
+# Names, priorities and GPUs match distributed_hosts.yaml. The lease is short, so that failovers are quick to watch. It is also
+# fixed, so no stall lengthens it, whatever `election.lease_memory` says.
 
 cluster: ringrift-loopback
 

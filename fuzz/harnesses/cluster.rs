@@ -12,7 +12,7 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_proto::election::auto_lease::LeaseRange;
+use ringrift_proto::election::auto_lease::{LeaseMemory, LeaseRange};
 use ringrift_proto::election::record::{Promise, Restored, RestoredPromise, VoteRecord};
 use ringrift_proto::election::{self, Hysteresis, StaticRank, VoterChange, names_hash};
 use ringrift_proto::locks::StoredTable;
@@ -170,6 +170,7 @@ impl Cluster {
             election: election::Params {
                 heartbeat_interval: LEASE / 5,
                 lease: LeaseRange::fixed(LEASE),
+                lease_memory: LeaseMemory::Long,
                 max_lease: LEASE,
                 election_timeout: LEASE / 2,
                 clock_drift_ppm: 10_000,

@@ -34,5 +34,5 @@ pub(crate) fn config_round_trips(bytes: &[u8]) {
 }
 
 fn without_origin(config: Config) -> Config {
-    Config { path: None, hash: String::new(), ..config }
+    Config { path: None, hash: String::new(), explicit_keys: Default::default(), ..config }
 }

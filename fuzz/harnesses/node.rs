@@ -13,7 +13,7 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_proto::election::auto_lease::LeaseRange;
+use ringrift_proto::election::auto_lease::{LeaseMemory, LeaseRange};
 use ringrift_proto::election::record::{Promise, Restored, RestoredPromise, VoteRecord};
 use ringrift_proto::election::{
     self, Event as ElectionEvent, Hysteresis, LossCause, StaticRank, TransferOutcome, VoterChange,
@@ -158,6 +158,7 @@ fn params(bytes: &mut Bytes<'_>) -> Params {
         election: election::Params {
             heartbeat_interval: HEARTBEAT,
             lease: LeaseRange::fixed(LEASE),
+            lease_memory: LeaseMemory::Long,
             max_lease: LEASE,
             election_timeout: Duration::from_millis(500),
             clock_drift_ppm: DRIFT_PPM,

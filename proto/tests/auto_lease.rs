@@ -8,7 +8,7 @@
 #![expect(clippy::disallowed_macros, reason = "the tests print their figures")]
 
 use core::time::Duration;
-use ringrift_proto::election::auto_lease::{AutoLease, HEARTBEAT, LeaseRange};
+use ringrift_proto::election::auto_lease::{AutoLease, HEARTBEAT, LeaseMemory, LeaseRange};
 use ringrift_proto::election::lease::{self, LeaseGrant};
 use ringrift_proto::rng::Rng;
 use ringrift_proto::time::Instant;
@@ -166,7 +166,7 @@ fn voter(index: usize) -> NodeId {
 }
 
 fn auto_lease() -> AutoLease {
-    AutoLease::new(LeaseRange::auto(HEARTBEAT), HEARTBEAT, at(0.0))
+    AutoLease::new(LeaseRange::auto(HEARTBEAT), LeaseMemory::Long, HEARTBEAT, at(0.0))
 }
 
 struct Voter {
@@ -330,7 +330,7 @@ impl Cluster {
         let lease = auto_lease.choose(at(now), self.scenario.voters / 2);
         self.longest_lease = self.longest_lease.max(lease);
         if now >= self.next_heartbeat {
-            let interval = auto_lease.heartbeat_interval_for(lease).as_secs_f64();
+            let interval = auto_lease.heartbeat_interval().as_secs_f64();
             self.next_heartbeat = now + interval;
             self.retry = (now, (interval / 16.0).max(4.0 * self.scenario.delay));
             for (index, voter) in self.voters.iter_mut().enumerate() {
@@ -510,4 +510,62 @@ fn slow_first_replies_do_not_lengthen_lease() {
 #[test]
 fn lease_shrinks_within_three_weeks_of_last_stall() {
     assert_eq!(Cluster::new(growing_stalls(0.0), 1).run(21.0).last_lease(), MIN_LEASE);
+}
+
+fn short_memory() -> AutoLease {
+    AutoLease::new(LeaseRange::auto(HEARTBEAT), LeaseMemory::Short, HEARTBEAT, at(0.0))
+}
+
+/// Leads from `from` to `to`, with every heartbeat acknowledged after `rtt`. Returns the longest lease.
+fn lead(auto: &mut AutoLease, from: f64, to: f64, rtt: Duration) -> Duration {
+    let (mut now, mut longest) = (from, Duration::ZERO);
+    while now < to {
+        auto.on_heartbeat_reply(at(now), voter(1), 1);
+        auto.record_round_trip(at(now), voter(1), rtt);
+        auto.record_wait(at(now), at(now));
+        longest = longest.max(auto.choose(at(now), 1));
+        now += auto.heartbeat_interval().as_secs_f64();
+    }
+    longest
+}
+
+#[test]
+fn short_memory_caps_a_stall_and_forgets_it_within_a_minute() {
+    let (near, interval) = (Duration::from_millis(1), Duration::from_millis(140));
+    for (stall, phase) in
+        [2.0, 4.0, 9.0].into_iter().flat_map(|stall| (1..30).map(move |phase| (stall, phase)))
+    {
+        let (mut auto, start) = (short_memory(), f64::from(phase));
+        assert_eq!(lead(&mut auto, 0.0, start, near), MIN_LEASE);
+        let end = start + stall;
+        auto.record_lost_lease(Some(at(start)));
+        auto.record_contact(at(end));
+        assert_eq!(lead(&mut auto, end, end + 20.0, near), Duration::from_millis(2_800));
+        assert_eq!(
+            (auto.length(), auto.heartbeat_interval()),
+            (Duration::from_millis(2_800), interval)
+        );
+        lead(&mut auto, end + 20.0, end + 60.0, near);
+        assert_eq!(auto.length(), MIN_LEASE, "{stall} s at {phase} s");
+    }
+}
+
+#[test]
+fn short_memory_forgets_while_there_is_no_leader() {
+    let mut auto = short_memory();
+    auto.record_lost_lease(Some(at(0.0)));
+    auto.record_contact(at(3.0));
+    assert_eq!(auto.choose(at(63.0), 1), MIN_LEASE);
+}
+
+#[test]
+fn distance_lengthens_the_lease_with_either_memory() {
+    for rtt in [30, 150, 400, 1_000].map(Duration::from_millis) {
+        let [short, long] = [short_memory(), auto_lease()].map(|mut auto| {
+            lead(&mut auto, 0.0, 90.0, rtt);
+            assert!(auto.heartbeat_interval() >= rtt.min(HEARTBEAT), "{rtt:?}");
+            auto.length()
+        });
+        assert!(short == long && short > MIN_LEASE, "{short:?} and {long:?} at {rtt:?}");
+    }
 }

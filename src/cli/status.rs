@@ -18,7 +18,7 @@ use super::client::NodeUrl;
 use super::exit::{Exit, Failure};
 use super::target::{NamedArgs, ShowArgs};
 use super::terminal::{self, Painter, Style};
-use super::text::{INDENT, line, millis, or_dash, seconds, wrap};
+use super::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
 use super::{diagnose, locks, services};
 use crate::state::summary::{HeldLock, MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
 
@@ -112,11 +112,22 @@ struct StatusBody {
     #[serde(flatten)]
     status: StatusResponse,
     summary: Option<Summary>,
+    #[serde(flatten)]
+    lease_memory: Option<LeaseMemoryInfo>,
+}
+
+/// The node's `election.lease_memory`, which releases before 0.5.0 do not report.
+#[derive(Deserialize)]
+struct LeaseMemoryInfo {
+    #[serde(rename = "lease_memory")]
+    value: String,
+    #[serde(rename = "lease_memory_reason")]
+    reason: String,
 }
 
 /// Returns the text to print, and whether the cluster has a leader and no critical problem.
 fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
-    let (json, StatusBody { status, summary }) = node.read("/status")?;
+    let (json, StatusBody { status, summary, lease_memory }) = node.read("/status")?;
     let is_critical = status.problems.iter().any(|problem| problem.severity == "critical");
     let is_healthy = status.leader_id.is_some() && !is_critical;
     if args.show.json {
@@ -124,7 +135,7 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
     }
     let mut text = String::new();
     let painter = args.show.color.painter();
-    render(&mut text, &status, summary.as_ref(), painter)?;
+    render(&mut text, &status, summary.as_ref(), lease_memory.as_ref(), painter)?;
     if summary.is_none() {
         render_lock_table(&mut text, node, &status, painter)?;
     }
@@ -217,6 +228,7 @@ fn render(
     out: &mut String,
     status: &StatusResponse,
     summary: Option<&Summary>,
+    lease_memory: Option<&LeaseMemoryInfo>,
     painter: Painter,
 ) -> fmt::Result {
     render_leader(out, status, painter)?;
@@ -250,6 +262,9 @@ fn render(
             Some(reason) => format!("{length}{reason_suffix}; no failover: {reason}"),
         };
         out.push_str(&line("lease", &lease));
+        if let Some(memory) = lease_memory.filter(|_| status.lease_mode == "auto") {
+            out.push_str(&line("stalls", &describe_lease_memory(&memory.value, &memory.reason)));
+        }
     }
     if let Some(work) = status.work.as_ref().filter(|work| work.state != "idle") {
         let command =
@@ -415,7 +430,7 @@ mod tests {
 
     fn rendered(status: &StatusResponse) -> String {
         let mut text = String::new();
-        render(&mut text, status, None, Painter::default()).unwrap();
+        render(&mut text, status, None, None, Painter::default()).unwrap();
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         text
     }

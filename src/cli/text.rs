@@ -2,6 +2,7 @@
 //! untrusted strings.
 
 use core::time::Duration;
+use ringrift_proto::election::auto_lease::LeaseMemory;
 use ringrift_proto::time::format_duration;
 use serde_json::Value;
 
@@ -84,6 +85,12 @@ pub(super) fn short_time(text: &str, today: &str) -> String {
     let (date, time) = text.split_once('T').unwrap_or((text, ""));
     let time = time.get(..8).unwrap_or(time);
     if today.starts_with(date) { time.to_owned() } else { format!("{date} {time}") }
+}
+
+/// Describes the effect of `election.lease_memory`, whose value is `memory`.
+pub(super) fn describe_lease_memory(memory: &str, reason: &str) -> String {
+    let period = if memory == LeaseMemory::Short.as_str() { "a minute" } else { "10 to 20 days" };
+    format!("lengthen the lease for {period} (`lease_memory: {memory}`), because {reason}")
 }
 
 #[cfg(test)]

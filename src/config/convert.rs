@@ -38,7 +38,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
 
     let cluster = cluster(&mut top);
     let voters = voters(&mut top);
-    let election = ElectionConfig::from_section(top.group("election"));
+    let (election, explicit_keys) = ElectionConfig::from_section(top.group("election"));
     let standbys = standbys(&mut top, &election);
     let (http, _) = HttpConfig::defaults().read(top.group("http"));
     let unlisted: Vec<_> = hosts::unlisted_voters(top.peek("hosts"), &voters).collect();
@@ -78,7 +78,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
         ))
     }));
     warnings.extend(advice(voters.len(), election.voter_count).map(Warning::Advice));
-    let config = Config {
+    let mut config = Config {
         path: None,
         local: None,
         is_unlisted: false,
@@ -87,6 +87,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
         voters: voters.into_iter().map(|(id, _)| id).collect(),
         standbys,
         election,
+        explicit_keys,
         membership,
         gossip,
         http,
@@ -99,6 +100,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
         virtual_ip: address,
         scheduling,
     };
+    (config.election.lease_memory, _) = config.lease_memory(false);
     Ok(LoadedConfig { config, warnings, unknown_keys })
 }
 

@@ -2,11 +2,12 @@
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
-use ringrift_proto::election::auto_lease::{HEARTBEAT, LeaseRange};
+use ringrift_proto::election::auto_lease::{HEARTBEAT, LeaseMemory, LeaseRange};
 use ringrift_wire::MAX_VOTERS;
 use serde_json::{Value as Json, json};
 
 use super::group::group;
+use super::lease_memory::ExplicitKeys;
 use super::section::{DAY, HOUR, Section, minutes, ms, seconds};
 use super::yaml::{ToValue, format_duration};
 
@@ -28,6 +29,9 @@ group! {
         /// How long a leader may act after a quorum last acknowledged it: `auto`, or a fixed
         /// duration of at least two heartbeat intervals.
         lease: LeaseRange = lease(ms(20)..=HOUR), or LeaseRange::auto(HEARTBEAT);
+        /// How long a stall [lengthens an automatic lease](#choosing-the-lease): `short` (up to
+        /// 2.8 s, for a minute) or `long` (up to 10 s, for weeks).
+        lease_memory: LeaseMemory = lease_memory(), or LeaseMemory::Short, "`long` with leader work, ports forwarded to the leader or a `peer_timeout`; otherwise `short`";
         /// Time limit for one election round.
         election_timeout: Duration = short_duration(ms(50)..=HOUR), or seconds(30);
         /// Maximum difference between the clock rates of any two voters, in percent or ppm.
@@ -49,9 +53,14 @@ group! {
 }
 
 impl ElectionConfig {
-    pub(super) fn from_section(section: Section<'_>) -> Self {
+    pub(super) fn from_section(section: Section<'_>) -> (Self, ExplicitKeys) {
         let (election, section) = Self::defaults().read(section);
-        election.derive_timings(&section)
+        let is_set = |key| section.position_if_valid(key).is_some();
+        let explicit_keys = ExplicitKeys {
+            lease_memory: is_set("lease_memory"),
+            peer_timeout: is_set("peer_timeout"),
+        };
+        (election.derive_timings(&section), explicit_keys)
     }
 
     /// Derives whichever of `heartbeat_interval`, `peer_timeout` and `lease` are unset from the

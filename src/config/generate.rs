@@ -102,7 +102,7 @@ impl Config {
         HEADER.to_owned() + &config.to_short_yaml()
     }
 
-    /// Serializes only the keys that differ from their defaults.
+    /// Serializes only the keys that differ from their defaults, or whose presence matters.
     fn to_short_yaml(&self) -> String {
         let defaults = format!(
             "voters: [x]\nelection: {{voter_count: {}}}\ngossip: {{key_file: /x}}\n",
@@ -131,9 +131,11 @@ impl Config {
                     }
                 }
                 (Value::Object(mut group), Some(Value::Object(defaults))) => {
-                    let is_needed = |key: &str, value: &Value| {
-                        key == "voter_count" && self.election.voter_count > 0
-                            || defaults.get(key) != Some(value)
+                    let is_needed = |key: &str, value: &Value| match key {
+                        "voter_count" => self.election.voter_count > 0,
+                        "lease_memory" => self.explicit_keys.lease_memory,
+                        "peer_timeout" => self.explicit_keys.peer_timeout,
+                        _ => defaults.get(key) != Some(value),
                     };
                     group.retain(|key, value| is_needed(key, value));
                     if !group.is_empty() {

@@ -10,7 +10,7 @@
 //! | `group.rs`, `keys.rs`, `schema.rs` | the macro that declares a section, suggestions for unknown keys, and the list of all keys |
 //! | `election.rs`, `membership.rs`, `gossip.rs`, `http.rs`, `hooks.rs`, `health.rs`, `scheduling.rs` | one section each; a new key is one entry in its section |
 //! | `convert.rs`, `hosts.rs`, `cross_checks.rs` | the top level, the `hosts` section, and constraints between hosts |
-//! | `address.rs`, `bind.rs`, `forward.rs`, `virtual_ip.rs`, `readers.rs` | individual values |
+//! | `address.rs`, `bind.rs`, `forward.rs`, `lease_memory.rs`, `virtual_ip.rs`, `readers.rs` | individual values |
 //! | `dotted_keys.rs` | dotted keys such as `election.lease` |
 //! | `error.rs`, `diagnostics.rs` | errors and warnings with their positions |
 //! | `file.rs`, `watch.rs` | locating the file and the data directory, and detecting changes |
@@ -47,6 +47,7 @@ mod hosts;
 mod http;
 pub mod identity;
 mod keys;
+mod lease_memory;
 pub mod local;
 pub mod local_addrs;
 mod loopback;
@@ -88,6 +89,7 @@ pub use health::{HealthCheck, Probe, missing_scheme};
 pub use hooks::Hooks;
 pub use hosts::Host;
 pub use http::{ADMIN_GROUP, HttpConfig};
+pub use lease_memory::ExplicitKeys;
 pub use local::add_seeds;
 pub use loopback::{Layout, loopback, on_loopback};
 pub use membership::MembershipConfig;
@@ -129,6 +131,8 @@ pub struct Config {
     pub voters: Vec<NodeId>,
     pub standbys: StandbyConfig,
     pub election: ElectionConfig,
+    /// What the default of `election.lease_memory` depends on, besides the values in the file.
+    pub explicit_keys: ExplicitKeys,
     pub membership: MembershipConfig,
     pub gossip: GossipConfig,
     /// Defaults for each host's HTTP server.

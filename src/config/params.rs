@@ -6,7 +6,7 @@ use ringrift_wire::{Boot, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Config, ElectionConfig, Host, HostPriority, is_tailscale};
-use ringrift_proto::election::auto_lease::LeaseRange;
+use ringrift_proto::election::auto_lease::{LeaseMemory, LeaseRange};
 use ringrift_proto::election::{self, Hysteresis, StaticRank};
 use ringrift_proto::{membership, node};
 
@@ -53,6 +53,7 @@ pub fn node_params(
         election: election::Params {
             heartbeat_interval: election.heartbeat_interval,
             lease: config.lease_range(has_work),
+            lease_memory: config.lease_memory(has_work).0,
             max_lease: config.max_lease(),
             election_timeout: election.election_timeout,
             clock_drift_ppm: election.clock_drift_ppm,
@@ -148,7 +149,8 @@ pub struct DerivedParams {
     pub quorum: usize,
     /// How many voters can be down while a leader can still be elected.
     pub failures_tolerated: usize,
-    /// The shortest and longest lease that a leader requests, including the grace period.
+    /// The shortest and longest lease that a leader requests, including the grace period. With a
+    /// short memory, only distance can exceed this range.
     pub lease: LeaseRange,
     /// The number of heartbeats that fit in the shortest lease.
     pub heartbeats_per_lease: u128,
@@ -177,7 +179,11 @@ pub fn derived_params(config: &Config) -> DerivedParams {
     let mut addresses = config.voters.iter().filter_map(|id| config.hosts.get(id)?.address.ip());
     let expects_outages = has_work && voters > 1 && addresses.any(is_tailscale);
     let min = if expects_outages { range.max } else { range.min };
-    let lease = LeaseRange { min: min + grace, max: range.max + grace };
+    let max = match election.lease_memory {
+        LeaseMemory::Short => range.conservative(election.heartbeat_interval).min.max(min),
+        LeaseMemory::Long => range.max,
+    };
+    let lease = LeaseRange { min: min + grace, max: max + grace };
     let heartbeat = range.heartbeat_interval_for(range.min, election.heartbeat_interval);
     let nanos = |duration: Duration| duration.as_nanos();
     let max_lease = config.max_lease();

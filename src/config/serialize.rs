@@ -7,7 +7,7 @@ use super::{Bind, Config, HealthCheck, Host, HostPriority, HttpConfig};
 
 impl Config {
     /// Serializes the effective configuration, including defaults. The result parses back to the
-    /// same configuration, except for `path` and `hash`.
+    /// same configuration, except for `path`, `hash` and `explicit_keys`.
     #[must_use]
     pub fn to_yaml(&self) -> String {
         let mut text = String::new();

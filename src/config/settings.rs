@@ -38,6 +38,9 @@ impl Config {
             if let Value::Object(keys) = &mut value {
                 match section {
                     "hosts" => keep_host_keys(keys),
+                    "election" if !self.explicit_keys.lease_memory => {
+                        drop(keys.shift_remove("lease_memory"))
+                    }
                     "membership" => drop(keys.shift_remove("open")),
                     _ => {}
                 }

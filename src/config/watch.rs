@@ -77,6 +77,7 @@ impl FileWatch {
             membership,
             path: self.config.path.clone(),
             hash: self.config.hash.clone(),
+            explicit_keys: self.config.explicit_keys,
             voters: self.config.voters.clone(),
             gossip: self.config.gossip.clone(),
             ..on_disk.clone()

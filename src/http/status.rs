@@ -28,6 +28,9 @@ struct StatusBody<'a> {
     legacy: LegacyStatusFields<'a>,
     /// The state of the work in the whole cluster; `None` while it is not known.
     summary: Option<Summary>,
+    /// This node's `election.lease_memory`, which a node started with `--join` adopts.
+    lease_memory: &'static str,
+    lease_memory_reason: &'static str,
     /// The access settings, which a node started with `--join` adopts.
     #[serde(skip_serializing_if = "Map::is_empty")]
     http: Map<String, Value>,
@@ -44,7 +47,10 @@ pub(crate) fn page(
     if let Some(work) = status.work.as_mut().filter(|_| is_local_user) {
         work.command.clone_from(&info.work.load().command_line);
     }
+    let (lease_memory, lease_memory_reason) = info.config.lease_memory(info.work.load().configured);
     let body = StatusBody {
+        lease_memory: lease_memory.as_str(),
+        lease_memory_reason,
         status: &status,
         legacy: LegacyStatusFields::new(&status),
         summary: summary::current(context),

@@ -127,6 +127,7 @@ hosts:
         assert_ne!(reparsed.hash, config.hash);
         reparsed.path.clone_from(&config.path);
         reparsed.hash.clone_from(&config.hash);
+        reparsed.explicit_keys = config.explicit_keys;
         assert_eq!(reparsed, config, "{yaml}");
     }
 }

@@ -120,6 +120,7 @@ impl World {
                     min: options.shortest_lease.map_or(lease, duration).min(lease),
                     max: lease,
                 },
+                lease_memory: options.lease_memory,
                 max_lease: lease,
                 election_timeout: duration(options.election_timeout),
                 clock_drift_ppm: options.drift_ppm,

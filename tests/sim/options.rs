@@ -1,6 +1,7 @@
 //! The parameters of a run, drawn from its seed: cluster size, timings, clocks, links, disks and
 //! the kinds of fault. `faults` decides when each fault happens.
 
+use ringrift_proto::election::auto_lease::LeaseMemory;
 use ringrift_proto::rng::Rng;
 
 /// A duration, or a point in true time (the simulation's global time since the start of the run),
@@ -130,6 +131,7 @@ pub(crate) struct Options {
     pub(crate) lease: Nanos,
     /// If set, leaders choose their lease between this and `lease`.
     pub(crate) shortest_lease: Option<Nanos>,
+    pub(crate) lease_memory: LeaseMemory,
     /// Maximum duration of an election round.
     pub(crate) election_timeout: Nanos,
     pub(crate) probe_interval: Nanos,
@@ -294,6 +296,10 @@ impl Options {
             heartbeat,
             lease,
             shortest_lease: chance(extra_rng, 500).then_some(2 * heartbeat),
+            lease_memory: weighted(
+                &mut Rng::new(seed ^ 0x1ea5e),
+                &[(1, LeaseMemory::Short), (1, LeaseMemory::Long)],
+            ),
             election_timeout: weighted(rng, &[(1, lease / 2), (3, lease), (1, 2 * lease)]),
             probe_interval: weighted(rng, &[(3, heartbeat), (1, 2 * heartbeat)]),
             peer_timeout: lease * weighted(rng, &[(3, 1), (1, 4)]),
@@ -369,6 +375,7 @@ impl Options {
             heartbeat: 100 * MS,
             lease: 400 * MS,
             shortest_lease: None,
+            lease_memory: LeaseMemory::Short,
             election_timeout: 400 * MS,
             probe_interval: 100 * MS,
             peer_timeout: 400 * MS,

@@ -9,14 +9,15 @@
 //!
 //! 1. The lease grows immediately, even during a gap, since each heartbeat carries its own
 //!    duration.
-//! 2. It shrinks by one step per hour, and only if the shorter lease would have sufficed for that
-//!    whole hour and for every remembered gap.
+//! 2. It shrinks by one step at a time, and only if the shorter lease would have sufficed since the
+//!    last step and for every remembered gap. [`LeaseMemory`] sets the pace.
 //! 3. A gap that no lease could have survived is a partition rather than a stall, and is ignored.
 //! 4. Short gaps predict longer ones, and one voter's gaps predict the leader's, because the
 //!    machines are similar and any of them may lead next. Prediction alone never raises the lease
 //!    above the minimum of [`LeaseRange::conservative`].
 //! 5. High round-trip times also lengthen the lease, because long-distance links are rarely steady.
-//! 6. A short lease spans five heartbeats. A long one uses the configured heartbeat interval.
+//! 6. A short lease spans five heartbeats. A long one uses the configured heartbeat interval. With
+//!    a short memory, only distance slows the heartbeats down.
 //! 7. A leader with work whose voters have Tailscale addresses always requests [`LeaseRange::max`],
 //!    because Tailscale drops traffic for several seconds in normal operation. Restarted voters
 //!    already assume that bound, so this is safe in a cluster with older releases.
@@ -42,11 +43,6 @@ const STEPS: [u32; 13] = [7, 10, 12, 14, 20, 28, 35, 42, 50, 60, 70, 85, 100];
 /// of at least 1.8 s.
 const CONSERVATIVE_HEARTBEATS: u32 = 7;
 
-/// A gap is remembered for one to two of these periods, so that only the first of a series of
-/// occasional stalls deposes a leader.
-const GAP_PERIOD: Duration = Duration::from_secs(10 * 24 * 3_600);
-/// How long a lease must be longer than necessary before it shrinks.
-const SHRINK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Minimum round-trip times are remembered for one to two of these windows.
 const RTT_WINDOW: Duration = Duration::from_secs(60);
 /// How many samples are needed to estimate a voter's latency. The first replies are often slow,
@@ -54,6 +50,8 @@ const RTT_WINDOW: Duration = Duration::from_secs(60);
 const MIN_RTT_SAMPLES: u32 = 8;
 /// Round trips up to this duration do not lengthen the lease.
 const LOW_RTT: Duration = Duration::from_millis(5);
+/// Round trips up to this duration fit between two heartbeats of the minimum lease.
+const NEAR_RTT: Duration = Duration::from_millis(100);
 /// How much the lease grows per unit of round-trip time, in halves.
 const RTT_FACTOR_HALVES: u32 = 7;
 /// The highest step that a single voter's gaps or latency can demand, since another voter may do
@@ -68,6 +66,44 @@ const GAP_GROWTH_FACTOR: u32 = 4;
 /// On long-distance links, a few lost datagrams cause gaps of up to this many round trips. Those do
 /// not predict longer gaps.
 const LOSS_ROUND_TRIPS: u32 = 8;
+
+/// How much, and for how long, a stall lengthens an automatic lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum LeaseMemory {
+    /// Up to the conservative lease, for less than a minute. This rides out a spell of overload,
+    /// and keeps the failover time predictable.
+    Short,
+    /// Up to the maximum lease, for weeks, so that only the first of a series of occasional stalls
+    /// deposes a leader.
+    Long,
+}
+
+impl LeaseMemory {
+    /// Returns the value of `election.lease_memory`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Short => "short",
+            Self::Long => "long",
+        }
+    }
+
+    /// A gap is remembered for one to two of these periods.
+    const fn gap_period(self) -> Duration {
+        match self {
+            Self::Short => Duration::from_secs(25),
+            Self::Long => Duration::from_secs(10 * 24 * 3_600),
+        }
+    }
+
+    /// How long a lease must be longer than necessary before it shrinks by a step.
+    const fn shrink_interval(self) -> Duration {
+        match self {
+            Self::Short => Duration::from_secs(1),
+            Self::Long => Duration::from_secs(3_600),
+        }
+    }
+}
 
 /// A gap in contact: how long a leader went unheard or unacknowledged, beyond the heartbeat
 /// interval.
@@ -156,8 +192,12 @@ impl Gaps {
         }
     }
 
-    fn begin_period(&mut self, now: Instant) {
-        self.0 = [Gap { length: Duration::ZERO, at: now }, self.0[0]];
+    fn begin_period(&mut self, now: Instant, period: Duration) {
+        let [last, _] = core::mem::replace(self, Self::none(now)).0;
+        // Periods do not advance while there is no leader, so the last one may be long past.
+        if now.since(last.at) <= period + period / 10 {
+            self.0[1] = last;
+        }
     }
 
     const fn worst(&self) -> Gap {
@@ -188,6 +228,7 @@ struct Latency {
 #[derive(Clone, Debug)]
 pub struct AutoLease {
     range: LeaseRange,
+    memory: LeaseMemory,
     heartbeat: Duration,
     lease: Duration,
     /// Gaps between a leader and its quorum.
@@ -214,9 +255,15 @@ pub struct AutoLease {
 impl AutoLease {
     /// Creates an estimator with no measurements, starting at the minimum lease.
     #[must_use]
-    pub const fn new(range: LeaseRange, heartbeat: Duration, now: Instant) -> Self {
+    pub const fn new(
+        range: LeaseRange,
+        memory: LeaseMemory,
+        heartbeat: Duration,
+        now: Instant,
+    ) -> Self {
         Self {
             range,
+            memory,
             heartbeat,
             lease: range.min,
             quorum_gaps: Gaps::none(now),
@@ -239,7 +286,17 @@ impl AutoLease {
         self.lease
     }
 
-    /// Returns the heartbeat interval for `lease`.
+    /// Returns the interval between this voter's own heartbeats.
+    #[must_use]
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.heartbeat_interval_for(match self.memory {
+            LeaseMemory::Long => self.lease,
+            LeaseMemory::Short if self.quorum_rtt <= NEAR_RTT => self.range.min,
+            LeaseMemory::Short => self.length_for_distance(self.quorum_rtt),
+        })
+    }
+
+    /// Returns the longest heartbeat interval of any leader that requests `lease`.
     #[must_use]
     pub fn heartbeat_interval_for(&self, lease: Duration) -> Duration {
         self.range.heartbeat_interval_for(lease, self.heartbeat)
@@ -250,6 +307,14 @@ impl AutoLease {
     #[must_use]
     pub fn length_for_votes(&self) -> Duration {
         self.lease.max(self.range.conservative(self.heartbeat).min)
+    }
+
+    /// Returns the lease duration that round trips of `rtt` require if there are no gaps.
+    #[must_use]
+    pub fn length_for_distance(&self, rtt: Duration) -> Duration {
+        let extra = rtt.saturating_sub(LOW_RTT).saturating_mul(RTT_FACTOR_HALVES) / 2;
+        self.step_at_least(self.range.min.saturating_add(extra))
+            .min(self.step(SINGLE_VOTER_MAX_STEP))
     }
 
     /// Returns the longest remembered gap.
@@ -266,7 +331,9 @@ impl AutoLease {
         } else if self.needed_for_gaps() >= lease {
             Some(LeaseCause::Gap(self.worst_gap()))
         } else {
-            Some(LeaseCause::RoundTrips)
+            // Otherwise the gap has been forgotten, and the lease is shrinking.
+            (self.length_for_distance(self.quorum_rtt) > self.range.min)
+                .then_some(LeaseCause::RoundTrips)
         }
     }
 
@@ -280,7 +347,7 @@ impl AutoLease {
         {
             self.record_gap(now, length);
         }
-        let interval = self.heartbeat_interval_for(self.lease);
+        let interval = self.heartbeat_interval();
         self.open_gap = Some((renewed_at, now.since(renewed_at).saturating_sub(interval)));
     }
 
@@ -294,11 +361,14 @@ impl AutoLease {
     }
 
     fn begin_period(&mut self, now: Instant) {
-        if now >= self.period_ends {
-            self.quorum_gaps.begin_period(now);
-            self.peer_gaps.begin_period(now);
-            self.period_ends = now + GAP_PERIOD;
+        if now < self.period_ends {
+            return;
         }
+        let period = self.memory.gap_period();
+        for gaps in [&mut self.quorum_gaps, &mut self.peer_gaps] {
+            gaps.begin_period(now, period);
+        }
+        self.period_ends = now + period;
     }
 
     /// Records a heartbeat from the followed leader, which requests `lease`.
@@ -322,7 +392,7 @@ impl AutoLease {
     /// previous leader ends the gap during which that node lost its lease.
     pub fn on_heartbeat_reply(&mut self, now: Instant, voter: NodeId, nonce: u64) {
         self.begin_period(now);
-        let next_due_at = now + self.heartbeat_interval_for(self.lease);
+        let next_due_at = now + self.heartbeat_interval();
         let length = self.measure_gap(now, voter, nonce, next_due_at);
         if length > self.quorum_rtt * LOSS_ROUND_TRIPS && length <= self.step(SINGLE_VOTER_MAX_STEP)
         {
@@ -384,6 +454,7 @@ impl AutoLease {
     /// Chooses the lease duration for the next heartbeat. `peers_needed` is the number of other
     /// voters needed for a quorum.
     pub fn choose(&mut self, now: Instant, peers_needed: usize) -> Duration {
+        self.begin_period(now);
         let needed = self.needed_for(peers_needed);
         self.needed = self.needed.max(needed);
         if needed > self.lease {
@@ -392,7 +463,7 @@ impl AutoLease {
             let lower = self.steps().rev().find(|step| *step < self.lease);
             self.lease = lower.unwrap_or(self.range.min).max(self.needed);
             self.needed = Duration::ZERO;
-            self.review_at = now + SHRINK_INTERVAL;
+            self.review_at = now + self.memory.shrink_interval();
         }
         self.lease
     }
@@ -409,9 +480,7 @@ impl AutoLease {
             .and_then(|index| rtts.get(index))
             .copied()
             .unwrap_or_default();
-        let extra = self.quorum_rtt.saturating_sub(LOW_RTT).saturating_mul(RTT_FACTOR_HALVES) / 2;
-        let needed_for_rtt = self.step_at_least(self.range.min.saturating_add(extra));
-        needed_for_rtt.min(self.step(SINGLE_VOTER_MAX_STEP)).max(self.needed_for_gaps())
+        self.length_for_distance(self.quorum_rtt).max(self.needed_for_gaps())
     }
 
     /// Returns the shortest step that survives both observed and predicted gaps.
@@ -422,9 +491,14 @@ impl AutoLease {
         let unexplained_gap =
             quorum_gap.max(peer_gap).saturating_sub(self.quorum_rtt * LOSS_ROUND_TRIPS);
         let conservative = self.range.conservative(self.heartbeat).min;
+        let limit = match self.memory {
+            LeaseMemory::Short => conservative,
+            LeaseMemory::Long => self.range.max,
+        };
         self.step_surviving(quorum_gap * 5 / 4)
             .max(self.step_surviving(peer_gap * 5 / 4).min(self.step(SINGLE_VOTER_MAX_STEP)))
             .max(self.step_surviving(unexplained_gap * GAP_GROWTH_FACTOR).min(conservative))
+            .min(limit)
     }
 
     /// Returns the shortest step that survives `gap`, reserving 3% for clock drift and the guard

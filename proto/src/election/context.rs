@@ -148,7 +148,7 @@ impl Context {
         self.params.heartbeat_interval
     }
 
-    /// Returns the heartbeat interval of a leader that requests `lease`.
+    /// Returns the longest heartbeat interval of a leader that requests `lease`.
     pub(super) fn heartbeat_interval_for(&self, lease: Duration) -> Duration {
         self.auto_lease.heartbeat_interval_for(lease.saturating_sub(self.work_grace_in_lease()))
     }
@@ -158,7 +158,7 @@ impl Context {
         self.with_work_grace(self.auto_lease.length())
     }
 
-    fn with_work_grace(&self, lease: Duration) -> Duration {
+    pub(super) fn with_work_grace(&self, lease: Duration) -> Duration {
         let work_grace = self.work_grace_in_lease();
         // Measuring Tailscale's outages first would restart leader work once or twice, so assume
         // them from the start.

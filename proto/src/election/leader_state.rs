@@ -88,7 +88,7 @@ impl LeaderState {
     fn send_heartbeats(&mut self, now: Instant, cx: &mut Context) {
         if self.voter_changer.take_heartbeat_request() || now >= self.next_heartbeat {
             cx.choose_lease(now);
-            let interval = cx.heartbeat_interval_for(cx.lease());
+            let interval = cx.auto_lease.heartbeat_interval();
             self.challengers.compare(now, cx);
             let mut voters = cx.peers.ids();
             voters.extend(self.voter_changer.invited().filter(|&id| !cx.voters().contains(id)));

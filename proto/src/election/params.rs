@@ -4,7 +4,7 @@ use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
-use super::auto_lease::LeaseRange;
+use super::auto_lease::{LeaseMemory, LeaseRange};
 
 /// The configured part of a voter's priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,6 +38,8 @@ pub struct Params {
     pub heartbeat_interval: Duration,
     /// The range from which a leader chooses its lease duration; at least two heartbeat intervals.
     pub lease: LeaseRange,
+    /// With a short memory, default TTLs do not follow the stalls that the lease adapts to.
+    pub lease_memory: LeaseMemory,
     /// The longest lease that any leader may request. Must be the same on every node, because a
     /// forgotten promise is assumed to be this long.
     pub max_lease: Duration,

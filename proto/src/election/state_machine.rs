@@ -134,7 +134,12 @@ impl Election {
             gate: CampaignGate::new(setup.rng_seed),
             preemptions: PreemptionLimiter::default(),
             store: StoreHealth::default(),
-            auto_lease: AutoLease::new(params.lease, params.heartbeat_interval, now),
+            auto_lease: AutoLease::new(
+                params.lease,
+                params.lease_memory,
+                params.heartbeat_interval,
+                now,
+            ),
             journal: Journal::new(now, safety.record().term),
             out,
             stopping: false,
@@ -566,6 +571,19 @@ impl Election {
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.cx.lease()
+    }
+
+    /// Returns the lease duration that this voter would request at a distance of `rtt`, if nothing
+    /// had ever stalled.
+    #[must_use]
+    pub fn steady_lease(&self, rtt: Duration) -> Duration {
+        self.cx.with_work_grace(self.cx.auto_lease.length_for_distance(rtt))
+    }
+
+    /// Returns the interval between this voter's heartbeats while it leads.
+    #[must_use]
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.cx.auto_lease.heartbeat_interval()
     }
 
     /// Returns whether this node is a witness: it is configured to vote, but never to lead.

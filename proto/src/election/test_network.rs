@@ -6,7 +6,7 @@ use ringrift_wire::{Boot, Message, NodeId, Voter, VoterSet, VoterSetId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::auto_lease::LeaseRange;
+use super::auto_lease::{LeaseMemory, LeaseRange};
 use super::record::{Persisted, Restored, RestoredPromise, VoteRecord, Write};
 use super::{
     Command, Election, Event, Fact, Hysteresis, Input, Output, Params, PeerHealth, Reply,
@@ -75,6 +75,7 @@ pub(crate) fn params(heartbeat_interval: Duration, lease: Duration, voters: &[&s
     Params {
         heartbeat_interval,
         lease: LeaseRange::fixed(lease),
+        lease_memory: LeaseMemory::Long,
         max_lease: lease,
         election_timeout: Duration::from_secs(1),
         clock_drift_ppm: 10_000,

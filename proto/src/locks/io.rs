@@ -17,7 +17,7 @@ pub struct LeaderContext {
     /// The end of the leader's lease. It must be later than `now`, because only a leader with a
     /// valid lease may respond.
     pub lease_end: Instant,
-    /// The lease duration that the leader currently requests.
+    /// The lease duration that default TTLs must outlast.
     pub lease: Duration,
     /// The longest round-trip time to another voter.
     pub round_trip: Duration,

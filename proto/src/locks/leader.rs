@@ -186,7 +186,7 @@ impl Leader {
         shared: &Shared<'_>,
     ) -> LeaderContext {
         let reachable_voters = cx.voters.ids().filter(|&id| cx.members.is_reachable(id));
-        let round_trip = reachable_voters.map(|id| cx.members.round_trip(id)).max();
+        let round_trip = reachable_voters.map(|id| cx.members.distance(id)).max();
         LeaderContext {
             now: cx.now,
             unix_ms: cx.unix_ms,

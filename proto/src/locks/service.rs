@@ -63,7 +63,7 @@ pub struct OwnLease {
     /// The start of the leadership, which may span several terms.
     pub since: Instant,
     pub ends_at: Instant,
-    /// The lease duration that the leader currently requests.
+    /// The lease duration that default TTLs must outlast.
     pub duration: Duration,
 }
 
@@ -88,6 +88,8 @@ pub trait Members {
     fn is_removed(&self, id: NodeId) -> bool;
     /// Returns the round-trip time of the link to a node, or zero if it is unknown.
     fn round_trip(&self, id: NodeId) -> Duration;
+    /// Returns the round-trip time to a node that default TTLs allow for.
+    fn distance(&self, id: NodeId) -> Duration;
 }
 
 /// An input to the lock service.
@@ -375,7 +377,7 @@ impl LockService {
         message: &Message,
     ) {
         let Some(leader) = &mut self.leader else { return };
-        let round_trip = cx.members.round_trip(node);
+        let round_trip = cx.members.distance(node);
         let mut from = Requester { address, round_trip, ..Requester::local(node) };
         let request = match message {
             Message::LockRequest(request) => Some(**request),

@@ -65,7 +65,7 @@ pub(super) struct GrantDuration {
 
 impl GrantDuration {
     pub(super) fn new(cx: LeaderContext, drift_ppm: u32, holder: &Requester, ttl: Ttl) -> Self {
-        let lease = cx.lease.max(cx.now.until(cx.lease_end));
+        let lease = cx.lease;
         let round_trip = holder.round_trip.max(cx.round_trip);
         let is_only_address = (holder.candidate.as_ref())
             .is_some_and(|candidate| !candidate.has_program && !candidate.addresses.is_empty());

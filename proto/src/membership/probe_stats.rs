@@ -21,6 +21,9 @@ const OUTLIER_RATIO: u32 = 16;
 /// The length of each of the two periods from which the shortest round trip is taken.
 const MINIMUM_PERIOD: Duration = Duration::from_secs(2);
 
+/// The same for the steady round trip. Even an overloaded machine responds promptly now and then.
+const STEADY_PERIOD: Duration = Duration::from_secs(300);
+
 /// The shortest round trips of the last two periods that had a sample.
 #[derive(Clone, Copy, Debug)]
 struct RecentMinimum {
@@ -30,11 +33,15 @@ struct RecentMinimum {
 }
 
 impl RecentMinimum {
-    fn add(&mut self, now: Instant, rtt: Duration) {
-        if now.since(self.current_since) >= MINIMUM_PERIOD {
+    fn add(&mut self, now: Instant, rtt: Duration, period: Duration) {
+        if now.since(self.current_since) >= period {
             *self = Self { previous: self.current, current: rtt, current_since: now };
         }
         self.current = self.current.min(rtt);
+    }
+
+    fn get(self) -> Duration {
+        self.previous.min(self.current)
     }
 }
 
@@ -82,8 +89,11 @@ pub struct ProbeStats {
     last_slow_ack_at: Option<Instant>,
     /// Number of consecutive fast acks for pings sent after `last_slow_ack_at`.
     fast_acks: u32,
+    /// The number of round trips measured, which is never reset.
+    samples: u32,
     round_trip: Option<RoundTrip>,
     minimum: Option<RecentMinimum>,
+    steady_minimum: Option<RecentMinimum>,
 }
 
 impl ProbeStats {
@@ -97,7 +107,14 @@ impl ProbeStats {
     /// replies from a member that was paused.
     #[must_use]
     pub fn shortest_round_trip(&self) -> Option<Duration> {
-        self.minimum.map(|minimum| minimum.previous.min(minimum.current))
+        self.minimum.map(RecentMinimum::get)
+    }
+
+    /// Returns the shortest round trip of the last five to ten minutes, which reflects distance
+    /// rather than load. Returns `None` until there are enough samples.
+    #[must_use]
+    pub fn steady_round_trip(&self) -> Option<Duration> {
+        self.steady_minimum.filter(|_| self.samples >= MIN_SAMPLES).map(RecentMinimum::get)
     }
 
     /// Returns whether there are so few samples that other members' round-trip times are as good a
@@ -162,7 +179,9 @@ impl ProbeStats {
 
     pub(super) fn add_round_trip(&mut self, now: Instant, rtt: Duration) {
         let first = RecentMinimum { previous: rtt, current: rtt, current_since: now };
-        self.minimum.get_or_insert(first).add(now, rtt);
+        self.minimum.get_or_insert(first).add(now, rtt, MINIMUM_PERIOD);
+        self.steady_minimum.get_or_insert(first).add(now, rtt, STEADY_PERIOD);
+        self.samples = self.samples.saturating_add(1);
         match &mut self.round_trip {
             Some(estimate) => estimate.add(rtt),
             None => self.round_trip = Some(RoundTrip::first(rtt)),
@@ -181,6 +200,24 @@ mod tests {
             stats.add_round_trip(Instant::ZERO, Duration::from_millis(ms));
         }
         assert_eq!(stats.round_trip(), Some(Duration::from_millis(5)));
+    }
+
+    #[test]
+    fn steady_round_trip_follows_the_link_but_not_load() {
+        let mut stats = ProbeStats::default();
+        let mut add = |second, rtt_ms| {
+            stats.add_round_trip(
+                Instant::ZERO + Duration::from_secs(second),
+                Duration::from_millis(rtt_ms),
+            );
+            stats.steady_round_trip().map(|rtt| rtt.as_millis())
+        };
+        assert_eq!(add(0, 900), None);
+        for second in 1..1_000 {
+            let steady = add(second, if second % 200 == 5 { 1 } else { 300 });
+            assert!(steady.is_none_or(|rtt_ms| rtt_ms == 1), "{steady:?} at {second} s");
+        }
+        assert_eq!((1_000..1_600).map(|second| add(second, 80)).last(), Some(Some(80)));
     }
 
     #[test]

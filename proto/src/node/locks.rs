@@ -10,6 +10,7 @@ use ringrift_wire::{NodeId, VoterSet};
 use super::removals::Removals;
 use super::{Event, Node, Output, Refused, Reply};
 use crate::election::Election;
+use crate::election::auto_lease::LeaseMemory;
 use crate::locks::{
     self, Availability, CommandResult, Context, Destination, ElectionOutput, Failure, LastLeader,
     LockServiceStatus, OwnLease, StoredTable,
@@ -34,7 +35,7 @@ impl Surroundings<'_> {
                 term: core.leading_term()?,
                 since: election.leads_since()?,
                 ends_at: lease.ends_at,
-                duration: election.lease(),
+                duration: self.lease_to_outlast(now.until(lease.ends_at)),
             })
         });
         let last_leader = election.last_leader().map(|hint| LastLeader {
@@ -65,6 +66,17 @@ impl Surroundings<'_> {
             members: self,
         }
     }
+
+    /// Returns the lease duration that default TTLs must outlast, given what is left of the lease.
+    fn lease_to_outlast(&self, remaining: Duration) -> Duration {
+        match self.election.params().lease_memory {
+            LeaseMemory::Long => self.election.lease().max(remaining),
+            LeaseMemory::Short => {
+                let distances = self.voters.ids().map(|id| locks::Members::distance(self, id));
+                self.election.steady_lease(distances.max().unwrap_or_default())
+            }
+        }
+    }
 }
 
 impl locks::Members for Surroundings<'_> {
@@ -89,6 +101,16 @@ impl locks::Members for Surroundings<'_> {
             .member(id)
             .and_then(|member| member.probes.shortest_round_trip())
             .unwrap_or_default()
+    }
+
+    fn distance(&self, id: NodeId) -> Duration {
+        match self.election.params().lease_memory {
+            LeaseMemory::Long => self.round_trip(id),
+            LeaseMemory::Short => {
+                let member = self.membership.member(id);
+                member.and_then(|member| member.probes.steady_round_trip()).unwrap_or_default()
+            }
+        }
     }
 }
 

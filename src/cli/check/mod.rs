@@ -16,7 +16,7 @@ use super::net::{self, NetArgs};
 use super::preflight;
 use super::target::local;
 use super::terminal::print;
-use super::text::line;
+use super::text::{describe_lease_memory, line};
 use crate::config::identity::IdentityError;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
 use crate::net::bind_addr;
@@ -291,6 +291,10 @@ fn summary(
         _ => format!("{shortest} to {longest}, depending on network and machine latency"),
     };
     out += &line("lease", &lease);
+    if !config.election.lease.is_fixed() {
+        let (memory, reason) = config.lease_memory(false);
+        out += &line("stalls", &describe_lease_memory(memory.as_str(), reason));
+    }
     let [mean, worst_near, worst_far] =
         [derived.mean_failover, derived.worst_failover_near, derived.worst_failover_far]
             .map(format_duration);
