@@ -71,13 +71,11 @@ pub(crate) fn message(bytes: &mut Bytes<'_>, term: u64, store: u64) -> Message {
             ];
             let (position, durable) = (position(bytes, term), version(bytes, term));
             let health = bytes.pick(&healths).unwrap_or_default();
-            Message::TableSync(TableSync::Status(ReplicaStatus {
-                term,
-                store,
-                position,
-                durable,
-                health,
-            }))
+            let status = ReplicaStatus { term, store, position, durable, health };
+            Message::TableSync(match bytes.bool() {
+                true => TableSync::StatusWithAge { status, promise_age_ms: edge_u32(bytes) },
+                false => TableSync::Status(status),
+            })
         }
         _ => {
             let version = version(bytes, term);

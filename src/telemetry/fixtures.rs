@@ -146,6 +146,7 @@ fn status(node: &str) -> Status {
                 bound_ms: 15_000,
                 is_short: false,
             },
+            ttl: Duration::from_secs(15),
             since: ago(9),
             expires: ago(0),
             renewed_at: NOW,

@@ -33,10 +33,11 @@
 //! terms, where 0 means unbounded.
 //!
 //! These models have a fixed voter set. [`change`] covers voter changes and lost disks, and
-//! [`locks`], [`replication`] and [`recovery`] cover named locks.
+//! [`locks`], [`anchor`], [`replication`] and [`recovery`] cover named locks.
 
 #![cfg(test)]
 
+mod anchor;
 mod change;
 mod cluster;
 mod explorer;

@@ -267,6 +267,8 @@ impl Cluster {
         if let Some(missed) = leader.replication.take_missed() {
             // The model appends grants without a manager, so it has none to keep.
             let context = LeaderContext {
+                anchor: state.now,
+                heartbeat_interval: Duration::ZERO,
                 now: state.now,
                 unix_ms: 0,
                 term: state.term,

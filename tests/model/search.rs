@@ -61,7 +61,16 @@ impl<S: System> Search<'_, S> {
     /// Asserts that the invariants hold along random histories, which are far longer than
     /// exhaustive search can reach.
     pub fn assert_safe_on_walks(&self) {
-        for seed in 0..env_number("MODEL_WALKS").unwrap_or(WALKS) {
+        self.assert_safe_on(WALKS);
+    }
+
+    /// Like [`Self::assert_safe_on_walks`], with fewer walks for a system whose steps take long.
+    pub fn assert_safe_on_costly_walks(&self) {
+        self.assert_safe_on(WALKS / 10);
+    }
+
+    fn assert_safe_on(&self, walks: u64) {
+        for seed in 0..env_number("MODEL_WALKS").unwrap_or(walks) {
             if let Err((violation, steps)) = self.walk(seed) {
                 panic!("{}: {violation} after {:?}", self.name, self.shrink(steps));
             }

@@ -16,6 +16,8 @@ use crate::codec::repair;
 use crate::host::{duration, initial_store_id};
 use crate::options::{MS, Nanos};
 
+const FIRST_HOST: &str = "v1";
+
 /// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mutation {
@@ -87,6 +89,10 @@ pub(crate) enum Mutation {
     FixedReadyTimeout,
     /// A voter reports changes to the lock table as stored although it cannot write them.
     HidesFailedTableWrites,
+    /// A voter reports its last promise as a second older than it is.
+    OverstatesPromiseAge,
+    /// Not a bug: the first host announces revision 1 of the lock protocol, as 0.4.0 does.
+    OlderFirstHost,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -397,8 +403,29 @@ impl Mutator {
             {
                 return None;
             }
-            (Mutation::HidesFailedTableWrites, Message::TableSync(TableSync::Status(status))) => {
+            (
+                Mutation::HidesFailedTableWrites,
+                Message::TableSync(
+                    TableSync::Status(status) | TableSync::StatusWithAge { status, .. },
+                ),
+            ) => {
                 status.durable = status.position.version;
+            }
+            (
+                Mutation::OverstatesPromiseAge,
+                Message::TableSync(TableSync::StatusWithAge { promise_age_ms, .. }),
+            ) => {
+                *promise_age_ms += 1_000;
+            }
+            (Mutation::OlderFirstHost, message) if envelope.sender.as_str() == FIRST_HOST => {
+                match message {
+                    Message::LockClaim(probe) => probe.term = 1,
+                    Message::TableSync(TableSync::Revision(revision)) => *revision = 1,
+                    &mut Message::TableSync(TableSync::StatusWithAge { status, .. }) => {
+                        *message = Message::TableSync(TableSync::Status(status));
+                    }
+                    _ => {}
+                }
             }
             _ => {}
         }

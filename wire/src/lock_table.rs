@@ -50,8 +50,8 @@ pub struct Grant {
     pub token: u64,
     /// The TTL that the holder requested.
     pub ttl: Ttl,
-    /// The longest TTL that the holder may have been given. Its deadline is at most this long after
-    /// some instant at which the granting leader held its lease.
+    /// The holder's deadline is at most this long after some instant at which the granting leader
+    /// held its lease. This is about the TTL, but less once the holder has been silent for a while.
     pub bound_ms: u32,
     /// Whether the TTL is capped at the limit of version 0.2.0, so that a leader of that version
     /// can take over safely.
@@ -256,6 +256,12 @@ pub enum TableSync {
     Transfer(Transfer),
     /// Replaces `Hello` if the probe asked for the [revision](crate::LOCK_REVISION).
     Revision(u8),
+    /// Replaces `Status` in reply to the `Query` of a leader with revision 2, if the voter knows
+    /// how long ago it last made a promise to an earlier leadership of that revision.
+    StatusWithAge {
+        status: ReplicaStatus,
+        promise_age_ms: u32,
+    },
 }
 
 #[cfg(test)]

@@ -82,6 +82,13 @@ impl Releases {
         self.0.get(&voter).map(|&(_, capability)| capability)
     }
 
+    /// Returns the nonce of a voter's latest process, if it is known to keep a lock table.
+    #[must_use]
+    pub fn process_with_table(&self, voter: NodeId) -> Option<u64> {
+        let &(nonce, capability) = self.0.get(&voter)?;
+        (capability == Capability::Table).then_some(nonce)
+    }
+
     /// Returns whether a voter is known to run an earlier release.
     #[must_use]
     pub fn lacks_table(&self, voter: NodeId) -> bool {
@@ -118,6 +125,11 @@ pub const fn probe(id: u64) -> LockClaim {
 #[must_use]
 pub fn is_probe(claim: &LockClaim) -> bool {
     claim.op == LegacyLockOp::Settle && claim.attempt == PROBE_ATTEMPT
+}
+
+/// Returns the revision of a probe's sender.
+pub(super) fn probe_revision(probe: &LockClaim) -> u8 {
+    u8::try_from(probe.term).unwrap_or(0)
 }
 
 /// Returns the reply to a probe, in a form that its sender understands.

@@ -17,6 +17,10 @@ pub struct LeaderContext {
     /// The end of the leader's lease. It must be later than `now`, because only a leader with a
     /// valid lease may respond.
     pub lease_end: Instant,
+    /// When the leader sent the latest request that a majority has acknowledged.
+    pub anchor: Instant,
+    /// The interval at which the anchor advances.
+    pub heartbeat_interval: Duration,
     /// The lease duration that default TTLs must outlast.
     pub lease: Duration,
     /// The longest round-trip time to another voter.
@@ -111,6 +115,7 @@ pub enum LockEvent {
 pub struct LockStatus {
     pub lock: LockName,
     pub grant: Grant,
+    pub ttl: Duration,
     /// When the holder's work began.
     pub since: Instant,
     /// When the holder last sent this leader a request. Until it has, the time of the grant or of

@@ -7,6 +7,7 @@ use core::{iter, mem};
 use ringrift_wire::{LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::anchor::PromiseReports;
 use super::compat::{self, Capability, Releases};
 use super::io::{CommitStall, LeaderContext, LockStatus, LockTableStatus, Requester, Response};
 use super::manager::LockManager;
@@ -42,8 +43,9 @@ impl Outstanding {
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     pub(super) since: Instant,
-    first_term: u64,
+    pub(super) first_term: u64,
     pub(super) replication: Replication,
+    pub(super) promise_reports: PromiseReports,
     /// `None` until the table has been recovered.
     manager: Option<LockManager>,
     /// Requests that have not been handled yet.
@@ -71,6 +73,7 @@ impl Leader {
             since: lease.since,
             first_term: lease.term,
             replication: Replication::new(lease.term),
+            promise_reports: PromiseReports::default(),
             manager: None,
             inbox: VecDeque::new(),
             repeats: BTreeMap::new(),
@@ -122,7 +125,12 @@ impl Leader {
             return Vec::new();
         }
         let mut manager = self.manager.take().unwrap_or_else(|| {
-            LockManager::new(self.since, self.first_term, cx.drift_ppm, shared.replica)
+            let mut manager =
+                LockManager::new(self.since, self.first_term, cx.drift_ppm, shared.replica);
+            if let Some(last_anchor) = self.promise_reports.last_anchor(cx.voters) {
+                manager.backdate(last_anchor, shared.replica.table());
+            }
+            manager
         });
         let version_before = shared.replica.version();
         let missed = self.replication.take_missed();
@@ -192,6 +200,8 @@ impl Leader {
             unix_ms: cx.unix_ms,
             term: lease.term,
             lease_end: lease.ends_at,
+            anchor: lease.anchor,
+            heartbeat_interval: lease.heartbeat_interval,
             lease: lease.duration,
             round_trip: round_trip.unwrap_or_default(),
             commit_index: self.replication.committed(shared.quorum(cx), shared.replica),

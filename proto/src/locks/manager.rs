@@ -5,12 +5,14 @@
 //!
 //! Rule numbers refer to the list in [`crate::locks`].
 
+use core::time::Duration;
 use ringrift_wire::{
     Change, Grant, Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId, Outcome,
     Report, Run, TableFlags, Ttl,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::anchor;
 use super::io::{
     CandidateStatus, LeaderContext, LockEvent, LockStatus, Requester, Response, ServiceStatus,
 };
@@ -19,7 +21,7 @@ use super::placement::{self, Standing};
 use super::quarantine::MissedChanges;
 use super::replica::Replica;
 use super::table::Table;
-use super::ttl::{ADDRESS_TTL_STEP_MS, GrantDuration};
+use super::ttl::{ADDRESS_TTL_STEP_MS, GrantDuration, recorded_ttl};
 use super::waiters::{Request, RequestKey, Waiters};
 use super::{
     DEFAULT_GRACE, MAX_LOCKS, MAX_PENDING, MAX_TTL, SETTLING, STALE_AFTER, UNCONFIRMED_TTL,
@@ -32,6 +34,13 @@ use crate::time::{Instant, under_drift};
 /// Terms start at the Unix time, so tokens stay below 2^53 (exact in JSON) for this century.
 const TOKEN_BITS: u32 = 19;
 
+/// A silent holder's bound is lowered once it exceeds the remaining time by this much. Together
+/// with [`CHECKPOINT_INTERVAL`] and the election itself, that limits what an election adds to 5 s.
+const CHECKPOINT_GAIN: Duration = Duration::from_millis(3_300);
+
+/// How often the bounds of contended locks are reviewed.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(400);
+
 /// The in-memory part of a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Lease {
@@ -39,6 +48,8 @@ struct Lease {
     /// When the holder last sent a request, or else when this leader began to track the grant.
     renewed_at: Instant,
     expires: Instant,
+    /// `None` until this leader has worked out the TTL of an inherited grant.
+    ttl: Option<Duration>,
     /// The response to the holder waits until this index is committed.
     index: u64,
     /// The ID of the holder's latest request.
@@ -59,6 +70,7 @@ impl Lease {
             since,
             renewed_at: since,
             expires,
+            ttl: None,
             index,
             last_request: None,
             accepts_retry,
@@ -107,6 +119,8 @@ pub struct LockManager {
     unmatched_releases: VecDeque<Request>,
     /// A lower bound on the next expiry of a grant, the settling period or the quarantine.
     deadline: Instant,
+    /// The anchor at which the bounds are next reviewed.
+    checkpoint_at: Instant,
     responses: VecDeque<Response>,
     events: VecDeque<LockEvent>,
 }
@@ -144,8 +158,22 @@ impl LockManager {
             deferred: BTreeSet::new(),
             unmatched_releases: VecDeque::new(),
             deadline: since,
+            checkpoint_at: since,
             responses: VecDeque::new(),
             events: VecDeque::new(),
+        }
+    }
+
+    /// Counts the short bounds of inherited grants from `last_anchor`, which no earlier leader's
+    /// anchor exceeds (rule 14). Call this before the first request or tick.
+    pub fn backdate(&mut self, last_anchor: Instant, table: &Table) {
+        for (lock, grant) in table.grants() {
+            if anchor::is_anchored(grant.bound_ms)
+                && !needs_full_bound(table, lock, grant)
+                && let Some(lease) = self.leases.get_mut(&lock)
+            {
+                lease.expires = lease.expires.min(last_anchor + from_millis(grant.bound_ms));
+            }
         }
     }
 
@@ -186,12 +214,13 @@ impl LockManager {
     /// Returns the locks that are held, sorted by name. The caller fills in `holder_removed`.
     pub fn held<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = LockStatus> + 'a {
         table.grants().filter_map(|(lock, &grant)| {
-            let Lease { since, renewed_at, expires, is_done: job_finished, .. } =
+            let Lease { since, renewed_at, expires, ttl, is_done: job_finished, .. } =
                 *self.leases.get(&lock)?;
             let waiting = self.waiters.acquirers(lock).map(|waiter| waiter.from.node).collect();
             Some(LockStatus {
                 lock,
                 grant,
+                ttl: ttl.unwrap_or_else(|| recorded_ttl(&grant)),
                 since,
                 renewed_at,
                 expires,
@@ -307,6 +336,10 @@ impl LockManager {
         if cx.now >= self.deadline {
             self.expire(cx, replica);
         }
+        if cx.anchor >= self.checkpoint_at {
+            self.checkpoint_at = cx.anchor + CHECKPOINT_INTERVAL;
+            self.checkpoint(cx, replica);
+        }
         while let Some(waiter) = self.waiters.take_overdue(cx.now) {
             let decision = match self.waiters.is_reachable(waiter.from.node) {
                 true => self.evaluate(cx, replica, &waiter),
@@ -320,6 +353,26 @@ impl LockManager {
             let (request, decision) = first.remove();
             self.deferred.remove(&request.key());
             self.apply_decision(cx, replica, request, decision);
+        }
+    }
+
+    /// Records what is left of the time of silent holders whose locks have a waiter, so that the
+    /// next leader does not start over (rule 15). A holder that returns raises its bound again.
+    fn checkpoint(&self, cx: LeaderContext, replica: &mut Replica) {
+        for lock in self.waiters.locks() {
+            let table = replica.table();
+            let Some((grant, lease)) = table.grant(lock).zip(self.leases.get(&lock)) else {
+                continue;
+            };
+            let bound_ms = millis(cx.anchor.until(lease.expires)).saturating_add(1);
+            if grant.bound_ms.saturating_sub(bound_ms) >= millis(CHECKPOINT_GAIN)
+                && !anchor::is_anchored(grant.bound_ms)
+                && lease.index <= cx.commit_index
+                && self.waiters.acquirers(lock).next().is_some()
+                && !needs_full_bound(table, lock, &grant)
+            {
+                replica.append(cx.term, Change::Grant { lock, grant: Grant { bound_ms, ..grant } });
+            }
         }
     }
 
@@ -646,6 +699,12 @@ impl LockManager {
             invoked_ms,
             waited_ms,
         });
+        if let Some((grant, lease)) = replica.table().grant(lock).zip(self.leases.get_mut(&lock)) {
+            // The bound may be a remainder. Until the holder renews, assume that it is like its waiter.
+            lease.ttl.get_or_insert_with(|| {
+                GrantDuration::new(cx, self.drift_ppm, &request.from, grant.ttl).length
+            });
+        }
         let accepts_retry = self.leases.get(&lock).is_some_and(|lease| lease.accepts_retry);
         let token = match requesters_grant(replica.table(), request).filter(|_| accepts_retry) {
             Some(grant) => grant.token,
@@ -718,7 +777,8 @@ impl LockManager {
             is_short,
         };
         let index = replica.append(cx.term, Change::Grant { lock: request.lock, grant });
-        let expires = cx.now + request.grant_length(length);
+        let expires =
+            (cx.now + request.grant_length(length)).min(anchor::latest_deadline(cx, bound_ms));
         self.leases.insert(request.lock, Lease::new(cx.now, expires, index, true));
         self.deadline = self.deadline.min(expires);
     }
@@ -827,17 +887,19 @@ impl LockManager {
             };
             lease.index = replica.append(cx.term, Change::Grant { lock, grant });
         } else if differs_materially(grant, updated_grant)
-            && lease.expires <= cx.now + granted_length
+            && lease.expires <= (cx.now + granted_length).min(cx.anchor + from_millis(bound_ms))
             && lease.index <= cx.commit_index
         {
-            // No deadline granted earlier outlasts the new TTL, so the recorded bound can shrink.
-            // The previous, larger bound is still safe, so respond without waiting for the commit.
-            // It must not shrink while a rise is being committed: a TTL that fluctuates faster than
-            // a commit would rise again each time, and the holder would never get its response.
+            // No deadline granted earlier outlasts the new TTL, so the recorded bound can shrink
+            // (rule 15). The previous, larger bound is still safe, so respond without waiting for
+            // the commit. It must not shrink while a rise is being committed: a TTL that fluctuates
+            // faster than a commit would rise again each time, and the holder would never get its
+            // response.
             replica.append(cx.term, Change::Grant { lock, grant: updated_grant });
         }
-        let deadline = cx.now + granted_length;
-        lease.renewed_at = cx.now;
+        let recorded_ms = replica.table().grant(lock).map_or(0, |grant| grant.bound_ms);
+        let deadline = (cx.now + granted_length).min(anchor::latest_deadline(cx, recorded_ms));
+        (lease.renewed_at, lease.ttl) = (cx.now, Some(length));
         lease.expires = lease.expires.max(deadline);
         if lease.last_request.is_none_or(|id| !request.precedes(id)) {
             lease.last_request = Some(request.id);
@@ -849,12 +911,14 @@ impl LockManager {
         if index > cx.commit_index {
             return self.defer(index, request, Decision::Holder(token));
         }
+        if deadline < cx.now + granted_length / 2 {
+            // The quorum is stalled. A client would squeeze its grace period into so short a grant,
+            // so leave the request to be retransmitted.
+            return;
+        }
         debug_assert!(cx.now < cx.lease_end, "rule 5: only a leader with a lease responds");
         debug_assert!(
-            replica
-                .table()
-                .grant(lock)
-                .is_some_and(|grant| grant.bound_ms >= millis(granted_length)),
+            recorded_ms >= millis(granted_length),
             "rule 7: the recorded bound covers every deadline"
         );
         let waiters = self.waiters.acquirers(lock);
@@ -945,6 +1009,17 @@ impl LockManager {
 fn differs_materially(old: Grant, new: Grant) -> bool {
     (old.ttl, old.is_short) != (new.ttl, new.is_short)
         || old.bound_ms.abs_diff(new.bound_ms) > ADDRESS_TTL_STEP_MS
+}
+
+/// Returns whether a new leader must count the grant's whole bound from its election.
+///
+/// The record may be incomplete during a settling period or a quarantine, and a 0.2.0 leader knows
+/// no anchor. A job that finished while there was no leader needs the time to report that, or it
+/// would run again.
+fn needs_full_bound(table: &Table, lock: LockName, grant: &Grant) -> bool {
+    let TableFlags { settling, quarantined, .. } = table.flags();
+    let is_running = |run: &Run| (run.token, run.outcome) == (grant.token, Outcome::Running);
+    settling || quarantined || grant.is_short || table.jobs().runs(lock).any(is_running)
 }
 
 /// Returns the grant of the request's lock, if it belongs to the requester (rule 6).

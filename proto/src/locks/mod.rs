@@ -2,8 +2,8 @@
 //!
 //! The voters keep one small [`Table`] on disk, with the current grant of each lock and the recent
 //! runs of each job. The leader makes all changes and replicates them. Renewals are not written, so
-//! a new leader gives each recorded holder a full TTL from its election, as etcd does. All other
-//! locks can be granted immediately.
+//! a new leader waits out each recorded grant's bound, as etcd does. All other locks can be granted
+//! immediately.
 //!
 //! The rules below are numbered so that comments elsewhere can cite them.
 //!
@@ -17,6 +17,7 @@
 //! | `quarantine`, `rescue` | recovery from lost tables, and from lost voters |
 //! | `manager`, `io` | grants, renewals and expiry |
 //! | `waiters`, `ttl`, `jobs` | parts of the manager: wait queues, grant durations and job runs |
+//! | `anchor` | lets a TTL run on through an election |
 //! | `placement` | the order of waiters, and when a holder yields to one |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
 //! | `compat` | nodes of earlier releases |
@@ -65,8 +66,22 @@
 //!     renew in its own term, because they still held their lock when its leadership began.
 //! 12. A voter does not vote for a 0.2.0 candidate while a longer grant may be outstanding.
 //!
+//! # Elections
+//!
+//! A new leader counts a bound from its election, unless it can prove that an earlier start is safe.
+//!
+//! 13. If a bound is short, no deadline lies further than that bound beyond the leader's *anchor*:
+//!     the time at which it sent the latest request that a majority acknowledged.
+//! 14. Each voter tells a new leader how long ago it last made a promise to an earlier leadership,
+//!     provided that it has not restarted since, and that the recipient follows rule 13. If a
+//!     majority reports, short bounds count from the latest of its promises. This does not apply to
+//!     a running job, to a grant under rule 10, or during a settling period or a quarantine.
+//! 15. A bound is lowered only as far as it still covers every deadline when counted from the
+//!     anchor. While a lock has a waiter, a silent holder's long bound is lowered every few seconds.
+//!
 //! `tests/model` checks these rules, and shows what breaks without each of them.
 
+pub mod anchor;
 pub mod compat;
 mod fetch;
 mod io;

@@ -16,12 +16,15 @@ use ringrift_wire::{
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::anchor;
 use super::compat::{self, Capability, Releases};
 use super::io::{CommitStall, LockEvent, LockStatus, LockTableStatus, Requester};
 use super::leader::{Leader, Shared};
 use super::replica::{Replica, StoredTable, TableWrite};
 use super::requests::{Action, Availability, CommandResult, LockCommand, Requests, Target};
 use super::rescue::RescueFetch;
+use super::{from_millis, millis};
+use crate::election::safety::PastPromises;
 use crate::sender::{Sender, Trust};
 use crate::time::Instant;
 
@@ -51,6 +54,7 @@ pub struct Context<'a> {
     pub is_changing_voters: bool,
     /// Set while this node is the leader.
     pub lease: Option<OwnLease>,
+    pub past_promises: &'a PastPromises,
     pub last_leader: Option<LastLeader>,
     pub availability: Availability,
     pub members: &'a dyn Members,
@@ -63,6 +67,9 @@ pub struct OwnLease {
     /// The start of the leadership, which may span several terms.
     pub since: Instant,
     pub ends_at: Instant,
+    /// When the leader sent the latest request that a majority has acknowledged.
+    pub anchor: Instant,
+    pub heartbeat_interval: Duration,
     /// The lease duration that default TTLs must outlast.
     pub duration: Duration,
 }
@@ -195,7 +202,7 @@ pub struct LockService {
     /// disk.
     upstream: Option<(SocketAddr, u64)>,
     releases: Releases,
-    /// The nonce and the protocol revision of each voter's process that has answered a probe.
+    /// The nonce and the protocol revision of each voter's process that has sent or answered a probe.
     revisions: BTreeMap<NodeId, (u64, u8)>,
     /// The voters that were last seen running a release without the table (rule 10).
     legacy_voters: BTreeSet<NodeId>,
@@ -268,8 +275,9 @@ impl LockService {
         }
         if self.leader.as_ref().map(|leader| leader.since) != cx.lease.map(|lease| lease.since) {
             (self.upstream, self.probe_at) = (None, None);
-            self.leader = cx.lease.map(|lease| Box::new(Leader::new(lease)));
+            self.leader = cx.lease.map(|lease| Box::new(self.new_leader(cx, lease)));
         }
+        self.exchange_revisions(cx);
         let target = self.target(cx);
         self.requests.tick(cx.now, target, cx.availability);
         self.run_request_actions(cx, target);
@@ -318,6 +326,31 @@ impl LockService {
         }
     }
 
+    fn new_leader(&self, cx: &Context<'_>, lease: OwnLease) -> Leader {
+        let mut leader = Leader::new(lease);
+        if let Some(age) = self.promise_age(cx, cx.me, self.nonce, lease.term) {
+            leader.promise_reports.record(cx.now, cx.me, age, cx.drift_ppm);
+        }
+        leader
+    }
+
+    /// Returns the age of this voter's last promise before the process `nonce` of `leader` won
+    /// `term`, if it may be reported to that process (rule 14).
+    fn promise_age(
+        &self,
+        cx: &Context<'_>,
+        leader: NodeId,
+        nonce: u64,
+        term: u64,
+    ) -> Option<Duration> {
+        let knows_anchors = |id, nonce| {
+            (id, nonce) == (cx.me, self.nonce) || self.revision(id, nonce) >= Some(anchor::REVISION)
+        };
+        let promise = cx.past_promises.before(leader, nonce, term)?;
+        (knows_anchors(promise.to, promise.nonce) && knows_anchors(leader, nonce))
+            .then(|| cx.now.since(promise.made_at))
+    }
+
     fn lead(&mut self, cx: &Context<'_>, lease: OwnLease) {
         self.probe_voters(cx);
         self.last_long_grant_at = cx.now;
@@ -348,7 +381,7 @@ impl LockService {
                 self.on_request(cx, sender.id, Some(sender.from), message);
             }
             Message::LockClaim(claim) if claim.op == LegacyLockOp::Settle => {
-                self.on_settle(sender.from, claim);
+                self.on_settle(cx, sender, claim);
             }
             Message::LockClaim(_) => self.on_request(cx, sender.id, Some(sender.from), message),
             Message::LockResponse(LockResponse { term, id, result }) => {
@@ -403,13 +436,16 @@ impl LockService {
     fn on_table_sync(&mut self, cx: &Context<'_>, sender: Sender, sync: &TableSync) {
         let is_voter = cx.voters.contains(sender.id);
         match *sync {
-            TableSync::Hello | TableSync::Revision(_) if is_voter => {
-                let revision = if let TableSync::Revision(revision) = *sync { revision } else { 0 };
-                self.revisions.insert(sender.id, (sender.boot.nonce, revision));
-            }
+            TableSync::Hello => self.set_revision(cx, sender, 0),
+            TableSync::Revision(revision) => self.set_revision(cx, sender, revision),
             // Any member may read the table, because a standby needs it for a rescue.
             TableSync::Query { term } if self.leader.is_none() => {
-                self.send_status(cx, sender.from, term);
+                let status = self.replica.status(term, cx.store_id);
+                let reply = match self.promise_age(cx, sender.id, sender.boot.nonce, term) {
+                    Some(age) => TableSync::StatusWithAge { status, promise_age_ms: millis(age) },
+                    None => TableSync::Status(status),
+                };
+                self.send(Destination::Address(sender.from), Message::TableSync(reply));
             }
             TableSync::Fetch { term, position } if self.leader.is_none() => {
                 for transfer in self.replica.window(term, position, None) {
@@ -431,10 +467,28 @@ impl LockService {
             (TableSync::Status(status), Some(leader), _) => {
                 leader.replication.on_status(sender.id, sender.boot.nonce, *status);
             }
+            (&TableSync::StatusWithAge { status, promise_age_ms }, Some(leader), _) => {
+                // An earlier leadership's query may have been answered before later promises.
+                if status.term >= leader.first_term
+                    && cx.voters.contains_store(sender.id, status.store)
+                {
+                    leader.promise_reports.record(
+                        cx.now,
+                        sender.id,
+                        from_millis(promise_age_ms),
+                        cx.drift_ppm,
+                    );
+                }
+                leader.replication.on_status(sender.id, sender.boot.nonce, status);
+            }
             (TableSync::Transfer(transfer), Some(leader), _) => {
                 leader.replication.on_transfer(cx.now, transfer, replica);
             }
-            (TableSync::Status(status), None, Some(Rescue::Fetching(fetch))) => {
+            (
+                TableSync::Status(status) | TableSync::StatusWithAge { status, .. },
+                None,
+                Some(Rescue::Fetching(fetch)),
+            ) => {
                 fetch.on_status(sender.id, *status);
             }
             (TableSync::Transfer(transfer), None, Some(Rescue::Fetching(fetch))) => {
@@ -469,12 +523,11 @@ impl LockService {
             });
         }
         let LastLeader { id, nonce, term, is_current } = cx.last_leader?;
-        let revision = self.revisions.get(&id).filter(|(known_nonce, _)| *known_nonce == nonce);
         Some(Target {
             leader: id,
             term,
             capability: self.releases.of_process(id, nonce),
-            revision: revision.map(|&(_, revision)| revision),
+            revision: self.revision(id, nonce),
             is_current,
         })
     }
@@ -625,6 +678,34 @@ impl LockService {
         }
     }
 
+    /// Returns the protocol revision of the process `nonce` of a voter, if it is known.
+    fn revision(&self, voter: NodeId, nonce: u64) -> Option<u8> {
+        let &(known_nonce, revision) = self.revisions.get(&voter)?;
+        (known_nonce == nonce).then_some(revision)
+    }
+
+    fn set_revision(&mut self, cx: &Context<'_>, sender: Sender, revision: u8) {
+        if cx.voters.contains(sender.id) {
+            self.revisions.insert(sender.id, (sender.boot.nonce, revision));
+        }
+    }
+
+    /// While locks are held, makes sure that the voters know each other's revision before the next
+    /// election, which is too late to ask a lost leader (rule 14).
+    fn exchange_revisions(&mut self, cx: &Context<'_>) {
+        if self.replica.table().grants().len() == 0 || !cx.voters.contains(cx.me) {
+            return;
+        }
+        for voter in cx.voters.ids() {
+            if let Some(nonce) = self.releases.process_with_table(voter)
+                && self.revision(voter, nonce).is_none()
+                && cx.members.is_reachable(voter)
+            {
+                self.probe(cx.now, voter);
+            }
+        }
+    }
+
     fn store_legacy_voters(&mut self) {
         let voters = self.legacy_voters.iter().copied().collect();
         self.outputs.push_back(Output::StoreLegacyVoters(voters));
@@ -632,15 +713,18 @@ impl LockService {
 
     /// Responds to a `Settle` claim, which is either a probe or a new 0.2.0 leader asking how long
     /// earlier leases may run.
-    fn on_settle(&mut self, from: SocketAddr, claim: &LockClaim) {
+    fn on_settle(&mut self, cx: &Context<'_>, sender: Sender, claim: &LockClaim) {
         let LockClaim { term, request_id, .. } = *claim;
         let message = match compat::is_probe(claim) {
-            true => Message::TableSync(compat::probe_reply(claim)),
+            true => {
+                self.set_revision(cx, sender, compat::probe_revision(claim));
+                Message::TableSync(compat::probe_reply(claim))
+            }
             false => {
                 Message::LockReply(LockReply { term, request_id, state: compat::settle_reply() })
             }
         };
-        self.send(Destination::Address(from), message);
+        self.send(Destination::Address(sender.from), message);
     }
 
     /// On the leader, probes the voters that are reachable but have not announced their release.

@@ -1,6 +1,7 @@
 //! Behaviour that the model in `tests/model` does not check: timing, queueing, limits and job
 //! matching.
 
+mod anchor;
 mod services;
 
 use core::time::Duration;
@@ -21,6 +22,8 @@ struct Leader {
     replica: Replica,
     manager: LockManager,
     auto_commit: bool,
+    /// Whether heartbeats are acknowledged.
+    has_quorum: bool,
     next_id: u64,
     lock: LockName,
     caller: Option<Caller>,
@@ -35,6 +38,8 @@ impl Leader {
             unix_ms: 0,
             term: 1,
             lease_end: now + SECOND,
+            anchor: now,
+            heartbeat_interval: Duration::from_millis(140),
             lease: SECOND,
             round_trip: Duration::ZERO,
             commit_index: 0,
@@ -48,6 +53,7 @@ impl Leader {
             replica,
             manager,
             auto_commit: true,
+            has_quorum: true,
             next_id: 0,
             lock,
             caller: None,
@@ -64,6 +70,9 @@ impl Leader {
     fn advance(&mut self, duration: Duration) -> Vec<(String, LockResult)> {
         self.cx.now = self.cx.now + duration;
         self.cx.lease_end = self.cx.now + self.cx.lease;
+        if self.has_quorum {
+            self.cx.anchor = self.cx.now;
+        }
         self.manager.tick(self.cx, &mut self.replica);
         if self.auto_commit {
             self.cx.commit_index = self.replica.version().index;

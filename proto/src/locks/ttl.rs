@@ -1,8 +1,9 @@
 //! Chooses the duration of a grant.
 
 use core::time::Duration;
-use ringrift_wire::Ttl;
+use ringrift_wire::{Grant, Ttl};
 
+use super::anchor::{MAX_ANCHORED_MS, is_anchored};
 use super::io::{LeaderContext, Requester};
 use super::{MAX_TTL, MIN_TTL, SETTLING, compat, from_millis, millis};
 use crate::time::before_drift;
@@ -56,7 +57,7 @@ pub enum TtlCause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct GrantDuration {
     pub(super) length: Duration,
-    /// An upper bound on the time from any renewal to its deadline. A new leader waits this long.
+    /// How long a new leader must wait for the deadline of any renewal.
     pub(super) bound_ms: u32,
     /// Whether the grant is short enough that a 0.2.0 leader would wait for it to expire.
     pub(super) is_short: bool,
@@ -78,10 +79,25 @@ impl GrantDuration {
         };
         let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
         if cx.legacy_voter.is_none() {
-            return Self { length: ttl, bound_ms: millis(ttl), is_short: false, cause };
+            return Self { length: ttl, bound_ms: bound_for(cx, ttl), is_short: false, cause };
         }
         let length = ttl.min(compat::longest_grant(cx.now, cx.lease_end));
-        Self { length, bound_ms: millis(ttl.min(SETTLING)), is_short: true, cause }
+        Self { length, bound_ms: bound_for(cx, ttl.min(SETTLING)), is_short: true, cause }
+    }
+}
+
+/// Returns the bound that allows renewals for the whole of `ttl`. A short one counts from the
+/// anchor, which is up to a heartbeat interval old even if all is well.
+fn bound_for(cx: LeaderContext, ttl: Duration) -> u32 {
+    let anchored = millis(ttl + cx.heartbeat_interval);
+    if is_anchored(anchored) { anchored } else { millis(ttl).max(MAX_ANCHORED_MS + 1) }
+}
+
+/// Returns the TTL of a grant as far as the table shows it. For a default TTL that is only the bound.
+pub(super) fn recorded_ttl(grant: &Grant) -> Duration {
+    match grant.ttl {
+        Ttl::Fixed { ms } => from_millis(ms).clamp(MIN_TTL, MAX_TTL),
+        Ttl::Auto { .. } => from_millis(grant.bound_ms),
     }
 }
 

@@ -35,6 +35,8 @@ impl Surroundings<'_> {
                 term: core.leading_term()?,
                 since: election.leads_since()?,
                 ends_at: lease.ends_at,
+                anchor: core.anchor()?,
+                heartbeat_interval: election.heartbeat_interval(),
                 duration: self.lease_to_outlast(now.until(lease.ends_at)),
             })
         });
@@ -61,6 +63,7 @@ impl Surroundings<'_> {
             voters,
             is_changing_voters: election.is_changing_voters(),
             lease,
+            past_promises: core.past_promises(),
             last_leader,
             availability,
             members: self,

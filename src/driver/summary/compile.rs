@@ -300,6 +300,7 @@ mod tests {
                 bound_ms: 60_000,
                 is_short: false,
             },
+            ttl: Duration::from_secs(60),
             since: NOW,
             renewed_at: if index == 4_000 { NOW } else { NOW + SECOND },
             expires: NOW + SECOND * 60,

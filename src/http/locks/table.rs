@@ -180,9 +180,8 @@ fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
     let LockTableStatus { settling_until, quarantined_until, legacy_voter, .. } = *table;
     let info = |held: &LockStatus| {
         let mut info = ExtendedLockInfo::from(lock_info(context, held));
-        // Omit the TTL of a short grant. It follows the leader's lease, and `bound_ms` is only its
-        // upper bound.
-        info.ttl_seconds = (!held.grant.is_short).then(|| seconds(held.grant.bound_ms.into()));
+        // Omit the TTL of a short grant, which follows the leader's lease.
+        info.ttl_seconds = (!held.grant.is_short).then_some(held.ttl.as_secs_f64());
         info.renewed_seconds = Some(context.seconds_since(held.renewed_at));
         info.holder_state = Some(node_state(context, held.grant.node).to_owned());
         info.holder_removed = held.holder_removed;

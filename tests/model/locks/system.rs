@@ -515,6 +515,9 @@ impl Locks {
                 unix_ms: state.unix_ms(),
                 term: self.manager_term(state.term),
                 lease_end: state.now + state.lease,
+                // `crate::anchor` covers anchors that lag behind.
+                anchor: state.now,
+                heartbeat_interval: Duration::ZERO,
                 lease: state.lease,
                 round_trip: Duration::ZERO,
                 commit_index: committed,

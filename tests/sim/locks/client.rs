@@ -6,6 +6,7 @@ use ringrift_proto::election::Reply;
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::locks::UNCONFIRMED_TTL;
 use ringrift_proto::node::Command;
+use ringrift_proto::time::Instant;
 use ringrift_wire::{Candidate, Invocation, LockName, LockOp, LockResult, Outcome, Report, Ttl};
 
 use crate::host::duration;
@@ -113,6 +114,13 @@ impl Client {
 
     pub(crate) const fn token(&self) -> Option<u64> {
         if let Phase::Working { token, .. } = self.phase { Some(token) } else { None }
+    }
+
+    /// Returns the true time until which the client may work.
+    pub(crate) fn deadline(&self, world: &World) -> Option<Nanos> {
+        let mut attempt = self.attempt;
+        let (_, deadline) = attempt.held(local_time(world, self.host))?;
+        Some(world.hosts[self.host].clock.real(Instant::ZERO + deadline))
     }
 
     /// Ends the work if it is complete, if its lock has lapsed, or if its machine has rebooted.

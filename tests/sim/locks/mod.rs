@@ -1,10 +1,11 @@
 //! Lock holders and jobs running against complete nodes. Every test checks that holders never
-//! overlap, that fencing tokens increase, and that a job is not granted again once its completion
+//! overlap, that a new leader waits for every holder's deadline, that fencing tokens increase, and that a job is not granted again once its completion
 //! is confirmed.
 
 mod client;
 mod cluster;
 mod draining;
+mod failover;
 mod liveness;
 mod random;
 mod recovery;
@@ -35,6 +36,8 @@ struct Workload {
     /// How often each run has been started.
     starts: BTreeMap<JobRun, u32>,
     acquisitions: u64,
+    /// The last leader whose inherited grants were checked, and its term.
+    checked_leader: Option<(usize, Option<u64>)>,
 }
 
 impl Workload {
@@ -47,6 +50,8 @@ impl Workload {
     fn step(&mut self, world: &mut World) {
         world.run_for(STEP);
         self.clients.iter_mut().for_each(|client| client.advance(world));
+        let (at, result) = (world.now, self.check_new_leader(world));
+        world.check(result.map_err(|detail| Violation { at, rule: "locks", detail }));
         for index in 0..self.clients.len() {
             let before = self.clients[index].phase;
             self.clients[index].poll(world);
@@ -61,6 +66,37 @@ impl Workload {
             let at = world.now;
             world.check(result.map_err(|detail| Violation { at, rule: "locks", detail }));
         }
+    }
+
+    /// Checks that a new leader is not due to expire a grant too soon. That would show as an overlap
+    /// only if the holder also stayed out of touch until then.
+    fn check_new_leader(&mut self, world: &World) -> Result<(), String> {
+        let Some(host) = world.leader() else { return Ok(()) };
+        let Some(process) = &world.hosts[host].process else { return Ok(()) };
+        let leader = Some((host, process.node.core().leading_term()));
+        if leader == self.checked_leader {
+            return Ok(());
+        }
+        let status = cluster::status(world, host);
+        if status.lock_table.is_some() {
+            self.checked_leader = leader;
+        }
+        for held in &status.locks {
+            let holder =
+                self.clients.iter().find(|client| client.token() == Some(held.grant.token));
+            let expires = world.hosts[host].clock.real(held.expires);
+            // The table may be outdated while it is flagged, but then nothing is granted.
+            let is_flagged = status
+                .lock_table
+                .as_ref()
+                .is_some_and(|table| table.quarantined_until.or(table.settling_until).is_some());
+            if !is_flagged && holder.and_then(|holder| holder.deadline(world)) > Some(expires) {
+                return Err(format!(
+                    "host {host} expires {held:?} before the deadline of {holder:?}"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn on_start(&mut self, index: usize, token: u64) -> Result<(), String> {

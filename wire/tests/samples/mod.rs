@@ -393,7 +393,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The messages that revisions 1 and 2 of the lock protocol have added.
-fn lock_revisions() -> [(&'static str, Message); 9] {
+fn lock_revisions() -> [(&'static str, Message); 10] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -416,6 +416,8 @@ fn lock_revisions() -> [(&'static str, Message); 9] {
         },
         request: request(LockOp::Release { report: None }),
     };
+    let (position, durable, health) = Default::default();
+    let status = ReplicaStatus { term, store: 7, position, durable, health };
     let mut standby_request = service_request;
     let marked = service_request.candidate.addresses.with_unreachable(&addresses[..1]);
     standby_request.candidate.addresses = marked;
@@ -429,6 +431,10 @@ fn lock_revisions() -> [(&'static str, Message); 9] {
         ("lock_recently_renewed", response(LockResult::RecentlyRenewed { by, ago_ms: 900 })),
         ("service_request", Message::ServiceRequest(Box::new(service_request))),
         ("service_request_unreachable", Message::ServiceRequest(Box::new(standby_request))),
+        (
+            "table_status_with_age",
+            Message::TableSync(TableSync::StatusWithAge { status, promise_age_ms: 712 }),
+        ),
     ]
 }
 

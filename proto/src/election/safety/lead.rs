@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::super::lease::LeaseGrant;
 use super::super::record::Promise;
 use super::super::tally::QuorumProof;
+use super::anchor::{Anchor, PastPromise};
 use super::voters::{Confirmation, Invited};
 use super::{Candidacy, Core, Leading, Output, Role, millis};
 use crate::time::Instant;
@@ -65,7 +66,9 @@ impl Core {
             .promise
             .map_or(Instant::ZERO, |promise| promise.until)
             .max(now + self.lease_duration);
-        self.promise = Some(Promise { to: self.config.me, nonce: self.config.nonce, term, until });
+        let (to, nonce) = (self.config.me, self.config.nonce);
+        self.promise = Some(Promise { to, nonce, term, until });
+        self.past_promises.record(PastPromise { to, nonce, term, made_at: now });
     }
 
     /// Sends a vote request to the voters in `recipients`. A sole voter wins immediately.
@@ -189,6 +192,7 @@ impl Core {
             debug_assert!(self.record.voters.contains(from), "rule 6: only voters renew a lease");
             let latest = leading.acknowledged.entry(from).or_insert(grant);
             *latest = grant.max(*latest);
+            leading.anchor.advance(&self.record.voters, [(from, grant.sent_at)]);
         }
     }
 
@@ -207,14 +211,19 @@ impl Core {
             "I4: a re-election must raise the term"
         );
         let mut acknowledged = proof.into_grants();
-        let mut previous_lease = None;
+        let (mut previous_lease, mut anchor) = (None, Anchor::default());
         if let Role::Leader(previous) = &self.role {
             for (voter, grant) in &previous.acknowledged {
                 let latest = acknowledged.entry(*voter).or_insert(*grant);
                 *latest = *grant.max(latest);
             }
             previous_lease = previous.confirmation.previous_lease;
+            anchor.clone_from(&previous.anchor);
         }
+        anchor.advance(
+            &self.record.voters,
+            acknowledged.iter().map(|(&voter, grant)| (voter, grant.sent_at)),
+        );
         // Stamp the set with the new term, which only its winner may do. Heartbeats need not wait
         // for this write: until it completes, the leader just does not count itself as having
         // stored the set.
@@ -226,7 +235,8 @@ impl Core {
         let mut confirmation = Confirmation::new(Arc::clone(&self.record.voters));
         confirmation.previous_lease = previous_lease;
         self.write_record();
-        self.role = Role::Leader(Leading { term, acknowledged, reelection: None, confirmation });
+        self.role =
+            Role::Leader(Leading { term, acknowledged, anchor, reelection: None, confirmation });
         true
     }
 

@@ -19,6 +19,7 @@
 //! - I5: A process that has released a term ignores late replies for it.
 //! - All of these also hold during voter changes; see [`voters`].
 
+mod anchor;
 mod identity;
 mod lead;
 mod normalization;
@@ -26,6 +27,7 @@ mod vote;
 pub mod voters;
 
 pub use super::renaming::Renaming;
+pub use anchor::{PastPromise, PastPromises};
 pub use lead::ReplyOutcome;
 pub use voters::VoterChangeBlock;
 
@@ -39,6 +41,7 @@ use super::lease::{self, InFlight, LeaseGrant};
 use super::record::{Promise, Restored, RestoredPromise, VoteRecord, Write};
 use super::tally::Tally;
 use crate::time::Instant;
+use anchor::Anchor;
 use identity::Identity;
 use voters::Confirmation;
 
@@ -100,6 +103,7 @@ struct Leading {
     term: u64,
     /// The latest grant from each voter in the current set.
     acknowledged: BTreeMap<NodeId, LeaseGrant>,
+    anchor: Anchor,
     reelection: Option<Candidacy>,
     confirmation: Confirmation,
 }
@@ -129,6 +133,7 @@ pub struct Core {
     identity: Identity,
     record: VoteRecord,
     promise: Option<Promise>,
+    past_promises: PastPromises,
     /// The latest time at which a forgotten promise could have been made; `None` if nothing is
     /// forgotten.
     forgotten_before: Option<Instant>,
@@ -178,6 +183,7 @@ impl Core {
                 ..record
             },
             promise,
+            past_promises: PastPromises::default(),
             forgotten_before,
             role: Role::Follower,
             lease_duration: config.max_lease,

@@ -1,7 +1,8 @@
 //! State normalization for the model checker. A running node does not use it.
 //!
 //! Two states have the same normal form if they differ only in the clock's origin, in the IDs of
-//! requests and writes, and in expired entries that can no longer have any effect.
+//! requests and writes, in expired entries that can no longer have any effect, and in the records of
+//! `anchor.rs`, which only the lock service reads.
 //!
 //! Normalization preserves behaviour: any step produces the same replies, messages, writes and
 //! leadership claims from the normal form as from the original, up to renaming, renumbering and the
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::super::lease::LeaseGrant;
 use super::super::renaming::Renaming;
-use super::{Candidacy, Core, Leading, Role};
+use super::{Anchor, Candidacy, Core, Leading, PastPromises, Role};
 
 impl Core {
     /// Replaces the state with its normal form. Returns a map from old to new IDs for the requests
@@ -24,13 +25,15 @@ impl Core {
         self.config.me = (renaming.name)(self.config.me);
         self.record = renaming.record(&self.record);
         self.promise = self.promise.and_then(|promise| renaming.promise(&promise));
+        self.past_promises = PastPromises::default();
         self.forgotten_before =
             self.forgotten_before.filter(|_| abstains).map(|at| renaming.instant(at));
         let normalise = |candidacy: &mut Candidacy| candidacy.tally.normalise(renaming);
         match &mut self.role {
             Role::Follower => {}
             Role::Candidate(candidacy) => normalise(candidacy),
-            Role::Leader(Leading { acknowledged, reelection, confirmation, .. }) => {
+            Role::Leader(Leading { acknowledged, anchor, reelection, confirmation, .. }) => {
+                *anchor = Anchor::default();
                 renaming.grants(acknowledged);
                 reelection.iter_mut().for_each(normalise);
                 let stored_by = core::mem::take(&mut confirmation.stored_by);

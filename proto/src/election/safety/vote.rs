@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::super::limits;
 use super::super::record::{Promise, Write};
-use super::{Core, ReleasedTerm, Role, micros};
+use super::{Core, PastPromise, ReleasedTerm, Role, micros};
 use crate::time::Instant;
 
 /// A request for a promise, made by a vote request or a heartbeat.
@@ -206,6 +206,7 @@ impl Core {
             "I2: renewing a promise must not shorten it"
         );
         self.promise = Some(promise);
+        self.past_promises.record(PastPromise { to, nonce, term, made_at: now });
         self.write(Write::Promise(Some(promise)))
     }
 

@@ -1,0 +1,120 @@
+//! When a grant expires after an election. `tests/model/anchor` checks that this is never too soon.
+
+use super::*;
+
+const SHORT: Ttl = Ttl::Fixed { ms: 3_000 };
+
+impl Leader {
+    /// Elects another leader `delay` after the last heartbeat, and returns how much longer it
+    /// protects the holder.
+    fn time_left_after_election(&mut self, delay: Duration) -> Duration {
+        let last_anchor = self.cx.anchor;
+        self.cx.now = last_anchor + delay;
+        self.reelect();
+        self.manager.backdate(last_anchor, self.replica.table());
+        self.cx.now.until(self.status().expires)
+    }
+
+    fn status(&self) -> LockStatus {
+        self.manager.held(self.replica.table()).next().unwrap()
+    }
+
+    fn bound_ms(&self) -> u32 {
+        self.status().grant.bound_ms
+    }
+}
+
+#[test]
+fn only_a_short_ttl_runs_on_through_an_election() {
+    for (ms, left_ms) in [(3_000, 2_140), (5_000, 4_140), (5_400, 5_501), (6_000, 6_000)] {
+        let mut leader = Leader::new();
+        leader.call("a", 1, acquire(Ttl::Fixed { ms }, 0));
+        assert_eq!(leader.time_left_after_election(SECOND), Duration::from_millis(left_ms));
+        assert_eq!(leader.status().ttl, from_millis(ms));
+    }
+}
+
+#[test]
+fn doubtful_grants_and_running_jobs_keep_their_full_bound() {
+    let setups: [fn(&mut Leader); 4] = [
+        |leader| {
+            _ = leader
+                .replica
+                .append(1, Change::Flags(TableFlags { settling: true, ..TableFlags::default() }))
+        },
+        |leader| {
+            _ = leader
+                .replica
+                .append(1, Change::Flags(TableFlags { quarantined: true, ..TableFlags::default() }))
+        },
+        |leader| {
+            leader.call("a", 1, release(None));
+            leader.cx.legacy_voter = Some(id("old"));
+            leader.call("a", 2, acquire(SHORT, 0));
+        },
+        |leader| {
+            leader.call("a", 1, release(None));
+            let job = Some(invocation_at(0));
+            leader.call(
+                "a",
+                2,
+                LockOp::Acquire { ttl: SHORT, rank: 0, waited_ms: 0, wait_ms: 0, job },
+            );
+        },
+    ];
+    for setup in setups {
+        let mut leader = Leader::new();
+        leader.call("a", 1, acquire(SHORT, 0));
+        setup(&mut leader);
+        assert_eq!(leader.time_left_after_election(SECOND * 30), Duration::from_millis(3_140));
+    }
+}
+
+#[test]
+fn stalled_quorum_shortens_only_short_grants() {
+    for (ms, expected) in [(3_000, [Some(2_140), None]), (15_000, [Some(15_000); 2])] {
+        let mut leader = Leader::new();
+        let (token, _) = expect_granted(&leader.call("a", 1, acquire(Ttl::Fixed { ms }, 0)));
+        leader.has_quorum = false;
+        for expected in expected {
+            leader.advance(SECOND);
+            let valid_ms =
+                leader.send("a", 1, renew(token)).pop().map(|(_, result)| match result {
+                    LockResult::Granted { valid_ms, .. } => valid_ms,
+                    other => panic!("{other:?}"),
+                });
+            assert_eq!(valid_ms, expected);
+        }
+    }
+}
+
+#[test]
+fn silent_holder_with_a_waiter_is_not_given_its_ttl_again() {
+    for silence in 0..15 {
+        let mut leader = Leader::new();
+        leader.call("a", 1, acquire(AUTO_TTL, 0));
+        leader.call("b", 2, acquire(AUTO_TTL, 60_000));
+        (0..silence * 10).for_each(|_| _ = leader.advance(SECOND / 10));
+        let remainder = SECOND * (15 - silence);
+        let left = leader.time_left_after_election(Duration::ZERO);
+        assert!((remainder..remainder + SECOND * 4).contains(&left), "{left:?} after {silence} s");
+        leader.call("b", 2, acquire(AUTO_TTL, 60_000));
+        assert_eq!(leader.status().ttl, SECOND * 15);
+    }
+}
+
+#[test]
+fn returning_holder_waits_for_its_bound_to_be_raised() {
+    let mut leader = Leader::new();
+    let (token, _) = expect_granted(&leader.call("a", 1, acquire(AUTO_TTL, 0)));
+    leader.advance(SECOND * 6);
+    assert_eq!(leader.bound_ms(), 15_000, "nobody is waiting");
+    leader.call("b", 2, acquire(AUTO_TTL, 60_000));
+    leader.advance(SECOND);
+    assert_eq!((leader.bound_ms(), leader.status().ttl), (8_001, SECOND * 15));
+    leader.auto_commit = false;
+    assert_eq!(leader.send("a", 1, renew(token)), []);
+    leader.auto_commit = true;
+    assert_eq!(expect_granted(&leader.advance(Duration::ZERO)[0].1), (token, 15));
+    assert_eq!(leader.bound_ms(), 15_000);
+}
