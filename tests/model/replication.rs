@@ -276,6 +276,7 @@ impl Cluster {
                 lease: WAIT,
                 round_trip: Duration::ZERO,
                 commit_index: leader.replication.committed(quorum, &node.replica),
+                is_stalled: false,
                 legacy_voter: releases.any_without_table(),
             };
             let mut manager = LockManager::new(state.now, state.term, 0, &node.replica);

@@ -227,7 +227,7 @@ impl World {
                 (self.options.preemption.is_some(), Some(CoveragePoint::Preempted))
             }
             LossCause::LeaseExpiring => (self.options.work_grace > 0, None),
-            LossCause::StoreFailed => (has(FaultKind::Disk), None),
+            LossCause::StoreFailed | LossCause::CommitsStalled => (has(FaultKind::Disk), None),
             LossCause::Superseded => (self.options.voter_changes, None),
         };
         if !requested && !scripted && !self.options.fault_kinds.is_empty() {

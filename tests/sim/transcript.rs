@@ -188,6 +188,7 @@ const fn describe_loss(cause: LossCause) -> &'static str {
         LossCause::Unhealthy => "it is unhealthy and another voter is healthy",
         LossCause::LeaseExpiring => "its lease was about to expire",
         LossCause::StoreFailed => "its disk is failing",
+        LossCause::CommitsStalled => "it cannot commit",
         LossCause::Superseded => "another leader has changed the voters",
     }
 }

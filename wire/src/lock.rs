@@ -239,6 +239,8 @@ pub enum LockOp {
     Break { token: u64 },
     /// Removes the job's history for one user, or for all. Requires revision 1.
     ForgetJob { user: Option<UserName> },
+    /// Like `Move`, but a refusal gives its reason. Requires revision 2.
+    Handover { to: NodeId },
 }
 
 /// A request from a client's node to the leader. It is retransmitted until it is answered.
@@ -334,6 +336,10 @@ pub enum LockResult {
         by: NodeId,
         ago_ms: u32,
     },
+    /// The [`LockOp::Handover`] was refused, because a majority is not storing changes.
+    CommitsStalled,
+    /// The [`LockOp::Handover`] was refused, because its target is drained or removed.
+    Drained,
 }
 
 /// The response to a [`LockRequest`].

@@ -222,6 +222,7 @@ reasons! {
         /// Leader work had to be stopped before the lease expired.
         LeaseExpiring = "lease_thin": "its lease was about to expire",
         StoreFailed = "store_failed": "its vote store failed",
+        CommitsStalled = "commits_stalled": "it could not reach a majority that stores the lock table",
         Superseded = "superseded": "another leader changed the voter set",
     }
 }
@@ -254,6 +255,8 @@ pub enum Targets {
     Better,
     /// Eligible voters that are healthy.
     Healthy,
+    /// Eligible voters that keep up with the lock table.
+    Current,
 }
 
 impl LossCause {
@@ -262,7 +265,7 @@ impl LossCause {
     #[must_use]
     pub const fn consequences(self) -> Consequences {
         use ElectionCause::{HigherTerm, LeaderReleased, LeaseExpired, Triggered};
-        use Targets::{Any, Better, Healthy};
+        use Targets::{Any, Better, Current, Healthy};
         let (is_unconditional, is_planned, ranks_last, is_abnormal, backs_off, targets, next) =
             match self {
                 Self::LeaseExpired => (true, false, false, true, false, Any, LeaseExpired),
@@ -277,6 +280,7 @@ impl LossCause {
                 Self::LeaseExpiring => (true, false, true, true, true, Any, LeaderReleased),
                 // Not planned: promises cannot be written, so renewal cannot be relied on.
                 Self::StoreFailed => (false, false, true, true, false, Any, LeaderReleased),
+                Self::CommitsStalled => (false, true, true, true, false, Current, LeaderReleased),
                 Self::Superseded => (true, false, true, true, false, Any, HigherTerm),
             };
         Consequences {

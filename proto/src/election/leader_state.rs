@@ -14,7 +14,9 @@ use super::retry::Backoff;
 use super::safety::ReplyOutcome;
 use super::transfer::{SHUTDOWN_WORK_TIMEOUT, Stage, Step, Timeouts, Transfer, send_request};
 use super::voter_change::VoterChanger;
-use super::{Event, LossCause, Output, Refused, Reply, Targets, TransferOutcome, VoterChange};
+use super::{
+    Event, LossCause, Output, PeerHealth, Refused, Reply, Targets, TransferOutcome, VoterChange,
+};
 use crate::sender::Sender;
 use crate::time::Instant;
 
@@ -24,6 +26,9 @@ const SEARCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a new leader ignores being unhealthy. Its health status dates from its time as a
 /// follower, and the driver needs a moment to update it.
 const HEALTH_GRACE: Duration = Duration::from_secs(1);
+/// How long a leader that cannot commit changes to the lock table waits before it transfers
+/// leadership. A successor that cannot commit either would not even renew the locks.
+const MAX_COMMIT_STALL: Duration = Duration::from_secs(10);
 
 /// State that exists only while this voter leads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +51,8 @@ pub(super) struct LeaderState {
     pub(super) voter_changer: VoterChanger,
     /// The voters that have not caught up with the lock table, or cannot write it.
     pub(super) lagging: BTreeSet<NodeId>,
+    /// Since when the other voters have been too few for a quorum.
+    stalled_since: Option<Instant>,
 }
 
 /// A pending or running re-election, needed because a voter's term exceeds the leader's.
@@ -285,6 +292,11 @@ impl LeaderState {
         let mut targets = match transfer.cause.consequences().targets {
             Targets::Better => self.challengers.ready(now, cx, self.tenure()),
             Targets::Healthy => cx.healthy_targets(now),
+            Targets::Current => cx
+                .transfer_targets(now)
+                .into_iter()
+                .filter(|id| !self.lagging.contains(id))
+                .collect(),
             Targets::Any => cx.transfer_targets(now),
         };
         let Some(transfer) = &mut self.transfer else { return Step::Continue };
@@ -477,6 +489,8 @@ impl LeaderState {
             Some(LossCause::StoreFailed)
         } else if self.voter_changer.is_active() {
             None
+        } else if self.could_another_commit(now, cx) {
+            Some(LossCause::CommitsStalled)
         } else if cx.own_priority(now).eligibility == Eligibility::Unhealthy
             && now.since(self.since) >= HEALTH_GRACE
             && !cx.healthy_targets(now).is_empty()
@@ -486,6 +500,27 @@ impl LeaderState {
             (!self.challengers.ready(now, cx, self.tenure()).is_empty())
                 .then_some(LossCause::Preempted)
         }
+    }
+
+    pub(super) fn set_lagging(&mut self, now: Instant, cx: &Context, voters: BTreeSet<NodeId>) {
+        let is_stalled =
+            cx.voters().ids().filter(|id| !voters.contains(id)).count() < cx.voters().quorum();
+        self.stalled_since = is_stalled.then(|| self.stalled_since.unwrap_or(now));
+        self.lagging = voters;
+    }
+
+    /// Returns whether commits are stalled, but would not be with the voters that are alive and
+    /// out of this leader's reach.
+    fn could_another_commit(&self, now: Instant, cx: &Context) -> bool {
+        let is_out_of_reach = |id| {
+            cx.peers.get(id).is_some_and(|peer| {
+                peer.health == PeerHealth::Alive
+                    && peer.last_response.is_none_or(|(at, _)| now.since(at) >= MAX_COMMIT_STALL)
+            })
+        };
+        let may_store = |&id: &NodeId| !self.lagging.contains(&id) || is_out_of_reach(id);
+        self.stalled_since.is_some_and(|since| now.since(since) >= MAX_COMMIT_STALL)
+            && cx.voters().ids().filter(may_store).count() >= cx.voters().quorum()
     }
 
     /// Cancels a drain because the voter was resumed. If leader work is already stopping, the

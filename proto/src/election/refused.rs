@@ -144,6 +144,12 @@ refusals! {
     NotHeld { lock: LockName } = "NOT_HELD", "no machine holds {lock}";
     NotWaiting { lock: LockName, by: NodeId, to: NodeId } =
         "NOT_WAITING", "{to} is not waiting for {lock}, which {by} holds";
+    MoveToDrained { lock: LockName, to: NodeId } =
+        "DRAINED", "{to} is drained or was removed, so it would hand {lock} back; nothing has changed. \
+                    Run `ringrift-p2p resume` on {to} first";
+    MoveWhileStalled { lock: LockName } =
+        "COMMITS_STALLED", "a majority of the voters is not storing changes to the lock table, so no other machine could \
+                            be granted {lock}; nothing has changed. See `ringrift-p2p status`";
     Unsettled { lock: LockName, seconds: u32 } =
         "UNSETTLED", "an earlier leader may have left grants that are not recorded: whether {lock} is held \
                       will be known within {seconds} s";

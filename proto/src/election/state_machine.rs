@@ -406,7 +406,7 @@ impl Election {
         if let Role::Leader(leader) = &mut self.role
             && leader.lagging != voters
         {
-            leader.lagging = voters;
+            leader.set_lagging(now, &self.cx, voters);
             self.handle(now, Input::Timeout);
         }
     }

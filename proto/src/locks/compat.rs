@@ -200,6 +200,8 @@ pub fn state_from_result(result: &LockResult) -> Option<LockState> {
         }
         LockResult::Queued
         | LockResult::Broken
+        | LockResult::CommitsStalled
+        | LockResult::Drained
         | LockResult::HolderAlive { .. }
         | LockResult::RecentlyRenewed { .. } => return None,
         LockResult::Held { by, token, since_ms, .. } => LockState::Held { by, token, since_ms },
@@ -239,6 +241,7 @@ pub fn claim_from_request(request: &LockRequest) -> Option<LockClaim> {
         LockOp::Withdraw
         | LockOp::Watch { .. }
         | LockOp::EndQuarantine
+        | LockOp::Handover { .. }
         | LockOp::Break { .. }
         | LockOp::ForgetJob { .. } => return None,
     };

@@ -27,6 +27,8 @@ pub struct LeaderContext {
     pub round_trip: Duration,
     /// The commit index of the table.
     pub commit_index: u64,
+    /// Whether a change has been waiting for a majority for too long.
+    pub is_stalled: bool,
     /// A voter that runs an earlier release, if there is one. Grants must then be short enough for
     /// that voter to take over safely.
     pub legacy_voter: Option<NodeId>,

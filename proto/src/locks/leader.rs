@@ -26,6 +26,9 @@ const REPEAT_DELAYS: [Duration; 3] =
 /// A voter is lagging once it has taken this long, plus two round trips, to store a change.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
+/// No lock is handed over once a commit has taken this long, plus two round trips.
+const MAX_COMMIT_TIME: Duration = Duration::from_secs(3);
+
 /// The oldest change that is known not to be stored yet: its index, and when it was made.
 #[derive(Clone, Copy, Debug, Default)]
 struct Outstanding(Option<(u64, Instant)>);
@@ -194,7 +197,12 @@ impl Leader {
         shared: &Shared<'_>,
     ) -> LeaderContext {
         let reachable_voters = cx.voters.ids().filter(|&id| cx.members.is_reachable(id));
-        let round_trip = reachable_voters.map(|id| cx.members.distance(id)).max();
+        let round_trip =
+            reachable_voters.map(|id| cx.members.distance(id)).max().unwrap_or_default();
+        let commit_index = self.replication.committed(shared.quorum(cx), shared.replica);
+        let is_overdue = |(index, at)| {
+            index > commit_index && cx.now.since(at) > MAX_COMMIT_TIME + round_trip * 2
+        };
         LeaderContext {
             now: cx.now,
             unix_ms: cx.unix_ms,
@@ -203,8 +211,9 @@ impl Leader {
             anchor: lease.anchor,
             heartbeat_interval: lease.heartbeat_interval,
             lease: lease.duration,
-            round_trip: round_trip.unwrap_or_default(),
-            commit_index: self.replication.committed(shared.quorum(cx), shared.replica),
+            round_trip,
+            commit_index,
+            is_stalled: self.uncommitted.0.is_some_and(is_overdue),
             legacy_voter: shared.legacy_voter,
         }
     }

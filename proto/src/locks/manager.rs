@@ -7,8 +7,8 @@
 
 use core::time::Duration;
 use ringrift_wire::{
-    Change, Grant, Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId, Outcome,
-    Report, Run, TableFlags, Ttl,
+    Change, Grant, Health, Invocation, Limit, LockName, LockOp, LockRequest, LockResult, NodeId,
+    Outcome, Report, Run, TableFlags, Ttl,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -62,6 +62,10 @@ struct Lease {
     is_done: bool,
     /// The node that an operator has asked to hand the lock to.
     successor: Option<NodeId>,
+    /// The index of a change that was made to prove that a successor's grant could be committed.
+    handover_index: Option<u64>,
+    /// Whether this leader has seen the holder pass its health check.
+    has_passed: bool,
 }
 
 impl Lease {
@@ -76,6 +80,8 @@ impl Lease {
             accepts_retry,
             is_done: false,
             successor: None,
+            handover_index: None,
+            has_passed: false,
         }
     }
 }
@@ -279,7 +285,10 @@ impl LockManager {
         if !(self.first_term..=cx.term).contains(&request.term) {
             return;
         }
-        self.set_reachable(from.node, true);
+        // Only these show that the node also hears this leader.
+        if matches!(request.op, LockOp::Acquire { .. } | LockOp::Watch { .. }) {
+            self.set_reachable(from.node, true);
+        }
         self.tick(cx, replica);
         let request = Request::new(cx.now, from, request);
         let Request { lock, op, .. } = request;
@@ -313,7 +322,12 @@ impl LockManager {
                 self.waiters.end_attempt(&request);
                 Decision::Reply(LockResult::Free)
             }
-            LockOp::Move { to } => self.start_handoff(cx, replica.table(), lock, to),
+            LockOp::Move { to } => match self.start_handoff(cx, replica, lock, to) {
+                // An earlier release would take any other reason for a success.
+                result @ (LockResult::Moving | LockResult::Free) => Decision::Reply(result),
+                _ => Decision::Reply(self.lock_state(cx, replica.table(), lock)),
+            },
+            LockOp::Handover { to } => Decision::Reply(self.start_handoff(cx, replica, lock, to)),
             LockOp::EndQuarantine => {
                 self.end_quarantine(cx, replica);
                 Decision::Commit(LockResult::Free)
@@ -333,6 +347,7 @@ impl LockManager {
     /// Expires overdue grants and waiters, and sends the responses whose changes have been
     /// committed.
     pub fn tick(&mut self, cx: LeaderContext, replica: &mut Replica) {
+        self.waiters.drop_silent(cx.now);
         if cx.now >= self.deadline {
             self.expire(cx, replica);
         }
@@ -628,22 +643,28 @@ impl LockManager {
 
     /// Returns the state of a lock: held, free, or blocked because its holder may be unknown.
     fn lock_state(&self, cx: LeaderContext, table: &Table, lock: LockName) -> LockResult {
-        let millis_until = |until: Instant| millis(cx.now.until(until));
         if let Some((grant, lease)) = table.grant(lock).zip(self.leases.get(&lock)) {
             let since_ms = millis_u64(cx.now.since(lease.since));
             LockResult::Held {
                 by: grant.node,
                 token: grant.token,
                 since_ms,
-                left_ms: millis_until(lease.expires),
+                left_ms: millis(cx.now.until(lease.expires)),
             }
-        } else if let Some(until) = self.quarantined_until(table) {
-            LockResult::Quarantined { for_ms: millis_until(until) }
-        } else if let Some(until) = self.settling_until(table) {
-            LockResult::Unsettled { for_ms: millis_until(until) }
         } else {
-            LockResult::Free
+            self.grant_obstacle(cx, table).unwrap_or(LockResult::Free)
         }
+    }
+
+    /// Returns the quarantine or the settling period, if one is in force.
+    fn grant_obstacle(&self, cx: LeaderContext, table: &Table) -> Option<LockResult> {
+        let for_ms = |until: Instant| millis(cx.now.until(until));
+        let quarantine = self
+            .quarantined_until(table)
+            .map(|until| LockResult::Quarantined { for_ms: for_ms(until) });
+        quarantine.or_else(|| {
+            self.settling_until(table).map(|until| LockResult::Unsettled { for_ms: for_ms(until) })
+        })
     }
 
     /// Returns the response to a requester whose token does not hold the lock.
@@ -907,7 +928,9 @@ impl LockManager {
                 self.service_holders.insert(lock, (request, duration));
             }
         }
-        let Lease { index, successor, .. } = *lease;
+        lease.has_passed |=
+            request.from.candidate.is_some_and(|candidate| candidate.health == Health::Passing);
+        let index = lease.index;
         if index > cx.commit_index {
             return self.defer(index, request, Decision::Holder(token));
         }
@@ -921,15 +944,45 @@ impl LockManager {
             recorded_ms >= millis(granted_length),
             "rule 7: the recorded bound covers every deadline"
         );
-        let waiters = self.waiters.acquirers(lock);
         let result = LockResult::Granted {
             token,
             valid_ms: millis(under_drift(request.sent_at.until(deadline), self.drift_ppm)),
             ttl_ms: millis(length),
-            yields: placement::should_yield(cx.now, &request, successor, waiters),
+            yields: self.asks_to_yield(cx, replica, &request),
             limited_by: cx.legacy_voter,
         };
         self.respond(&request, result);
+    }
+
+    /// Returns whether the holder that has sent `request` should hand over now.
+    ///
+    /// A healthy holder is asked only once a change has been committed for the purpose, because
+    /// failing disks go unnoticed for as long as nothing is written.
+    fn asks_to_yield(
+        &mut self,
+        cx: LeaderContext,
+        replica: &mut Replica,
+        request: &Request,
+    ) -> bool {
+        let is_blocked = self.handover_obstacle(cx, replica.table()).is_some();
+        let Some(lease) = self.leases.get_mut(&request.lock) else { return false };
+        let waiters = self.waiters.acquirers(request.lock);
+        if !placement::should_yield(cx.now, request, lease.has_passed, lease.successor, waiters) {
+            lease.handover_index = None;
+            return false;
+        }
+        let is_healthy =
+            request.from.candidate.is_none_or(|candidate| candidate.health.is_healthy());
+        !is_blocked
+            && (!is_healthy
+                || *lease.handover_index.get_or_insert_with(|| append_no_op(cx, replica))
+                    <= cx.commit_index)
+    }
+
+    /// Returns why no successor could be granted a lock now, if that is known.
+    fn handover_obstacle(&self, cx: LeaderContext, table: &Table) -> Option<LockResult> {
+        self.grant_obstacle(cx, table)
+            .or_else(|| cx.is_stalled.then_some(LockResult::CommitsStalled))
     }
 
     fn release(
@@ -985,24 +1038,30 @@ impl LockManager {
     fn start_handoff(
         &mut self,
         cx: LeaderContext,
-        table: &Table,
+        replica: &mut Replica,
         lock: LockName,
         to: NodeId,
-    ) -> Decision {
+    ) -> LockResult {
+        let state = self.held_or_free(cx, replica.table(), lock);
+        let obstacle = self.handover_obstacle(cx, replica.table());
         let holder = self.service_holders.get(&lock).map(|(request, _)| request);
-        let is_waiting = self
-            .waiters
-            .acquirers(lock)
-            .any(|waiter| waiter.from.node == to && placement::can_move(holder, waiter));
-        Decision::Reply(match self.leases.get_mut(&lock) {
-            Some(lease) if is_waiting => {
-                lease.successor = Some(to);
-                LockResult::Moving
-            }
-            Some(_) => self.lock_state(cx, table, lock),
-            None => LockResult::Free,
+        let mut waiters = self.waiters.acquirers(lock).filter(|waiter| waiter.from.node == to);
+        let Some(lease) = self.leases.get_mut(&lock) else { return LockResult::Free };
+        if !waiters.clone().any(|waiter| placement::can_move(holder, waiter)) {
+            let is_drained = waiters.any(|waiter| Standing::of(waiter).fitness.is_drained);
+            return if is_drained { LockResult::Drained } else { state };
+        }
+        obstacle.unwrap_or_else(|| {
+            lease.successor = Some(to);
+            lease.handover_index = Some(append_no_op(cx, replica));
+            LockResult::Moving
         })
     }
+}
+
+/// Appends a change that changes nothing, and returns its index.
+fn append_no_op(cx: LeaderContext, replica: &mut Replica) -> u64 {
+    replica.append(cx.term, Change::Flags(replica.table().flags()))
 }
 
 /// Returns whether `new` is worth a table write. A default TTL may fluctuate by one step.

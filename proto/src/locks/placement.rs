@@ -67,19 +67,23 @@ pub(super) fn is_settled(now: Instant, request: &Request) -> bool {
     })
 }
 
-/// Returns whether an operator may move the lock from `holder` to `waiter`. A move to a less
-/// healthy machine would only be reversed.
+/// Returns whether an operator may move the lock from `holder` to `waiter`. A move to a drained
+/// or less healthy machine would only be reversed.
 pub(super) fn can_move(holder: Option<&Request>, waiter: &Request) -> bool {
     let holder = holder.map(Standing::of).unwrap_or_default().fitness;
     let waiter = Standing::of(waiter).fitness;
-    !waiter.is_unable && (!waiter.is_failing || holder.is_failing || holder.is_unable)
+    !waiter.is_unable
+        && !waiter.is_drained
+        && (!waiter.is_failing || holder.is_failing || holder.is_unable)
 }
 
 /// Returns whether the holder that has sent the request `holder` should hand over to one of
-/// `waiters`, which are in queue order. `successor` is the target of an operator's move.
+/// `waiters`, which are in queue order. `has_passed` is whether the holder has ever passed its
+/// check, and `successor` is the target of an operator's move.
 pub(super) fn should_yield<'a>(
     now: Instant,
     holder: &Request,
+    has_passed: bool,
     successor: Option<NodeId>,
     mut waiters: impl Iterator<Item = &'a Request> + Clone,
 ) -> bool {
@@ -101,7 +105,10 @@ pub(super) fn should_yield<'a>(
     let Some(next) = waiters.find(|waiter| waiter.from.node != holder.from.node) else {
         return false;
     };
-    let fitness = Standing::of(next).fitness;
+    let Standing { mut fitness, failed_recently, .. } = Standing::of(next);
+    // The holder may just be slow to start, as the waiter was. Moving back and forth would keep
+    // both from ever finishing.
+    fitness.is_failing |= failed_recently && own.fitness.is_failing && !has_passed;
     let is_preferred = preference(next).zip(preference(holder)).is_some_and(|(new, old)| new < old);
     !fitness.is_unable
         && (fitness < own.fitness

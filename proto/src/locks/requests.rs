@@ -23,6 +23,11 @@ const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(200);
 /// stays unused if its grant was lost on the way.
 const QUEUED_RETRANSMIT_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A request that would queue is sent only if the leader has been heard within this time, which
+/// spans one retransmission of a queued request. A node that can send but not receive would
+/// otherwise be granted locks, and keep them alive with its retransmissions, without ever knowing.
+const MAX_SILENCE: Duration = Duration::from_secs(3);
+
 /// The retransmission interval grows by [`RETRANSMIT_INTERVAL`] for each `BACKOFF_STEP`
 /// outstanding requests, so that a burst is not retransmitted faster than a busy leader can
 /// respond. Renewals are exempt.
@@ -66,6 +71,14 @@ pub struct Target {
     /// Requests are sent to it anyway, because after a local network outage that is faster than
     /// waiting to rediscover it.
     pub is_current: bool,
+    /// When this node last received a datagram from the leader.
+    pub heard_at: Option<Instant>,
+}
+
+impl Target {
+    fn is_heard(&self, now: Instant) -> bool {
+        self.heard_at.is_some_and(|heard_at| now < heard_at + MAX_SILENCE)
+    }
 }
 
 /// Whether this node should be given work.
@@ -99,7 +112,7 @@ pub type CommandResult = Result<(u64, Option<LockResult>), Failure>;
 pub(super) enum Action {
     /// Send a request to the leader.
     Send(Message),
-    /// Find out which release the leader runs.
+    /// Find out which release the leader runs, and whether it can be heard.
     Probe,
     /// Reply to the command `number`.
     Reply { number: u64, result: CommandResult },
@@ -134,6 +147,8 @@ pub(super) struct Requests {
     schedule: BTreeSet<(Instant, u64)>,
     /// The number of requests that are queued at the leader.
     queued_count: usize,
+    /// The requests that are held back until the leader is heard.
+    held_back: BTreeSet<u64>,
     target: Option<Target>,
     availability: Availability,
     failures: RecentFailures,
@@ -149,6 +164,7 @@ impl Requests {
             attempts: BTreeSet::new(),
             schedule: BTreeSet::new(),
             queued_count: 0,
+            held_back: BTreeSet::new(),
             target: None,
             availability: Availability::Available,
             failures: RecentFailures::new(),
@@ -177,6 +193,7 @@ impl Requests {
         self.attempts.remove(&(pending.command.lock, pending.command.attempt, number));
         self.schedule.remove(&(pending.due_at(), number));
         self.queued_count -= usize::from(pending.is_queued);
+        self.held_back.remove(&number);
         Some(pending)
     }
 
@@ -280,17 +297,26 @@ impl Requests {
     ) {
         // Resend everything when the leader changes or becomes reachable again, because a new
         // leader has an empty queue. Do the same when the rank of this node's waiters changes.
-        let should_resend = (target, availability) != (self.target, self.availability)
+        let identity =
+            |target: Option<Target>| target.map(|target| Target { heard_at: None, ..target });
+        let should_resend = (identity(target), availability)
+            != (identity(self.target), self.availability)
             && target.is_some_and(|target| target.is_current);
         (self.target, self.availability) = (target, availability);
+        let resumed = match target.is_some_and(|target| target.is_heard(now)) {
+            true => core::mem::take(&mut self.held_back),
+            false => BTreeSet::new(),
+        };
         let mut due: Vec<u64> = match should_resend {
             true => self.pending.keys().copied().collect(),
             false => self.schedule.range(..=(now, u64::MAX)).map(|&(_, number)| number).collect(),
         };
+        due.extend(&resumed);
         due.sort_unstable();
+        due.dedup();
         for number in due {
             let Some(mut pending) = self.remove(number) else { continue };
-            if should_resend {
+            if should_resend || resumed.contains(&number) {
                 (pending.send_at, pending.is_queued) = (now, false);
             }
             if self.advance(now, number, &mut pending) {
@@ -326,7 +352,13 @@ impl Requests {
             return true;
         };
         let id = self.first_id.wrapping_add(number);
-        match pending.transmit(now, id, target, self.availability) {
+        let mut transmission = pending.transmit(now, id, target, self.availability);
+        if transmission.is_ok() && pending.command.may_queue() && !target.is_heard(now) {
+            self.held_back.insert(number);
+            pending.send_at = now + RETRANSMIT_INTERVAL;
+            transmission = Ok(Action::Probe);
+        }
+        match transmission {
             Ok(Action::Probe) if self.actions.back() == Some(&Action::Probe) => {}
             Ok(action) => self.actions.push_back(action),
             // Only the current leader's term or release is a reason to end the command.
@@ -352,6 +384,10 @@ impl Requests {
 }
 
 impl LockCommand {
+    const fn may_queue(&self) -> bool {
+        matches!(self.op, LockOp::Acquire { .. } | LockOp::Watch { .. })
+    }
+
     /// Returns how long the client waits for the reply.
     fn time_limit(&self) -> Duration {
         match self.op {
@@ -396,6 +432,7 @@ impl PendingRequest {
                 *rank = LAST_RANK;
             }
             LockOp::Renew { yields, .. } => *yields |= availability == Availability::Drained,
+            &mut LockOp::Move { to } if revision >= Some(2) => op = LockOp::Handover { to },
             _ => {}
         }
         let unsupported = Err(Failure::Unsupported { leader });
@@ -412,7 +449,10 @@ impl PendingRequest {
         let age_ms = millis(now.since(self.received_at));
         let request = LockRequest { term, id, age_ms, lock, attempt, op };
         let is_new_op = matches!(op, LockOp::Break { .. } | LockOp::ForgetJob { .. });
-        let needs_revision = is_new_op || caller.is_some() || candidate.is_some();
+        let needs_revision = is_new_op
+            || matches!(op, LockOp::Move { .. })
+            || caller.is_some()
+            || candidate.is_some();
         let message = match (capability, revision, caller, candidate) {
             (None, ..) => return Ok(Action::Probe),
             (Some(Capability::Table), None, ..) if needs_revision => return Ok(Action::Probe),

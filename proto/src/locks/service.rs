@@ -209,6 +209,8 @@ pub struct LockService {
     /// The latest time at which a leader may have granted a TTL that exceeds the 0.2.0 limit, as
     /// far as this node knows.
     last_long_grant_at: Instant,
+    /// When each voter was last heard from.
+    last_heard_at: BTreeMap<NodeId, Instant>,
     /// When each voter was last probed for its release.
     last_probed_at: BTreeMap<NodeId, Instant>,
     /// When the leader probes the voters whose release is unknown.
@@ -231,6 +233,7 @@ impl LockService {
             revisions: BTreeMap::new(),
             legacy_voters: BTreeSet::new(),
             last_long_grant_at: now,
+            last_heard_at: BTreeMap::new(),
             last_probed_at: BTreeMap::new(),
             probe_at: None,
             outputs: VecDeque::new(),
@@ -321,6 +324,7 @@ impl LockService {
         self.replica.set_cluster(voters.cluster);
         self.releases.retain(voters);
         self.revisions.retain(|&id, _| voters.contains(id));
+        self.last_heard_at.retain(|&id, _| voters.contains(id));
         if self.legacy_voters.extract_if(.., |&id| !voters.contains(id)).count() > 0 {
             self.store_legacy_voters();
         }
@@ -376,6 +380,9 @@ impl LockService {
 impl LockService {
     fn on_message(&mut self, cx: &Context<'_>, sender: Sender, message: &Message) {
         self.releases.on_message(sender.id, sender.boot.nonce);
+        if cx.voters.contains(sender.id) {
+            self.last_heard_at.insert(sender.id, cx.now);
+        }
         match message {
             Message::LockRequest(_) | Message::JobRequest(_) | Message::ServiceRequest(_) => {
                 self.on_request(cx, sender.id, Some(sender.from), message);
@@ -520,6 +527,7 @@ impl LockService {
                 capability: Some(Capability::Table),
                 revision: Some(LOCK_REVISION),
                 is_current: true,
+                heard_at: Some(cx.now),
             });
         }
         let LastLeader { id, nonce, term, is_current } = cx.last_leader?;
@@ -529,6 +537,7 @@ impl LockService {
             capability: self.releases.of_process(id, nonce),
             revision: self.revision(id, nonce),
             is_current,
+            heard_at: self.last_heard_at.get(&id).copied(),
         })
     }
 

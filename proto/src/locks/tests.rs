@@ -43,6 +43,7 @@ impl Leader {
             lease: SECOND,
             round_trip: Duration::ZERO,
             commit_index: 0,
+            is_stalled: false,
             legacy_voter: None,
         };
         let replica = Replica::new(StoredTable::default());

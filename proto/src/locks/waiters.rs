@@ -14,6 +14,10 @@ use crate::time::Instant;
 /// How many ended attempts are remembered, in order to ignore their delayed requests.
 const MAX_ENDED_ATTEMPTS: usize = 256;
 
+/// How long a waiter stays queued without being retransmitted, if its node is known to do so every
+/// two seconds. Membership may never notice a link that fails only between that node and the leader.
+const QUEUE_LEASE: Duration = Duration::from_secs(5);
+
 /// Identifies a request by its node and its ID.
 pub(super) type RequestKey = (NodeId, u64);
 
@@ -32,6 +36,7 @@ pub(super) struct Request {
     pub(super) lock: LockName,
     pub(super) attempt: u64,
     pub(super) op: LockOp,
+    received_at: Instant,
     /// An upper bound on when the client sent the request.
     pub(super) sent_at: Instant,
     /// When the client began to wait, in milliseconds on the leader's clock. It can be negative:
@@ -52,6 +57,7 @@ impl Request {
             lock,
             attempt,
             op,
+            received_at: now,
             sent_at: now - from_millis(age_ms),
             invoked_ms,
             was_queued: false,
@@ -65,6 +71,15 @@ impl Request {
                 self.sent_at + from_millis(wait_ms).min(MAX_WAIT)
             }
             _ => self.sent_at,
+        }
+    }
+
+    /// Returns when the request leaves the queue, unless it is retransmitted. Nodes that send
+    /// candidates or callers retransmit queued requests, but those of 0.3.0 do not.
+    fn queued_until(&self) -> Instant {
+        match self.from.candidate.is_some() || self.from.caller.is_some() {
+            true => self.deadline().min(self.received_at + QUEUE_LEASE),
+            false => self.deadline(),
         }
     }
 
@@ -145,7 +160,7 @@ impl Waiters {
         }
         self.queues.entry(request.lock).or_default().insert(request.queue_position());
         self.attempts.extend(request.is_acquire().then(|| request.attempt_key()));
-        self.deadlines.insert((request.deadline(), request.key()));
+        self.deadlines.insert((request.queued_until(), request.key()));
         self.requests.insert(request.key(), Request { was_queued: true, ..request });
         true
     }
@@ -160,8 +175,19 @@ impl Waiters {
             }
         }
         self.attempts.remove(&request.attempt_key());
-        self.deadlines.remove(&(request.deadline(), key));
+        self.deadlines.remove(&(request.queued_until(), key));
         Some(request)
+    }
+
+    /// Drops the waiters whose nodes have stopped retransmitting them.
+    pub(super) fn drop_silent(&mut self, now: Instant) {
+        let due = self.deadlines.iter().take_while(|(until, _)| *until <= now);
+        let is_silent = |(until, key): &&(Instant, RequestKey)| {
+            self.requests.get(key).is_some_and(|request| *until < request.deadline())
+        };
+        for (_, key) in due.filter(is_silent).copied().collect::<Vec<_>>() {
+            self.take(key);
+        }
     }
 
     /// Removes and returns a waiter that has timed out.

@@ -25,6 +25,14 @@ pub(super) fn from_result(
         let refusal = match result {
             Some(LockResult::Held { by, .. }) if by != to => Refused::NotWaiting { lock, by, to },
             Some(LockResult::Free) => Refused::NotHeld { lock },
+            Some(LockResult::Drained) => Refused::MoveToDrained { lock, to },
+            Some(LockResult::CommitsStalled) => Refused::MoveWhileStalled { lock },
+            Some(LockResult::Unsettled { for_ms }) => {
+                Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }
+            }
+            Some(LockResult::Quarantined { for_ms }) => {
+                Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }
+            }
             _ => return HttpResponse::json(StatusCode::OK, &body),
         };
         return conflict(&refusal);
@@ -63,6 +71,8 @@ pub(super) fn from_result(
             LockResult::Free
             | LockResult::Queued
             | LockResult::Moving
+            | LockResult::CommitsStalled
+            | LockResult::Drained
             | LockResult::Broken
             | LockResult::HolderAlive { .. }
             | LockResult::RecentlyRenewed { .. },

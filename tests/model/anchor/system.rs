@@ -396,6 +396,7 @@ impl Cluster {
                 lease: Lease::Short.duration(),
                 round_trip: Duration::ZERO,
                 commit_index: state.committed.1,
+                is_stalled: false,
                 legacy_voter: None,
             };
             let manager = state.leader.as_mut().and_then(|leader| leader.manager.as_mut());

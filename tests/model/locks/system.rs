@@ -239,7 +239,7 @@ const fn op_kind(op: &LockOp) -> &'static str {
         LockOp::Release { report: None } => "release",
         LockOp::Release { report: Some(_) } => "release with a report",
         LockOp::Withdraw => "withdraw",
-        LockOp::Move { .. } => "move",
+        LockOp::Move { .. } | LockOp::Handover { .. } => "move",
         LockOp::Watch { .. } => "watch",
         LockOp::EndQuarantine => "end the quarantine",
         LockOp::Break { .. } => "break",
@@ -521,6 +521,7 @@ impl Locks {
                 lease: state.lease,
                 round_trip: Duration::ZERO,
                 commit_index: committed,
+                is_stalled: false,
                 legacy_voter: state.has_legacy_voter.then(|| id(OPERATOR)),
             };
             let Leader::Current(manager) = &mut state.leader else { return Ok(()) };

@@ -6,6 +6,7 @@ mod client;
 mod cluster;
 mod draining;
 mod failover;
+mod lasting_faults;
 mod liveness;
 mod random;
 mod recovery;

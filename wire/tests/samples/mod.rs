@@ -393,7 +393,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The messages that revisions 1 and 2 of the lock protocol have added.
-fn lock_revisions() -> [(&'static str, Message); 10] {
+fn lock_revisions() -> [(&'static str, Message); 13] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -435,6 +435,9 @@ fn lock_revisions() -> [(&'static str, Message); 10] {
             "table_status_with_age",
             Message::TableSync(TableSync::StatusWithAge { status, promise_age_ms: 712 }),
         ),
+        ("lock_handover", message(LockOp::Handover { to: by })),
+        ("lock_commits_stalled", response(LockResult::CommitsStalled)),
+        ("lock_drained", response(LockResult::Drained)),
     ]
 }
 

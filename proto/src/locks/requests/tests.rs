@@ -23,6 +23,7 @@ impl Node {
             capability: Some(Capability::Table),
             revision: Some(1),
             is_current: true,
+            heard_at: Some(Instant::NEVER),
         };
         let availability = Availability::Available;
         Self { requests: Requests::new(0), now: Instant::ZERO, target, availability }
@@ -220,4 +221,24 @@ fn earlier_leader_sees_health_as_a_drain() {
     assert_eq!(node.run(1), [Action::Reply { number: 2, result: refusal }]);
     node.report(3, acquire(60_000, None), Health::Passing);
     assert_eq!(node.sent(1).len(), 1);
+}
+
+#[test]
+fn acquire_is_sent_only_while_the_leader_is_heard() {
+    let mut node = Node::new();
+    node.target.heard_at = Some(node.now);
+    node.submit(1, acquire(60_000, None), None);
+    assert_eq!(node.sent(1).len(), 1);
+    node.queue(1);
+    node.run(29);
+    let actions = node.run(100);
+    assert!(
+        !actions.is_empty() && actions.iter().all(|action| *action == Action::Probe),
+        "{actions:?}"
+    );
+    node.submit(2, LockOp::Withdraw, None);
+    node.submit(3, acquire(60_000, None), None);
+    assert!(matches!(node.sent(1)[..], [LockRequest { op: LockOp::Withdraw, .. }]));
+    node.target.heard_at = Some(node.now);
+    assert!(matches!(node.sent(1)[..], [LockRequest { id: 3, .. }]));
 }

@@ -34,6 +34,8 @@ impl Leader {
     fn yields(&mut self, candidate: Candidate, is_drained: bool) -> bool {
         let token = self.replica.table().grant(self.lock).unwrap().token;
         let op = LockOp::Renew { token, ttl: None, worked_ms: 0, yields: is_drained, report: None };
+        // A healthy holder is told with the renewal after the one that prompts a trial commit.
+        self.report("a", candidate, op);
         match self.report("a", candidate, op) {
             LockResult::Granted { yields, .. } => yields,
             other => panic!("{other:?}"),
@@ -95,8 +97,8 @@ fn health_outranks_preference_in_the_queue() {
 fn lock_returns_after_a_healthy_minute() {
     let mut leader = Leader::with_holder();
     leader.report("c", preferred(1, 600), WAIT);
-    leader.report("b", preferred(0, 50), WAIT);
-    leader.advance(SECOND * 9);
+    leader.report("b", preferred(0, 56), WAIT);
+    leader.advance(SECOND * 3);
     assert!(!leader.yields(preferred(2, 600), false), "the lock would go to b, which must wait");
     leader.advance(SECOND);
     assert!(leader.yields(preferred(2, 600), false));
@@ -111,6 +113,75 @@ fn recent_failure_delays_only_the_return() {
     leader.report("b", failed, WAIT);
     assert!(!leader.yields(preferred(1, 90), false));
     assert!(leader.yields(Candidate { health: Health::Failing, ..preferred(1, 0) }, false));
+}
+
+#[test]
+fn slow_starter_yields_only_to_a_waiter_that_has_not_failed() {
+    for (has_passed, failed_recently, expected) in
+        [(false, false, true), (false, true, false), (true, true, true)]
+    {
+        let mut leader = Leader::new();
+        leader.report("a", with(Health::Unchecked), WAIT);
+        if has_passed {
+            leader.yields(with(Health::Passing), false);
+        }
+        leader.report("b", Candidate { failed_recently, ..with(Health::Unchecked) }, WAIT);
+        assert_eq!(leader.yields(with(Health::Failing), false), expected);
+        assert!(leader.yields(with(Health::Failing), true), "a drain still moves the lock");
+    }
+}
+
+#[test]
+fn healthy_holder_yields_only_once_a_change_has_been_committed() {
+    let mut leader = Leader::with_holder();
+    leader.report("b", with(Health::Passing), WAIT);
+    leader.auto_commit = false;
+    assert!(!leader.yields(with(Health::Passing), true));
+    leader.auto_commit = true;
+    assert!(leader.yields(with(Health::Passing), true));
+}
+
+#[test]
+fn nothing_is_handed_over_while_grants_are_blocked() {
+    let quarantine = |leader: &mut Leader| {
+        leader
+            .replica
+            .append(1, Change::Flags(TableFlags { quarantined: true, ..TableFlags::default() }));
+    };
+    let stall = |leader: &mut Leader| leader.cx.is_stalled = true;
+    let quarantined = LockResult::Quarantined { for_ms: millis(MAX_TTL) };
+    for (block, reason) in
+        [(quarantine as fn(&mut Leader), quarantined), (stall, LockResult::CommitsStalled)]
+    {
+        let mut leader = Leader::with_holder();
+        leader.report("b", with(Health::Passing), WAIT);
+        block(&mut leader);
+        assert!(!leader.yields(with(Health::Passing), true));
+        assert_eq!(leader.call("x", 0, LockOp::Handover { to: id("b") }), reason);
+        assert!(matches!(
+            leader.call("x", 0, LockOp::Move { to: id("b") }),
+            LockResult::Held { .. }
+        ));
+    }
+}
+
+#[test]
+fn move_to_a_drained_machine_is_refused() {
+    let mut leader = Leader::with_holder();
+    leader.report("b", with(Health::Passing), DRAINED_WAIT);
+    assert_eq!(leader.call("x", 0, LockOp::Handover { to: id("b") }), LockResult::Drained);
+    assert!(!leader.yields(with(Health::Passing), false));
+}
+
+#[test]
+fn waiter_that_is_not_retransmitted_is_passed_over() {
+    let mut leader = Leader::with_holder();
+    leader.report("b", preferred(0, 90), WAIT);
+    leader.advance(SECOND * 4);
+    leader.report("c", preferred(2, 90), WAIT);
+    assert_eq!(leader.advance(SECOND), []);
+    assert!(!leader.yields(preferred(1, 90), false));
+    assert_eq!(leader.hand_over().as_deref(), Some("c"));
 }
 
 #[test]
