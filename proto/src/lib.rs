@@ -14,6 +14,7 @@
 //! | [`paths`] | choosing between UDP and the TCP fallback |
 //! | [`time`], [`rng`] | instants without `now()`, and a seeded generator |
 //! | `setup`, `sender` | the identity of this node, and of the sender of a datagram |
+//! | [`stalls`] | a record of short outages, for advice to the operator |
 //! | [`hash`], [`tailscale`], `latest` | small helpers |
 //!
 //! # Failure modes and how they are prevented
@@ -39,5 +40,6 @@ pub mod paths;
 pub mod rng;
 mod sender;
 mod setup;
+pub mod stalls;
 pub mod tailscale;
 pub mod time;

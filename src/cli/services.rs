@@ -1,7 +1,9 @@
 //! The table of services that `status` and `locks` print.
 
 use core::fmt;
+use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
+use ringrift_proto::time::format_duration;
 
 use super::terminal::{Painter, Style, table, with_header};
 use super::text::or_dash;
@@ -34,7 +36,13 @@ fn row(service: &ServiceInfo) -> [String; 6] {
         or_dash(Some(addresses.join(",")).filter(|list| !list.is_empty())),
         or_dash(holder.as_ref()),
         or_dash(holder.as_ref().map(|_| health.as_deref().unwrap_or("unknown"))),
-        successor.as_ref().map_or("none".to_owned(), |node| format!("to {node}")),
+        match (successor, service.failover_ms) {
+            (Some(node), Some(ms)) => {
+                format!("to {node} in {}", format_duration(Duration::from_millis(ms)))
+            }
+            (Some(node), None) => format!("to {node}"),
+            (None, _) => "none".to_owned(),
+        },
         details.join("; "),
     ]
 }

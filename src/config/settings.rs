@@ -39,7 +39,7 @@ impl Config {
                 match section {
                     "hosts" => keep_host_keys(keys),
                     "election" if !self.explicit_keys.lease_memory => {
-                        drop(keys.shift_remove("lease_memory"))
+                        keys.shift_remove("lease_memory");
                     }
                     "membership" => drop(keys.shift_remove("open")),
                     _ => {}

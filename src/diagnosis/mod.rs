@@ -16,6 +16,7 @@ pub(crate) mod advice;
 pub(crate) mod members;
 mod services;
 mod settings;
+mod stalls;
 mod tailscale;
 mod unreadable;
 mod work;
@@ -128,6 +129,7 @@ kinds! {
     KeyFileUnusable = "key_file_unusable" Warning: "this node would fail to read its gossip keys on the next start",
     Configuration = "configuration" Warning:
 "the node warned about its configuration at startup, or its settings differ from another node's",
+    Stalls = "stalls" Info: "short outages have deposed the leader or interrupted a virtual IP three times in three days",
     TailscaleRelayed = "tailscale_relayed" Info: "Tailscale reaches a voter only through a relay",
     SummaryIncomplete = "summary_incomplete" Info:
         "the leader is new or runs an earlier release, or cannot fetch a voter's faults, so some problems may be missing",
@@ -178,6 +180,7 @@ pub(crate) fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
     problems.check_local_node();
     problems.check_lock_table();
     problems.check_work();
+    problems.check_stalls();
     problems.check_forward_limit();
     problems.entries.sort_by_key(|(severity, _)| *severity);
     problems.entries.into_iter().map(|(_, problem)| problem).collect()

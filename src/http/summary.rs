@@ -53,11 +53,11 @@ impl Server {
 fn response(context: &RequestContext<'_>, topic: Topic, known: Option<u64>) -> PollResponse {
     let response = match topic {
         Topic::Summary => SummaryResponse {
-            faults: context.info.local_faults(),
+            faults: context.info.local_faults(context.view.status),
             summary: current(context),
             ..SummaryResponse::default()
         },
-        Topic::Faults => context.info.local_report(),
+        Topic::Faults => context.info.local_report(context.view.status),
     };
     let version = Some(response.version(topic));
     if version == known {

@@ -7,6 +7,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use ringrift_client::api::GossipKeys;
+use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{DecodeError, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,12 +109,16 @@ pub fn plaintext_warning(keys: &GossipKeys) -> Option<String> {
 
 impl NodeInfo {
     /// Returns what the leader collects from this node.
-    pub(crate) fn local_report(&self) -> SummaryResponse {
+    pub(crate) fn local_report(&self, status: &Status) -> SummaryResponse {
         let enabled_locks = Vec::clone(&self.summary.enabled_locks.load());
-        SummaryResponse { faults: self.local_faults(), enabled_locks, ..SummaryResponse::default() }
+        SummaryResponse {
+            faults: self.local_faults(status),
+            enabled_locks,
+            ..SummaryResponse::default()
+        }
     }
 
-    pub(crate) fn local_faults(&self) -> LocalFaults {
+    pub(crate) fn local_faults(&self, status: &Status) -> LocalFaults {
         /// Bounds the summary, since a reason may quote the output of a health check.
         const MAX_REASON_CHARS: usize = 400;
         let truncate = |reason: &String| reason.chars().take(MAX_REASON_CHARS).collect();
@@ -121,6 +126,7 @@ impl NodeInfo {
             broken_programs: self.broken_programs.load().iter().map(truncate).collect(),
             unhealthy: self.unhealthy.load().as_deref().map(|why| truncate(&why.to_string())),
             lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
+            stalls: status.stalls.iter().map(Into::into).collect(),
         }
     }
 

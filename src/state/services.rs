@@ -1,8 +1,9 @@
 //! Evaluates the leader's record of each service, for `GET /locks`, the summary and the metrics.
 
 use core::net::IpAddr;
+use core::time::Duration;
 use ringrift_client::api::{CandidateInfo, ServiceInfo};
-use ringrift_proto::locks::{CandidateStatus, STALE_AFTER, ServiceStatus};
+use ringrift_proto::locks::{CandidateStatus, STALE_AFTER, ServiceStatus, takeover_time};
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{Eligibility, Health, LAST_RANK, NodeId};
@@ -13,6 +14,9 @@ use crate::telemetry::View;
 
 /// The preference of the machines that `--prefer` does not list.
 pub(crate) const UNLISTED: u8 = LAST_RANK - 1;
+
+/// The time that a successor on a LAN needs to commit its grant and to probe for a duplicate address.
+const START_TIME: Duration = Duration::from_millis(150);
 
 /// Describes every service if this node leads and has recovered the lock table.
 pub(crate) fn describe_all(view: &View<'_>) -> Option<Vec<ServiceInfo>> {
@@ -87,6 +91,19 @@ impl<'a> Service<'a> {
         Ok(next.node)
     }
 
+    /// Returns how long it would take to replace the holder's machine.
+    fn failover_time(self) -> Option<Duration> {
+        let index =
+            self.status.locks.binary_search_by_key(&self.record.lock, |held| held.lock).ok()?;
+        let held = &self.status.locks[index];
+        let lease = if held.grant.node == self.status.node {
+            self.status.election.lease_length
+        } else {
+            Duration::ZERO
+        };
+        Some(takeover_time(held, lease) + START_TIME)
+    }
+
     /// Returns the index of the first candidate on a machine other than the holder's.
     pub(crate) fn next_in_queue(self) -> Option<usize> {
         self.record.candidates.iter().position(|entry| Some(entry.node) != self.record.holder)
@@ -143,6 +160,8 @@ impl<'a> Service<'a> {
         info.holder = holder.map(|holder| holder.to_string());
         info.health = self.holder.map(|holder| holder.candidate.health.as_str().to_owned());
         info.successor = successor.ok().map(|node| node.to_string());
+        info.failover_ms =
+            successor.ok().and_then(|_| self.failover_time()).map(|time| time.as_millis() as u64);
         info.no_failover_reason = successor.err().map(|obstacle| obstacle.as_str().to_owned());
         info.candidates = candidates.iter().map(describe_candidate).collect();
         info.candidate_count = candidates.len();

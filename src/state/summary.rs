@@ -13,6 +13,7 @@ use arc_swap::{ArcSwap, Guard};
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::node::status::{Status, VoteProblem};
+use ringrift_proto::stalls::Stall;
 use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,24 @@ pub struct LocalFaults {
     pub unhealthy: Option<String>,
     /// Why the lock table cannot be written.
     pub lock_table_error: Option<String>,
+    /// The recent stalls that have cost the node its leadership or a virtual IP.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stalls: Vec<StallReport>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StallReport {
+    /// The service whose address was interrupted, or `None` if the leader was deposed.
+    pub lock: Option<String>,
+    pub length_ms: u32,
+}
+
+impl From<&Stall> for StallReport {
+    fn from(stall: &Stall) -> Self {
+        let length_ms = u32::try_from(stall.length.as_millis()).unwrap_or(u32::MAX);
+        Self { lock: stall.lock.map(|lock| lock.to_string()), length_ms }
+    }
 }
 
 /// The state of the work in the whole cluster. Durations are as of `age_seconds` ago.

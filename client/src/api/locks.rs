@@ -257,6 +257,9 @@ pub struct ServiceInfo {
     pub health: Option<String>,
     /// The healthy node that could take over if the holder's machine were lost.
     pub successor: Option<String>,
+    /// How long the `successor` would take to get the lock and assign the addresses, in
+    /// milliseconds. `None` also if the leader runs 0.4.0.
+    pub failover_ms: Option<u64>,
     /// Why there is no `successor`, as a human-readable clause.
     pub no_failover_reason: Option<String>,
     /// The holder, followed by the reachable waiters in queue order. `/status` lists only a few.

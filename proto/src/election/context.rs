@@ -23,6 +23,7 @@ use super::safety::{self, Core};
 use super::store_health::StoreHealth;
 use super::{ElectionCause, Event, LastResponse, Output, Params, PeerHealth, Reply, limits};
 use crate::setup::Setup;
+use crate::stalls::{Outage, StallLog};
 use crate::tailscale::is_tailscale;
 use crate::time::{Deadline, Instant};
 
@@ -53,6 +54,9 @@ pub(crate) struct Context {
     pub(super) store: StoreHealth,
     pub(super) auto_lease: AutoLease,
     pub(super) journal: Journal,
+    /// The outage that has deposed this node, until it is in contact with a quorum again.
+    pub(super) outage: Option<Outage>,
+    pub(super) stalls: StallLog,
     pub(super) out: Outbox,
     /// Whether the process is shutting down.
     pub(super) stopping: bool,
@@ -210,6 +214,14 @@ impl Context {
         if length != previous {
             let worst_gap = self.auto_lease.worst_gap().length;
             self.out.notify(Event::LeaseChanged { length, worst_gap });
+        }
+    }
+
+    /// Records that a quorum is reachable, because this voter heard from a leader or became one.
+    pub(super) fn record_quorum_contact(&mut self, now: Instant) {
+        self.auto_lease.record_contact(now);
+        if let Some(outage) = self.outage.take() {
+            self.stalls.record(now, None, outage);
         }
     }
 

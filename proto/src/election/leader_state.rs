@@ -38,6 +38,8 @@ pub(super) struct LeaderState {
     pub(super) term: u64,
     pub(super) last_heartbeat: Instant,
     next_heartbeat: Instant,
+    /// The safety core's anchor as of the last tick, which outlives the leadership.
+    pub(super) anchor: Instant,
     /// The schedule for resending the last heartbeat to the `unacknowledged` voters.
     retry: Backoff,
     unacknowledged: BTreeSet<NodeId>,
@@ -77,6 +79,7 @@ impl LeaderState {
         if let Some(lease) = cx.safety.lease() {
             cx.out.wake_at(lease.ends_at, "lease end");
         }
+        self.anchor = cx.safety.anchor().unwrap_or(self.anchor);
         if self.transfer.as_ref().is_some_and(Transfer::is_overdue) {
             // Let the lease expire.
             return;

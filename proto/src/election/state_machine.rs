@@ -41,6 +41,7 @@ use super::transfer::target::ReadinessCheck;
 use super::transfer::{AwaitedSuccessor, Step, Timeouts, head_start, send_timeout_now};
 use crate::sender::Sender;
 use crate::setup::Setup;
+use crate::stalls::{Outage, Stall, StallLog};
 use crate::time::{Deadline, Instant};
 
 /// The minimum interval between successful forced elections.
@@ -141,6 +142,8 @@ impl Election {
                 now,
             ),
             journal: Journal::new(now, safety.record().term),
+            outage: None,
+            stalls: StallLog::default(),
             out,
             stopping: false,
             changeable_set: None,
@@ -580,6 +583,11 @@ impl Election {
         self.cx.with_work_grace(self.cx.auto_lease.length_for_distance(rtt))
     }
 
+    /// Returns the recent stalls that have cost this node its leadership.
+    pub fn stalls(&self, now: Instant) -> impl Iterator<Item = Stall> {
+        self.cx.stalls.recent(now)
+    }
+
     /// Returns the interval between this voter's heartbeats while it leads.
     #[must_use]
     pub fn heartbeat_interval(&self) -> Duration {
@@ -802,7 +810,7 @@ impl Election {
         cx.out.notify(Event::LeadershipGained { term, took: election.took });
         cx.journal.record_election(cx.safety.voters(), election);
         cx.leader.forget();
-        cx.auto_lease.record_contact(now);
+        cx.record_quorum_contact(now);
         cx.gate.record_win();
         cx.rank.deprioritized_until = Instant::ZERO;
     }
@@ -897,6 +905,11 @@ impl Election {
         cx.leader.release(cx.setup.id, cx.setup.boot.nonce, term);
         cx.gate.open(now, cause.consequences().election_cause);
         let Role::Leader(leader) = role else { return };
+        if matches!(cause, LossCause::LeaseExpired | LossCause::LeaseExpiring) {
+            // A process that was paused notices the end of its lease late.
+            let takes_effect_at = now.min(leader.anchor + cx.lease());
+            cx.outage = Some(Outage { since: leader.anchor, takes_effect_at });
+        }
         let leader_id = cx.leader.leader(now).map(|hint| hint.id);
         if let Some(request_id) = leader.voter_changer.waiting_command() {
             cx.out.reply(request_id, Reply::NotLeader { leader: leader_id });
@@ -1118,7 +1131,7 @@ impl Election {
         }
         if cx.is_plausible_lease(lease) {
             cx.auto_lease.on_heartbeat(now, from, nonce, lease);
-            cx.auto_lease.record_contact(now);
+            cx.record_quorum_contact(now);
             let Heartbeat { set, term, request_id, lease_ms, .. } = *heartbeat;
             let beacon = Beacon {
                 leader: from,

@@ -20,6 +20,7 @@
 //! | `anchor` | lets a TTL run on through an election |
 //! | `placement` | the order of waiters, and when a holder yields to one |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
+//! | `interruptions` | the client's node: notices when a stall interrupts a virtual IP |
 //! | `compat` | nodes of earlier releases |
 //!
 //! # Replication
@@ -84,6 +85,7 @@
 pub mod anchor;
 pub mod compat;
 mod fetch;
+mod interruptions;
 mod io;
 mod jobs;
 mod leader;
@@ -117,7 +119,7 @@ pub use service::{
     Members, Output, OwnLease, RescueProgress, Screening,
 };
 pub use table::{Job, Jobs, Table};
-pub use ttl::{ADDRESS_MARGIN, TtlCause};
+pub use ttl::{ADDRESS_MARGIN, TtlCause, takeover_time};
 
 /// The shortest TTL.
 pub const MIN_TTL: Duration = Duration::from_secs(2);

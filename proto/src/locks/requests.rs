@@ -11,6 +11,7 @@ use ringrift_wire::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::compat::{self, Capability};
+use super::interruptions::Interruptions;
 use super::placement::RecentFailures;
 use super::{MAX_PENDING, MAX_TTL, MAX_WAIT, from_millis, millis};
 use crate::time::Instant;
@@ -152,12 +153,13 @@ pub(super) struct Requests {
     target: Option<Target>,
     availability: Availability,
     failures: RecentFailures,
+    pub(super) interruptions: Interruptions,
     actions: VecDeque<Action>,
 }
 
 impl Requests {
     /// Creates an empty request table for the process `nonce`.
-    pub(super) const fn new(nonce: u64) -> Self {
+    pub(super) fn new(nonce: u64) -> Self {
         Self {
             first_id: nonce,
             pending: BTreeMap::new(),
@@ -168,6 +170,7 @@ impl Requests {
             target: None,
             availability: Availability::Available,
             failures: RecentFailures::new(),
+            interruptions: Interruptions::default(),
             actions: VecDeque::new(),
         }
     }
@@ -263,6 +266,7 @@ impl Requests {
         let number = id.wrapping_sub(self.first_id);
         let Some(mut pending) = self.remove(number) else { return };
         if result != LockResult::Queued {
+            self.interruptions.on_response(now, pending.received_at, &pending.command, &result);
             return self.reply(number, &pending, Ok((term, Some(result))));
         }
         // Ignore an earlier leader, whose queue no longer exists.

@@ -26,6 +26,7 @@ use super::rescue::RescueFetch;
 use super::{from_millis, millis};
 use crate::election::safety::PastPromises;
 use crate::sender::{Sender, Trust};
+use crate::stalls::Stall;
 use crate::time::Instant;
 
 /// The command ID that is reserved for probes. Client commands count up from 0.
@@ -317,6 +318,11 @@ impl LockService {
         let leader = self.leader.as_ref().filter(|_| cx.lease.is_some());
         let legacy_voter = self.legacy_voter();
         leader.map(|leader| leader.status(cx, &self.replica, legacy_voter)).unwrap_or_default()
+    }
+
+    /// Returns the recent stalls that have interrupted a virtual IP on this node.
+    pub fn stalls(&self, now: Instant) -> impl Iterator<Item = Stall> {
+        self.requests.interruptions.stalls.recent(now)
     }
 
     /// Forgets what is known about another cluster, and about nodes that are no longer voters.

@@ -4,7 +4,7 @@ use core::time::Duration;
 use ringrift_wire::{Grant, Ttl};
 
 use super::anchor::{MAX_ANCHORED_MS, is_anchored};
-use super::io::{LeaderContext, Requester};
+use super::io::{LeaderContext, LockStatus, Requester};
 use super::{MAX_TTL, MIN_TTL, SETTLING, compat, from_millis, millis};
 use crate::time::before_drift;
 
@@ -91,6 +91,19 @@ impl GrantDuration {
 fn bound_for(cx: LeaderContext, ttl: Duration) -> u32 {
     let anchored = millis(ttl + cx.heartbeat_interval);
     if is_anchored(anchored) { anchored } else { millis(ttl).max(MAX_ANCHORED_MS + 1) }
+}
+
+/// Returns how long a lock stays with its holder after the holder's machine is lost. `lease` is the
+/// leader's lease if that machine is also the leader, and otherwise zero.
+#[must_use]
+pub fn takeover_time(held: &LockStatus, lease: Duration) -> Duration {
+    // A silent holder's bound has been lowered.
+    let bound = from_millis(held.grant.bound_ms).max(held.ttl);
+    if is_anchored(millis(bound)) && !held.grant.is_short {
+        bound.max(lease)
+    } else {
+        bound + lease
+    }
 }
 
 /// Returns the TTL of a grant as far as the table shows it. For a default TTL that is only the bound.

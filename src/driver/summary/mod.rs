@@ -96,7 +96,7 @@ impl Updater {
             };
             let leader_change = async {
                 while self.leader() == leader {
-                    let faults = self.info.local_report().version(Topic::Faults);
+                    let faults = self.info.local_report(&self.status.load()).version(Topic::Faults);
                     self.info.summary.set_version(Topic::Faults, faults);
                     sleep(TICK).await;
                 }
@@ -132,7 +132,8 @@ impl Updater {
                     .or_insert_with(|| self.follow_faults(voter, sender.clone()));
             }
             let is_assigned = virtual_ip.is_some_and(machine_has);
-            let summary = compiler.compile(now, &status, self.info.local_report(), is_assigned);
+            let summary =
+                compiler.compile(now, &status, self.info.local_report(&status), is_assigned);
             self.publish(Ok((summary, now)));
             sleep(TICK).await;
         }

@@ -487,7 +487,10 @@ fn summary_long_poll_confirms_a_version_or_waits_for_another() {
         thread::sleep(Duration::from_millis(1));
     }
     feed.enabled_locks.store(Arc::new(vec!["web".to_owned()]));
-    feed.set_version(Topic::Faults, server.info.local_report().version(Topic::Faults));
+    feed.set_version(
+        Topic::Faults,
+        server.info.local_report(&server.status.load()).version(Topic::Faults),
+    );
     assert_eq!(json(client.receive())["enabled_locks"][0], "web");
 }
 

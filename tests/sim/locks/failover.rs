@@ -101,6 +101,32 @@ fn address_moves_in_constant_time_after_outages() {
 }
 
 #[test]
+fn stalls_are_recorded_but_failures_and_handovers_are_not() {
+    let mut cluster = Cluster::new(options(1));
+    cluster.contend_for_address(HOLDER, WAITER);
+    let stalls = |cluster: &Cluster, host| -> Vec<(bool, u64)> {
+        let stalls = status(&cluster.world, host).stalls;
+        stalls.iter().map(|stall| (stall.lock.is_some(), stall.length.as_secs())).collect()
+    };
+    let leader = cluster.leader();
+    for (host, length) in [(HOLDER, SECOND), (HOLDER, 2_500 * MS), (leader, 4_100 * MS)] {
+        cluster.world.pause(host, length);
+        cluster.run_for(length + SECOND);
+    }
+    assert_eq!(stalls(&cluster, leader), [(false, 4)]);
+    assert_eq!(stalls(&cluster, HOLDER)[0], (true, 2));
+
+    cluster.run_for(60 * SECOND);
+    let (leader, before) = (cluster.leader(), stalls(&cluster, HOLDER));
+    cluster.release(0);
+    cluster.isolate(leader);
+    cluster.run_for(20 * SECOND);
+    cluster.reconnect();
+    cluster.run_for(5 * SECOND);
+    assert_eq!([stalls(&cluster, leader), stalls(&cluster, HOLDER)], [Vec::new(), before]);
+}
+
+#[test]
 fn long_memory_still_lengthens_the_ttl() {
     let mut cluster = Cluster::new(Options { lease_memory: LeaseMemory::Long, ..options(1) });
     cluster.run_for(5 * SECOND);

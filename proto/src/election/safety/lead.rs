@@ -211,7 +211,7 @@ impl Core {
             "I4: a re-election must raise the term"
         );
         let mut acknowledged = proof.into_grants();
-        let (mut previous_lease, mut anchor) = (None, Anchor::default());
+        let (mut previous_lease, mut anchor) = (None, Box::<Anchor>::default());
         if let Role::Leader(previous) = &self.role {
             for (voter, grant) in &previous.acknowledged {
                 let latest = acknowledged.entry(*voter).or_insert(*grant);

@@ -103,7 +103,7 @@ struct Leading {
     term: u64,
     /// The latest grant from each voter in the current set.
     acknowledged: BTreeMap<NodeId, LeaseGrant>,
-    anchor: Anchor,
+    anchor: Box<Anchor>,
     reelection: Option<Candidacy>,
     confirmation: Confirmation,
 }

@@ -33,7 +33,7 @@ impl Core {
             Role::Follower => {}
             Role::Candidate(candidacy) => normalise(candidacy),
             Role::Leader(Leading { acknowledged, anchor, reelection, confirmation, .. }) => {
-                *anchor = Anchor::default();
+                **anchor = Anchor::default();
                 renaming.grants(acknowledged);
                 reelection.iter_mut().for_each(normalise);
                 let stored_by = core::mem::take(&mut confirmation.stored_by);

@@ -38,14 +38,15 @@ fn only_a_short_ttl_runs_on_through_an_election() {
 fn doubtful_grants_and_running_jobs_keep_their_full_bound() {
     let setups: [fn(&mut Leader); 4] = [
         |leader| {
-            _ = leader
+            leader
                 .replica
-                .append(1, Change::Flags(TableFlags { settling: true, ..TableFlags::default() }))
+                .append(1, Change::Flags(TableFlags { settling: true, ..TableFlags::default() }));
         },
         |leader| {
-            _ = leader
-                .replica
-                .append(1, Change::Flags(TableFlags { quarantined: true, ..TableFlags::default() }))
+            leader.replica.append(
+                1,
+                Change::Flags(TableFlags { quarantined: true, ..TableFlags::default() }),
+            );
         },
         |leader| {
             leader.call("a", 1, release(None));

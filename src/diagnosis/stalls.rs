@@ -1,0 +1,93 @@
+//! Reports stalls that keep deposing leaders or interrupting addresses, and the setting that would
+//! ride them out.
+
+use core::time::Duration;
+use ringrift_proto::election::auto_lease::LeaseMemory;
+use ringrift_proto::locks::ADDRESS_MARGIN;
+use ringrift_proto::time::format_duration;
+use ringrift_wire::LockName;
+use std::collections::BTreeMap;
+
+use super::{Kind, Problems};
+use crate::state::summary::StallReport;
+
+/// Fewer stalls than this may well have been one-off events.
+const MIN_STALLS: usize = 3;
+
+/// The number of services that are named.
+const MAX_SERVICES: usize = 3;
+
+impl Problems<'_> {
+    pub(super) fn check_stalls(&mut self) {
+        let (info, status) = (self.context.info, self.context.view.status);
+        let own: Vec<StallReport> = status.stalls.iter().map(Into::into).collect();
+        let voters = self.summary.iter().flat_map(|(summary, _)| &summary.voters);
+        let others = voters
+            .filter(|(id, _)| *id != status.node.as_str())
+            .flat_map(|(_, voter)| &voter.faults.stalls);
+        let mut lengths: BTreeMap<Option<LockName>, Vec<Duration>> = BTreeMap::new();
+        for stall in own.iter().chain(others) {
+            if let Ok(lock) = stall.lock.as_deref().map(str::parse).transpose() {
+                lengths
+                    .entry(lock)
+                    .or_default()
+                    .push(Duration::from_millis(stall.length_ms.into()));
+            }
+        }
+        let (memory, _) = info.config.lease_memory(info.work.load().configured);
+        let can_remember = memory == LeaseMemory::Short && !info.config.election.lease.is_fixed();
+        let frequent = lengths.into_iter().filter(|(_, lengths)| lengths.len() >= MIN_STALLS);
+        for (lock, lengths) in frequent.take(1 + MAX_SERVICES) {
+            let longest = lengths.iter().copied().max().unwrap_or_default();
+            let (effect, fix) = match lock {
+                Some(lock) => {
+                    (format!("interrupted the address of {lock}"), ttl_advice(lock, longest))
+                }
+                None => ("deposed the leader".to_owned(), lease_advice(longest, can_remember)),
+            };
+            let (count, longest) = (lengths.len(), format_duration(longest));
+            let text = format!(
+                "Stalls or outages of up to {longest} have {effect} {count} times in the last three days"
+            );
+            self.add(Kind::Stalls, text, fix);
+        }
+    }
+}
+
+fn ttl_advice(lock: LockName, longest: Duration) -> String {
+    let ttl = (longest * 5 / 4 + ADDRESS_MARGIN).as_secs() + 1;
+    format!(
+        "To ride them out, add `--ttl {ttl}s` to the lock command of {lock} on every machine. A lost machine \
+         then keeps the address for {ttl} s, and longer if it was the leader"
+    )
+}
+
+/// `can_remember` is whether a long memory would lengthen the lease.
+fn lease_advice(longest: Duration, can_remember: bool) -> String {
+    let (setting, cost) = if can_remember && longest <= Duration::from_secs(9) {
+        let cost = "After a stall, replacing a lost leader then takes up to 10 s, and a virtual IP up to 24 s, for 10 to 20 days";
+        ("`election.lease_memory: long` on every voter".to_owned(), cost.to_owned())
+    } else {
+        // A fixed lease spans five heartbeats, of which one may just have been due.
+        let lease = (longest * 3 / 2).as_secs() + 1;
+        let cost = format!(
+            "Replacing a lost leader then takes {lease} s, and default TTLs grow to outlast that"
+        );
+        (format!("`election.lease: {lease}s` on every voter, without a `heartbeat_interval`"), cost)
+    };
+    format!("To ride them out, set {setting}, and restart the voters one at a time. {cost}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_outlasts_the_longest_stall() {
+        let seconds = Duration::from_secs;
+        assert!(ttl_advice(LockName::ANY, seconds(6)).contains("`--ttl 9s`"));
+        assert!(lease_advice(seconds(6), true).contains("`election.lease_memory: long`"));
+        assert!(lease_advice(seconds(6), false).contains("`election.lease: 10s`"));
+        assert!(lease_advice(seconds(10), true).contains("`election.lease: 16s`"));
+    }
+}
