@@ -5,24 +5,25 @@ use core::time::Duration;
 use std::time::Instant;
 
 use super::machines::{Machines, SERVICES, WITH_COMMAND, virtual_ip};
-use super::peaks::Timeouts;
 
 /// A check that fails for less than this cannot fail three times in a row.
 const MIN_FAILURE: Duration = Duration::from_secs(2);
 
-/// Returns the longest outage that the manual allows while a healthy server has a quorum: an
-/// election, the TTL that it restarts, and a second for the takeover.
-pub fn outage_bound(timeouts: Timeouts) -> Duration {
-    timeouts.lease + timeouts.ttl + Duration::from_secs(1)
-}
+/// The TTL of every service, whatever has happened.
+pub const TTL: Duration = Duration::from_millis(3_400);
+
+/// The longest outage after one machine is lost: the manual's 3.7 s, and the client's retry.
+pub const LOST_MACHINE_BOUND: Duration = Duration::from_millis(4_000);
+
+/// The longest outage while a healthy server has a quorum. In the manual's slow cases, the TTL
+/// starts again after a lease of up to 2.8 s.
+pub const OUTAGE_BOUND: Duration = LOST_MACHINE_BOUND.saturating_add(Duration::from_millis(2_800));
 
 /// The time from a fault or a repair to the next.
 struct Phase {
     description: String,
     start: Instant,
-    /// Whether a healthy server has a quorum.
-    can_serve: bool,
-    /// Known once the cluster has settled again.
+    /// `None` unless a healthy server has a quorum.
     bound: Option<Duration>,
 }
 
@@ -37,23 +38,22 @@ pub struct Flap {
 #[derive(Default)]
 pub struct History {
     phases: Vec<Phase>,
+    /// The number of phases before the cluster last settled.
+    settled_count: usize,
     pub flaps: Vec<Flap>,
 }
 
 impl History {
-    pub fn begin_phase(&mut self, description: String, can_serve: bool) {
-        self.phases.push(Phase { description, start: Instant::now(), can_serve, bound: None });
+    pub fn begin_phase(&mut self, description: String, bound: Option<Duration>) {
+        self.phases.push(Phase { description, start: Instant::now(), bound });
     }
 
     pub fn phases_since_settled(&self) -> usize {
-        self.phases.iter().filter(|phase| phase.bound.is_none()).count()
+        self.phases.len() - self.settled_count
     }
 
-    /// Records that the cluster has settled, given the longest timeouts since it last was.
-    pub fn record_settled(&mut self, peaks: Timeouts) {
-        for phase in &mut self.phases {
-            phase.bound.get_or_insert(outage_bound(peaks));
-        }
+    pub fn record_settled(&mut self) {
+        self.settled_count = self.phases.len();
     }
 
     pub fn violations(&self, machines: &Machines) -> Vec<String> {
@@ -107,7 +107,7 @@ impl History {
         let ends = self.phases.iter().skip(1).map(|phase| phase.start).chain([Instant::now()]);
         let mut parts = Vec::new();
         for (phase, end) in self.phases.iter().zip(ends) {
-            let Some(bound) = phase.bound.filter(|_| phase.can_serve) else { continue };
+            let Some(bound) = phase.bound else { continue };
             let clipped = outages.iter().map(|each| each.start.max(phase.start)..each.end.min(end));
             parts.extend(clipped.filter(|part| !part.is_empty()).map(|part| (part, bound)));
         }

@@ -1,13 +1,13 @@
 //! Injects faults and repairs them.
 
 use core::time::Duration;
+use ringrift_proto::locks::FAILBACK_DELAY;
 use rustix::process::{Pid, Signal};
 use std::time::{Instant, SystemTime};
 
 use super::Soak;
-use super::checks::{Flap, outage_bound};
+use super::checks::{Flap, LOST_MACHINE_BOUND, OUTAGE_BOUND, TTL};
 use super::machines::{Health, MACHINES, PAIR, SERVERS, WITH_COMMAND, signal_all, virtual_ip};
-use super::peaks::Timeouts;
 use crate::netns::network::Links;
 use crate::support::lan;
 use crate::support::process::Process;
@@ -28,6 +28,10 @@ enum Fault {
     Isolate,
     DropInbound,
     DropOutbound,
+    /// Like `DropInbound`, for long enough that the address would return to its preferred server.
+    StayDeaf,
+    /// The same for `DropOutbound`.
+    StayMute,
     /// Cuts the link between the servers, both of which still reach the witness.
     CutServers,
     PullCable,
@@ -61,7 +65,14 @@ const CONDITIONS: [Fault; 6] = [
 ];
 
 /// Faults whose expected outcome is defined only in an otherwise healthy cluster.
-const SOLE_FAULTS: [Fault; 4] = [Fault::CutServers, Fault::Flap, Fault::Flicker, Fault::Drain];
+const SOLE_FAULTS: [Fault; 6] = [
+    Fault::StayDeaf,
+    Fault::StayMute,
+    Fault::CutServers,
+    Fault::Flap,
+    Fault::Flicker,
+    Fault::Drain,
+];
 
 /// The number of periods for which a check flaps.
 const FLAP_PERIODS: u32 = 3;
@@ -100,7 +111,8 @@ impl Soak {
         let combinable: Vec<Fault> = signals.chain(CONDITIONS).collect();
         let mut faults = [combinable.as_slice(), &SOLE_FAULTS].concat();
         self.rng.shuffle(&mut faults);
-        let mut timeouts = self.settle();
+        self.settle();
+        self.stay_calm();
         for fault in faults {
             let mut round = Round::default();
             self.pause(Duration::from_secs(1));
@@ -116,22 +128,28 @@ impl Soak {
             let server = self.run_until("a holder", |soak| {
                 soak.machines.addresses.holders(virtual_ip(service)).pop()
             });
-            self.inject(fault, server, timeouts, &mut round);
+            self.inject(fault, server, &mut round);
             let is_sole = SOLE_FAULTS.contains(&fault);
             if !is_sole && self.rng.below(2) == 0 {
                 self.pause(Duration::from_secs(2));
                 let (second, machine) = (self.pick(&combinable), self.pick(&[server, 0, 1, 2]));
-                self.inject(second, machine, timeouts, &mut round);
+                self.inject(second, machine, &mut round);
             }
             // Most faults outlast the bound. The rest are repaired in the middle of a failover.
             if is_sole || self.rng.below(4) > 0 {
-                self.run_for(outage_bound(timeouts) + Duration::from_millis(500));
+                let is_lasting = matches!(fault, Fault::StayDeaf | Fault::StayMute);
+                let wait = if is_lasting { FAILBACK_DELAY + OUTAGE_BOUND } else { Duration::ZERO };
+                self.run_for(wait + OUTAGE_BOUND + Duration::from_millis(500));
             } else {
-                self.pause(timeouts.ttl);
+                self.pause(TTL);
             }
             self.repair(&round);
-            timeouts = self.settle();
+            self.settle();
         }
+        self.run_until("the warnings to clear", |soak| {
+            soak.machines.service_warning().is_none().then_some(())
+        });
+        self.stay_calm();
     }
 
     fn pick<T: Copy>(&mut self, items: &[T]) -> T {
@@ -143,27 +161,30 @@ impl Soak {
         self.run_for(duration);
     }
 
-    fn settle(&mut self) -> Timeouts {
-        let timeouts =
-            self.run_until("the services to settle", |soak| soak.machines.settled_timeouts());
-        self.history.record_settled(self.machines.peaks.take(timeouts));
-        timeouts
+    fn settle(&mut self) {
+        let ttls = self.run_until("the services to settle", |soak| soak.machines.settled_ttls());
+        assert_eq!(ttls, [TTL.as_secs_f64(); 3]);
+        self.history.record_settled();
     }
 
-    fn begin_phase(&mut self, description: &str, round: &Round) {
+    fn begin_phase(&mut self, description: &str, round: &Round, bound: Duration) {
         let line = format!("{} {description}", humantime::format_rfc3339_millis(SystemTime::now()));
         println!("{line}");
-        self.history.begin_phase(line, round.can_serve());
+        self.history.begin_phase(line, round.can_serve().then_some(bound));
     }
 
-    fn inject(&mut self, fault: Fault, machine: usize, timeouts: Timeouts, round: &mut Round) {
+    fn inject(&mut self, fault: Fault, machine: usize, round: &mut Round) {
         let affects_quorum = match fault {
             Fault::Kill(targets) | Fault::Freeze(targets) => targets.contains(&Target::Node),
             Fault::Isolate | Fault::DropInbound | Fault::DropOutbound | Fault::PowerCut => true,
+            Fault::StayDeaf | Fault::StayMute => true,
             _ => false,
         };
         if affects_quorum { &mut round.absent } else { &mut round.impaired }.push(machine);
-        self.begin_phase(&format!("{fault:?} on machine {machine}, {timeouts:?}"), round);
+        let is_only_loss = matches!(fault, Fault::Isolate | Fault::PowerCut)
+            && self.history.phases_since_settled() == 0;
+        let bound = if is_only_loss { LOST_MACHINE_BOUND } else { OUTAGE_BOUND };
+        self.begin_phase(&format!("{fault:?} on machine {machine}"), round, bound);
 
         let seconds = Duration::from_secs_f64;
         match fault {
@@ -174,8 +195,8 @@ impl Soak {
                 round.frozen.extend(pids);
             }
             Fault::Isolate => self.cut(round, |to, from| to == machine || from == machine),
-            Fault::DropInbound => self.cut(round, |to, _| to == machine),
-            Fault::DropOutbound => self.cut(round, |_, from| from == machine),
+            Fault::DropInbound | Fault::StayDeaf => self.cut(round, |to, _| to == machine),
+            Fault::DropOutbound | Fault::StayMute => self.cut(round, |_, from| from == machine),
             Fault::CutServers => {
                 self.cut(round, |to, from| SERVERS.contains(&to) && SERVERS.contains(&from));
             }
@@ -195,7 +216,7 @@ impl Soak {
 
     fn repair(&mut self, round: &Round) {
         let rebooted = Round { absent: round.powered_off.clone(), ..Round::default() };
-        self.begin_phase("repair", &rebooted);
+        self.begin_phase("repair", &rebooted, OUTAGE_BOUND);
         self.machines.network.heal();
         signal_all(&round.frozen, Signal::CONT);
         SERVERS.into_iter().for_each(|server| self.machines.lan.set_cable(server, true));
@@ -210,7 +231,7 @@ impl Soak {
         }
         if !round.powered_off.is_empty() {
             self.run_for(ABSTENTION);
-            self.begin_phase("rebooted voters vote again", &Round::default());
+            self.begin_phase("rebooted voters vote again", &Round::default(), OUTAGE_BOUND);
         }
     }
 

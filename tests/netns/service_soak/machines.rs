@@ -13,7 +13,6 @@ use std::process::Command;
 use std::time::Instant;
 use std::{env, fs, thread};
 
-use super::peaks::{Peaks, Timeouts};
 use crate::netns::network::Network;
 use crate::support::NAMES;
 use crate::support::address_log::AddressLog;
@@ -68,7 +67,6 @@ pub struct Machines {
     /// The client of each service.
     pub probes: [Probe; 3],
     pub addresses: AddressLog,
-    pub peaks: Peaks,
     pub cluster: Cluster,
     pub lan: Lan,
     pub network: Network,
@@ -78,7 +76,7 @@ pub struct Machines {
 }
 
 impl Machines {
-    pub fn boot(lease: &str) -> Self {
+    pub fn boot() -> Self {
         let network = Network::new(MACHINES);
         let lan = Lan::new(SERVERS.map(|server| network.hosts()[server].as_ref()));
         let candidate = |(server, service)| {
@@ -96,24 +94,22 @@ impl Machines {
                 .collect(),
             probes: SERVICES.map(|service| Probe::start(&lan.client, virtual_ip(service))),
             addresses: AddressLog::start(&lan),
-            peaks: Peaks::watch(&cluster),
             cluster,
             lan,
             network,
             health: [Health::Up; 2],
             restarts_locks: [true; MACHINES],
         };
-        fs::write(&machines.cluster.config, machines.config(lease))
-            .expect("write the configuration");
+        fs::write(&machines.cluster.config, machines.config()).expect("write the configuration");
         (0..MACHINES).for_each(|machine| machines.start_node(machine));
         SERVERS.into_iter().for_each(|server| machines.start_web_server(server));
         machines
     }
 
-    fn config(&self, lease: &str) -> String {
+    fn config(&self) -> String {
         let mut text = format!(
             "cluster: test\ndata_dir: {}\nvoters: [{}]\n\
-             election: {{lease: {lease}, failback: false}}\nhosts:\n",
+             election: {{failback: false}}\nhosts:\n",
             self.dir().join("data").display(),
             NAMES[..MACHINES].join(", "),
         );
@@ -217,21 +213,31 @@ impl Machines {
         }
     }
 
-    /// Returns the leader's timeouts, if all machines follow it and each service has a holder that
+    /// Returns the TTL of each service, if all machines follow one leader and each service has a holder that
     /// responds and a waiter.
-    pub fn settled_timeouts(&self) -> Option<Timeouts> {
+    pub fn settled_ttls(&self) -> Option<Vec<f64>> {
         if !self.probes.iter().all(Probe::is_served) {
             return None;
         }
         let (leader, _) = self.cluster.agreed(&Vec::from_iter(0..MACHINES))?;
         let response = self.cluster.request(leader, "GET", "/locks")?;
         let table: Value = serde_json::from_str(&response.body).ok()?;
-        for name in SERVICE_NAMES {
+        let ttl = |name| {
             let lock = table["locks"].as_array()?.iter().find(|lock| lock["lock"] == name)?;
             lock["waiting"].as_array()?.iter().find(|&waiter| *waiter != lock["holder"])?;
-        }
-        let status = self.cluster.try_status(leader)?.0;
-        Some(Timeouts::parse(&status, &table))
+            lock["ttl_seconds"].as_f64()
+        };
+        SERVICE_NAMES.into_iter().map(ttl).collect()
+    }
+
+    /// Returns a problem with a service that any node reports.
+    pub fn service_warning(&self) -> Option<Value> {
+        let statuses = (0..MACHINES).filter_map(|machine| self.cluster.try_status(machine));
+        let mut problems = statuses
+            .flat_map(|status| status.0["problems"].as_array().cloned().unwrap_or_default());
+        problems.find(|problem| {
+            problem["code"].as_str().is_some_and(|code| code.starts_with("service_"))
+        })
     }
 
     /// Returns the `lock` processes of `machine`.

@@ -4,19 +4,16 @@
 //! SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --test slow service_soak -- --ignored --nocapture
 //! ```
 //!
-//! The run consists of cycles, each on a new cluster, which alternate between a fixed lease and the
-//! default; an even seed starts with the latter. A cycle injects every [fault](faults) once, in
-//! random order and often two at a time, and [checks] what the kernel and a client have seen. It
-//! takes four minutes or more, and new ones start until `SOAK_SECONDS` have passed. The seed fixes
-//! the random choices, but not the timing of the processes.
+//! The run consists of cycles, each on a new cluster with the default timing. A cycle injects every
+//! [fault](faults) once, in random order and often two at a time, and [checks] what the kernel and a
+//! client have seen. It takes about nine minutes, and new ones start until `SOAK_SECONDS` have
+//! passed. The seed fixes the random choices, but not the timing of the processes.
 //!
-//! The machine must not be overloaded, or no leader can keep the fixed lease. `SOAK_PROGRAM` names
-//! another binary to test. A failed run leaves the logs in `target/tmp`.
+//! `SOAK_PROGRAM` names another binary to test. A failed run leaves the logs in `target/tmp`.
 
 mod checks;
 mod faults;
 mod machines;
-mod peaks;
 
 use core::time::Duration;
 use ringrift_proto::rng::Rng;
@@ -30,8 +27,8 @@ use crate::support::address_log::AddressLog;
 use crate::support::lan::{self, Lan};
 use crate::support::poll_until;
 
-/// The values of `election.lease`. A fixed lease keeps the TTL short, and so the bound tight.
-const LEASES: [&str; 2] = ["700ms", "auto"];
+/// Long enough for every warning about a service to be raised.
+const CALM_PERIOD: Duration = Duration::from_secs(35);
 
 /// The limit for anything that must happen on a healthy cluster.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -68,6 +65,12 @@ impl Soak {
         value
     }
 
+    /// Asserts that no node warns about a service while nothing is wrong.
+    fn stay_calm(&mut self) {
+        let warning = self.run_within(CALM_PERIOD, |soak| soak.machines.service_warning());
+        assert_eq!(warning, None, "a false warning");
+    }
+
     #[track_caller]
     fn check(&self) {
         self.machines.addresses.sync(&self.machines.lan);
@@ -82,12 +85,12 @@ fn services_survive_random_faults() {
     let (duration, seed) = (seconds().unwrap_or_default(), seed());
     println!("soak of services for at least {duration:?}, seed {seed}");
     let (started_at, mut rng) = (Instant::now(), Rng::new(seed));
-    for lease in LEASES.into_iter().cycle().skip(usize::from(seed % 2 == 0)) {
-        let (machines, history) = (Machines::boot(lease), History::default());
+    loop {
+        let (machines, history) = (Machines::boot(), History::default());
         let mut soak = Soak { rng: Rng::new(rng.next_u64()), history, machines };
         soak.inject_every_fault();
         let summary = soak.history.summary(&soak.machines);
-        println!("{:.0?}, lease {lease}: {summary}", started_at.elapsed());
+        println!("{:.0?}: {summary}", started_at.elapsed());
         soak.check();
         for address in SERVICES.map(virtual_ip) {
             let changes = soak.machines.addresses.changes(address);
