@@ -40,7 +40,7 @@ fn series(report: &mut Report, name: &str, settings: &str) {
     thread::sleep(bench_duration());
     let baseline = counts(&lab).acknowledged - before.acknowledged;
     let (lateness_before, before) = (lateness(&lab), counts(&lab));
-    with_cpu_load(|| thread::sleep(bench_duration()));
+    with_cpu_load(2, || thread::sleep(bench_duration()));
     let (lateness_after, after) = (lateness(&lab), counts(&lab));
     let total_deadlines = lateness_after[0] - lateness_before[0];
     let late_per_mille = |bucket: usize| {
@@ -66,11 +66,12 @@ fn series(report: &mut Report, name: &str, settings: &str) {
     ]);
 }
 
-fn with_cpu_load(work: impl FnOnce()) {
+/// Runs `work` while this many threads per core spin.
+pub fn with_cpu_load(threads_per_core: usize, work: impl FnOnce()) {
     let stop = AtomicBool::new(false);
     let cores = thread::available_parallelism().map_or(2, usize::from);
     thread::scope(|scope| {
-        for _ in 0..2 * cores {
+        for _ in 0..threads_per_core * cores {
             scope.spawn(|| {
                 let mut state = 1_u64;
                 while !stop.load(Ordering::Relaxed) {

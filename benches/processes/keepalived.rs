@@ -46,6 +46,9 @@ impl Keepalived {
     pub fn start(lab: &Lab, host: usize, name: &str, config: &str) -> Self {
         let path = |extension: &str| lab.path(&format!("{name}.{extension}"));
         fs::write(path("conf"), config).expect("write the configuration");
+        for extension in ["pid", "vrrp.pid"] {
+            let _may_not_exist = fs::remove_file(path(extension));
+        }
         let mut command = lab.command(host, "keepalived");
         command.args(["--dont-fork", "--log-console", "--no-syslog", "--vrrp"]);
         command.arg("--use-file").arg(path("conf"));

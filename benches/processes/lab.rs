@@ -82,6 +82,8 @@ pub struct Lab {
     supervisors: Vec<UnixStream>,
     /// Whether nodes run under a supervisor, as in production.
     pub supervised: bool,
+    /// The binary that the nodes run.
+    pub program: String,
 }
 
 impl Lab {
@@ -159,6 +161,7 @@ impl Lab {
             original_namespace,
             supervisors: Vec::new(),
             supervised: false,
+            program: program(),
         }
     }
 
@@ -224,7 +227,7 @@ impl Lab {
         let name = &self.hosts[node].name;
         let log = File::options().create(true).append(true).open(self.log_path(node));
         let log = log.expect("open the log");
-        let mut command = Command::new(program());
+        let mut command = Command::new(&self.program);
         command.args(["run", "--promise-in-data-dir", "--node", name, "--config"]);
         command.arg(self.path("config.yaml")).arg("--data-dir").arg(self.path(name));
         command.arg("--die-with-parent").arg(std::process::id().to_string());
@@ -289,6 +292,11 @@ impl Lab {
     pub fn wait_exit(&mut self, node: usize) {
         let child = self.nodes[node].take();
         child.expect("the node was started").wait().expect("wait for the child");
+    }
+
+    /// Deletes the promise of a stopped node, as a reboot does.
+    pub fn forget_promise(&self, node: usize) {
+        let _may_not_exist = fs::remove_file(self.path(&self.hosts[node].name).join("promise"));
     }
 
     /// Deletes the store of a stopped node.

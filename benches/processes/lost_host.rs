@@ -20,6 +20,10 @@ use crate::report::{Report, is_selected};
 const NAME: &str = "lost host";
 /// The duration of an outage.
 const OUTAGE: Duration = Duration::from_secs(15);
+/// The seconds for which the leader's link is cut, one after the other, to give a cluster a history.
+const SHORT_OUTAGES: [u64; 3] = [2, 4, 7];
+/// A run with a history takes so much longer that there are this many times fewer.
+const RUNS_PER_HISTORY: usize = 4;
 /// How long the cluster is left undisturbed before an outage.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// The interval between two polls of a node.
@@ -41,52 +45,35 @@ struct Case {
     is_legacy: bool,
     /// The number of voters without UDP, counted from the last.
     without_udp: usize,
+    /// If set, each run begins with [`SHORT_OUTAGES`] and then this calm period.
+    after_outages: Option<Duration>,
 }
 
-const CASES: [Case; 7] = [
-    Case { name: "LAN, three voters", voters: 3, is_wan: false, is_legacy: false, without_udp: 0 },
+const LAN: Case = Case {
+    name: "LAN, three voters",
+    voters: 3,
+    is_wan: false,
+    is_legacy: false,
+    without_udp: 0,
+    after_outages: None,
+};
+const WAN: Case = Case { name: "150 ms, three voters", is_wan: true, ..LAN };
+
+const CASES: [Case; 10] = [
+    LAN,
+    Case { name: "LAN, five voters", voters: VOTERS, ..LAN },
+    Case { name: "LAN, five voters, three without UDP", voters: VOTERS, without_udp: 3, ..LAN },
+    Case { name: "LAN, legacy timing", voters: VOTERS, is_legacy: true, ..LAN },
+    Case { name: "LAN, just after outages", after_outages: Some(Duration::ZERO), ..LAN },
     Case {
-        name: "LAN, five voters",
-        voters: VOTERS,
-        is_wan: false,
-        is_legacy: false,
-        without_udp: 0,
+        name: "LAN, a minute after outages",
+        after_outages: Some(Duration::from_secs(60)),
+        ..LAN
     },
-    Case {
-        name: "LAN, five voters, three without UDP",
-        voters: VOTERS,
-        is_wan: false,
-        is_legacy: false,
-        without_udp: 3,
-    },
-    Case {
-        name: "LAN, legacy timing",
-        voters: VOTERS,
-        is_wan: false,
-        is_legacy: true,
-        without_udp: 0,
-    },
-    Case {
-        name: "150 ms, three voters",
-        voters: 3,
-        is_wan: true,
-        is_legacy: false,
-        without_udp: 0,
-    },
-    Case {
-        name: "150 ms, five voters",
-        voters: VOTERS,
-        is_wan: true,
-        is_legacy: false,
-        without_udp: 0,
-    },
-    Case {
-        name: "150 ms, legacy timing",
-        voters: VOTERS,
-        is_wan: true,
-        is_legacy: true,
-        without_udp: 0,
-    },
+    WAN,
+    Case { name: "150 ms, five voters", voters: VOTERS, ..WAN },
+    Case { name: "150 ms, legacy timing", voters: VOTERS, is_legacy: true, ..WAN },
+    Case { name: "150 ms, just after outages", after_outages: Some(Duration::ZERO), ..WAN },
 ];
 
 /// The seconds without a leader in each run.
@@ -128,6 +115,16 @@ pub fn check_programs() {
     }
 }
 
+fn suffer_outages(lab: &Lab) {
+    for seconds in SHORT_OUTAGES {
+        let leader = lab.wait_followed(|_| true);
+        thread::sleep(SETTLE_TIME);
+        lab.link(leader, false);
+        thread::sleep(Duration::from_secs(seconds));
+        lab.link(leader, true);
+    }
+}
+
 impl Case {
     fn run(self, runs: usize) -> Outages {
         let mut lab =
@@ -143,7 +140,13 @@ impl Case {
         // The legacy timing has no equivalent in etcd.
         let etcd = (!self.is_legacy && Etcd::is_installed()).then(|| Etcd::start(&lab));
         let mut outages = Outages::default();
+        let runs =
+            if self.after_outages.is_some() { runs.div_ceil(RUNS_PER_HISTORY) } else { runs };
         for run in 0..runs {
+            if let Some(calm) = self.after_outages {
+                suffer_outages(&lab);
+                thread::sleep(calm);
+            }
             self.cut(&lab, etcd.as_ref(), run, &mut outages);
         }
         outages

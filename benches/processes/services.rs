@@ -6,10 +6,13 @@
 //! addresses on the same servers, so all see the same fault. All check nginx once per second, and
 //! change their verdict after three failures or two successes.
 //!
-//! Each fault is injected `BENCH_RUNS` times (default 10), on new hosts and at a random moment, and
-//! watched for `BENCH_SECONDS` (default 8). `BENCH_JOBS` trials run at a time (default 8).
-//! Arguments select faults by the start of their name, and `BENCH_KEEP` preserves the logs.
+//! Each fault is injected `BENCH_RUNS` times (default 10) after each [`History`], on new hosts and at
+//! a random moment, and watched for `BENCH_SECONDS` (default 8). `BENCH_JOBS` trials run at a time
+//! (default 8). Arguments select cases by the start of their name, such as `after outages: a server`,
+//! and `BENCH_KEEP` preserves the logs. The argument `overload` selects [`overload`] instead.
 
+mod history;
+mod overload;
 mod pair;
 mod trial;
 
@@ -58,6 +61,16 @@ enum Fault {
     Partition,
 }
 
+/// What has happened to the pair before the fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum History {
+    Calm,
+    Outages,
+}
+
+const HISTORIES: [(&str, History); 2] =
+    [("after outages", History::Outages), ("calm", History::Calm)];
+
 /// The slowest fault comes first, so that the last trials are short.
 const FAULTS: [(&str, Fault); 6] = [
     ("nginx stops after the other server has recovered", Fault::StopService),
@@ -94,15 +107,23 @@ pub fn run() {
     println!("versions: {}", versions.join("; "));
     report.line(json!({ "versions": versions, "window_seconds": window.as_secs() }));
 
-    let faults: Vec<_> = FAULTS.into_iter().filter(|(name, _)| is_selected(name)).collect();
+    if std::env::args().any(|argument| argument == overload::NAME) {
+        overload::run(&mut report);
+        return report.finish();
+    }
+    let faults = HISTORIES.into_iter().flat_map(|(prefix, history)| {
+        FAULTS.map(|(name, fault)| (format!("{prefix}: {name}"), (fault, history)))
+    });
+    let faults: Vec<_> = faults.filter(|(name, _)| is_selected(name)).collect();
     let runs = setting("BENCH_RUNS", 10);
-    let cases: Vec<Fault> = faults.iter().flat_map(|&(_, fault)| vec![fault; runs]).collect();
-    let results = run_trials(&mut report, 8, &cases, |&fault| trial::run(fault, window));
+    let cases: Vec<_> = faults.iter().flat_map(|&(_, case)| vec![case; runs]).collect();
+    let results =
+        run_trials(&mut report, 8, &cases, |&(fault, history)| trial::run(fault, history, window));
 
     report.table("Seconds without a response", &columns);
     let mut overlap_rows = Vec::new();
     for ((name, _), trials) in faults.into_iter().zip(results.chunks(runs)) {
-        let (mut outages, mut overlaps) = (vec![name.to_owned()], vec![name.to_owned()]);
+        let (mut outages, mut overlaps) = (vec![name.clone()], vec![name.clone()]);
         for tool in Tool::ALL {
             let runs: Vec<_> = trials.iter().flatten().map(|trial| trial[tool as usize]).collect();
             report.line(json!({ "fault": name, "tool": tool.label(), "runs": runs }));

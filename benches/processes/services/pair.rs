@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Tool;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY};
-use crate::processes::lab::{ALL, Lab, program};
+use crate::processes::lab::{ALL, Lab};
 use crate::processes::support::address_log::AddressLog;
 use crate::processes::support::lan::{self, Lan};
 use crate::processes::support::net::Net;
@@ -15,10 +15,10 @@ use crate::processes::support::process::Process;
 use crate::processes::support::{probe, wait_for};
 
 pub const SERVERS: [usize; 2] = [0, 1];
-const WITNESS: usize = 2;
+pub const WITNESS: usize = 2;
 
 /// The names of the services. Each prefers the server with the same index.
-const SERVICES: [&str; 2] = ["web", "api"];
+pub const SERVICES: [&str; 2] = ["web", "api"];
 
 const HEALTH_URL: &str = "http://localhost/";
 
@@ -31,29 +31,31 @@ pub fn address(tool: Tool, preferred: usize) -> Ipv4Addr {
 pub struct Pair {
     // Fields are dropped in this order, so that processes exit before their hosts are removed.
     nginx: [Option<Process>; 2],
-    locks: Vec<Process>,
-    keepalived: Vec<Keepalived>,
+    locks: [Vec<Process>; 2],
+    keepalived: [Option<Keepalived>; 2],
     pub addresses: AddressLog,
     pub lan: Lan,
     pub lab: Lab,
 }
 
 impl Pair {
-    /// Starts everything, and waits until each address is on its preferred server.
-    pub fn start() -> Self {
+    /// Starts everything with the binary `program`, and waits until each address is on its preferred
+    /// server.
+    pub fn start(program: String) -> Self {
         let mut lab = Lab::in_memory(3).expect("the lab should have network namespaces");
-        lab.supervised = true;
+        (lab.supervised, lab.program) = (true, program);
+        // As after `setup`, only faults change the leader.
+        lab.reconfigure("hosts:\n", "election: {failback: false}\nhosts:\n");
         let entry = format!("  {}:\n", ALL[WITNESS]);
         lab.reconfigure(&entry, &format!("{entry}    priority: never\n"));
         (0..lab.len()).for_each(|host| lab.start(host));
         let lan = Lan::new(SERVERS.map(|server| net(&lab, server)).iter().map(AsRef::as_ref));
         let addresses = AddressLog::start(&lan);
-        let (locks, keepalived) = (Vec::new(), Vec::new());
+        let (locks, keepalived) = Default::default();
         let mut pair = Self { nginx: [None, None], locks, keepalived, addresses, lan, lab };
         for server in SERVERS {
             pair.start_nginx(server);
-            let (name, config) = (format!("keepalived-{server}"), keepalived_config(server));
-            pair.keepalived.push(Keepalived::start(&pair.lab, server, &name, &config));
+            pair.start_keepalived(server);
         }
         pair.lab.wait_settled();
 
@@ -65,7 +67,57 @@ impl Pair {
         pair
     }
 
-    fn wait_for_preferred(&self, tool: Tool) {
+    fn start_keepalived(&mut self, server: usize) {
+        let (name, config) = (format!("keepalived-{server}"), keepalived_config(server));
+        self.keepalived[server] = Some(Keepalived::start(&self.lab, server, &name, &config));
+    }
+
+    /// Connects or disconnects all cables of `machine`.
+    pub fn set_cables(&self, machine: usize, are_plugged: bool) {
+        self.lab.link(machine, are_plugged);
+        if machine != WITNESS {
+            self.lan.set_cable(machine, are_plugged);
+        }
+    }
+
+    pub fn signal_all(&self, machine: usize, signal: Signal) {
+        for pid in self.processes(machine) {
+            let _may_be_gone = kill_process(pid, signal);
+        }
+    }
+
+    pub fn power_off(&mut self, machine: usize) {
+        // Stop the processes first, so that none can react to the death of another.
+        self.signal_all(machine, Signal::STOP);
+        self.set_cables(machine, false);
+        wait_for("the processes to die", || {
+            self.signal_all(machine, Signal::KILL);
+            self.processes(machine).is_empty().then_some(())
+        });
+        self.lab.wait_exit(machine);
+        self.lab.forget_promise(machine);
+        if machine != WITNESS {
+            (self.nginx[machine], self.locks[machine], self.keepalived[machine]) =
+                Default::default();
+            for address in
+                Tool::ALL.into_iter().flat_map(|tool| SERVERS.map(|server| address(tool, server)))
+            {
+                net(&self.lab, machine).ip(&format!("-4 address flush to {address}"));
+            }
+        }
+    }
+
+    pub fn power_on(&mut self, machine: usize) {
+        self.set_cables(machine, true);
+        self.lab.start(machine);
+        if machine != WITNESS {
+            self.start_nginx(machine);
+            self.start_keepalived(machine);
+            SERVERS.into_iter().for_each(|service| self.start_lock(machine, service));
+        }
+    }
+
+    pub fn wait_for_preferred(&self, tool: Tool) {
         for server in SERVERS {
             self.wait_for_holder(address(tool, server), server);
         }
@@ -79,11 +131,15 @@ impl Pair {
 
     fn start_lock(&mut self, server: usize, service: usize) {
         let name = SERVICES[service];
-        let mut command = self.lab.command(server, program());
+        let mut command = self.lab.command(server, &self.lab.program);
         command.args(["lock", name, "--address", &address(Tool::Ringrift, service).to_string()]);
         command.args(["--health", HEALTH_URL]);
         command.args(["--prefer", &format!("{},{}", ALL[service], ALL[1 - service])]);
-        self.locks.push(Process::start(command, &self.lab.path(""), &format!("{name}-{server}")));
+        self.locks[server].push(Process::start(
+            command,
+            &self.lab.path(""),
+            &format!("{name}-{server}"),
+        ));
     }
 
     pub fn start_nginx(&mut self, server: usize) {

@@ -10,7 +10,8 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::pair::{Pair, SERVERS, address};
-use super::{Fault, Outcome, Tool};
+use super::{Fault, History, Outcome, Tool, history};
+use crate::processes::lab::program;
 use crate::processes::support::lan::server_address;
 use crate::processes::support::probe::{self, Probe};
 use crate::processes::support::wait_for;
@@ -26,11 +27,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// keepalived to move an address back, and too short for `lock`.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
-/// Injects `fault`, and returns the outcome for each of [`Tool::ALL`].
-pub fn run(fault: Fault, window: Duration) -> [Outcome; 3] {
-    let mut pair = Pair::start();
+/// Injects `fault` after `history`, and returns the outcome for each of [`Tool::ALL`].
+pub fn run(fault: Fault, history: History, window: Duration) -> [Outcome; 3] {
+    let (mut pair, mut rng) = (Pair::start(program()), Rng::new(RandomState::new().hash_one(())));
+    if history == History::Outages {
+        history::suffer_outages(&mut pair, &mut rng);
+    }
     sleep(SETTLE_TIME);
-    let leader = pair.lab.wait_settled();
+    // Flap damping may still suppress a member that has had outages, although it votes.
+    let leader = pair.lab.wait_followed(|_| true);
     let victim = if fault == Fault::LoseLeader { leader } else { 1 - leader };
     prepare(&mut pair, fault, victim);
 
@@ -40,8 +45,9 @@ pub fn run(fault: Fault, window: Duration) -> [Outcome; 3] {
         probes.iter().flatten().all(Probe::is_served).then_some(())
     });
     let ttl = longest_ttl(&pair, leader);
+    let lease = pair.lab.status(leader).unwrap_or_default()["lease_length"].take();
     let processes = pair.processes(victim);
-    sleep(Rng::new(RandomState::new().hash_one(())).duration_below(CHECK_INTERVAL));
+    sleep(rng.duration_below(CHECK_INTERVAL));
     for tool in Tool::ALL {
         assert_eq!(pair.addresses.holders(address(tool, victim)), [victim], "{tool:?}, {fault:?}");
     }
@@ -70,11 +76,13 @@ pub fn run(fault: Fault, window: Duration) -> [Outcome; 3] {
         assert!(is_resolved(&pair, victim), "the switch did not answer for the lost server");
     }
     let seconds = outcomes.map(|outcome| outcome.outage.seconds);
-    println!("{fault:?}: {seconds:.2?} s without a response, TTL {ttl} s");
+    println!(
+        "{history:?}, {fault:?}: {seconds:.2?} s without a response, TTL {ttl} s, lease {lease} s"
+    );
     outcomes
 }
 
-/// Returns the longer TTL of the two locks in seconds. It grows if the machine is too busy.
+/// Returns the longer TTL of the two locks in seconds.
 fn longest_ttl(pair: &Pair, leader: usize) -> f64 {
     let table: ExtendedLocksResponse = wait_for("the list of locks", || {
         serde_json::from_str(&pair.lab.get(leader, "/locks")?.body).ok()
