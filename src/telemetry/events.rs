@@ -202,7 +202,7 @@ events! {
                 None => outcome.to_string(),
             };
     }
-    lease_changed: "this leader changed its lease length; `worst_gap_seconds` is the longest pause between a leader and its voters in at least the last ten days" {
+    lease_changed: "this leader changed its lease length; `worst_gap_seconds` is the longest pause between a leader and its voters within `election.lease_memory`" {
         Event::Election(ElectionEvent::LeaseChanged { length, worst_gap }) =>
             ELECTION INFO "lease changed"
             { seconds = length.as_secs_f64(), worst_gap_seconds = worst_gap.as_secs_f64() }

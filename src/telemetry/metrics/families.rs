@@ -167,8 +167,8 @@ families! {
         "Length of the leader lease.";
     GAUGE ringrift_p2p_lease_worst_gap_seconds =
         |s| s.status.election.worst_gap.map_or(Duration::ZERO, |gap| gap.length),
-        "Longest pause between a leader and a voter in the last ten days, which determines the \
-        automatic lease length.";
+        "Longest pause between a leader and a voter within `election.lease_memory`, which \
+        determines the automatic lease length.";
     GAUGE ringrift_p2p_drained = |s| s.status.drained,
         "1 if this node is drained: it does not lead, and queues last for locks, until resumed.";
     COUNTER ringrift_p2p_leader_heartbeats_acknowledged_total =

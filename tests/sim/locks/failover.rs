@@ -184,6 +184,26 @@ fn ttl_starts_over_if_a_voter_has_restarted_since_its_promise() {
 }
 
 #[test]
+fn election_waits_for_a_voter_that_has_just_booted() {
+    let took = lose_leading_holder(Mutation::None, |cluster| {
+        cluster.stop_for([2], CrashKind::Reboot, 0);
+        cluster.run_for(2 * SECOND);
+    });
+    // The simulated voters assume 10 s, because they have no grace period for leader work.
+    assert!((7 * SECOND..=8_200 * MS).contains(&took), "{:?}", duration(took));
+}
+
+#[test]
+fn total_outage_costs_an_abstention_and_a_ttl() {
+    let mut cluster = Cluster::new(options(1));
+    cluster.contend_for_address(0, 1);
+    cluster.stop_for(0..3, CrashKind::Reboot, 0);
+    let (started_at, client) = (cluster.world.now, cluster.request(WAITER, "web", DEFAULT_TTL));
+    cluster.wait_for_grant(client, 10 * SECOND + ADDRESS_TAKEOVER + 300 * MS);
+    assert!(cluster.world.now > started_at + 13 * SECOND);
+}
+
+#[test]
 fn mutation_overstates_promise_age() {
     let world = World::new(options(1), Mutation::OverstatesPromiseAge, false);
     let mut cluster = Cluster::start(world);
