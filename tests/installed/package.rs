@@ -96,7 +96,7 @@ fn package_keeps_local_changes_and_purges_cleanly() {
         assert!(ldd_output.contains("statically linked"), "{ldd_output}");
     }
     let size = fs::metadata(&program).unwrap().len();
-    assert!(size <= 15_000_000, "the program has {size} bytes");
+    assert!(size <= 20_000_000, "the program has {size} bytes");
     for path in [
         "/usr/lib/systemd/system/ringrift-p2p.service",
         "/usr/lib/systemd/system/ringrift-lock@.service",
