@@ -10,6 +10,10 @@ use super::target::ShowArgs;
 use super::terminal::{Painter, Style, table_lines, with_header};
 use super::text::{millis, or_dash, seconds, short_time, wrap};
 
+// The cells that have a colour.
+const NO_WINNER: &str = "none";
+const CURRENT: &str = "current";
+
 /// Fetches the election history and returns the text to print.
 ///
 /// # Errors
@@ -54,7 +58,7 @@ pub(super) fn render(
 ) -> fmt::Result {
     let row = |record: &ElectionRecord| {
         let tenure = match &record.ended {
-            _ if election.current() == Some(record) => String::from("current"),
+            _ if election.current() == Some(record) => String::from(CURRENT),
             ended => or_dash(ended.as_ref().map(|end| seconds(end.lasted_seconds))),
         };
         let granted = record.votes.values().filter(|vote| *vote == "granted").count();
@@ -62,7 +66,7 @@ pub(super) fn render(
         let duration = record.duration_seconds;
         let duration = if duration < 1.0 { millis(duration * 1e3) } else { seconds(duration) };
         [
-            record.winner.clone().unwrap_or_else(|| String::from("none")),
+            record.winner.clone().unwrap_or_else(|| String::from(NO_WINNER)),
             short_time(&elected_at(record), now),
             tenure,
             record.term.to_string(),
@@ -77,8 +81,8 @@ pub(super) fn render(
     let header = ["LEADER", "SINCE (UTC)", "TENURE", "TERM", "VOTES", "ELECTION"];
     let rows = with_header(header, past.iter().map(|record| row(record)));
     let lines = table_lines(&rows, painter, |column, row| match column {
-        0 if row[0] == "none" => Some(Style::Bad),
-        0 if row[2] == "current" => Some(Style::Bold),
+        0 if row[0] == NO_WINNER => Some(Style::Bad),
+        0 if row[2] == CURRENT => Some(Style::Bold),
         _ => None,
     });
     for (index, line) in lines.iter().enumerate() {

@@ -9,6 +9,10 @@ use super::terminal::{Painter, Style, table, with_header};
 use super::text::or_dash;
 use crate::state::services::{candidate_fault, is_healthy_name};
 
+// The cells that have a colour.
+const UNKNOWN: &str = "unknown";
+const NO_FAILOVER: &str = "none";
+
 const HEADER: [&str; 6] = ["SERVICE", "ADDRESS", "HOLDER", "HEALTH", "FAILOVER", "DETAILS"];
 
 /// The number of candidates whose faults one row describes.
@@ -17,7 +21,7 @@ const MAX_FAULTS: usize = 3;
 pub(super) fn render(out: &mut String, services: &[ServiceInfo], painter: Painter) -> fmt::Result {
     let rows = with_header(HEADER, services.iter().map(row));
     table(out, &rows, painter, |column, row| match (HEADER[column], row[column].as_str()) {
-        ("HEALTH", "unknown") | ("FAILOVER", "none") => Some(Style::Warn),
+        ("HEALTH", UNKNOWN) | ("FAILOVER", NO_FAILOVER) => Some(Style::Warn),
         ("HEALTH", "passing") => Some(Style::Good),
         ("HEALTH", health) if !is_healthy_name(health) => Some(Style::Bad),
         _ => None,
@@ -35,13 +39,13 @@ fn row(service: &ServiceInfo) -> [String; 6] {
         lock.clone(),
         or_dash(Some(addresses.join(",")).filter(|list| !list.is_empty())),
         or_dash(holder.as_ref()),
-        or_dash(holder.as_ref().map(|_| health.as_deref().unwrap_or("unknown"))),
+        or_dash(holder.as_ref().map(|_| health.as_deref().unwrap_or(UNKNOWN))),
         match (successor, service.failover_ms) {
             (Some(node), Some(ms)) => {
                 format!("to {node} in {}", format_duration(Duration::from_millis(ms)))
             }
             (Some(node), None) => format!("to {node}"),
-            (None, _) => "none".to_owned(),
+            (None, _) => NO_FAILOVER.to_owned(),
         },
         details.join("; "),
     ]

@@ -24,6 +24,10 @@ use super::text::{seconds, wrap};
 use crate::config::yaml::inline;
 use crate::config::{Address, DEFAULT_PORT, token};
 
+// The cells that have a colour.
+const LEADER_NOTE: &str = "leader";
+const WITNESS_NOTE: &str = "witness";
+
 /// How long a change waits for a leader, and for the previous change to complete.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -392,7 +396,7 @@ fn render(
     let rows = voters.voters.iter().map(|voter| {
         let leader = voters.leader_id.as_ref();
         let note = match (voter.problem.as_deref(), leader) {
-            _ if leader == Some(&voter.node_id) => "leader".to_owned(),
+            _ if leader == Some(&voter.node_id) => LEADER_NOTE.to_owned(),
             (Some("moved"), _) => "has moved; see below".to_owned(),
             (Some("returning"), _) => "has moved; the leader is readmitting it".to_owned(),
             (Some("undialled"), _) => {
@@ -411,8 +415,8 @@ fn render(
             },
         };
         let note = match (witnesses.contains(&voter.node_id), note.is_empty()) {
-            (true, true) => "witness".to_owned(),
-            (true, false) => format!("witness; {note}"),
+            (true, true) => WITNESS_NOTE.to_owned(),
+            (true, false) => format!("{WITNESS_NOTE}; {note}"),
             (false, _) => note,
         };
         [voter.node_id.clone(), voter.state.clone(), voter.address.clone(), note]
@@ -422,8 +426,8 @@ fn render(
     writeln!(out, "{count}{of_target} {noun}, version {}; {tolerance}", voters.version)?;
     table(&mut out, &rows, painter, |column, row| match column {
         1 => painter.state_style(&row[1]),
-        3 if row[3] == "leader" => Some(Style::Good),
-        3 if row[3] != "witness" => Some(Style::Warn),
+        3 if row[3] == LEADER_NOTE => Some(Style::Good),
+        3 if row[3] != WITNESS_NOTE => Some(Style::Warn),
         _ => None,
     })?;
     render_notes(&mut out, voters)?;

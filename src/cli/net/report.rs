@@ -15,6 +15,14 @@ use crate::config::{Config, is_tailscale};
 use crate::net::tailscale::{Tailscale, outage_advice};
 use crate::telemetry::tailscale::Outage;
 
+// The cells that have a colour.
+const OK: &str = "ok";
+const LOST: &str = "lost";
+const CLOSED: &str = "closed";
+const TIMEOUT: &str = "timeout";
+const STALLS: &str = "stalls";
+const DIFFER: &str = "differ";
+
 /// The results for this machine.
 #[derive(Debug)]
 pub(super) struct LocalHost {
@@ -300,10 +308,10 @@ impl Report<'_> {
         // without a heading.
         let lines =
             table_lines(&rows, painter, |column, row| match (column, row[column].as_str()) {
-                (2 | 3 | 6, "ok") => Some(Style::Good),
-                (2 | 3, "lost") | (6, "closed" | "timeout" | "stalls") => Some(Style::Bad),
+                (2 | 3 | 6, OK) => Some(Style::Good),
+                (2 | 3, LOST) | (6, CLOSED | TIMEOUT | STALLS) => Some(Style::Bad),
                 (2 | 3, text) if text.ends_with('%') => Some(Style::Warn),
-                (7, text) if text.ends_with("differ") => Some(Style::Bad),
+                (7, DIFFER) => Some(Style::Bad),
                 _ => None,
             });
         lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
@@ -412,16 +420,16 @@ impl Report<'_> {
     fn row(&self, finding: &VoterResult) -> [String; 9] {
         let cell = |is_delivered: Option<bool>, loss: u16| match is_delivered {
             None => String::from("?"),
-            Some(false) => String::from("lost"),
+            Some(false) => String::from(LOST),
             Some(true) if loss > 10 => format!("loss {loss} %"),
-            Some(true) => String::from("ok"),
+            Some(true) => String::from(OK),
         };
         let (responder, tcp) = match finding.responder {
-            Responder::Check => ("check", "ok"),
-            Responder::Node | Responder::Restricted => ("node", "ok"),
-            Responder::Other(_) => ("other", "ok"),
-            Responder::Closed => ("none", "closed"),
-            Responder::Unresponsive => ("none", "timeout"),
+            Responder::Check => ("check", OK),
+            Responder::Node | Responder::Restricted => ("node", OK),
+            Responder::Other(_) => ("other", OK),
+            Responder::Closed => ("none", CLOSED),
+            Responder::Unresponsive => ("none", TIMEOUT),
             Responder::Untested if finding.inbound == Some(true) => ("node", "proxy"),
             Responder::Untested => ("?", "proxy"),
         };
@@ -429,7 +437,7 @@ impl Report<'_> {
         let same = finding.voters_hash.as_ref().map(|theirs| {
             *theirs == self.local.voters_hash || *theirs == self.config.voters_hash()
         });
-        let voters = same.map_or("-", |same| if same { "same" } else { "differ" });
+        let voters = same.map_or("-", |same| if same { "same" } else { DIFFER });
         let loss = finding.loss();
         [
             finding.id.clone(),
@@ -441,7 +449,7 @@ impl Report<'_> {
             ),
             or_dash(finding.round_trip.map(millis)),
             or_dash(finding.longest_probe),
-            String::from(if finding.loses_large_packets { "stalls" } else { tcp }),
+            String::from(if finding.loses_large_packets { STALLS } else { tcp }),
             String::from(voters),
             or_dash(finding.clock_drift.map(|(rate, _)| format!("{:+.2} %", rate * 100.0))),
         ]
