@@ -42,6 +42,8 @@ pub struct Requester {
     pub address: Option<SocketAddr>,
     /// Whether the requester expects a 0.2.0 reply.
     pub is_legacy: bool,
+    /// Whether the node is known to retransmit queued requests. Releases before 0.4.0 do not.
+    pub retransmits: bool,
     /// The user behind a request for a job. Releases before 0.4.0 do not send it.
     pub caller: Option<Caller>,
     /// Set if the lock guards a service.
@@ -58,6 +60,7 @@ impl Requester {
             node,
             address: None,
             is_legacy: false,
+            retransmits: false,
             caller: None,
             candidate: None,
             round_trip: Duration::ZERO,

@@ -62,9 +62,10 @@ struct Lease {
     is_done: bool,
     /// The node that an operator has asked to hand the lock to.
     successor: Option<NodeId>,
-    /// The index of a change that was made to prove that a successor's grant could be committed.
-    handover_index: Option<u64>,
-    /// Whether this leader has seen the holder pass its health check.
+    /// The index of a change that was made to prove that the table can be written, before a handover
+    /// or a checkpoint.
+    trial_index: Option<u64>,
+    /// Whether the holder has passed its health check. That is assumed of an inherited grant.
     has_passed: bool,
 }
 
@@ -80,9 +81,14 @@ impl Lease {
             accepts_retry,
             is_done: false,
             successor: None,
-            handover_index: None,
+            trial_index: None,
             has_passed: false,
         }
+    }
+
+    /// Returns whether the trial change has been committed, and makes it if there is none yet.
+    fn can_commit(&mut self, cx: LeaderContext, replica: &mut Replica) -> bool {
+        *self.trial_index.get_or_insert_with(|| append_no_op(cx, replica)) <= cx.commit_index
     }
 }
 
@@ -140,15 +146,8 @@ impl LockManager {
         let index = replica.version().index;
         let is_complete = !flags.settling && !flags.quarantined;
         let lease = |(lock, grant): (LockName, &Grant)| {
-            (
-                lock,
-                Lease::new(
-                    since,
-                    since + from_millis(grant.bound_ms).min(MAX_TTL),
-                    index,
-                    is_complete,
-                ),
-            )
+            let expires = since + from_millis(grant.bound_ms).min(MAX_TTL);
+            (lock, Lease { has_passed: true, ..Lease::new(since, expires, index, is_complete) })
         };
         Self {
             first_term,
@@ -372,19 +371,26 @@ impl LockManager {
     }
 
     /// Records what is left of the time of silent holders whose locks have a waiter, so that the
-    /// next leader does not start over (rule 15). A holder that returns raises its bound again.
-    fn checkpoint(&self, cx: LeaderContext, replica: &mut Replica) {
+    /// next leader does not start over (rule 15).
+    ///
+    /// A holder that returns must raise its bound again, which failing disks would prevent. So a
+    /// trial change is committed first, one interval ahead.
+    fn checkpoint(&mut self, cx: LeaderContext, replica: &mut Replica) {
         for lock in self.waiters.locks() {
             let table = replica.table();
-            let Some((grant, lease)) = table.grant(lock).zip(self.leases.get(&lock)) else {
+            let Some((grant, lease)) = table.grant(lock).zip(self.leases.get_mut(&lock)) else {
                 continue;
             };
             let bound_ms = millis(cx.anchor.until(lease.expires)).saturating_add(1);
-            if grant.bound_ms.saturating_sub(bound_ms) >= millis(CHECKPOINT_GAIN)
+            let gain = from_millis(grant.bound_ms.saturating_sub(bound_ms));
+            if gain + CHECKPOINT_INTERVAL >= CHECKPOINT_GAIN
+                && !cx.is_stalled
                 && !anchor::is_anchored(grant.bound_ms)
                 && lease.index <= cx.commit_index
                 && self.waiters.acquirers(lock).next().is_some()
                 && !needs_full_bound(table, lock, &grant)
+                && lease.can_commit(cx, replica)
+                && gain >= CHECKPOINT_GAIN
             {
                 replica.append(cx.term, Change::Grant { lock, grant: Grant { bound_ms, ..grant } });
             }
@@ -788,7 +794,8 @@ impl LockManager {
             replica.table().grant(request.lock).is_none(),
             "rule 6: a grant ends before its lock is granted again"
         );
-        let GrantDuration { length, bound_ms, is_short, .. } = self.duration(cx, request, ttl);
+        let GrantDuration { length, bound_ms, is_short, .. } =
+            self.duration(cx, replica.table(), request, ttl);
         let grant = Grant {
             node: request.from.node,
             attempt: request.attempt,
@@ -798,15 +805,29 @@ impl LockManager {
             is_short,
         };
         let index = replica.append(cx.term, Change::Grant { lock: request.lock, grant });
-        let expires =
-            (cx.now + request.grant_length(length)).min(anchor::latest_deadline(cx, bound_ms));
+        let expires = cx.now + request.grant_length(length);
         self.leases.insert(request.lock, Lease::new(cx.now, expires, index, true));
         self.deadline = self.deadline.min(expires);
     }
 
     /// Returns the duration of a grant in response to `request`.
-    fn duration(&self, cx: LeaderContext, request: &Request, ttl: Ttl) -> GrantDuration {
+    fn duration(
+        &self,
+        cx: LeaderContext,
+        table: &Table,
+        request: &Request,
+        ttl: Ttl,
+    ) -> GrantDuration {
         let mut duration = GrantDuration::new(cx, self.drift_ppm, &request.from, ttl);
+        // A new leader counts a job's bound from its election anyway, so an anchored bound would
+        // only keep the job from renewing while the quorum is stalled.
+        let has_run =
+            |grant: Grant| table.jobs().runs(request.lock).any(|run| run.token == grant.token);
+        if matches!(request.op, LockOp::Acquire { job: Some(_), .. })
+            || requesters_grant(table, request).is_some_and(has_run)
+        {
+            duration.bound_ms = duration.bound_ms.max(anchor::MAX_ANCHORED_MS + 1);
+        }
         // Limit the recorded bound too, or the next leader would give a dead waiter the full TTL.
         if request.was_queued {
             duration.bound_ms = duration.bound_ms.min(millis(UNCONFIRMED_TTL));
@@ -893,7 +914,7 @@ impl LockManager {
             LockOp::Renew { ttl: Some(ttl), .. } => ttl,
             _ => grant.ttl,
         };
-        let duration = self.duration(cx, &request, ttl);
+        let duration = self.duration(cx, replica.table(), &request, ttl);
         let GrantDuration { length, bound_ms, is_short, .. } = duration;
         let Some(lease) = self.leases.get_mut(&lock) else {
             return self.respond(&request, LockResult::Free);
@@ -968,15 +989,12 @@ impl LockManager {
         let Some(lease) = self.leases.get_mut(&request.lock) else { return false };
         let waiters = self.waiters.acquirers(request.lock);
         if !placement::should_yield(cx.now, request, lease.has_passed, lease.successor, waiters) {
-            lease.handover_index = None;
+            lease.trial_index = None;
             return false;
         }
         let is_healthy =
             request.from.candidate.is_none_or(|candidate| candidate.health.is_healthy());
-        !is_blocked
-            && (!is_healthy
-                || *lease.handover_index.get_or_insert_with(|| append_no_op(cx, replica))
-                    <= cx.commit_index)
+        !is_blocked && (!is_healthy || lease.can_commit(cx, replica))
     }
 
     /// Returns why no successor could be granted a lock now, if that is known.
@@ -1053,7 +1071,7 @@ impl LockManager {
         }
         obstacle.unwrap_or_else(|| {
             lease.successor = Some(to);
-            lease.handover_index = Some(append_no_op(cx, replica));
+            lease.trial_index = Some(append_no_op(cx, replica));
             LockResult::Moving
         })
     }

@@ -376,15 +376,23 @@ impl Requests {
     }
 
     fn retransmit_interval(&self, pending: &PendingRequest) -> Duration {
-        let backoff = |count: usize| RETRANSMIT_INTERVAL * (count / BACKOFF_STEP) as u32;
         let in_flight = self.pending.len() - self.queued_count;
         match (pending.command.op, pending.reply_deadline) {
             (LockOp::Renew { .. }, _) => RETRANSMIT_INTERVAL,
-            _ if pending.is_queued => QUEUED_RETRANSMIT_INTERVAL + backoff(self.queued_count),
+            _ if pending.is_queued => queued_retransmit_interval(self.queued_count),
             (_, Some(_)) => RETRANSMIT_INTERVAL + backoff(in_flight),
             (_, None) => DETACHED_RETRANSMIT_INTERVAL + backoff(in_flight),
         }
     }
+}
+
+fn backoff(outstanding: usize) -> Duration {
+    RETRANSMIT_INTERVAL * (outstanding / BACKOFF_STEP) as u32
+}
+
+/// Returns how often a node with `queued` waiting requests retransmits each of them.
+pub(super) fn queued_retransmit_interval(queued: usize) -> Duration {
+    QUEUED_RETRANSMIT_INTERVAL + backoff(queued)
 }
 
 impl LockCommand {

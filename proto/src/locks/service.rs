@@ -203,7 +203,7 @@ pub struct LockService {
     /// disk.
     upstream: Option<(SocketAddr, u64)>,
     releases: Releases,
-    /// The nonce and the protocol revision of each voter's process that has sent or answered a probe.
+    /// The nonce and the protocol revision of each member's process that has sent or answered a probe.
     revisions: BTreeMap<NodeId, (u64, u8)>,
     /// The voters that were last seen running a release without the table (rule 10).
     legacy_voters: BTreeSet<NodeId>,
@@ -329,7 +329,6 @@ impl LockService {
     fn on_voters(&mut self, voters: &VoterSet) {
         self.replica.set_cluster(voters.cluster);
         self.releases.retain(voters);
-        self.revisions.retain(|&id, _| voters.contains(id));
         self.last_heard_at.retain(|&id, _| voters.contains(id));
         if self.legacy_voters.extract_if(.., |&id| !voters.contains(id)).count() > 0 {
             self.store_legacy_voters();
@@ -424,7 +423,10 @@ impl LockService {
     ) {
         let Some(leader) = &mut self.leader else { return };
         let round_trip = cx.members.distance(node);
-        let mut from = Requester { address, round_trip, ..Requester::local(node) };
+        let retransmits = node == cx.me
+            || matches!(message, Message::JobRequest(_) | Message::ServiceRequest(_))
+            || matches!(self.revisions.get(&node), Some((_, 1..)));
+        let mut from = Requester { address, retransmits, round_trip, ..Requester::local(node) };
         let request = match message {
             Message::LockRequest(request) => Some(**request),
             Message::JobRequest(job) => {
@@ -700,9 +702,10 @@ impl LockService {
     }
 
     fn set_revision(&mut self, cx: &Context<'_>, sender: Sender, revision: u8) {
-        if cx.voters.contains(sender.id) {
-            self.revisions.insert(sender.id, (sender.boot.nonce, revision));
+        if !self.revisions.contains_key(&sender.id) {
+            self.revisions.retain(|&id, _| cx.voters.contains(id) || cx.members.is_reachable(id));
         }
+        self.revisions.insert(sender.id, (sender.boot.nonce, revision));
     }
 
     /// While locks are held, makes sure that the voters know each other's revision before the next

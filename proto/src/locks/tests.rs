@@ -89,6 +89,7 @@ impl Leader {
         let from = Requester {
             caller: self.caller,
             candidate: self.candidate,
+            retransmits: self.candidate.is_some(),
             ..Requester::local(id(node))
         };
         let request = LockRequest {
@@ -350,7 +351,9 @@ fn holder_yields_only_to_a_reachable_waiter() {
     assert!(matches!(leader.call("a", 0, LockOp::Move { to: id("b") }), LockResult::Held { .. }));
     assert_eq!(leader.manager.held(leader.replica.table()).next().unwrap().waiting, []);
     leader.manager.set_reachable(id("b"), true);
-    assert_eq!((yields(&mut leader, false), yields(&mut leader, true)), (false, true));
+    assert!(!yields(&mut leader, false));
+    assert!(!yields(&mut leader, true), "the trial change is not committed yet");
+    assert!(yields(&mut leader, true));
 }
 
 #[test]

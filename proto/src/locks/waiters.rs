@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::io::Requester;
 use super::placement::Standing;
+use super::requests::queued_retransmit_interval;
 use super::{MAX_WAIT, MAX_WAITERS, UNCONFIRMED_TTL, clock_ms, from_millis};
 use crate::latest::push_bounded;
 use crate::time::Instant;
@@ -14,9 +15,9 @@ use crate::time::Instant;
 /// How many ended attempts are remembered, in order to ignore their delayed requests.
 const MAX_ENDED_ATTEMPTS: usize = 256;
 
-/// How long a waiter stays queued without being retransmitted, if its node is known to do so every
-/// two seconds. Membership may never notice a link that fails only between that node and the leader.
-const QUEUE_LEASE: Duration = Duration::from_secs(5);
+/// A waiter is dropped once two retransmissions in a row are overdue by this much. Membership may
+/// never notice a link that fails only between its node and the leader.
+const RETRANSMIT_MARGIN: Duration = Duration::from_secs(1);
 
 /// Identifies a request by its node and its ID.
 pub(super) type RequestKey = (NodeId, u64);
@@ -37,6 +38,8 @@ pub(super) struct Request {
     pub(super) attempt: u64,
     pub(super) op: LockOp,
     received_at: Instant,
+    /// When the request leaves the queue, unless it is retransmitted.
+    queued_until: Instant,
     /// An upper bound on when the client sent the request.
     pub(super) sent_at: Instant,
     /// When the client began to wait, in milliseconds on the leader's clock. It can be negative:
@@ -58,6 +61,7 @@ impl Request {
             attempt,
             op,
             received_at: now,
+            queued_until: now,
             sent_at: now - from_millis(age_ms),
             invoked_ms,
             was_queued: false,
@@ -71,15 +75,6 @@ impl Request {
                 self.sent_at + from_millis(wait_ms).min(MAX_WAIT)
             }
             _ => self.sent_at,
-        }
-    }
-
-    /// Returns when the request leaves the queue, unless it is retransmitted. Nodes that send
-    /// candidates or callers retransmit queued requests, but those of 0.3.0 do not.
-    fn queued_until(&self) -> Instant {
-        match self.from.candidate.is_some() || self.from.caller.is_some() {
-            true => self.deadline().min(self.received_at + QUEUE_LEASE),
-            false => self.deadline(),
         }
     }
 
@@ -160,8 +155,13 @@ impl Waiters {
         }
         self.queues.entry(request.lock).or_default().insert(request.queue_position());
         self.attempts.extend(request.is_acquire().then(|| request.attempt_key()));
-        self.deadlines.insert((request.queued_until(), request.key()));
-        self.requests.insert(request.key(), Request { was_queued: true, ..request });
+        let mut queued_until = request.deadline();
+        if request.from.retransmits {
+            let interval = queued_retransmit_interval(self.requests.len() + 1);
+            queued_until = queued_until.min(request.received_at + interval * 2 + RETRANSMIT_MARGIN);
+        }
+        self.deadlines.insert((queued_until, request.key()));
+        self.requests.insert(request.key(), Request { was_queued: true, queued_until, ..request });
         true
     }
 
@@ -175,7 +175,7 @@ impl Waiters {
             }
         }
         self.attempts.remove(&request.attempt_key());
-        self.deadlines.remove(&(request.queued_until(), key));
+        self.deadlines.remove(&(request.queued_until, key));
         Some(request)
     }
 

@@ -96,7 +96,14 @@ fn only_witness_of_the_last_heartbeat_restarts() {
 }
 
 /// Three seconds of a long TTL are left, and the anchor is six seconds old.
-const LONG_SILENCE: &[Step] = &[Heartbeat(Long, B), Wait(6_000), Heartbeat(Long, B), Wait(6_000)];
+const LONG_SILENCE: &[Step] = &[
+    Heartbeat(Long, B),
+    Wait(5_500),
+    Heartbeat(Long, B),
+    Wait(500),
+    Heartbeat(Long, B),
+    Wait(6_000),
+];
 
 #[test]
 fn silent_holder_has_a_waiter() {

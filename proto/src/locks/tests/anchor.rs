@@ -67,7 +67,8 @@ fn doubtful_grants_and_running_jobs_keep_their_full_bound() {
         let mut leader = Leader::new();
         leader.call("a", 1, acquire(SHORT, 0));
         setup(&mut leader);
-        assert_eq!(leader.time_left_after_election(SECOND * 30), Duration::from_millis(3_140));
+        let bound = from_millis(leader.bound_ms());
+        assert_eq!(leader.time_left_after_election(SECOND * 30), bound);
     }
 }
 
@@ -111,11 +112,47 @@ fn returning_holder_waits_for_its_bound_to_be_raised() {
     leader.advance(SECOND * 6);
     assert_eq!(leader.bound_ms(), 15_000, "nobody is waiting");
     leader.call("b", 2, acquire(AUTO_TTL, 60_000));
-    leader.advance(SECOND);
+    leader.advance(SECOND / 2);
+    leader.advance(SECOND / 2);
     assert_eq!((leader.bound_ms(), leader.status().ttl), (8_001, SECOND * 15));
     leader.auto_commit = false;
     assert_eq!(leader.send("a", 1, renew(token)), []);
     leader.auto_commit = true;
     assert_eq!(expect_granted(&leader.advance(Duration::ZERO)[0].1), (token, 15));
     assert_eq!(leader.bound_ms(), 15_000);
+}
+
+#[test]
+fn silent_holder_keeps_its_lock_while_nothing_can_be_committed() {
+    let mut leader = Leader::new();
+    let (token, _) = expect_granted(&leader.call("a", 1, acquire(AUTO_TTL, 0)));
+    leader.call("b", 2, acquire(AUTO_TTL, 60_000));
+    leader.auto_commit = false;
+    for _ in 0..3 {
+        (0..80).for_each(|_| _ = leader.advance(SECOND / 10));
+        assert_eq!(expect_granted(&leader.call("a", 1, renew(token))), (token, 15));
+    }
+}
+
+#[test]
+fn job_with_a_short_ttl_renews_while_the_quorum_is_stalled() {
+    let mut leader = Leader::new();
+    let job = Some(invocation_at(0));
+    let start = LockOp::Acquire { ttl: SHORT, rank: 0, waited_ms: 0, wait_ms: 0, job };
+    let (token, _) = expect_granted(&leader.call("a", 1, start));
+    leader.has_quorum = false;
+    for _ in 0..6 {
+        leader.advance(SECOND);
+        assert_eq!(expect_granted(&leader.call("a", 1, renew(token))), (token, 3));
+    }
+}
+
+#[test]
+fn grant_during_a_stall_does_not_expire_at_once() {
+    let mut leader = Leader::new();
+    leader.has_quorum = false;
+    leader.advance(SECOND * 5);
+    assert_eq!(leader.send("a", 1, acquire(SHORT, 0)), []);
+    leader.advance(SECOND);
+    assert_eq!(leader.holder().as_deref(), Some("a"));
 }

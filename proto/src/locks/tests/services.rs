@@ -132,6 +132,14 @@ fn slow_starter_yields_only_to_a_waiter_that_has_not_failed() {
 }
 
 #[test]
+fn failing_holder_yields_after_an_election() {
+    let mut leader = Leader::with_holder();
+    leader.reelect();
+    leader.report("b", Candidate { failed_recently: true, ..with(Health::Unchecked) }, WAIT);
+    assert!(leader.yields(with(Health::Failing), false));
+}
+
+#[test]
 fn healthy_holder_yields_only_once_a_change_has_been_committed() {
     let mut leader = Leader::with_holder();
     leader.report("b", with(Health::Passing), WAIT);
@@ -171,6 +179,16 @@ fn move_to_a_drained_machine_is_refused() {
     leader.report("b", with(Health::Passing), DRAINED_WAIT);
     assert_eq!(leader.call("x", 0, LockOp::Handover { to: id("b") }), LockResult::Drained);
     assert!(!leader.yields(with(Health::Passing), false));
+}
+
+#[test]
+fn long_queue_allows_for_slower_retransmissions() {
+    let mut leader = Leader::with_holder();
+    leader.candidate = Some(with(Health::Passing));
+    (0..2_000).for_each(|attempt| _ = leader.call("b", attempt, WAIT));
+    leader.report("c", preferred(0, 90), WAIT);
+    leader.advance(SECOND * 6);
+    assert!(leader.service().candidates.iter().any(|candidate| candidate.node == id("c")));
 }
 
 #[test]
