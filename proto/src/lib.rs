@@ -14,6 +14,7 @@
 //! | [`paths`] | choosing between UDP and the TCP fallback |
 //! | [`time`], [`rng`] | instants without `now()`, and a seeded generator |
 //! | `setup`, `sender` | the identity of this node, and of the sender of a datagram |
+//! | [`past_promises`] | when a voter last made a promise |
 //! | [`stalls`] | a record of short outages, for advice to the operator |
 //! | [`hash`], [`tailscale`], `latest` | small helpers |
 //!
@@ -36,6 +37,7 @@ mod latest;
 pub mod locks;
 pub mod membership;
 pub mod node;
+pub mod past_promises;
 pub mod paths;
 pub mod rng;
 mod sender;

@@ -24,7 +24,7 @@ use super::replica::{Replica, StoredTable, TableWrite};
 use super::requests::{Action, Availability, CommandResult, LockCommand, Requests, Target};
 use super::rescue::RescueFetch;
 use super::{from_millis, millis};
-use crate::election::safety::PastPromises;
+use crate::past_promises::PastPromises;
 use crate::sender::{Sender, Trust};
 use crate::stalls::Stall;
 use crate::time::Instant;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use super::super::lease::LeaseGrant;
 use super::super::record::Promise;
 use super::super::tally::QuorumProof;
-use super::anchor::{Anchor, PastPromise};
+use super::anchor::Anchor;
 use super::voters::{Confirmation, Invited};
 use super::{Candidacy, Core, Leading, Output, Role, millis};
+use crate::past_promises::PastPromise;
 use crate::time::Instant;
 
 /// The effect of a reply to a vote request or heartbeat.

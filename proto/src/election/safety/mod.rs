@@ -27,7 +27,6 @@ mod vote;
 pub mod voters;
 
 pub use super::renaming::Renaming;
-pub use anchor::{PastPromise, PastPromises};
 pub use lead::ReplyOutcome;
 pub use voters::VoterChangeBlock;
 
@@ -40,6 +39,7 @@ use std::sync::Arc;
 use super::lease::{self, InFlight, LeaseGrant};
 use super::record::{Promise, Restored, RestoredPromise, VoteRecord, Write};
 use super::tally::Tally;
+use crate::past_promises::{PastPromise, PastPromises};
 use crate::time::Instant;
 use anchor::Anchor;
 use identity::Identity;
