@@ -124,13 +124,27 @@ pub fn missing_scheme(text: &str) -> Option<String> {
 }
 
 /// Masks the password in a URL that may be invalid, because errors are logged.
-fn hide_password(url: &str) -> String {
-    let start = url.find("://").map_or(0, |scheme_len| scheme_len + 3);
+pub(crate) fn hide_password(url: &str) -> String {
+    let after_letters = url.trim_start_matches(|c: char| c.is_ascii_alphabetic());
+    let start = after_letters.strip_prefix("://").map_or(0, |rest| url.len() - rest.len());
     let credentials = url[start..].rsplit_once('@');
     match credentials.and_then(|(credentials, rest)| Some((credentials.split_once(':')?.0, rest))) {
         Some((user, rest)) => format!("{}{user}:***@{rest}", &url[..start]),
         None => url.to_owned(),
     }
+}
+
+/// Validates the port of `url`, which was parsed from `text`. Fails with the problem and its remedy.
+pub(crate) fn check_port(text: &str, url: &Uri) -> Result<(), (String, &'static str)> {
+    // An unencoded delimiter in a password ends the authority, so the "port" may be secret.
+    let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let (authority, tail) = rest.split_once(['/', '?', '#']).unwrap_or((rest, ""));
+    let port = port_of(url);
+    if tail.contains('@') && (port.is_err() || authority.ends_with(':')) {
+        let problem = "the port is invalid, or the password contains `/`, `?` or `#`";
+        return Err((problem.to_owned(), "percent-encode the password"));
+    }
+    port.map(drop).map_err(|problem| (problem, "use a port from 1 to 65535"))
 }
 
 impl Section<'_> {
@@ -145,10 +159,7 @@ impl Section<'_> {
                     None => (problem, "for other schemes, use a command such as [curl, -fsS, URL]"),
                 }
             })?;
-            match port_of(&url) {
-                Ok(_) => Ok(url),
-                Err(problem) => Err((problem, "use a port from 1 to 65535")),
-            }
+            check_port(strip_quotes(text), &url).map(|()| url)
         })
     }
 }
@@ -183,6 +194,21 @@ mod tests {
             let error = health(invalid).unwrap_err();
             assert!(error.contains(expected), "{invalid}: {error}");
         }
+    }
+
+    #[test]
+    fn errors_hide_a_password_with_delimiters() {
+        for (url, expected) in [
+            ("http://admin:s3cret/x@web1/", "percent-encode"),
+            ("http://admin:s3cret?x@web1/", "percent-encode"),
+            ("http://admin:s3cret#x@web1/", "percent-encode"),
+            ("http://admin:/s3cret@web1/", "percent-encode"),
+            ("admin:s3cret@web1:8080/r?to=http://x", "admin:***@web1"),
+        ] {
+            let error = health(&format!("{{http: '{url}'}}")).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("s3cret"), "{error}");
+        }
+        assert!(health("{http: 'http://web1:8080/users/@me'}").is_ok());
     }
 
     #[test]

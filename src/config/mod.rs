@@ -86,6 +86,7 @@ pub use file::{
 pub use forward::{Forward, Service};
 pub use gossip::{GossipConfig, PlaintextPolicy};
 pub use health::{HealthCheck, Probe, missing_scheme};
+pub(crate) use health::{check_port, hide_password};
 pub use hooks::Hooks;
 pub use hosts::Host;
 pub use http::{ADMIN_GROUP, HttpConfig};

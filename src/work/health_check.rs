@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::thread;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::config::{HealthCheck, Probe};
+use crate::config::{HealthCheck, Probe, hide_password};
 use crate::peer::endpoint;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::work::timed_command::{RunError, TimedCommand};
@@ -247,11 +247,15 @@ impl Streak {
     }
 }
 
-async fn check_http(url: &Uri, time_limit: Duration) -> Result<(), String> {
-    // These errors are shown in `/status`, and credentials or a query may be secret.
+/// Formats a URL for errors, which are shown in `/status`. Credentials or a query may be secret.
+fn display_url(url: &Uri) -> String {
     let authority = url.authority().map_or("", |authority| authority.as_str());
-    let display_url =
-        format!("http://{}{}", authority.rsplit('@').next().unwrap_or(""), url.path());
+    // A password such as `12/x` is parsed as a port and a path.
+    hide_password(&format!("http://{}{}", authority.rsplit('@').next().unwrap_or(""), url.path()))
+}
+
+async fn check_http(url: &Uri, time_limit: Duration) -> Result<(), String> {
+    let display_url = display_url(url);
     match timeout(time_limit, endpoint::status_of(url)).await {
         Ok(Ok(status)) if status.as_u16() < 400 => Ok(()),
         Ok(Ok(status)) => Err(format!("{display_url} responded with {status}")),
@@ -309,6 +313,13 @@ mod tests {
         assert_eq!(first_failure(Duration::from_secs(60)).await, None);
         let error = first_failure(Duration::ZERO).await.unwrap().to_string();
         assert!(error.contains("127.0.0.1") && !error.contains("secret"), "{error}");
+    }
+
+    #[test]
+    fn password_parsed_as_a_path_is_hidden() {
+        let display = |url: &str| display_url(&url.parse().unwrap());
+        assert_eq!(display("http://admin:12/Xy9@web1/"), "http://admin:***@web1/");
+        assert_eq!(display("http://admin:Xy9@web1:81/up?key"), "http://web1:81/up");
     }
 
     #[test]

@@ -9,8 +9,7 @@ use ringrift_wire::NodeId;
 
 use super::super::client::{NodeUrl, block_on, get_json};
 use super::{JobArgs, parse_duration};
-use crate::config::scalar::port_of;
-use crate::config::{missing_scheme, parse_virtual_ip};
+use crate::config::{check_port, missing_scheme, parse_virtual_ip};
 use crate::work::health_check::{ServiceCheck, ServiceProbe};
 use crate::work::virtual_ip::EXPIRY_MARGIN;
 use ringrift_proto::time::format_duration;
@@ -178,7 +177,8 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
             let invalid = |problem: &str| format!("invalid URL in --health: {problem}");
             let url = text.parse::<Uri>().map_err(|error| invalid(&error.to_string()))?;
             url.host().filter(|host| !host.is_empty()).ok_or_else(|| invalid("it has no host"))?;
-            port_of(&url).map_err(|problem| invalid(&problem))?;
+            check_port(text, &url)
+                .map_err(|(problem, remedy)| invalid(&format!("{problem}; {remedy}")))?;
             Ok(ServiceProbe::Http(url))
         }
         Some(scheme) => Err(format!(
@@ -228,6 +228,8 @@ mod tests {
         }
         let error = parse_probe("admin:secret@web1:8080/").unwrap_err();
         assert!(error.contains("@web1:8080/") && !error.contains("secret"), "{error}");
+        let error = parse_probe("http://admin:secret/x@web1/").unwrap_err();
+        assert!(error.contains("percent-encode") && !error.contains("secret"), "{error}");
     }
 
     #[test]
