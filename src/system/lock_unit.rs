@@ -3,8 +3,8 @@
 //! Such an instance has a drop-in that starts with [`MARKER`]. There is no other record of it.
 
 use ringrift_wire::LockName;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 const DIRECTORY: &str = "/etc/systemd/system";
 
@@ -52,19 +52,35 @@ impl LockUnit {
     }
 
     /// Returns whether systemd restarts the unit even after its program has succeeded, as it does
-    /// unless a drop-in overrides `Restart=`.
-    fn restarts_always(&self, directory: &Path) -> bool {
-        let directories = [&format!("{}.d", self.name), "ringrift-lock@.service.d"];
-        let files = directories.into_iter().flat_map(|name| children(&directory.join(name)));
-        let mut files: Vec<_> =
-            files.filter(|file| file.extension() == Some("conf".as_ref())).collect();
+    /// unless the unit is masked or `Restart=` has been edited.
+    ///
+    /// # Errors
+    /// One of the unit's files cannot be read.
+    fn restarts_always(&self, directory: &Path) -> io::Result<bool> {
+        let names = [self.name.as_str(), "ringrift-lock@.service"];
+        let unit_file = names.iter().map(|name| directory.join(name)).find(|path| path.exists());
+        let base = match unit_file {
+            Some(path) => fs::read_to_string(path)?,
+            // The packaged template applies.
+            None => "Restart=always".to_owned(),
+        };
+        // A masked unit is empty, or a link to /dev/null.
+        if base.is_empty() {
+            return Ok(false);
+        }
+        let mut files = Vec::new();
+        for drop_ins in names.map(|name| directory.join(format!("{name}.d"))) {
+            if drop_ins.exists() {
+                files.extend(fs::read_dir(drop_ins)?.flatten().map(|entry| entry.path()));
+            }
+        }
+        files.retain(|file| file.extension() == Some("conf".as_ref()));
         files.sort_by(|a, b| a.file_name().cmp(&b.file_name()));
-        let texts: Vec<_> = files.iter().flat_map(fs::read_to_string).collect();
-        let mut settings =
-            texts.iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once('='));
-        settings
-            .rfind(|(key, _)| key.trim() == "Restart")
-            .is_none_or(|(_, value)| value.trim() == "always")
+        let texts = files.iter().map(fs::read_to_string).collect::<io::Result<Vec<_>>>()?;
+        let lines = base.lines().chain(texts.iter().flat_map(|text| text.lines()));
+        let restart =
+            lines.filter_map(|line| line.split_once('=')).rfind(|(key, _)| key.trim() == "Restart");
+        Ok(restart.is_some_and(|(_, value)| value.trim() == "always"))
     }
 }
 
@@ -76,7 +92,9 @@ pub(crate) fn enabled_locks() -> Vec<LockName> {
 fn enabled_locks_below(directory: &Path) -> Vec<LockName> {
     let wants = directory.join("multi-user.target.wants");
     let mut units = LockUnit::installed_below(directory);
-    units.retain(|unit| wants.join(&unit.name).is_symlink() && unit.restarts_always(directory));
+    units.retain(|unit| {
+        wants.join(&unit.name).is_symlink() && unit.restarts_always(directory).unwrap_or(false)
+    });
     units.into_iter().map(|unit| unit.lock).collect()
 }
 
@@ -87,6 +105,7 @@ fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::symlink;
 
     #[test]
     fn lists_only_enabled_permanent_units_of_install() {
@@ -105,11 +124,46 @@ mod tests {
             fs::write(&unit.drop_in, text).unwrap();
             fs::write(unit.drop_in.with_file_name("override.conf"), edit).unwrap();
             if is_enabled {
-                std::os::unix::fs::symlink("../ringrift-lock@.service", wants.join(&unit.name))
-                    .unwrap();
+                symlink("../ringrift-lock@.service", wants.join(&unit.name)).unwrap();
             }
         }
         let locks = enabled_locks_below(root.path());
         assert_eq!(locks.iter().map(LockName::as_str).collect::<Vec<_>>(), ["db.service", "web"]);
+    }
+
+    /// Installs and enables the unit of the lock `web`.
+    fn install(arguments: &str) -> (tempfile::TempDir, LockUnit) {
+        let root = tempfile::tempdir().unwrap();
+        let unit = LockUnit::below(root.path(), "web".parse().unwrap());
+        let wants = root.path().join("multi-user.target.wants");
+        fs::create_dir(&wants).unwrap();
+        symlink("../ringrift-lock@.service", wants.join(&unit.name)).unwrap();
+        fs::create_dir(unit.drop_in.parent().unwrap()).unwrap();
+        let text = format!("{MARKER}ExecStart=\nExecStart=/usr/bin/ringrift-p2p {arguments}\n");
+        fs::write(&unit.drop_in, text).unwrap();
+        (root, unit)
+    }
+
+    #[test]
+    fn edited_masked_and_unreadable_units_are_exempt() {
+        let (root, unit) = install("lock web -- app");
+        let is_listed = || !enabled_locks_below(root.path()).is_empty();
+        for (template, expected) in
+            [("Restart=on-failure", false), ("[Service]", false), ("Restart=always", true)]
+        {
+            fs::write(root.path().join("ringrift-lock@.service"), template).unwrap();
+            assert_eq!(is_listed(), expected, "{template}");
+        }
+
+        // Unlike a private file, a directory cannot be read even by root.
+        let edit = unit.drop_in.with_file_name("override.conf");
+        fs::create_dir(&edit).unwrap();
+        assert!(!is_listed());
+        fs::remove_dir(&edit).unwrap();
+
+        fs::write(&edit, "Restart=always").unwrap();
+        assert!(is_listed());
+        symlink("/dev/null", root.path().join(&unit.name)).unwrap();
+        assert!(!is_listed());
     }
 }
