@@ -51,6 +51,20 @@ impl LockUnit {
         fs::read_to_string(&self.drop_in).ok().filter(|text| text.starts_with(MARKER))
     }
 
+    /// Returns whether the options of `lock` select a node, which may belong to another cluster.
+    fn selects_node(&self) -> bool {
+        let text = self.installed_text().unwrap_or_default();
+        let line = text.lines().rev().find_map(|line| line.strip_prefix("ExecStart="));
+        // `--install` quotes only whole words. One may be shell code, such as "ping -c1 gateway".
+        let line = line.unwrap_or_default().replace(r"\\", "_").replace(r#"\""#, "_");
+        let words = line.split('"').enumerate().flat_map(|(index, part)| {
+            let is_quoted = index % 2 == 1;
+            part.split(move |c| c == ' ' && !is_quoted)
+        });
+        let mut options = words.skip_while(|&word| word != "lock").take_while(|&word| word != "--");
+        options.any(|word| ["--url", "--config", "-c"].iter().any(|name| word.starts_with(name)))
+    }
+
     /// Returns whether systemd restarts the unit even after its program has succeeded, as it does
     /// unless the unit is masked or `Restart=` has been edited.
     ///
@@ -93,7 +107,9 @@ fn enabled_locks_below(directory: &Path) -> Vec<LockName> {
     let wants = directory.join("multi-user.target.wants");
     let mut units = LockUnit::installed_below(directory);
     units.retain(|unit| {
-        wants.join(&unit.name).is_symlink() && unit.restarts_always(directory).unwrap_or(false)
+        wants.join(&unit.name).is_symlink()
+            && !unit.selects_node()
+            && unit.restarts_always(directory).unwrap_or(false)
     });
     units.into_iter().map(|unit| unit.lock).collect()
 }
@@ -142,6 +158,22 @@ mod tests {
         let text = format!("{MARKER}ExecStart=\nExecStart=/usr/bin/ringrift-p2p {arguments}\n");
         fs::write(&unit.drop_in, text).unwrap();
         (root, unit)
+    }
+
+    #[test]
+    fn units_that_may_target_another_cluster_are_exempt() {
+        for (arguments, is_exempt) in [
+            ("lock web --url 127.0.0.1:1 -- app", true),
+            (r#"lock web "--url=http://[::1]:1" -- app"#, true),
+            ("lock --config=/etc/other.yaml web -- app", true),
+            (r#"lock web --health "echo -- \\" -c other.yaml"#, true),
+            (r#"lock web --health "echo \" -c 1""#, false),
+            ("lock web -- app -c app.conf --url x", false),
+            (r#"-c "exec" sh ringrift-p2p lock web -- app"#, false),
+        ] {
+            let (root, _) = install(arguments);
+            assert_eq!(enabled_locks_below(root.path()).is_empty(), is_exempt, "{arguments}");
+        }
     }
 
     #[test]
