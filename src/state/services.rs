@@ -120,7 +120,9 @@ impl<'a> Service<'a> {
         // A machine without a link is reported as such.
         let has_link = |entry: &&CandidateStatus| entry.candidate.health != Health::Unable;
         let holder = self.holder.filter(has_link)?;
-        let held = addresses(holder);
+        let mut held = addresses(holder);
+        // A holder whose command is stopping marks the addresses that it has removed.
+        held.retain(|ip| holder.candidate.addresses.unreachable().all(|removed| removed != *ip));
         let waiters = self.record.candidates.iter().filter(|entry| entry.node != holder.node);
         waiters.filter(has_link).find_map(|waiter| {
             let address = waiter.candidate.addresses.unreachable().find(|ip| held.contains(ip))?;

@@ -18,6 +18,7 @@ pub struct Addresses {
     latest: Option<Instant>,
     /// Empty unless the addresses are wanted.
     held: Vec<Entry>,
+    removed: watch::Sender<Vec<IpAddr>>,
 }
 
 #[derive(Debug)]
@@ -31,7 +32,7 @@ impl Addresses {
     #[must_use]
     pub fn of(config: &Config) -> Self {
         let (ips, until) = (ips_of(config).to_vec(), watch::Sender::new(Instant::ZERO));
-        Self { ips, until, latest: None, held: Vec::new() }
+        Self { ips, until, latest: None, held: Vec::new(), removed: watch::Sender::default() }
     }
 
     /// Starts assigning the addresses, or keeps them assigned, until the deadline of `grant`.
@@ -40,6 +41,7 @@ impl Addresses {
         self.latest = self.latest.max(Some(deadline));
         self.until.send_if_modified(|until| core::mem::replace(until, deadline) != deadline);
         if self.held.is_empty() {
+            self.set_removed(&[]);
             self.held.extend(self.ips.iter().map(|&ip| {
                 let address = HeldAddress::hold(ip, self.until.subscribe());
                 Entry { state: address.state(), address }
@@ -72,6 +74,21 @@ impl Addresses {
     /// Starts removing the addresses.
     pub fn remove(&mut self) {
         self.held.drain(..).for_each(|entry| drop(entry.address.release()));
+        self.set_removed(&self.ips);
+    }
+
+    /// Tracks the addresses that have been removed on purpose. The receiver is never notified.
+    #[must_use]
+    pub fn removed(&self) -> watch::Receiver<Vec<IpAddr>> {
+        self.removed.subscribe()
+    }
+
+    fn set_removed(&self, ips: &[IpAddr]) {
+        // A notification would start a renewal, which could delay the release.
+        self.removed.send_if_modified(|removed| {
+            ips.clone_into(removed);
+            false
+        });
     }
 
     /// Removes the addresses, and waits until they are gone or their deadline has passed.
@@ -104,4 +121,26 @@ pub async fn first_of<F: Future>(futures: impl Iterator<Item = F>) -> F::Output 
         polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removal_is_published_without_a_notification() {
+        let ips = vec![IpAddr::from([192, 0, 2, 1])];
+        let mut addresses = Addresses {
+            ips: ips.clone(),
+            until: watch::Sender::new(Instant::ZERO),
+            latest: None,
+            held: Vec::new(),
+            removed: watch::Sender::default(),
+        };
+        let removed = addresses.removed();
+        assert!(removed.borrow().is_empty());
+        addresses.remove();
+        assert_eq!(*removed.borrow(), ips);
+        assert!(!removed.has_changed().unwrap());
+    }
 }

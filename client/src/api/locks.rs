@@ -287,7 +287,8 @@ pub struct CandidateInfo {
     pub preference: Option<u8>,
     /// The virtual IPs that it holds with the lock.
     pub addresses: Vec<String>,
-    /// The virtual IPs for which it gets no reply on its link while it waits.
+    /// The virtual IPs for which it gets no reply on its link while it waits, or which it has
+    /// removed as the holder because its command is stopping.
     pub unreachable: Vec<String>,
 }
 

@@ -47,7 +47,7 @@ pub struct ServiceReport {
     /// How long the client has been healthy during this attempt.
     pub healthy_seconds: f64,
     /// The addresses for which a waiting client gets no reply on its link. This only raises a
-    /// warning.
+    /// warning. A holder lists the addresses that it has removed, which suppresses that warning.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<IpAddr>,
 }

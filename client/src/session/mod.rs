@@ -236,7 +236,8 @@ impl Session {
         self.reporter.follow(condition);
     }
 
-    /// Reports the addresses that this machine cannot reach while it waits.
+    /// Reports the addresses that this machine cannot reach while it waits, or has removed as the
+    /// holder.
     pub fn report_unreachable(&mut self, addresses: watch::Receiver<Vec<IpAddr>>) {
         self.reporter.follow_unreachable(addresses);
     }

@@ -197,6 +197,8 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         session.report(inbox.condition.insert(watch::Sender::new(condition)).subscribe());
     }
     let mut addresses = Addresses::of(&config);
+    // While the command stops, the leader must not blame the network for the missing addresses.
+    session.report_unreachable(addresses.removed());
 
     let grant = session.held().cloned();
     let (publish, mut statuses) = mpsc::unbounded_channel();

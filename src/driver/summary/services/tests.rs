@@ -135,6 +135,11 @@ fn address_is_unreachable_only_if_a_working_holder_has_it() {
     assert_eq!(unreachable(missed(&[Unable, Passing])), []);
     assert_eq!(unreachable(missed(&[Passing, Unable])), []);
     assert_eq!(unreachable(with(missed(&[Passing; 2]), |_, entry| entry.is_holder = false)), []);
+    let stopping = with(missed(&[Passing; 2]), |_, entry| {
+        entry.candidate.addresses = entry.candidate.addresses.with_unreachable(&[address]);
+    });
+    let summary = lasting(&fixtures::leader(), &[stopping], LeaderSetup::default());
+    assert_eq!((summary.unreachable.count, summary.addresses_differ.count), (0, 0));
     let first = summarize(&mut Tracker::default(), &[missed(&[Passing; 2])], Duration::ZERO);
     assert_eq!(first.unreachable.count, 0, "the holder may be new");
 }
