@@ -95,12 +95,12 @@ fn only_witness_of_the_last_heartbeat_restarts() {
     check("restart", Cluster::of(3), &prefix, &[Mutation::ForgetsPromises]);
 }
 
-/// Three seconds of a long TTL are left, and the anchor is six seconds old.
+/// A second and a half of a long TTL is left, and the anchor is six seconds old.
 const LONG_SILENCE: &[Step] = &[
     Heartbeat(Long, B),
-    Wait(5_500),
+    Wait(6_000),
     Heartbeat(Long, B),
-    Wait(500),
+    Wait(1_500),
     Heartbeat(Long, B),
     Wait(6_000),
 ];
