@@ -42,6 +42,10 @@ const ADDRESS_FAILOVER_MARGIN: Duration = Duration::from_millis(500);
 /// Like [`TTL_STEP_SECONDS`], for a virtual IP.
 pub(super) const ADDRESS_TTL_STEP_MS: u32 = 500;
 
+/// The round trip in a short bound is rounded down to a multiple of this, so that jitter costs no
+/// table writes.
+const ROUND_TRIP_STEP_MS: u32 = 100;
+
 /// Why the default TTL of a virtual IP exceeds its minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TtlCause {
@@ -87,9 +91,10 @@ impl GrantDuration {
 }
 
 /// Returns the bound that allows renewals for the whole of `ttl`. A short one counts from the
-/// anchor, which is up to a heartbeat interval old even if all is well.
+/// anchor, which is up to a heartbeat interval and a round trip old even if all is well.
 fn bound_for(cx: LeaderContext, ttl: Duration) -> u32 {
-    let anchored = millis(ttl + cx.heartbeat_interval);
+    let round_trip_ms = millis(cx.round_trip) / ROUND_TRIP_STEP_MS * ROUND_TRIP_STEP_MS;
+    let anchored = millis(ttl + cx.heartbeat_interval).saturating_add(round_trip_ms);
     if is_anchored(anchored) { anchored } else { millis(ttl).max(MAX_ANCHORED_MS + 1) }
 }
 

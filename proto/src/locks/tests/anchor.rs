@@ -156,3 +156,12 @@ fn grant_during_a_stall_does_not_expire_at_once() {
     leader.advance(SECOND);
     assert_eq!(leader.holder().as_deref(), Some("a"));
 }
+
+#[test]
+fn slow_link_to_the_quorum_does_not_shorten_a_grant() {
+    let mut leader = Leader::new();
+    (leader.cx.round_trip, leader.has_quorum) = (SECOND, false);
+    leader.advance(SECOND + leader.cx.heartbeat_interval);
+    let result = leader.call("a", 1, acquire(SHORT, 0));
+    assert!(matches!(result, LockResult::Granted { valid_ms: 3_000, .. }), "{result:?}");
+}
