@@ -1,5 +1,5 @@
-//! Where UDP works, no TCP connections remain between nodes, however they were started or
-//! interrupted.
+//! Where UDP works, the only TCP connections that remain between nodes are the long polls for the
+//! summary, however the nodes were started or interrupted.
 
 use core::fmt::Write as _;
 use core::time::Duration;
@@ -98,7 +98,7 @@ impl LoopbackCluster {
     }
 
     /// Waits 30 s, and then asserts that the cluster is connected and each node has at most ten TCP
-    /// sockets.
+    /// sockets, apart from one for each observer at the voters.
     fn assert_no_mesh(&self, after: &str) {
         let mut peak = 0;
         for _ in 0..30 {
@@ -125,7 +125,9 @@ impl LoopbackCluster {
         println!(
             "after {after}: {total} TCP sockets, at most {max_per_node:?} on a node; peak {peak}"
         );
-        assert!(counts.iter().all(|count| (1..=10).contains(count)), "{counts:?}");
+        let (voters, observers) = counts.split_at(5);
+        assert!(observers.iter().all(|count| (1..=10).contains(count)), "{counts:?}");
+        assert!(voters.iter().sum::<usize>() <= voters.len() * 10 + observers.len(), "{counts:?}");
         assert!(self.is_connected(0));
     }
 }

@@ -50,10 +50,11 @@ fn losing_udp_keeps_leader() {
     scene.assert_steady(scene.leader, 6);
     scene.cluster.wait_settled();
     let sockets = || tcp_sockets(scene.cluster.net(a));
-    assert!(sockets() > 5, "expected a stream to each of four peers");
+    assert!(sockets() > 7, "expected a stream to each of four peers");
     scene.network.heal();
     scene.assert_steady(scene.leader, 2);
-    wait_for("only the listener and the watch's connection", || (sockets() <= 3).then_some(()));
+    // The listener, the watch's connection, and a long poll to and from the leader remain.
+    wait_for("the streams to be closed", || (sockets() <= 5).then_some(()));
     scene.ends_unchanged();
 }
 
