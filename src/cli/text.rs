@@ -90,7 +90,7 @@ pub(super) fn short_time(text: &str, today: &str) -> String {
 /// Describes the effect of `election.lease_memory`, whose value is `memory`.
 pub(super) fn describe_lease_memory(memory: &str, reason: &str) -> String {
     let period = if memory == LeaseMemory::Short.as_str() { "a minute" } else { "10 to 20 days" };
-    format!("lengthen the lease for {period} (`lease_memory: {memory}`), because {reason}")
+    format!("are remembered for {period} (`lease_memory: {memory}`), because {reason}")
 }
 
 #[cfg(test)]
