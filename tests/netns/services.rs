@@ -79,8 +79,11 @@ impl Fixture {
 
     /// Starts `lock web --address IP ARGUMENTS` on a host.
     fn start(&mut self, node: usize, arguments: &[&str]) {
-        let mut command =
-            self.cluster.cli(node, &["lock", "web", "--address", &self.ip.to_string()]);
+        // In a background job SIGINT is ignored, which `lock` would inherit.
+        let mut command = self.cluster.net(node).command("env");
+        command.args(["--default-signal", env!("CARGO_BIN_EXE_ringrift-p2p")]);
+        command.args(["lock", "web", "--address", &self.ip.to_string()]);
+        command.args(["--url", &format!("http://{}", self.cluster.http(node))]);
         let dir = self.cluster.dir.path();
         command.args(arguments).current_dir(dir).env("HOST", NAMES[node]);
         command.env("RINGRIFT_READ_TOKEN", "withheld-from-every-child");
