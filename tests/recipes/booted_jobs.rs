@@ -136,7 +136,7 @@ fn late_machine_skips_jobs_with_the_documented_windows() {
 #[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
 fn unprivileged_run_does_not_count_for_root() {
     const COPY_TOKEN: &str = "install -d -o myapp /home/myapp/.ringrift
-cut -d= -f2 /etc/default/ringrift-p2p >/home/myapp/.ringrift/cluster_auth_token";
+sed -n 's/^RINGRIFT_CLUSTER_AUTH_TOKEN=//p' /etc/default/ringrift-p2p >/home/myapp/.ringrift/cluster_auth_token";
     const AS_USER: &str = "setpriv --reuid myapp --regid myapp --clear-groups --reset-env";
     let pair = Pair::boot();
     let [a, b] = &pair.machines;
