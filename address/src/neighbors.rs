@@ -25,8 +25,8 @@ use crate::{netlink, pace};
 pub(crate) const ATTEMPTS: u32 = 3;
 const TIMEOUT: Duration = Duration::from_millis(30);
 
-/// The timeout of [`Neighbors::is_answered`], for which no failover waits.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout of [`Neighbors::gets_reply`], for which no failover waits.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The maximum number of MAC addresses that are probed at once.
 const MAX_SUSPECTS: usize = 4;
@@ -93,9 +93,9 @@ impl Neighbors {
     }
 
     /// Sends one request for the address, and returns whether a host or a switch replies.
-    pub(crate) fn is_answered(&self) -> io::Result<bool> {
+    pub(crate) fn gets_reply(&self) -> io::Result<bool> {
         self.request(&self.codec.lookup())?;
-        Ok(self.discovery.receive(ANSWER_TIMEOUT, |frame| self.codec.claim(frame))?.is_some())
+        Ok(self.discovery.receive(REPLY_TIMEOUT, |frame| self.codec.claim(frame))?.is_some())
     }
 
     /// Returns another host that has the address. If there is none, this sends `lookups` requests,

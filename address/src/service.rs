@@ -180,8 +180,8 @@ impl Connection {
     /// Checks that another host answers for the address. The result is not recorded, because that
     /// host is expected to be the rightful holder.
     fn reach(&self) -> io::Result<()> {
-        let is_answered = Neighbors::open(self.ip, &self.usable_interface()?)?.is_answered()?;
-        if is_answered { Ok(()) } else { Err(Refusal::NoReply.into()) }
+        let gets_reply = Neighbors::open(self.ip, &self.usable_interface()?)?.gets_reply()?;
+        if gets_reply { Ok(()) } else { Err(Refusal::NoReply.into()) }
     }
 
     /// Returns the interface for the address, unless something else has assigned the address.

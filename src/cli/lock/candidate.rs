@@ -157,7 +157,7 @@ impl Candidate {
         let mut misses: u32 = 0;
         loop {
             let interval = sleep(REACH_INTERVAL + rng.duration_below(REACH_JITTER));
-            let is_missed = virtual_ip::is_answered(ip).await == Some(false);
+            let is_missed = virtual_ip::gets_reply(ip).await == Some(false);
             misses = if is_missed { misses.saturating_add(1) } else { 0 };
             let was_unreachable = self.unreachable.borrow().contains(&ip);
             if misses >= MAX_MISSES && !was_unreachable {

@@ -128,13 +128,13 @@ impl<'a> Notifier<'a> {
                 let _ = queue.changed().await;
                 continue;
             };
-            let patience =
+            let retry_period =
                 if cause == Cause::Started { NODE_START_TIMEOUT } else { Duration::ZERO };
             let variables = [
                 ("RINGRIFT_STATE", cause.state()),
                 ("RINGRIFT_CAUSE", cause.as_str()),
                 ("RINGRIFT_LOCK", lock),
-                ("RINGRIFT_NODE_ID", self.node_id(patience).await),
+                ("RINGRIFT_NODE_ID", self.node_id(retry_period).await),
             ];
             if let Err(error) = TimedCommand::shell(code, &variables, TIME_LIMIT, true).run().await
             {
@@ -145,8 +145,8 @@ impl<'a> Notifier<'a> {
     }
 
     /// Returns the node's name, which is empty if the node has never responded.
-    async fn node_id(&self, patience: Duration) -> &str {
-        let deadline = Instant::now() + patience;
+    async fn node_id(&self, retry_period: Duration) -> &str {
+        let deadline = Instant::now() + retry_period;
         while self.node_id.get().is_none() {
             match fetch_node_id(&self.config.node).await {
                 Some(id) => _ = self.node_id.set(id),

@@ -162,7 +162,7 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
 
 /// Asks once for the address on its link. Returns whether another host has answered, or `None` if
 /// this machine could not ask.
-pub async fn is_answered(ip: IpAddr) -> Option<bool> {
+pub async fn gets_reply(ip: IpAddr) -> Option<bool> {
     match request(&mut connect(ip).ok()?, Request::Reach).await {
         Ok(()) => Some(true),
         Err(error) => (Refusal::of(&error) == Some(&Refusal::NoReply)).then_some(false),

@@ -368,8 +368,8 @@ impl Cluster {
     }
 
     /// Passes a request or a tick to the lock manager, and commits its changes unless replication is
-    /// stalled. The holder receives its responses if `is_answered`.
-    fn run_manager(&self, state: &mut State, mut request: Option<(u8, LockOp)>, is_answered: bool) {
+    /// stalled. The holder receives its responses if `gets_reply`.
+    fn run_manager(&self, state: &mut State, mut request: Option<(u8, LockOp)>, gets_reply: bool) {
         let Some(&Leader { node, first_term, manager: Some(_), .. }) = state.leader.as_ref() else {
             return;
         };
@@ -379,7 +379,7 @@ impl Cluster {
             _ if is_older(*nonce) => now,
             (Some(Mutation::ChangesOnlyNewLeader), _)
             | (Some(Mutation::CheckpointsFromPresent), None) => now,
-            (Some(Mutation::LowersFromPresent), Some((HOLDER, _))) if !is_answered => now,
+            (Some(Mutation::LowersFromPresent), Some((HOLDER, _))) if !gets_reply => now,
             (Some(Mutation::AnchorsAtLease), _) => lease.sent_at,
             _ => core.anchor().expect("a leader has an anchor"),
         };
@@ -417,7 +417,7 @@ impl Cluster {
             while manager.poll_event().is_some() {}
             while let Some(response) = manager.poll_response() {
                 // The holder gives up on a request that is not answered within the same step.
-                let is_received = is_answered && response.id == state.requests_sent;
+                let is_received = gets_reply && response.id == state.requests_sent;
                 if let LockResult::Granted { token, valid_ms, .. } = response.result
                     && is_received
                 {
