@@ -159,7 +159,7 @@ fn get(url: &Uri) -> Builder {
     request.header("authorization", format!("Basic {}", STANDARD.encode(pair)))
 }
 
-/// Decodes `%XX` escapes. Any other `%` stands for itself.
+/// Decodes `%XX` escapes. Any other `%` is kept literally.
 fn percent_decode(mut text: &[u8]) -> Vec<u8> {
     let digit = |byte: Option<&u8>| u8::try_from(char::from(*byte?).to_digit(16)?).ok();
     let mut decoded = Vec::new();

@@ -84,7 +84,8 @@ enum Slot {
     #[default]
     Empty,
     Address(IpAddr),
-    /// An address for which a waiter gets no reply on its link. Requires revision 2.
+    /// An address for which a waiter gets no reply on its link, or which the holder has removed.
+    /// Requires revision 2.
     Unreachable(IpAddr),
 }
 

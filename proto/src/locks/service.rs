@@ -695,9 +695,9 @@ impl LockService {
         }
     }
 
-    /// Returns the protocol revision of the process `nonce` of a voter, if it is known.
-    fn revision(&self, voter: NodeId, nonce: u64) -> Option<u8> {
-        let &(known_nonce, revision) = self.revisions.get(&voter)?;
+    /// Returns the protocol revision of the process `nonce` of a member, if it is known.
+    fn revision(&self, id: NodeId, nonce: u64) -> Option<u8> {
+        let &(known_nonce, revision) = self.revisions.get(&id)?;
         (known_nonce == nonce).then_some(revision)
     }
 

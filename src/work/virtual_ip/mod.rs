@@ -160,8 +160,8 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
     problem
 }
 
-/// Asks once for the address on its link. Returns whether another host has answered, or `None` if
-/// this machine could not ask.
+/// Sends one ARP request or neighbor solicitation for the address. Returns whether another host has
+/// replied, or `None` if the request could not be sent.
 pub async fn gets_reply(ip: IpAddr) -> Option<bool> {
     match request(&mut connect(ip).ok()?, Request::Reach).await {
         Ok(()) => Some(true),

@@ -9,7 +9,7 @@
 //! The anchor survives voter changes. A set is changed again only once a majority has acknowledged
 //! it, so a set that is not a neighbour of the anchor's set overlaps a majority with later promises.
 //!
-//! The election itself depends on neither record.
+//! The election itself depends on neither the anchor nor the [`PastPromises`].
 
 use ringrift_wire::{NodeId, VoterSet};
 use std::collections::BTreeMap;

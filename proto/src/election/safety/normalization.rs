@@ -1,8 +1,8 @@
 //! State normalization for the model checker. A running node does not use it.
 //!
 //! Two states have the same normal form if they differ only in the clock's origin, in the IDs of
-//! requests and writes, in expired entries that can no longer have any effect, and in the records of
-//! `anchor.rs`, which only the lock service reads.
+//! requests and writes, in expired entries that can no longer have any effect, and in the anchor and
+//! the past promises, which only the lock service reads.
 //!
 //! Normalization preserves behaviour: any step produces the same replies, messages, writes and
 //! leadership claims from the normal form as from the original, up to renaming, renumbering and the
