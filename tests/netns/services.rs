@@ -79,9 +79,14 @@ impl Fixture {
 
     /// Starts `lock web --address IP ARGUMENTS` on a host.
     fn start(&mut self, node: usize, arguments: &[&str]) {
+        self.start_under(node, &[], arguments);
+    }
+
+    /// Like [`Self::start`], as the child of the command `wrapper`.
+    fn start_under(&mut self, node: usize, wrapper: &[&str], arguments: &[&str]) {
         // In a background job SIGINT is ignored, which `lock` would inherit.
         let mut command = self.cluster.net(node).command("env");
-        command.args(["--default-signal", env!("CARGO_BIN_EXE_ringrift-p2p")]);
+        command.arg("--default-signal").args(wrapper).arg(env!("CARGO_BIN_EXE_ringrift-p2p"));
         command.args(["lock", "web", "--address", &self.ip.to_string()]);
         command.args(["--url", &format!("http://{}", self.cluster.http(node))]);
         let dir = self.cluster.dir.path();
@@ -284,6 +289,17 @@ fn service_that_a_check_has_started_keeps_running() {
     fixture.start(0, &[&format!("--health=! mkdir $HOST.once || {{ {service}; }} & sleep 0.1")]);
     fixture.wait_for_checks(0, 25);
     fixture.set_healthy(0, false);
+}
+
+#[test]
+fn checks_leave_no_zombies_if_lock_is_pid_1() {
+    needs(&["unshare"]);
+    let mut fixture = Fixture::new(IP);
+    let container = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"];
+    let check = "--health=sleep 0.1 & grep -l '^State:.Z' /proc/*/status >$HOST.new; mv $HOST.new $HOST.zombies; echo >>$HOST.runs";
+    fixture.start_under(0, &container, &[check, "--health-interval=500ms"]);
+    fixture.wait_for_checks(0, 4);
+    assert_eq!(fs::read_to_string(fixture.file(0, "zombies")).expect("read the file"), "");
 }
 
 #[test]

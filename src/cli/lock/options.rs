@@ -127,7 +127,9 @@ impl ServiceArgs {
             return Err(format!("--health-interval must be between 100ms and 1h, got {interval}"));
         }
         // A check may restart the service. If that is the lock's command, it would outlive the lock.
-        Ok(Some(ServiceCheck { probe, interval, keeps_descendants: job.command.is_empty() }))
+        // As PID 1 of a container, this process would inherit the orphans and never reap them.
+        let keeps_descendants = job.command.is_empty() && std::process::id() != 1;
+        Ok(Some(ServiceCheck { probe, interval, keeps_descendants }))
     }
 
     /// Returns warnings about options that are valid but probably mistaken.
