@@ -62,7 +62,9 @@ impl LockUnit {
             part.split(move |c| c == ' ' && !is_quoted)
         });
         let mut options = words.skip_while(|&word| word != "lock").take_while(|&word| word != "--");
-        options.any(|word| ["--url", "--config", "-c"].iter().any(|name| word.starts_with(name)))
+        options.any(|word| {
+            ["--url", "--node", "--config", "-c"].iter().any(|name| word.starts_with(name))
+        })
     }
 
     /// Returns whether systemd restarts the unit even after its program has succeeded, as it does
@@ -165,6 +167,8 @@ mod tests {
         for (arguments, is_exempt) in [
             ("lock web --url 127.0.0.1:1 -- app", true),
             (r#"lock web "--url=http://[::1]:1" -- app"#, true),
+            ("lock web --node 10.0.0.2 -- app", true),
+            ("lock web --notify=true --address 10.0.0.100", false),
             ("lock --config=/etc/other.yaml web -- app", true),
             (r#"lock web --health "echo -- \\" -c other.yaml"#, true),
             (r#"lock web --health "echo \" -c 1""#, false),
