@@ -254,3 +254,20 @@ fn job_that_finishes_without_a_quorum_runs_once() {
     let phases = [first, second].map(|client| cluster.client(client).phase);
     assert_eq!(phases, [Phase::Released(Outcome::Finished), Phase::Skipped]);
 }
+
+/// Membership still reaches the waiter through the other nodes.
+#[test]
+fn plain_lock_skips_a_waiter_that_cannot_hear_the_leader() {
+    for seed in SEEDS {
+        let mut cluster = Cluster::new(options(seed));
+        cluster.acquire(HOLDER, "lock", DEFAULT_TTL, 20 * SECOND);
+        cluster.request(WAITER, "lock", DEFAULT_TTL);
+        cluster.run_for(2 * SECOND);
+        let next = cluster.request(2, "lock", DEFAULT_TTL);
+        let leader = cluster.leader();
+        cluster.world.network.link(leader, WAITER, false);
+        cluster.run_for(10 * SECOND);
+        cluster.release(0);
+        cluster.wait_for_grant(next, SECOND);
+    }
+}

@@ -165,3 +165,12 @@ fn slow_link_to_the_quorum_does_not_shorten_a_grant() {
     let result = leader.call("a", 1, acquire(SHORT, 0));
     assert!(matches!(result, LockResult::Granted { valid_ms: 3_000, .. }), "{result:?}");
 }
+
+#[test]
+fn bound_of_a_running_job_is_not_lowered() {
+    let mut leader = Leader::new();
+    leader.call("a", 1, start_job(invocation_at(0)));
+    leader.call("b", 2, acquire(AUTO_TTL, 60_000));
+    (0..100).for_each(|_| _ = leader.advance(SECOND / 10));
+    assert_eq!(leader.time_left_after_election(SECOND), SECOND * 15);
+}
