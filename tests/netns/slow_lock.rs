@@ -11,9 +11,10 @@ use crate::support::{NAMES, poll_until};
 /// The command outlasts its TTL, so it finishes only if renewals work.
 #[test]
 fn lock_is_renewed_at_one_second_rtt() {
-    let one_way = Duration::from_millis(500);
-    let network = Network::slow(3, one_way..one_way);
+    let network = Network::slow(3, Duration::ZERO..Duration::ZERO);
     let scene = Scene::on(network, 3, Timing { heartbeat_ms: 250, lease_ms: 5_000 });
+    let one_way = Duration::from_millis(500);
+    scene.network.set_delay(one_way..one_way);
 
     let [follower, _] = scene.others();
     let mut command = scene.cluster.cli(follower, &["lock", "--ttl", "5s", "--grace", "1s"]);

@@ -915,7 +915,13 @@ impl LockManager {
             _ => grant.ttl,
         };
         let duration = self.duration(cx, replica.table(), &request, ttl);
-        let GrantDuration { length, bound_ms, is_short, .. } = duration;
+        let GrantDuration { length, mut bound_ms, is_short, .. } = duration;
+        // An explicit TTL keeps the allowance for the anchor's lag that it was granted with. Raising
+        // that would make the renewal wait for a commit just when the link has slowed down.
+        if matches!(ttl, Ttl::Fixed { .. }) && ttl == grant.ttl && grant.bound_ms >= millis(length)
+        {
+            bound_ms = bound_ms.min(grant.bound_ms);
+        }
         let Some(lease) = self.leases.get_mut(&lock) else {
             return self.respond(&request, LockResult::Free);
         };

@@ -174,3 +174,14 @@ fn bound_of_a_running_job_is_not_lowered() {
     (0..100).for_each(|_| _ = leader.advance(SECOND / 10));
     assert_eq!(leader.time_left_after_election(SECOND), SECOND * 15);
 }
+
+#[test]
+fn explicit_ttl_is_renewed_without_a_write_when_the_link_slows_down() {
+    let mut leader = Leader::new();
+    let (token, _) = expect_granted(&leader.call("a", 1, acquire(SHORT, 0)));
+    let version = leader.replica.version();
+    (leader.cx.round_trip, leader.cx.heartbeat_interval) = (SECOND, SECOND / 2);
+    leader.auto_commit = false;
+    assert_eq!(expect_granted(&leader.call("a", 1, renew(token))), (token, 3));
+    assert_eq!(leader.replica.version(), version);
+}
