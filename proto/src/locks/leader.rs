@@ -15,7 +15,7 @@ use super::replica::Replica;
 use super::replication::{Quorum, Replication};
 use super::service::{Context, Destination, ElectionOutput, LockServiceStatus, Output, OwnLease};
 use super::table::Table;
-use super::{MAX_PENDING, STALE_AFTER};
+use super::{MAX_PENDING, STALE_AFTER, millis};
 use crate::latest::push_bounded;
 use crate::time::Instant;
 
@@ -51,8 +51,8 @@ pub(super) struct Leader {
     pub(super) promise_reports: PromiseReports,
     /// `None` until the table has been recovered.
     manager: Option<LockManager>,
-    /// Requests that have not been handled yet.
-    inbox: VecDeque<(Requester, LockRequest)>,
+    /// Requests that have not been handled yet, and when each arrived.
+    inbox: VecDeque<(Instant, Requester, LockRequest)>,
     /// Responses to queued requests that are to be repeated, keyed by when they are due.
     repeats: BTreeMap<Instant, Vec<(SocketAddr, LockResponse)>>,
     uncommitted: Outstanding,
@@ -99,8 +99,8 @@ impl Leader {
         !self.inbox.is_empty()
     }
 
-    pub(super) fn on_request(&mut self, from: Requester, request: LockRequest) {
-        push_bounded(&mut self.inbox, MAX_PENDING, (from, request));
+    pub(super) fn on_request(&mut self, now: Instant, from: Requester, request: LockRequest) {
+        push_bounded(&mut self.inbox, MAX_PENDING, (now, from, request));
     }
 
     pub(super) fn on_member(&mut self, id: NodeId, is_alive: bool, has_restarted: bool) {
@@ -141,7 +141,10 @@ impl Leader {
             manager.merge(self.manager_context(cx, lease, shared), shared.replica, missed);
         }
         let mut responses = Vec::new();
-        while let Some((from, request)) = self.inbox.pop_front() {
+        while let Some((received_at, from, mut request)) = self.inbox.pop_front() {
+            // A client counts its grant from when it sent the request, so any time spent waiting for
+            // the table would otherwise be deducted from the TTL.
+            request.age_ms = request.age_ms.saturating_add(millis(cx.now.since(received_at)));
             match refusal(cx, shared.releases, shared.replica.table(), &request) {
                 Some(result) => {
                     responses.push(Response {

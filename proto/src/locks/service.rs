@@ -444,7 +444,7 @@ impl LockService {
             _ => None,
         };
         if let Some(request) = request {
-            leader.on_request(from, request);
+            leader.on_request(cx.now, from, request);
         }
     }
 

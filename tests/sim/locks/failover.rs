@@ -11,7 +11,7 @@ use crate::host::{CrashKind, duration};
 use crate::inject::UNIX;
 use crate::mutator::Mutation;
 use crate::network::Topology;
-use crate::options::{MS, Nanos, Options, SECOND, between};
+use crate::options::{LinkQuality, MS, Nanos, Options, SECOND, between};
 use crate::world::World;
 
 const SEEDS: core::ops::Range<u64> = 1..9;
@@ -270,4 +270,15 @@ fn plain_lock_skips_a_waiter_that_cannot_hear_the_leader() {
         cluster.release(0);
         cluster.wait_for_grant(next, SECOND);
     }
+}
+
+#[test]
+fn wait_for_a_new_leaders_table_does_not_shorten_a_grant() {
+    let quality = LinkQuality { delay_min: 490 * MS, ..LinkQuality::reliable(500 * MS) };
+    let mut cluster = Cluster::new(Options { quality, shortest_lease: None, ..options(1) });
+    let client = cluster.request(cluster.leader(), "lock", fixed_ttl(10 * SECOND));
+    cluster.wait_for_grant(client, 20 * SECOND);
+    cluster.run_for(10 * MS);
+    let left = cluster.client(client).min_time_left;
+    assert!(left >= duration(9_800 * MS), "{left:?}");
 }
