@@ -7,7 +7,7 @@ mod stopping;
 mod superseding;
 mod users;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpgid, kill_process};
 use std::cell::Cell;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -102,6 +102,15 @@ impl Machine {
     /// Waits for the process that runs [`IDLE`], and returns its PID.
     fn command_pid(&self) -> Pid {
         pid(&self.wait_for_file("up"))
+    }
+
+    /// Waits until the watchdog of [`IDLE`] has left the job's process group. It can do so only after
+    /// it has started the command, which may have created `up` by then.
+    fn wait_for_detached_watchdog(&self) {
+        let watchdog = parent(self.command_pid());
+        wait_for("the watchdog to leave the job's process group", || {
+            (getpgid(Some(watchdog)) == Ok(watchdog)).then_some(())
+        });
     }
 
     /// Waits until a process is queued for a lock.

@@ -77,6 +77,7 @@ fn interrupted_job_goes_to_a_waiter_whatever_its_status() {
             .hold(&format!("once --ttl 1h {name}"), &format!("trap \"exit 0\" TERM; {IDLE}"));
         let waiter = machine.start(&format!("$P once {name} -- echo took over"));
         machine.wait_for_waiter();
+        machine.wait_for_detached_watchdog();
         fault(&once);
         assert_eq!(finish(waiter).1, "took over\n", "{name}");
         finish(once);

@@ -165,6 +165,7 @@ fn long_grace_warns_only_if_it_leaves_no_time_for_a_failover() {
 fn suspended_job_is_stopped_before_the_next_holder() {
     let machine = Machine::new();
     let lock = machine.hold("lock --ttl 3 x", &format!("trap \"touch warned\" TERM; {IDLE}"));
+    machine.wait_for_detached_watchdog();
     kill_process_group(lock.pid(), Signal::STOP).expect("signal the process");
     let next = machine.run("$P lock x -- sh -c '! kill -0 $(cat up) 2>/dev/null && ls warned'");
     assert_eq!(next, (0, "warned\n".to_owned(), String::new()));
