@@ -8,7 +8,7 @@ use core::time::Duration;
 use rustix::process::Signal;
 use std::time::Instant;
 
-use super::lab::{Lab, TIMING, VOTERS, sleep_phase_offset};
+use super::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
 use crate::report::{Report, setting};
@@ -16,8 +16,7 @@ use crate::report::{Report, setting};
 pub fn run() {
     let runs = setting("BENCH_RUNS", 20);
     let mut report = Report::new("coldstart", &SUMMARY_COLUMNS);
-    println!("five voters, heartbeat {} ms, lease {} ms", TIMING.heartbeat_ms, TIMING.lease_ms);
-    let mut lab = Lab::on_loopback(TIMING, false);
+    let mut lab = Lab::with_default_timing();
     for (label, stop_signal, wipe) in [
         ("empty stores", Signal::KILL, true),
         ("stores after a clean shutdown", Signal::TERM, false),
@@ -49,7 +48,7 @@ fn time_one_start(lab: &mut Lab, run: usize, stop_signal: Signal) -> f64 {
     let claim =
         Sampler::new(lab, (0..VOTERS).collect()).poll_until_first_claim(Duration::from_millis(1));
     lab.wait_settled();
-    sleep_phase_offset(run, Duration::from_millis(u64::from(TIMING.heartbeat_ms)));
+    sleep_phase_offset(run, DEFAULT_HEARTBEAT);
     (0..VOTERS).for_each(|node| lab.signal(node, stop_signal));
     (0..VOTERS).for_each(|node| lab.wait_exit(node));
     claim.at.duration_since(started_at).as_secs_f64()

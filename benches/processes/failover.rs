@@ -1,7 +1,7 @@
-//! Measures the time without a leader after the leader is killed, terminated, partitioned or
-//! frozen.
+//! Measures the time without a leader after the leader is killed, terminated or frozen.
+//! `lost_host.rs` adds the loss of its machine.
 //!
-//! Each fault is injected into five voters `BENCH_RUNS` times, at offsets spread over a heartbeat
+//! Each fault is injected into five voters with the default timing `BENCH_RUNS` times, at offsets spread over a heartbeat
 //! interval, and then healed. The cluster is first left stable for two leases, because a restarted
 //! voter may still be bound by its previous process's promise. The time until another node responds
 //! to `GET /leader` with 200 is measured both from the fault and from the end of the old leader's
@@ -12,7 +12,8 @@ use rustix::process::Signal;
 use std::thread;
 use std::time::Instant;
 
-use super::lab::{Lab, TIMING, VOTERS, sleep_phase_offset};
+use super::history;
+use super::lab::{DEFAULT_HEARTBEAT, DEFAULT_LEASE, Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
 use crate::report::{Report, is_selected, setting};
@@ -21,7 +22,6 @@ use crate::report::{Report, is_selected, setting};
 enum Fault {
     Kill,
     Terminate,
-    LinkDown,
     Stop,
 }
 
@@ -29,21 +29,14 @@ pub fn run() {
     super::lost_host::check_programs();
     let runs = setting("BENCH_RUNS", 20);
     let mut report = Report::new("failover", &SUMMARY_COLUMNS);
-    println!("five voters, heartbeat {} ms, lease {} ms", TIMING.heartbeat_ms, TIMING.lease_ms);
     for (fault, name) in
         [(Fault::Kill, "kill -9"), (Fault::Stop, "SIGSTOP"), (Fault::Terminate, "SIGTERM")]
     {
         if is_selected(name) {
-            series(&mut report, Lab::on_loopback(TIMING, false), fault, name, runs);
+            series(&mut report, Lab::with_default_timing(), fault, name, runs);
         }
     }
-    super::supervisor::series(&mut report, TIMING, runs);
-    if is_selected("link down") {
-        match Lab::on_links(Some(TIMING), VOTERS) {
-            Some(links) => series(&mut report, links, Fault::LinkDown, "link down", runs),
-            None => println!("not run: link down needs root, for network namespaces"),
-        }
-    }
+    super::supervisor::series(&mut report, runs);
     super::lost_host::series(&mut report, runs);
     report.finish();
 }
@@ -60,7 +53,7 @@ fn series(report: &mut Report, mut lab: Lab, fault: Fault, name: &str, runs: usi
     if fault == Fault::Terminate {
         add_summary_row(report, name, "ms", scaled(from_fault, 1e3));
     } else {
-        add_summary_row(report, name, "lease", scaled(from_fault, 1.0 / TIMING.lease()));
+        add_summary_row(report, name, "s", from_fault);
         let label = format!("{name}, from the end of the old lease");
         add_summary_row(report, &label, "ms", scaled(from_lease_end, 1e3));
     }
@@ -73,9 +66,10 @@ fn run_one_failover(lab: &mut Lab, fault: Fault, run: usize) -> (f64, f64) {
         lab.start_unless_running(node);
     }
     lab.wait_settled();
-    thread::sleep(Duration::from_millis(u64::from(TIMING.lease_ms)) * 2);
+    history::refresh(lab, run);
+    thread::sleep(DEFAULT_LEASE * 2);
     let old_leader = lab.wait_settled();
-    sleep_phase_offset(run, Duration::from_millis(u64::from(TIMING.heartbeat_ms)));
+    sleep_phase_offset(run, DEFAULT_HEARTBEAT);
     let mut sampler = Sampler::new(lab, (0..VOTERS).collect());
     let last_claim = sampler.poll(old_leader).expect("expected a claim from the leader");
     sampler.forget(old_leader);
@@ -84,18 +78,16 @@ fn run_one_failover(lab: &mut Lab, fault: Fault, run: usize) -> (f64, f64) {
         Fault::Kill => lab.signal(old_leader, Signal::KILL),
         Fault::Terminate => lab.signal(old_leader, Signal::TERM),
         Fault::Stop => lab.signal(old_leader, Signal::STOP),
-        Fault::LinkDown => lab.link(old_leader, false),
     }
     let pause = match fault {
         Fault::Terminate => Duration::ZERO,
-        Fault::Kill | Fault::Stop | Fault::LinkDown => Duration::from_millis(1),
+        Fault::Kill | Fault::Stop => Duration::from_millis(1),
     };
     let claim = sampler.poll_until_first_claim(pause);
     drop(sampler);
     match fault {
         Fault::Kill | Fault::Terminate => lab.wait_exit(old_leader),
         Fault::Stop => lab.signal(old_leader, Signal::CONT),
-        Fault::LinkDown => lab.link(old_leader, true),
     }
     let end_to_claim =
         claim.at.duration_since(last_claim.at).as_secs_f64() - last_claim.left.as_secs_f64();

@@ -45,6 +45,10 @@ const DISK: &str = env!("CARGO_TARGET_TMPDIR");
 /// The timing of most benchmarks.
 pub const TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 1_000, probe_ms: 250 };
 
+/// The heartbeat interval and the lease of a calm cluster with the default timing.
+pub const DEFAULT_HEARTBEAT: Duration = Duration::from_millis(140);
+pub const DEFAULT_LEASE: Duration = Duration::from_millis(700);
+
 /// The timing of a configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
@@ -52,13 +56,6 @@ pub struct Timing {
     pub lease_ms: u32,
     /// The membership probe interval.
     pub probe_ms: u32,
-}
-
-impl Timing {
-    /// Returns the lease in seconds.
-    pub fn lease(self) -> f64 {
-        f64::from(self.lease_ms) / 1e3
-    }
 }
 
 struct Host {
@@ -89,6 +86,17 @@ pub struct Lab {
 impl Lab {
     /// Creates five voters, and optionally an observer, on loopback addresses.
     pub fn on_loopback(timing: Timing, with_observer: bool) -> Self {
+        Self::on_loopback_with(Some(timing), with_observer)
+    }
+
+    /// Creates five voters on loopback addresses, with the default timing but no preemption.
+    pub fn with_default_timing() -> Self {
+        let lab = Self::on_loopback_with(None, false);
+        lab.reconfigure("hosts:\n", "election:\n  preempt_delay: 3600\nhosts:\n");
+        lab
+    }
+
+    fn on_loopback_with(timing: Option<Timing>, with_observer: bool) -> Self {
         let net = Net::try_new(&[]).ok().map(Arc::new);
         if net.is_none() {
             println!(
@@ -96,7 +104,7 @@ impl Lab {
             );
         }
         let names = ALL.into_iter().take(VOTERS + usize::from(with_observer)).map(str::to_owned);
-        Self::new(DISK, Some(timing), loopback_hosts(net, names), None)
+        Self::new(DISK, timing, loopback_hosts(net, names), None)
     }
 
     /// Creates nodes with these names on the loopback addresses of a new namespace. Returns `None`
@@ -199,6 +207,10 @@ impl Lab {
 
     pub fn len(&self) -> usize {
         self.hosts.len()
+    }
+
+    pub const fn has_links(&self) -> bool {
+        self.bridge.is_some()
     }
 
     /// Returns the namespace of `node`, or `None` without root.

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Instant;
 
 use super::etcd::Etcd;
+use super::history::suffer_outages;
 use super::lab::{Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
@@ -20,8 +21,6 @@ use crate::report::{Report, is_selected};
 const NAME: &str = "lost host";
 /// The duration of an outage.
 const OUTAGE: Duration = Duration::from_secs(15);
-/// The seconds for which the leader's link is cut, one after the other, to give a cluster a history.
-const SHORT_OUTAGES: [u64; 3] = [2, 4, 7];
 /// A run with a history takes so much longer that there are this many times fewer.
 const RUNS_PER_HISTORY: usize = 4;
 /// How long the cluster is left undisturbed before an outage.
@@ -45,7 +44,7 @@ struct Case {
     is_legacy: bool,
     /// The number of voters without UDP, counted from the last.
     without_udp: usize,
-    /// If set, each run begins with [`SHORT_OUTAGES`] and then this calm period.
+    /// If set, each run begins with [`suffer_outages`] and then this calm period.
     after_outages: Option<Duration>,
 }
 
@@ -59,12 +58,27 @@ const LAN: Case = Case {
 };
 const WAN: Case = Case { name: "150 ms, three voters", is_wan: true, ..LAN };
 
-const CASES: [Case; 10] = [
+const JUST_AFTER: Option<Duration> = Some(Duration::ZERO);
+
+const CASES: [Case; 13] = [
     LAN,
     Case { name: "LAN, five voters", voters: VOTERS, ..LAN },
     Case { name: "LAN, five voters, three without UDP", voters: VOTERS, without_udp: 3, ..LAN },
     Case { name: "LAN, legacy timing", voters: VOTERS, is_legacy: true, ..LAN },
-    Case { name: "LAN, just after outages", after_outages: Some(Duration::ZERO), ..LAN },
+    Case { name: "LAN, just after outages", after_outages: JUST_AFTER, ..LAN },
+    Case {
+        name: "LAN, five voters, after outages",
+        voters: VOTERS,
+        after_outages: JUST_AFTER,
+        ..LAN
+    },
+    Case {
+        name: "LAN, five voters, three without UDP, after outages",
+        voters: VOTERS,
+        without_udp: 3,
+        after_outages: JUST_AFTER,
+        ..LAN
+    },
     Case {
         name: "LAN, a minute after outages",
         after_outages: Some(Duration::from_secs(60)),
@@ -73,7 +87,13 @@ const CASES: [Case; 10] = [
     WAN,
     Case { name: "150 ms, five voters", voters: VOTERS, ..WAN },
     Case { name: "150 ms, legacy timing", voters: VOTERS, is_legacy: true, ..WAN },
-    Case { name: "150 ms, just after outages", after_outages: Some(Duration::ZERO), ..WAN },
+    Case { name: "150 ms, just after outages", after_outages: JUST_AFTER, ..WAN },
+    Case {
+        name: "150 ms, five voters, after outages",
+        voters: VOTERS,
+        after_outages: JUST_AFTER,
+        ..WAN
+    },
 ];
 
 /// The seconds without a leader in each run.
@@ -112,16 +132,6 @@ pub fn series(report: &mut Report, runs: usize) {
 pub fn check_programs() {
     if is_selected(NAME) {
         needs(&["ip", "nft", "iptables"]);
-    }
-}
-
-fn suffer_outages(lab: &Lab) {
-    for seconds in SHORT_OUTAGES {
-        let leader = lab.wait_followed(|_| true);
-        thread::sleep(SETTLE_TIME);
-        lab.link(leader, false);
-        thread::sleep(Duration::from_secs(seconds));
-        lab.link(leader, true);
     }
 }
 

@@ -12,6 +12,7 @@ mod etcd;
 mod failover;
 mod forward;
 mod gossip;
+mod history;
 mod http_load;
 mod idle;
 mod keepalived;

@@ -6,7 +6,8 @@ use rustix::process::{Signal, kill_process};
 use std::thread;
 use std::time::Instant;
 
-use super::lab::{Lab, Timing, VOTERS, sleep_phase_offset};
+use super::history;
+use super::lab::{DEFAULT_HEARTBEAT, DEFAULT_LEASE, Lab, VOTERS, sleep_phase_offset};
 use super::metrics::memory_mb;
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
@@ -16,12 +17,12 @@ const NAME: &str = "kill -9 with supervisor";
 
 /// Kills the leader's node process, but not its supervisor, `runs` times in each of two series. The
 /// first uses a fresh cluster every time. The second reuses one cluster, whose voters rank lower
-/// after each crash.
-pub fn series(report: &mut Report, timing: Timing, runs: usize) {
+/// after each crash, and only it can have a [`history`].
+pub fn series(report: &mut Report, runs: usize) {
     if !is_selected(NAME) {
         return;
     }
-    let mut lab = Lab::on_loopback(timing, false);
+    let mut lab = Lab::with_default_timing();
     lab.supervised = true;
     let mut memory = Vec::new();
     for (is_fresh, name) in [(true, NAME), (false, "kill -9 with supervisor, repeated")] {
@@ -29,8 +30,11 @@ pub fn series(report: &mut Report, timing: Timing, runs: usize) {
         for run in 0..runs {
             if is_fresh {
                 lab.restart_empty();
+            } else {
+                (0..VOTERS).for_each(|node| lab.start_unless_running(node));
+                history::refresh(&lab, run);
             }
-            leaderless.push(run_one_failover(&mut lab, timing, run, &mut memory));
+            leaderless.push(run_one_failover(&mut lab, run, &mut memory));
             println!("{name} {}: {:.1} ms", run + 1, leaderless[run]);
         }
         add_summary_row(report, name, "ms", leaderless);
@@ -39,16 +43,13 @@ pub fn series(report: &mut Report, timing: Timing, runs: usize) {
 }
 
 /// Kills the leader once, and returns the milliseconds without a leader.
-fn run_one_failover(lab: &mut Lab, timing: Timing, run: usize, memory: &mut Vec<f64>) -> f64 {
-    for node in 0..VOTERS {
-        lab.start_unless_running(node);
-    }
+fn run_one_failover(lab: &mut Lab, run: usize, memory: &mut Vec<f64>) -> f64 {
     lab.wait_settled();
-    thread::sleep(Duration::from_millis(u64::from(timing.lease_ms)) * 2);
+    thread::sleep(DEFAULT_LEASE * 2);
     let old_leader = lab.wait_settled();
     let pid = lab.node_pid(old_leader);
     memory.push(memory_mb(lab.pid(old_leader), "RssAnon"));
-    sleep_phase_offset(run, Duration::from_millis(u64::from(timing.heartbeat_ms)));
+    sleep_phase_offset(run, DEFAULT_HEARTBEAT);
     let mut sampler = Sampler::new(lab, (0..VOTERS).filter(|&node| node != old_leader).collect());
     let killed_at = Instant::now();
     kill_process(pid, Signal::KILL).expect("signal the process");

@@ -10,7 +10,8 @@ use core::time::Duration;
 use std::thread;
 use std::time::Instant;
 
-use super::lab::{Lab, TIMING, VOTERS, sleep_phase_offset};
+use super::history;
+use super::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::replace;
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
@@ -20,7 +21,6 @@ use crate::report::{Report, is_selected, setting};
 pub fn run() {
     let runs = setting("BENCH_RUNS", 20);
     let mut report = Report::new("transfer", &SUMMARY_COLUMNS);
-    println!("five voters, heartbeat {} ms, lease {} ms", TIMING.heartbeat_ms, TIMING.lease_ms);
     for (name, measure_once) in [
         ("step-down", step_down as fn(&Lab) -> Duration),
         ("transfer", transfer),
@@ -29,7 +29,7 @@ pub fn run() {
         if !is_selected(name) {
             continue;
         }
-        let mut lab = Lab::on_loopback(TIMING, false);
+        let mut lab = Lab::with_default_timing();
         if name == "preemption" {
             let frequent_preemption =
                 "preempt_delay: 10ms\n  preempt_min_interval: 10ms\n  step_down_cooldown: 0";
@@ -38,8 +38,9 @@ pub fn run() {
         (0..VOTERS).for_each(|node| lab.start(node));
         let mut values = Vec::new();
         for run in 0..runs {
+            history::refresh(&lab, run);
             lab.wait_settled();
-            sleep_phase_offset(run, Duration::from_millis(u64::from(TIMING.heartbeat_ms)));
+            sleep_phase_offset(run, DEFAULT_HEARTBEAT);
             let took = measure_once(&lab).as_secs_f64() * 1e3;
             println!("{name} {}: {took:.1} ms", run + 1);
             values.push(took);
@@ -71,7 +72,7 @@ fn preemption(lab: &Lab) -> Duration {
         if leader == 0 {
             break leader;
         }
-        thread::sleep(Duration::from_millis(u64::from(TIMING.heartbeat_ms)));
+        thread::sleep(DEFAULT_HEARTBEAT);
     };
     run_command(lab, preferred, "/election/transfer", format!("{{\"to\":\"{}\"}}", NAMES[4]));
     measure_gap(lab, 4)

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::thread::sleep;
 
 use super::testbed::{RECORD_START_TIME, Samples, Testbed, now, start_nodes};
+use crate::processes::history;
 use crate::report::Report;
 
 /// How long a lost host stays down. A shorter outage counts as a pause, which would lengthen the
@@ -20,6 +21,7 @@ pub fn measure(report: &mut Report, runs: usize) {
     let testbed = Testbed::new(&lab);
     let mut samples = Samples::default();
     for run in 0..runs.min(MAX_FAILOVERS) {
+        history::prepare(&lab);
         // The lease settles after a start, and a returning etcd member forces an election.
         sleep(Duration::from_secs(3));
         let hosts = testbed.hosts();

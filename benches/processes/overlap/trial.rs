@@ -12,6 +12,7 @@ use std::thread::sleep;
 use super::{Fault, Tool};
 use crate::processes::consul::Consul;
 use crate::processes::etcd::Etcd;
+use crate::processes::history;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
 use crate::processes::lab::{Lab, sleep_phase_offset};
 use crate::processes::support::process::Process;
@@ -80,6 +81,7 @@ impl<'a> Trial<'a> {
     fn start(lab: &'a Lab, tools: &[Tool]) -> Self {
         let etcd = tools.contains(&Tool::EtcdLocal).then(|| Etcd::start(lab));
         let consul = tools.contains(&Tool::Consul).then(|| Consul::start(lab, &[]));
+        history::prepare(lab);
         let consul_leader = consul.as_ref().map(Consul::wait_ready);
         let leader = lab.wait_settled();
         if let Some(etcd) = &etcd {

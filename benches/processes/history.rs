@@ -1,0 +1,56 @@
+//! A history of short outages of the leader, which lengthen its lease.
+//!
+//! With `BENCH_HISTORY=outages`, the `failover`, `transfer`, `locks` and `overlap` benchmarks measure
+//! their failovers after such a history instead of in a calm cluster.
+
+use core::time::Duration;
+use rustix::process::{Signal, kill_process};
+use std::env;
+use std::thread::sleep;
+
+use super::lab::Lab;
+
+const OUTAGE_SECONDS: [u64; 3] = [2, 4, 7];
+
+/// How long each leader is left undisturbed before its outage.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// Few enough that the last of these runs begins before a short lease memory has faded.
+const RUNS_PER_HISTORY: usize = 4;
+
+/// Cuts the link of three successive leaders, or pauses them if the hosts have no links.
+pub fn suffer_outages(lab: &Lab) {
+    for outage in OUTAGE_SECONDS.map(Duration::from_secs) {
+        let leader = lab.wait_followed(|_| true);
+        sleep(SETTLE_TIME);
+        if lab.has_links() {
+            lab.link(leader, false);
+            sleep(outage);
+            lab.link(leader, true);
+        } else {
+            let pid = lab.node_pid(leader);
+            kill_process(pid, Signal::STOP).expect("signal the process");
+            sleep(outage);
+            kill_process(pid, Signal::CONT).expect("signal the process");
+        }
+    }
+}
+
+/// Calls [`suffer_outages`] if `BENCH_HISTORY` asks for it, and prints the resulting lease.
+pub fn prepare(lab: &Lab) {
+    match env::var("BENCH_HISTORY").unwrap_or_default().as_str() {
+        "" | "calm" => return,
+        "outages" => suffer_outages(lab),
+        other => panic!("BENCH_HISTORY must be `calm` or `outages`, not `{other}`"),
+    }
+    sleep(SETTLE_TIME);
+    let status = lab.status(lab.wait_followed(|_| true)).unwrap_or_default();
+    println!("after outages: lease {} s", status["lease_length"]);
+}
+
+/// Calls [`prepare`] before every few runs of a series whose runs take a few seconds at most.
+pub fn refresh(lab: &Lab, run: usize) {
+    if run.is_multiple_of(RUNS_PER_HISTORY) {
+        prepare(lab);
+    }
+}
