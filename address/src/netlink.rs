@@ -20,6 +20,10 @@ use crate::rtnetlink::{
 /// The kernel splits a dump into datagrams of at most this size.
 const MAX_DATAGRAM: usize = 32 * 1024;
 
+// Flags of a route lookup from <linux/rtnetlink.h>, which `libc` does not define for musl.
+const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
+const RTM_F_FIB_MATCH: u32 = 0x2000;
+
 /// How often an interrupted dump is attempted.
 const DUMP_ATTEMPTS: u32 = 5;
 
@@ -55,7 +59,7 @@ fn consistent(mut dump: impl FnMut() -> nix::Result<Response>) -> nix::Result<Ve
 pub(crate) fn direct_route(ip: IpAddr, interface: Option<u32>) -> Option<DirectRoute> {
     let mut message = vec![family(ip), host_prefix_len(ip)];
     message.resize(ROUTE_HEADER_LEN - 4, 0);
-    message.extend((libc::RTM_F_FIB_MATCH | libc::RTM_F_LOOKUP_TABLE).to_ne_bytes());
+    message.extend((RTM_F_FIB_MATCH | RTM_F_LOOKUP_TABLE).to_ne_bytes());
     push_attribute(&mut message, libc::RTA_DST, &octets(ip));
     if let Some(interface) = interface {
         push_attribute(&mut message, libc::RTA_OIF, &interface.to_ne_bytes());
