@@ -37,7 +37,7 @@ pub struct CheckArgs {
     /// Default: determined as for `run`. It is not an error if no node matches this machine.
     #[arg(long, value_name = "NAME")]
     pub node: Option<String>,
-    /// Print the effective configuration as YAML, including all defaults
+    /// Print the effective configuration as YAML
     #[arg(long, conflicts_with = "net")]
     pub print: bool,
     /// The arguments of the network check.
