@@ -4,8 +4,8 @@
 use std::process::Command;
 
 use super::installer::Machine;
-use super::{repo_path, run_checked};
-use crate::support::harness::needs;
+use super::{architecture, repo_path, run_checked};
+use crate::support::harness::{needs, skip_for_lack_of};
 
 /// Starts, kills and stops the container, and checks its state after each step.
 const SCRIPT: &str = r#"
@@ -56,6 +56,10 @@ compose down
 #[ignore = "requires the static output of dist/build, podman-compose in target/compose, and root: see .ci/run"]
 fn container_restarts_node_and_keeps_votes() {
     needs(&["podman", "runc"]);
+    // The image has no C library, so `dist/build` builds it only from a static binary.
+    if !repo_path(&format!("target/dist/ringrift-p2p-image-{}.tar", architecture())).exists() {
+        skip_for_lack_of("the image that dist/build makes if Rust's musl target is installed");
+    }
     let machine = Machine::with_built_files();
     run_checked(
         Command::new("cp").arg("-r").arg(repo_path("target/compose")).arg(machine.dir.path()),
