@@ -1,11 +1,10 @@
 //! Measures the time without a leader after the leader is killed, terminated or frozen.
 //! `lost_host.rs` adds the loss of its machine.
 //!
-//! Each fault is injected into five voters with the default timing `BENCH_RUNS` times, at offsets spread over a heartbeat
-//! interval, and then healed. The cluster is first left stable for two leases, because a restarted
-//! voter may still be bound by its previous process's promise. The time until another node responds
-//! to `GET /leader` with 200 is measured both from the fault and from the end of the old leader's
-//! last reported lease.
+//! Each fault is injected into five voters with the default timing `BENCH_RUNS` times, at offsets
+//! spread over a heartbeat interval, and then healed. The cluster is first left stable until the
+//! promises of the last election have expired. The time until another node responds to `GET /leader`
+//! with 200 is measured both from the fault and from the end of the old leader's last reported lease.
 
 use core::time::Duration;
 use rustix::process::Signal;
@@ -13,7 +12,7 @@ use std::thread;
 use std::time::Instant;
 
 use super::history;
-use super::lab::{DEFAULT_HEARTBEAT, DEFAULT_LEASE, Lab, VOTERS, sleep_phase_offset};
+use super::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
 use crate::report::{Report, is_selected, setting};
@@ -67,7 +66,7 @@ fn run_one_failover(lab: &mut Lab, fault: Fault, run: usize) -> (f64, f64) {
     }
     lab.wait_settled();
     history::refresh(lab, run);
-    thread::sleep(DEFAULT_LEASE * 2);
+    thread::sleep(AFTER_ELECTION);
     let old_leader = lab.wait_settled();
     sleep_phase_offset(run, DEFAULT_HEARTBEAT);
     let mut sampler = Sampler::new(lab, (0..VOTERS).collect());

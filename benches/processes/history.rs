@@ -1,10 +1,9 @@
 //! A history of short outages of the leader, which lengthen its lease.
 //!
 //! With `BENCH_HISTORY=outages`, the `failover`, `transfer`, `locks` and `overlap` benchmarks measure
-//! their failovers after such a history instead of in a calm cluster.
+//! their failovers after such a history instead of in a calm cluster. That requires root.
 
 use core::time::Duration;
-use rustix::process::{Signal, kill_process};
 use std::env;
 use std::thread::sleep;
 
@@ -18,21 +17,14 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Few enough that the last of these runs begins before a short lease memory has faded.
 const RUNS_PER_HISTORY: usize = 4;
 
-/// Cuts the link of three successive leaders, or pauses them if the hosts have no links.
+/// Cuts the link of three successive leaders.
 pub fn suffer_outages(lab: &Lab) {
     for outage in OUTAGE_SECONDS.map(Duration::from_secs) {
         let leader = lab.wait_followed(|_| true);
         sleep(SETTLE_TIME);
-        if lab.has_links() {
-            lab.link(leader, false);
-            sleep(outage);
-            lab.link(leader, true);
-        } else {
-            let pid = lab.node_pid(leader);
-            kill_process(pid, Signal::STOP).expect("signal the process");
-            sleep(outage);
-            kill_process(pid, Signal::CONT).expect("signal the process");
-        }
+        lab.link(leader, false);
+        sleep(outage);
+        lab.link(leader, true);
     }
 }
 

@@ -45,9 +45,11 @@ const DISK: &str = env!("CARGO_TARGET_TMPDIR");
 /// The timing of most benchmarks.
 pub const TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 1_000, probe_ms: 250 };
 
-/// The heartbeat interval and the lease of a calm cluster with the default timing.
+/// The heartbeat interval with the default timing.
 pub const DEFAULT_HEARTBEAT: Duration = Duration::from_millis(140);
-pub const DEFAULT_LEASE: Duration = Duration::from_millis(700);
+
+/// Outlasts the lease of 2.8 s that comes with a vote.
+pub const AFTER_ELECTION: Duration = Duration::from_secs(3);
 
 /// The timing of a configuration.
 #[derive(Clone, Copy, Debug)]
@@ -89,9 +91,11 @@ impl Lab {
         Self::on_loopback_with(Some(timing), with_observer)
     }
 
-    /// Creates five voters on loopback addresses, with the default timing but no preemption.
+    /// Creates five voters with the default timing but no preemption: on separate hosts, or without
+    /// root on loopback addresses.
     pub fn with_default_timing() -> Self {
-        let lab = Self::on_loopback_with(None, false);
+        let lab =
+            Self::on_links(None, VOTERS).unwrap_or_else(|| Self::on_loopback_with(None, false));
         lab.reconfigure("hosts:\n", "election:\n  preempt_delay: 3600\nhosts:\n");
         lab
     }
@@ -207,10 +211,6 @@ impl Lab {
 
     pub fn len(&self) -> usize {
         self.hosts.len()
-    }
-
-    pub const fn has_links(&self) -> bool {
-        self.bridge.is_some()
     }
 
     /// Returns the namespace of `node`, or `None` without root.
@@ -356,7 +356,9 @@ impl Lab {
     /// Sends a POST request to `node`, and asserts that it succeeds.
     pub fn post(&self, node: usize, path: &str, body: &str) {
         self.enter(node);
-        let host = self.http(node);
+        // Without a token, a node accepts commands only from a loopback address.
+        let localhost = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
+        let host = if self.bridge.is_some() { localhost } else { self.http(node) };
         let mut stream = TcpStream::connect(host).expect("connect to the node");
         let length = body.len();
         let request = format!(

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Instant;
 
 use super::history;
-use super::lab::{DEFAULT_HEARTBEAT, DEFAULT_LEASE, Lab, VOTERS, sleep_phase_offset};
+use super::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::metrics::memory_mb;
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
@@ -45,7 +45,7 @@ pub fn series(report: &mut Report, runs: usize) {
 /// Kills the leader once, and returns the milliseconds without a leader.
 fn run_one_failover(lab: &mut Lab, run: usize, memory: &mut Vec<f64>) -> f64 {
     lab.wait_settled();
-    thread::sleep(DEFAULT_LEASE * 2);
+    thread::sleep(AFTER_ELECTION);
     let old_leader = lab.wait_settled();
     let pid = lab.node_pid(old_leader);
     memory.push(memory_mb(lab.pid(old_leader), "RssAnon"));

@@ -38,7 +38,10 @@ pub fn run() {
         (0..VOTERS).for_each(|node| lab.start(node));
         let mut values = Vec::new();
         for run in 0..runs {
-            history::refresh(&lab, run);
+            // A voter that has had outages ranks lower, and so would not preempt.
+            if name != "preemption" {
+                history::refresh(&lab, run);
+            }
             lab.wait_settled();
             sleep_phase_offset(run, DEFAULT_HEARTBEAT);
             let took = measure_once(&lab).as_secs_f64() * 1e3;
