@@ -102,6 +102,12 @@ fn services_and_jobs_of_0_4_0_keep_working() {
     services_and_jobs_survive_an_upgrade_from("b126740");
 }
 
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn services_and_jobs_of_0_5_0_keep_working() {
+    services_and_jobs_survive_an_upgrade_from("0339afb");
+}
+
 /// 0.4.0 printed the same recipe.
 #[test]
 #[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]

@@ -193,6 +193,11 @@ fn encrypted_cluster_upgrades_from_0_4_0_and_rolls_back() {
     upgrade_and_roll_back("b126740", true);
 }
 
+#[test]
+fn encrypted_cluster_upgrades_from_0_5_0_and_rolls_back() {
+    upgrade_and_roll_back("0339afb", true);
+}
+
 /// The documented procedure: install the new binary on each machine in turn, without waiting.
 #[test]
 #[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]

@@ -143,7 +143,16 @@ const fn successor(node: usize) -> usize {
 
 #[test]
 fn upgrade_from_0_4_0_and_rollback_keep_every_lock_and_service() {
-    let (old, new) = (released_binary("b126740"), current_binary());
+    upgrade_and_roll_back("b126740");
+}
+
+#[test]
+fn upgrade_from_0_5_0_and_rollback_keep_every_lock_and_service() {
+    upgrade_and_roll_back("0339afb");
+}
+
+fn upgrade_and_roll_back(release: &str) {
+    let (old, new) = (released_binary(release), current_binary());
     let mut fixture = Fixture::start(&old);
     fixture.add_lock("old-service", Some(lan::address(100)), 0, [&old, &new]);
     fixture.add_lock("new-service", Some(lan::address(101)), 1, [&new, &old]);
