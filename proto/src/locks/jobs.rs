@@ -199,11 +199,12 @@ impl JobTracker {
         self.run_details.entry(token).or_default()
     }
 
-    /// Returns the response for an invocation that is to be skipped, or `None` if it should run.
+    /// Skips an invocation that a recorded run covers, and returns the response to it. Returns
+    /// `None` if it should run.
     ///
     /// Root's runs count for every user, and any other user's runs only for that user. With
     /// `ignore_users` all runs count, because a 0.2.0 node reports every caller as root.
-    pub(super) fn skip_reason(
+    pub(super) fn skip_if_done(
         &mut self,
         table: &Table,
         candidate: &PendingInvocation,
@@ -215,22 +216,13 @@ impl JobTracker {
         }
         // The history of `uid-N` remains separate if the table had no room to move it.
         let unnamed = uid.map_or(invocation.user, UserName::from_uid);
-        let applies_to_user = |run: &&Run| {
-            ignore_users
-                || [UserName::ROOT, invocation.user, unnamed].contains(&run.invocation.user)
-        };
-        let is_final = |run: &&Run| match run.outcome {
-            Outcome::Running => false,
-            Outcome::Finished => true,
-            // An attempt that is still acquiring has not started its command, even if it was
-            // granted the lock before.
-            Outcome::Lost if (run.node, run.attempt) == (node, attempt) => false,
-            Outcome::Interrupted | Outcome::NotStarted | Outcome::Lost => {
-                !(run.invocation.retry && invocation.retry)
-            }
-        };
-        let runs = table.jobs().runs(lock).filter(applies_to_user).filter(is_final);
-        let matching = runs.filter(|run| self.matches(run, candidate));
+        let users = [UserName::ROOT, invocation.user, unnamed];
+        let matching = table
+            .jobs()
+            .runs(lock)
+            .filter(|run| ignore_users || users.contains(&run.invocation.user))
+            .filter(|run| is_final(run, candidate))
+            .filter(|run| self.matches(run, candidate));
         let Some(run) = matching.max_by_key(|run| (run.outcome == Outcome::Finished, run.token))
         else {
             let job = table.jobs().get(JobKey::new(lock, &invocation))?;
@@ -276,24 +268,46 @@ pub(super) fn end_run(
     }
 }
 
+/// Returns whether `run` has ended in a way that `candidate` must not repeat.
+fn is_final(run: &Run, candidate: &PendingInvocation) -> bool {
+    match run.outcome {
+        Outcome::Running => false,
+        Outcome::Finished => true,
+        // An attempt that is still acquiring has not started its command, even if it was granted
+        // the lock before.
+        Outcome::Lost if (run.node, run.attempt) == (candidate.node, candidate.attempt) => false,
+        Outcome::Interrupted | Outcome::NotStarted | Outcome::Lost => {
+            !(run.invocation.retry && candidate.invocation.retry)
+        }
+    }
+}
+
 /// Returns whether the run that covered this invocation may have dropped out of the history.
 fn predates_history(job: &Job, candidate: &PendingInvocation) -> bool {
-    let window_ms = u64::from(candidate.invocation.within_ms);
-    let is_later = |run: &Run| run.invocation.due_ms > candidate.invocation.due_ms;
+    if job.runs.len() < MAX_RUNS {
+        return false;
+    }
     // An invocation that has not waited cannot predate the history. If it appears to, the recorded
     // runs came from a clock that was ahead.
-    job.runs.len() >= MAX_RUNS && candidate.waited_ms > window_ms && job.runs.iter().all(is_later)
+    if candidate.waited_ms <= u64::from(candidate.invocation.within_ms) {
+        return false;
+    }
+    job.runs.iter().all(|run| run.invocation.due_ms > candidate.invocation.due_ms)
 }
 
 /// Returns whether `caller` may report the outcome of `run`, whose attempt ID it knows.
 fn may_report(caller: Caller, run: &Run) -> bool {
     let owner = run.invocation.user;
     let unnamed = caller.uid.map(UserName::from_uid);
+    if caller.user == UserName::ROOT || caller.user == owner {
+        return true;
+    }
+    // The owner's login was unknown when the job started.
+    if owner == UserName::ANONYMOUS || Some(owner) == unnamed {
+        return true;
+    }
     // A login lookup can fail while the job runs, and then only root can be ruled out.
-    let may_be_owner = unnamed == Some(caller.user) && owner != UserName::ROOT;
-    [UserName::ROOT, owner].contains(&caller.user)
-        || [Some(UserName::ANONYMOUS), unnamed].contains(&Some(owner))
-        || may_be_owner
+    unnamed == Some(caller.user) && owner != UserName::ROOT
 }
 
 /// Moves the history `from` to the user `to`, if the table has room for both meanwhile.
@@ -327,12 +341,6 @@ pub(super) fn merge_run(
     lock: LockName,
     run: Run,
 ) -> bool {
-    let certainty = |run: &Run| match run.outcome {
-        Outcome::Running => 0,
-        Outcome::Lost => 1,
-        Outcome::Interrupted | Outcome::NotStarted => 2,
-        Outcome::Finished => 3,
-    };
     let table = replica.table();
     let is_granted = table.grant(lock).is_some_and(|grant| grant.token == run.token);
     let run = match run.outcome {
@@ -344,6 +352,16 @@ pub(super) fn merge_run(
         replica.append(cx.term, Change::Run { lock, run });
     }
     replica.table().jobs().get(JobKey::new(lock, &run.invocation)).is_some()
+}
+
+/// Ranks the records of one run by how much they say about its end.
+const fn certainty(run: &Run) -> u8 {
+    match run.outcome {
+        Outcome::Running => 0,
+        Outcome::Lost => 1,
+        Outcome::Interrupted | Outcome::NotStarted => 2,
+        Outcome::Finished => 3,
+    }
 }
 
 /// Removes the history of a job, for one user or for all. Returns `false`, and changes nothing, if
@@ -417,16 +435,17 @@ fn evictable(jobs: &Jobs, invocation: &Invocation, unix_ms: u64) -> Option<JobKe
 /// Returns the oldest job of `user` that has run only once, has succeeded, and is outside its window
 /// at `now_ms`. Forgetting any other would stop a recurring job, hide a failure, or repeat a run.
 fn oldest_one_off(jobs: &Jobs, user: UserName, now_ms: u64) -> Option<JobKey> {
-    let is_disposable = |run: &Run| {
-        let window_end = run.invocation.due_ms.saturating_add(run.invocation.within_ms.into());
-        run.outcome == Outcome::Finished && run.exit_status.unwrap_or(0) == 0 && window_end < now_ms
-    };
     let own_jobs = jobs.iter().filter(|(key, _)| key.user == user);
     let one_off_jobs = own_jobs.filter_map(|(key, job)| match job.runs[..] {
-        [run] if is_disposable(&run) => Some((run.token, key)),
+        [run] if is_disposable(&run, now_ms) => Some((run.token, key)),
         _ => None,
     });
     one_off_jobs.min().map(|(_, key)| key)
+}
+
+fn is_disposable(run: &Run, now_ms: u64) -> bool {
+    let window_end = run.invocation.due_ms.saturating_add(run.invocation.within_ms.into());
+    run.outcome == Outcome::Finished && run.exit_status.unwrap_or(0) == 0 && window_end < now_ms
 }
 
 #[cfg(test)]

@@ -112,6 +112,15 @@ impl Table {
         self.grants.get(&lock).map(|grant| **grant)
     }
 
+    /// Returns the run that the holder of `lock` has started, unless it has ended.
+    pub(super) fn run_in_progress(&self, lock: LockName) -> Option<Run> {
+        let token = self.grant(lock)?.token;
+        self.jobs()
+            .runs(lock)
+            .find(|run| run.token == token && run.outcome == Outcome::Running)
+            .copied()
+    }
+
     /// Returns the grants, sorted by name.
     pub fn grants(&self) -> impl ExactSizeIterator<Item = (LockName, &Grant)> {
         self.grants.iter().map(|(&lock, grant)| (lock, &**grant))

@@ -1,0 +1,73 @@
+//! Asks a holder to hand its lock to a waiter, provided that the waiter could be granted it.
+
+use ringrift_wire::{LockName, LockResult, NodeId};
+
+use super::LockManager;
+use super::lease::append_no_op;
+use crate::locks::io::LeaderContext;
+use crate::locks::placement;
+use crate::locks::placement::Standing;
+use crate::locks::replica::Replica;
+use crate::locks::table::Table;
+use crate::locks::waiters::Request;
+
+impl LockManager {
+    /// Advances any handover that is due from the holder that has sent `request`. Returns `true`
+    /// once the holder should be asked to yield.
+    pub(super) fn prepare_handover(
+        &mut self,
+        cx: LeaderContext,
+        replica: &mut Replica,
+        request: &Request,
+    ) -> bool {
+        let is_blocked = self.handover_obstacle(cx, replica.table()).is_some();
+        let Some(lease) = self.leases.get_mut(&request.lock) else { return false };
+        let waiters = self.waiters.acquirers(request.lock);
+        if !placement::should_yield(cx.now, request, lease.has_passed, lease.successor, waiters) {
+            lease.trial_index = None;
+            return false;
+        }
+        if is_blocked {
+            return false;
+        }
+        if request.from.candidate.is_some_and(|candidate| !candidate.health.is_healthy()) {
+            return true;
+        }
+        // Failing disks go unnoticed for as long as nothing is written, so healthy work is stopped
+        // only once a change has been committed for the purpose.
+        let trial_index = lease.ensure_trial_write(cx, replica);
+        trial_index <= cx.commit_index
+    }
+
+    /// Asks the holder to hand the lock to the node `to`, provided that the node is reachable
+    /// and a client there is waiting for it and could keep it.
+    pub(super) fn start_handover(
+        &mut self,
+        cx: LeaderContext,
+        replica: &mut Replica,
+        lock: LockName,
+        to: NodeId,
+    ) -> LockResult {
+        let state = self.held_or_free(cx, replica.table(), lock);
+        let obstacle = self.handover_obstacle(cx, replica.table());
+        let holder = self.service_holders.get(&lock).map(|(request, _)| request);
+        let mut waiters = self.waiters.acquirers(lock).filter(|waiter| waiter.from.node == to);
+        let Some(lease) = self.leases.get_mut(&lock) else { return LockResult::Free };
+        if !waiters.clone().any(|waiter| placement::can_move(holder, waiter)) {
+            let is_drained = waiters.any(|waiter| Standing::of(waiter).fitness.is_drained);
+            return if is_drained { LockResult::Drained } else { state };
+        }
+        if let Some(obstacle) = obstacle {
+            return obstacle;
+        }
+        lease.successor = Some(to);
+        lease.trial_index = Some(append_no_op(cx, replica));
+        LockResult::Moving
+    }
+
+    /// Returns why no successor could be granted a lock now, if that is known.
+    fn handover_obstacle(&self, cx: LeaderContext, table: &Table) -> Option<LockResult> {
+        self.grant_obstacle(cx, table)
+            .or_else(|| cx.is_stalled.then_some(LockResult::CommitsStalled))
+    }
+}
