@@ -4,7 +4,9 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 use core::{iter, mem};
-use ringrift_wire::{LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId};
+use ringrift_wire::{
+    LockOp, LockReply, LockRequest, LockResponse, LockResult, Message, NodeId, ReplicaStatus,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::anchor::PromiseReports;
@@ -46,7 +48,7 @@ impl Outstanding {
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     pub(super) since: Instant,
-    pub(super) first_term: u64,
+    first_term: u64,
     pub(super) replication: Replication,
     pub(super) promise_reports: PromiseReports,
     /// `None` until the table has been recovered.
@@ -101,6 +103,25 @@ impl Leader {
 
     pub(super) fn on_request(&mut self, now: Instant, from: Requester, request: LockRequest) {
         push_bounded(&mut self.inbox, MAX_PENDING, (now, from, request));
+    }
+
+    /// Handles a voter's report of how long ago it last promised an earlier leadership (rule 14).
+    pub(super) fn on_promise_age(
+        &mut self,
+        cx: &Context<'_>,
+        voter: NodeId,
+        status: ReplicaStatus,
+        age: Duration,
+    ) {
+        // An earlier leadership's query may have been answered before later promises.
+        if status.term < self.first_term {
+            return;
+        }
+        // Another vote store under the same name knows nothing of the voter's promises.
+        if !cx.voters.contains_store(voter, status.store) {
+            return;
+        }
+        self.promise_reports.record(cx.now, voter, age, cx.drift_ppm);
     }
 
     pub(super) fn on_member(&mut self, id: NodeId, is_alive: bool, has_restarted: bool) {
@@ -203,9 +224,9 @@ impl Leader {
         let round_trip =
             reachable_voters.map(|id| cx.members.distance(id)).max().unwrap_or_default();
         let commit_index = self.replication.committed(shared.quorum(cx), shared.replica);
-        let is_overdue = |(index, at)| {
+        let is_stalled = self.uncommitted.0.is_some_and(|(index, at)| {
             index > commit_index && cx.now.since(at) > MAX_COMMIT_TIME + round_trip * 2
-        };
+        });
         LeaderContext {
             now: cx.now,
             unix_ms: cx.unix_ms,
@@ -216,7 +237,7 @@ impl Leader {
             lease: lease.duration,
             round_trip,
             commit_index,
-            is_stalled: self.uncommitted.0.is_some_and(is_overdue),
+            is_stalled,
             legacy_voter: shared.legacy_voter,
         }
     }

@@ -72,9 +72,10 @@ pub(super) fn is_settled(now: Instant, request: &Request) -> bool {
 pub(super) fn can_move(holder: Option<&Request>, waiter: &Request) -> bool {
     let holder = holder.map(Standing::of).unwrap_or_default().fitness;
     let waiter = Standing::of(waiter).fitness;
-    !waiter.is_unable
-        && !waiter.is_drained
-        && (!waiter.is_failing || holder.is_failing || holder.is_unable)
+    if waiter.is_unable || waiter.is_drained {
+        return false;
+    }
+    !waiter.is_failing || holder.is_failing || holder.is_unable
 }
 
 /// Returns whether the holder that has sent the request `holder` should hand over to one of
@@ -109,10 +110,14 @@ pub(super) fn should_yield<'a>(
     // The holder may just be slow to start, as the waiter was. Moving back and forth would keep
     // both from ever finishing.
     fitness.is_failing |= failed_recently && own.fitness.is_failing && !has_passed;
+    if fitness.is_unable {
+        return false;
+    }
+    if fitness != own.fitness {
+        return fitness < own.fitness;
+    }
     let is_preferred = preference(next).zip(preference(holder)).is_some_and(|(new, old)| new < old);
-    !fitness.is_unable
-        && (fitness < own.fitness
-            || (fitness == own.fitness && is_preferred && is_settled(now, next)))
+    is_preferred && is_settled(now, next)
 }
 
 /// The services that have recently failed on this node while it held their lock.

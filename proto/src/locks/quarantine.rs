@@ -151,9 +151,12 @@ impl LateRecovery {
     ) -> Option<MissedChanges> {
         let unread_before = self.unread.len();
         for &(id, status) in statuses {
-            if status.position.version > self.newest.version()
-                || !self.unread.remove(&(id, status.store))
-            {
+            // This table has yet to be fetched.
+            if status.position.version > self.newest.version() {
+                continue;
+            }
+            let was_unread = self.unread.remove(&(id, status.store));
+            if !was_unread {
                 continue;
             }
             match status.health {
@@ -165,15 +168,15 @@ impl LateRecovery {
         (self.unread.len() < unread_before).then(|| self.missed())
     }
 
+    /// Returns whether this leader began with `grant`, and so has already given it its full TTL.
+    fn is_recovered(&self, lock: LockName, grant: &Grant) -> bool {
+        let Some(known) = self.recovered.grant(lock) else { return false };
+        known.token == grant.token && known.bound_ms >= grant.bound_ms
+    }
+
     fn missed(&self) -> MissedChanges {
         let newest = self.newest.table();
-        // This leader has already given each recovered grant its full TTL.
-        let is_recovered = |lock, grant: &Grant| {
-            self.recovered
-                .grant(lock)
-                .is_some_and(|known| known.token == grant.token && known.bound_ms >= grant.bound_ms)
-        };
-        let grants = newest.grants().filter(|&(lock, grant)| !is_recovered(lock, grant));
+        let grants = newest.grants().filter(|&(lock, grant)| !self.is_recovered(lock, grant));
         let mut runs = Vec::new();
         for (key, job) in newest.jobs().iter() {
             let known = self.recovered.jobs().get(key).map_or(&[][..], |job| &job.runs);

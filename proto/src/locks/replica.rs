@@ -293,11 +293,11 @@ impl Replica {
     }
 
     fn snapshot(&mut self, position: Position) -> Vec<Payload> {
-        let usable_snapshot =
-            self.outgoing_snapshot.take().filter(|(version, _)| *version > position.version);
-        let current = || (self.state.version, self.state.table.clone());
-        let (version, table) =
-            &*self.outgoing_snapshot.insert(usable_snapshot.unwrap_or_else(current));
+        // The receiver would reject a snapshot that is no newer than its own table.
+        self.outgoing_snapshot.take_if(|(version, _)| *version <= position.version);
+        let (version, table) = &*self
+            .outgoing_snapshot
+            .get_or_insert_with(|| (self.state.version, self.state.table.clone()));
         let total = u32::try_from(table.snapshot().count()).unwrap_or(u32::MAX);
         let resumed = position
             .snapshot
@@ -394,11 +394,13 @@ impl Replica {
             self.incoming_snapshot =
                 Some(PartialSnapshot { version, received: 0, table: Table::default() });
         }
-        let continues = |partial: &&mut PartialSnapshot| {
-            (partial.version, partial.received) == (version, offset)
-        };
-        let Some(partial) = self.incoming_snapshot.as_mut().filter(continues) else { return };
-        changes.iter().for_each(|change| partial.table.apply(change));
+        let Some(partial) = &mut self.incoming_snapshot else { return };
+        if (partial.version, partial.received) != (version, offset) {
+            return;
+        }
+        for change in changes {
+            partial.table.apply(change);
+        }
         partial.received = offset.saturating_add(changes.len() as u32);
         if let Some(complete) = self.incoming_snapshot.take_if(|partial| partial.received >= total)
         {

@@ -55,6 +55,44 @@ impl Progress {
         let capability = self.follower_nonce.and_then(|nonce| releases.of_process(voter, nonce));
         capability.is_some_and(|capability| capability != Capability::Table)
     }
+
+    /// Returns whether the voter has an intact table of version `head` on disk.
+    fn has_stored(&self, head: TableVersion) -> bool {
+        self.status.is_some_and(|(status, _)| !is_behind(&status, head) && status.durable >= head)
+    }
+
+    /// Returns the changes or the query that are due to be sent to the voter.
+    fn poll(&mut self, now: Instant, term: u64, replica: &mut Replica) -> Vec<TableSync> {
+        let head = replica.version();
+        let Some((status, nonce)) = self.status else { return self.poll_query(now, term) };
+        if !is_behind(&status, head) {
+            // The replica reports when the changes are on disk. Query it if that report is late.
+            if self.retry == Retry::default() {
+                self.retry.due_at = now + INITIAL_RETRY_DELAY;
+            }
+            return self.poll_query(now, term);
+        }
+        if self.retry.unanswered >= MAX_UNANSWERED {
+            return self.poll_query(now, term);
+        }
+        // A timer that was only waiting for the replica's disk must not delay new changes.
+        if self.retry.unanswered == 0 {
+            self.retry = Retry::default();
+        }
+        if !self.retry.fire(now) {
+            return Vec::new();
+        }
+        let window = replica.window(term, status.position, Some((nonce, head)));
+        window.into_iter().map(TableSync::Transfer).collect()
+    }
+
+    fn poll_query(&mut self, now: Instant, term: u64) -> Vec<TableSync> {
+        if self.retry.fire(now) { vec![TableSync::Query { term }] } else { Vec::new() }
+    }
+}
+
+fn is_behind(status: &ReplicaStatus, head: TableVersion) -> bool {
+    status.position.version < head || status.health != ReplicaHealth::Intact
 }
 
 /// The progress of fetching the newest table after an election.
@@ -147,13 +185,12 @@ impl Replication {
         if status.term < self.first_term {
             return;
         }
-        let is_from_this_leadership = |version: TableVersion| version.term >= self.first_term;
-        if self.is_unread((from, status.store)) && is_from_this_leadership(status.position.version)
-        {
+        // The recovery must read only tables that predate this leadership.
+        if self.is_unread((from, status.store)) && status.position.version.term >= self.first_term {
             return;
         }
         let Some(progress) = self.voters.get_mut(&(from, status.store)) else { return };
-        if is_from_this_leadership(status.durable) {
+        if status.durable.term >= self.first_term {
             progress.match_index = progress.match_index.max(status.durable.index);
         }
         // Send the next window immediately only if the replica has advanced, so that a duplicate
@@ -232,40 +269,15 @@ impl Replication {
         let unread: Vec<_> =
             self.voters.keys().copied().filter(|&voter| self.is_unread(voter)).collect();
         for (&(id, store), progress) in &mut self.voters {
-            let is_behind = |status: &ReplicaStatus| {
-                status.position.version < head || status.health != ReplicaHealth::Intact
-            };
-            let is_idle = progress.status.is_some_and(|(status, _)| {
-                unread.contains(&(id, store)) || (!is_behind(&status) && status.durable >= head)
-            });
-            if is_idle || quorum.releases.latest(id) != Some(Capability::Table) {
+            let has_table = quorum.releases.latest(id) == Some(Capability::Table);
+            // A table that the recovery has yet to read must not be overwritten.
+            let awaits_recovery = progress.status.is_some() && unread.contains(&(id, store));
+            if !has_table || awaits_recovery || progress.has_stored(head) {
                 progress.retry = Retry::default();
                 continue;
             }
-            let lagging_status = progress.status.filter(|(status, _)| is_behind(status));
-            match lagging_status {
-                Some((status, nonce)) if progress.retry.unanswered < MAX_UNANSWERED => {
-                    // A timer that was only waiting for the replica's disk must not delay new
-                    // changes.
-                    if progress.retry.unanswered == 0 {
-                        progress.retry = Retry::default();
-                    }
-                    if progress.retry.fire(now) {
-                        let window = replica.window(term, status.position, Some((nonce, head)));
-                        messages
-                            .extend(window.into_iter().map(|part| (id, TableSync::Transfer(part))));
-                    }
-                }
-                // The replica has everything, and reports when it is on disk. Query it if that
-                // report is late.
-                None if progress.status.is_some() && progress.retry == Retry::default() => {
-                    progress.retry.due_at = now + INITIAL_RETRY_DELAY;
-                }
-                Some(_) | None => {
-                    if progress.retry.fire(now) {
-                        messages.push((id, TableSync::Query { term }));
-                    }
-                }
+            for message in progress.poll(now, term, replica) {
+                messages.push((id, message));
             }
             self.deadline = earliest(self.deadline, progress.retry.due_at);
         }
@@ -380,16 +392,23 @@ impl Replication {
     /// Returns the highest index that a majority of the voters has stored (rules 1 and 10).
     #[must_use]
     pub fn committed(&self, quorum: Quorum<'_>, replica: &Replica) -> u64 {
-        let stored_index = |voter: &Voter| match self.voters.get(&(voter.id, voter.store)) {
-            _ if voter.id == quorum.me => self.own_index(replica.durable()),
-            Some(progress) if progress.is_legacy(voter.id, quorum.releases) => {
-                replica.version().index
-            }
-            progress => progress.map_or(0, |progress| progress.match_index),
-        };
-        let mut indexes: Vec<u64> = quorum.voters.voters().iter().map(stored_index).collect();
+        let voters = quorum.voters.voters().iter();
+        let mut indexes: Vec<u64> =
+            voters.map(|voter| self.match_index(voter, quorum, replica)).collect();
         indexes.sort_unstable();
         indexes.into_iter().nth_back(quorum.voters.quorum() - 1).unwrap_or(0)
+    }
+
+    /// Returns the index up to which a voter counts as having stored this leadership's changes.
+    fn match_index(&self, voter: &Voter, quorum: Quorum<'_>, replica: &Replica) -> u64 {
+        if voter.id == quorum.me {
+            return self.own_index(replica.durable());
+        }
+        let Some(progress) = self.voters.get(&(voter.id, voter.store)) else { return 0 };
+        if progress.is_legacy(voter.id, quorum.releases) {
+            return replica.version().index;
+        }
+        progress.match_index
     }
 
     /// Returns the index that a voter's current process has on disk, or `None` if it has not

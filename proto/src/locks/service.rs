@@ -330,7 +330,9 @@ impl LockService {
         self.replica.set_cluster(voters.cluster);
         self.releases.retain(voters);
         self.last_heard_at.retain(|&id, _| voters.contains(id));
-        if self.legacy_voters.extract_if(.., |&id| !voters.contains(id)).count() > 0 {
+        let count_before = self.legacy_voters.len();
+        self.legacy_voters.retain(|&id| voters.contains(id));
+        if self.legacy_voters.len() < count_before {
             self.store_legacy_voters();
         }
     }
@@ -352,12 +354,21 @@ impl LockService {
         nonce: u64,
         term: u64,
     ) -> Option<Duration> {
-        let knows_anchors = |id, nonce| {
-            (id, nonce) == (cx.me, self.nonce) || self.revision(id, nonce) >= Some(anchor::REVISION)
-        };
         let promise = cx.past_promises.before(leader, nonce, term)?;
-        (knows_anchors(promise.to, promise.nonce) && knows_anchors(leader, nonce))
-            .then(|| cx.now.since(promise.made_at))
+        // An older predecessor may have given out deadlines that its anchor does not cover.
+        if !self.knows_anchors(cx, promise.to, promise.nonce) {
+            return None;
+        }
+        // An older leader could not decode the report.
+        if !self.knows_anchors(cx, leader, nonce) {
+            return None;
+        }
+        Some(cx.now.since(promise.made_at))
+    }
+
+    /// Returns whether the process `nonce` of a voter is known to follow rule 13.
+    fn knows_anchors(&self, cx: &Context<'_>, id: NodeId, nonce: u64) -> bool {
+        (id, nonce) == (cx.me, self.nonce) || self.revision(id, nonce) >= Some(anchor::REVISION)
     }
 
     fn lead(&mut self, cx: &Context<'_>, lease: OwnLease) {
@@ -483,17 +494,7 @@ impl LockService {
                 leader.replication.on_status(sender.id, sender.boot.nonce, *status);
             }
             (&TableSync::StatusWithAge { status, promise_age_ms }, Some(leader), _) => {
-                // An earlier leadership's query may have been answered before later promises.
-                if status.term >= leader.first_term
-                    && cx.voters.contains_store(sender.id, status.store)
-                {
-                    leader.promise_reports.record(
-                        cx.now,
-                        sender.id,
-                        from_millis(promise_age_ms),
-                        cx.drift_ppm,
-                    );
-                }
+                leader.on_promise_age(cx, sender.id, status, from_millis(promise_age_ms));
                 leader.replication.on_status(sender.id, sender.boot.nonce, status);
             }
             (TableSync::Transfer(transfer), Some(leader), _) => {
@@ -685,10 +686,11 @@ impl LockService {
             return;
         }
         self.releases.set(sender.id, sender.boot.nonce, capability);
-        // A non-voter does not hear from most voters, so it would miss their upgrades.
         let has_changed = match capability {
             Capability::Table => self.legacy_voters.remove(&sender.id),
-            _ => cx.voters.contains(cx.me) && self.legacy_voters.insert(sender.id),
+            // A non-voter does not hear from most voters, so it would miss their upgrades.
+            _ if !cx.voters.contains(cx.me) => false,
+            _ => self.legacy_voters.insert(sender.id),
         };
         if has_changed {
             self.store_legacy_voters();
@@ -757,9 +759,12 @@ impl LockService {
         }
         let is_urgent = cx.is_changing_voters
             || self.leader.as_ref().is_some_and(|leader| leader.has_requests());
-        if is_urgent || cx.now >= *self.probe_at.get_or_insert(cx.now + PROBE_DELAY) {
+        let probe_at = *self.probe_at.get_or_insert(cx.now + PROBE_DELAY);
+        if is_urgent || cx.now >= probe_at {
             self.probe_at = Some(cx.now + PROBE_INTERVAL);
-            unknown_voters.into_iter().for_each(|voter| self.probe(cx.now, voter));
+            for voter in unknown_voters {
+                self.probe(cx.now, voter);
+            }
         }
     }
 

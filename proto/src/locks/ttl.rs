@@ -137,25 +137,28 @@ fn address_ttl(
     round_trip: Duration,
     drift_ppm: u32,
 ) -> (Duration, Option<TtlCause>) {
-    let round_up = |ttl: Duration, step_ms: u32| {
-        from_millis(millis(ttl).div_ceil(step_ms).saturating_mul(step_ms))
-    };
-    let covering = |delay: Duration| {
-        let needed = delay + ADDRESS_FAILOVER_MARGIN + ADDRESS_MARGIN;
-        // The last renewal may be one interval old: a twentieth of the TTL, and at most a second.
-        before_drift(needed + (needed / 18).min(Duration::from_secs(1)), drift_ppm)
-    };
     let shortest = round_up(before_drift(MIN_ADDRESS_GRANT, drift_ppm), 100);
-    let needed = covering(lease + failover_round_trips(round_trip));
+    let needed = address_ttl_covering(lease + failover_round_trips(round_trip), drift_ppm);
     if needed <= shortest {
         let is_raised = shortest > MIN_ADDRESS_GRANT + Duration::from_millis(100);
         return (shortest, is_raised.then_some(TtlCause::ClockDrift));
     }
-    let cause = match covering(lease) > shortest {
+    let cause = match address_ttl_covering(lease, drift_ppm) > shortest {
         true => TtlCause::Lease(lease),
         false => TtlCause::RoundTrip(round_trip),
     };
     (round_up(needed, ADDRESS_TTL_STEP_MS), Some(cause))
+}
+
+/// Returns the TTL with which the kernel keeps a virtual IP if a renewal is late by `delay`.
+fn address_ttl_covering(delay: Duration, drift_ppm: u32) -> Duration {
+    let needed = delay + ADDRESS_FAILOVER_MARGIN + ADDRESS_MARGIN;
+    // The last renewal may be one interval old: a twentieth of the TTL, and at most a second.
+    before_drift(needed + (needed / 18).min(Duration::from_secs(1)), drift_ppm)
+}
+
+fn round_up(duration: Duration, step_ms: u32) -> Duration {
+    from_millis(millis(duration).div_ceil(step_ms).saturating_mul(step_ms))
 }
 
 fn failover_round_trips(round_trip: Duration) -> Duration {

@@ -182,11 +182,11 @@ impl Waiters {
     /// Drops the waiters whose nodes have stopped retransmitting them.
     pub(super) fn drop_silent(&mut self, now: Instant) {
         let due = self.deadlines.iter().take_while(|(until, _)| *until <= now);
-        let is_silent = |(until, key): &&(Instant, RequestKey)| {
-            self.requests.get(key).is_some_and(|request| *until < request.deadline())
-        };
-        for (_, key) in due.filter(is_silent).copied().collect::<Vec<_>>() {
-            self.take(key);
+        for (until, key) in due.copied().collect::<Vec<_>>() {
+            // A waiter that has reached its own deadline is owed a response instead.
+            if self.requests.get(&key).is_some_and(|request| until < request.deadline()) {
+                self.take(key);
+            }
         }
     }
 
@@ -255,9 +255,12 @@ impl Waiters {
     /// Records whether a node is alive. Returns `true` if the node has become reachable again, so
     /// that its waiters must be re-evaluated.
     pub(super) fn set_reachable(&mut self, node: NodeId, is_reachable: bool) -> bool {
-        if !is_reachable && self.first_of(node).is_some() {
+        if is_reachable {
+            return self.unreachable.remove(&node);
+        }
+        if self.first_of(node).is_some() {
             self.unreachable.insert(node);
         }
-        is_reachable && self.unreachable.remove(&node)
+        false
     }
 }
