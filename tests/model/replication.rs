@@ -275,6 +275,7 @@ impl Cluster {
                 lease_end: state.now + WAIT,
                 lease: WAIT,
                 round_trip: Duration::ZERO,
+                quorum_round_trip: Duration::ZERO,
                 commit_index: leader.replication.committed(quorum, &node.replica),
                 is_stalled: false,
                 legacy_voter: releases.any_without_table(),

@@ -27,6 +27,7 @@ mod mutations;
 mod mutator;
 mod network;
 mod observe;
+mod older_voter;
 mod operator;
 mod options;
 mod process;

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use crate::checkers::statuses::Published;
 use crate::codec::repair;
 use crate::host::{duration, initial_store_id};
+use crate::older_voter;
 use crate::options::{MS, Nanos};
 
 const FIRST_HOST: &str = "v1";
@@ -91,7 +92,7 @@ pub(crate) enum Mutation {
     HidesFailedTableWrites,
     /// A voter reports its last promise as a second older than it is.
     OverstatesPromiseAge,
-    /// Not a bug: the first host announces revision 1 of the lock protocol, as 0.4.0 does.
+    /// Not a bug: the first host speaks the lock protocol of 0.4.0, and records its bounds.
     OlderFirstHost,
 }
 
@@ -418,14 +419,7 @@ impl Mutator {
                 *promise_age_ms += 1_000;
             }
             (Mutation::OlderFirstHost, message) if envelope.sender.as_str() == FIRST_HOST => {
-                match message {
-                    Message::LockClaim(probe) => probe.term = 1,
-                    Message::TableSync(TableSync::Revision(revision)) => *revision = 1,
-                    &mut Message::TableSync(TableSync::StatusWithAge { status, .. }) => {
-                        *message = Message::TableSync(TableSync::Status(status));
-                    }
-                    _ => {}
-                }
+                older_voter::rewrite(message);
             }
             _ => {}
         }

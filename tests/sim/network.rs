@@ -109,6 +109,8 @@ pub(crate) struct Network {
     flaps: Vec<Flap>,
     /// Additional outbound loss of each host, in permille.
     egress_loss: Vec<u64>,
+    /// Additional round-trip time of each host's links.
+    congestion: Vec<Nanos>,
     quality: LinkQuality,
     healed: Vec<bool>,
     healed_quality: LinkQuality,
@@ -162,6 +164,7 @@ impl Network {
             open: vec![true; hosts * hosts],
             flaps: Vec::new(),
             egress_loss: vec![0; hosts],
+            congestion: vec![0; hosts],
             quality,
             healed: vec![false; hosts],
             healed_quality: quality,
@@ -203,6 +206,11 @@ impl Network {
     /// Drops `permille` of the datagrams that `host` sends from now on.
     pub(crate) fn set_egress_loss(&mut self, host: usize, permille: u64) {
         self.egress_loss[host] = permille;
+    }
+
+    /// Adds `round_trip` to the links of `host` from now on.
+    pub(crate) fn set_congestion(&mut self, host: usize, round_trip: Nanos) {
+        self.congestion[host] = round_trip;
     }
 
     pub(crate) const fn set_quality(&mut self, quality: LinkQuality) {
@@ -269,9 +277,10 @@ impl Network {
                 between(rng, quality.delay_min, quality.delay_max)
             }
         };
+        let queueing = self.congestion[from].max(self.congestion[to]) / 2;
         Delivery {
-            delay: Some(delay(rng)),
-            duplicate_delay: chance(rng, quality.duplicate).then(|| delay(rng)),
+            delay: Some(queueing + delay(rng)),
+            duplicate_delay: chance(rng, quality.duplicate).then(|| queueing + delay(rng)),
             damaged: chance(rng, quality.corrupt),
             ..Delivery::default()
         }

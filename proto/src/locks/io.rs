@@ -23,8 +23,10 @@ pub struct LeaderContext {
     pub heartbeat_interval: Duration,
     /// The lease duration that default TTLs must outlast.
     pub lease: Duration,
-    /// The longest round-trip time to another voter.
+    /// The longest round-trip time to another voter that default TTLs allow for.
     pub round_trip: Duration,
+    /// The round-trip time to the quorum, including any recent congestion.
+    pub quorum_round_trip: Duration,
     /// The commit index of the table.
     pub commit_index: u64,
     /// Whether a change has been waiting for a majority for too long.

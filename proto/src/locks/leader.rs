@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::anchor::PromiseReports;
 use super::compat::{self, Capability, Releases};
+use super::congestion::QuorumLatency;
 use super::io::{CommitStall, LeaderContext, LockStatus, LockTableStatus, Requester, Response};
 use super::manager::LockManager;
 use super::replica::Replica;
@@ -57,6 +58,7 @@ pub(super) struct Leader {
     inbox: VecDeque<(Instant, Requester, LockRequest)>,
     /// Responses to queued requests that are to be repeated, keyed by when they are due.
     repeats: BTreeMap<Instant, Vec<(SocketAddr, LockResponse)>>,
+    quorum_latency: QuorumLatency,
     uncommitted: Outstanding,
     unstored: BTreeMap<NodeId, Outstanding>,
     /// The voters that have not caught up, or cannot write their table.
@@ -82,6 +84,7 @@ impl Leader {
             manager: None,
             inbox: VecDeque::new(),
             repeats: BTreeMap::new(),
+            quorum_latency: QuorumLatency::default(),
             uncommitted: Outstanding::default(),
             unstored: BTreeMap::new(),
             lagging: BTreeSet::new(),
@@ -144,6 +147,7 @@ impl Leader {
         lease: OwnLease,
         shared: &mut Shared<'_>,
     ) -> Vec<LockResponse> {
+        self.quorum_latency.observe(cx.now, lease.anchor);
         self.replicate(cx, lease, shared);
         if !self.replication.is_recovered() {
             return Vec::new();
@@ -236,6 +240,7 @@ impl Leader {
             heartbeat_interval: lease.heartbeat_interval,
             lease: lease.duration,
             round_trip,
+            quorum_round_trip: self.quorum_latency.round_trip(),
             commit_index,
             is_stalled,
             legacy_voter: shared.legacy_voter,

@@ -18,6 +18,7 @@
 //! | `manager`, `io` | grants, renewals and expiry |
 //! | `waiters`, `ttl`, `jobs` | parts of the manager: wait queues, grant durations and job runs |
 //! | `anchor` | lets a TTL run on through an election |
+//! | `congestion` | measures the delays that TTLs and bounds allow for |
 //! | `placement` | the order of waiters, and when a holder yields to one |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
 //! | `interruptions` | the client's node: notices when a stall interrupts a virtual IP |
@@ -46,7 +47,8 @@
 //!    each acquisition. Only that pair can renew or release the grant.
 //! 7. A grant expires no earlier than any deadline that its holder was given, by this leader or an
 //!    earlier one. The recorded [`bound_ms`](ringrift_wire::Grant::bound_ms) is raised before a
-//!    longer deadline is given out. The only exception is an operator's `Break`.
+//!    longer deadline is given out. Until the raise is committed, deadlines stay within every
+//!    bound that the next leader might recover. The only exception is an operator's `Break`.
 //! 8. A report of a job's outcome never creates a grant.
 //! 9. Fencing tokens increase within a term and across terms.
 //!
@@ -84,6 +86,7 @@
 
 pub mod anchor;
 pub mod compat;
+mod congestion;
 mod fetch;
 mod interruptions;
 mod io;

@@ -782,3 +782,6 @@ impl LockService {
         self.nonce.wrapping_add(PROBE_COMMAND_ID)
     }
 }
+
+#[cfg(test)]
+mod tests;

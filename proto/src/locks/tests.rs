@@ -42,6 +42,7 @@ impl Leader {
             heartbeat_interval: Duration::from_millis(140),
             lease: SECOND,
             round_trip: Duration::ZERO,
+            quorum_round_trip: Duration::ZERO,
             commit_index: 0,
             is_stalled: false,
             legacy_voter: None,

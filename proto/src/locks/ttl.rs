@@ -40,7 +40,16 @@ const MIN_ADDRESS_GRANT: Duration = Duration::from_millis(3_330);
 const ADDRESS_FAILOVER_MARGIN: Duration = Duration::from_millis(500);
 
 /// Like [`TTL_STEP_SECONDS`], for a virtual IP.
-pub(super) const ADDRESS_TTL_STEP_MS: u32 = 500;
+const ADDRESS_TTL_STEP_MS: u32 = 500;
+
+/// Congestion does not raise the TTL of a virtual IP beyond this, which limits the failover time.
+const MAX_CONGESTED_TTL: Duration = Duration::from_secs(6);
+
+/// The delay to the quorum, beyond its distance, from which a short bound allows for congestion.
+const CONGESTION_THRESHOLD: Duration = Duration::from_millis(200);
+
+/// That allowance is rounded up to a multiple of this, because each change costs a table write.
+const CONGESTION_STEP_MS: u32 = 500;
 
 /// The round trip in a short bound is rounded down to a multiple of this, so that jitter costs no
 /// table writes.
@@ -53,6 +62,8 @@ pub enum TtlCause {
     Lease(Duration),
     /// A failover takes several round trips of this length.
     RoundTrip(Duration),
+    /// The holder's renewals have recently taken this long.
+    Congestion(Duration),
     /// `election.clock_drift` is above its default.
     ClockDrift,
 }
@@ -61,6 +72,9 @@ pub enum TtlCause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct GrantDuration {
     pub(super) length: Duration,
+    /// The length that the holder relies on. A renewal waits for a higher bound to be committed only
+    /// if the current one is shorter than this.
+    pub(super) required: Duration,
     /// How long a new leader must wait for the deadline of any renewal.
     pub(super) bound_ms: u32,
     /// Whether the grant is short enough that a 0.2.0 leader would wait for it to expire.
@@ -69,33 +83,64 @@ pub(super) struct GrantDuration {
 }
 
 impl GrantDuration {
-    pub(super) fn new(cx: LeaderContext, drift_ppm: u32, holder: &Requester, ttl: Ttl) -> Self {
-        let lease = cx.lease;
+    /// `renewal_time` is the holder's round trip to the leader, including any recent congestion.
+    pub(super) fn new(
+        cx: LeaderContext,
+        drift_ppm: u32,
+        holder: &Requester,
+        ttl: Ttl,
+        renewal_time: Duration,
+    ) -> Self {
         let round_trip = holder.round_trip.max(cx.round_trip);
         let is_only_address = (holder.candidate.as_ref())
             .is_some_and(|candidate| !candidate.has_program && !candidate.addresses.is_empty());
-        let (ttl, cause) = match ttl {
-            Ttl::Fixed { ms } => (from_millis(ms), None),
-            Ttl::Auto { .. } if is_only_address => address_ttl(lease, round_trip, drift_ppm),
-            Ttl::Auto { grace_ms } => {
-                (default_ttl(lease, round_trip, drift_ppm, from_millis(grace_ms)), None)
+        match ttl {
+            Ttl::Fixed { ms } => Self::of(cx, from_millis(ms)),
+            Ttl::Auto { .. } if is_only_address => {
+                let (mut ttl, mut cause) = address_ttl(cx.lease, round_trip, drift_ppm);
+                // Renewals are sent one at a time, and a grant counts from when it was requested.
+                // So it is two round trips old when the next one arrives.
+                let congested =
+                    address_ttl_covering(renewal_time * 2, drift_ppm).min(MAX_CONGESTED_TTL);
+                if congested > ttl {
+                    ttl = round_up(congested, ADDRESS_TTL_STEP_MS);
+                    cause = Some(TtlCause::Congestion(renewal_time));
+                }
+                let duration = Self::of(cx, ttl);
+                Self { required: duration.length.min(MIN_ADDRESS_GRANT), cause, ..duration }
             }
-        };
-        let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
-        if cx.legacy_voter.is_none() {
-            return Self { length: ttl, bound_ms: bound_for(cx, ttl), is_short: false, cause };
+            Ttl::Auto { grace_ms } => {
+                Self::of(cx, default_ttl(cx.lease, round_trip, drift_ppm, from_millis(grace_ms)))
+            }
         }
-        let length = ttl.min(compat::longest_grant(cx.now, cx.lease_end));
-        Self { length, bound_ms: bound_for(cx, ttl.min(SETTLING)), is_short: true, cause }
+    }
+
+    fn of(cx: LeaderContext, ttl: Duration) -> Self {
+        let ttl = ttl.clamp(MIN_TTL, MAX_TTL);
+        let is_short = cx.legacy_voter.is_some();
+        let (length, longest) = match is_short {
+            true => (ttl.min(compat::longest_grant(cx.now, cx.lease_end)), ttl.min(SETTLING)),
+            false => (ttl, ttl),
+        };
+        Self { length, required: length, bound_ms: bound_for(cx, longest), is_short, cause: None }
     }
 }
 
 /// Returns the bound that allows renewals for the whole of `ttl`. A short one counts from the
 /// anchor, which is up to a heartbeat interval and a round trip old even if all is well.
 fn bound_for(cx: LeaderContext, ttl: Duration) -> u32 {
-    let round_trip_ms = millis(cx.round_trip) / ROUND_TRIP_STEP_MS * ROUND_TRIP_STEP_MS;
-    let anchored = millis(ttl + cx.heartbeat_interval).saturating_add(round_trip_ms);
+    let anchored = millis(ttl + cx.heartbeat_interval).saturating_add(round_trip_allowance_ms(cx));
     if is_anchored(anchored) { anchored } else { millis(ttl).max(MAX_ANCHORED_MS + 1) }
+}
+
+/// Returns the round trip to the quorum that a short bound allows for.
+fn round_trip_allowance_ms(cx: LeaderContext) -> u32 {
+    if cx.quorum_round_trip < cx.round_trip + CONGESTION_THRESHOLD {
+        return millis(cx.round_trip) / ROUND_TRIP_STEP_MS * ROUND_TRIP_STEP_MS;
+    }
+    // Measuring a delay and committing the bound take a round trip each, during which a queue that
+    // is filling gets longer.
+    millis(round_up(cx.quorum_round_trip * 2, CONGESTION_STEP_MS))
 }
 
 /// Returns how long a lock stays with its holder after the holder's machine is lost. `lease` is the

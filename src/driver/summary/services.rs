@@ -205,6 +205,10 @@ fn explain_ttl<'a>(
         TtlCause::RoundTrip(round_trip) => {
             format!("a round trip between the nodes takes {}", format_duration(round_trip))
         }
+        TtlCause::Congestion(round_trip) => format!(
+            "the network is congested, and renewals take up to {}",
+            format_duration(round_trip)
+        ),
         TtlCause::ClockDrift => "it must allow for `election.clock_drift`".to_owned(),
     };
     let ttl = format_duration(ttl);

@@ -13,7 +13,8 @@ mod system;
 use crate::search::{Search, Violation};
 use system::Lease::{Long, Short};
 use system::Step::{
-    Campaign, Heartbeat, Invite, Renew, RenewUnanswered, Resign, Restart, ToggleVoter, Wait,
+    Campaign, Congest, Heartbeat, Invite, Renew, RenewUnanswered, Resign, Restart, SlowHeartbeat,
+    ToggleReplication, ToggleVoter, Wait,
 };
 use system::{Cluster, LONG_TTL, SHORT_TTL, Step};
 
@@ -47,6 +48,8 @@ pub enum Mutation {
     AnchorsAtLease,
     /// A voter that has restarted reports that it has never made a promise.
     ForgetsPromises,
+    /// A renewal relies on a raised bound that is not committed yet.
+    TrustsPendingRaise,
 }
 
 /// Checks the histories of an election after `prefix`, and that each mutation breaks one of them.
@@ -110,6 +113,40 @@ fn silent_holder_has_a_waiter() {
     let system = Cluster { first_ttl: LONG_TTL, has_waiter: true, ..Cluster::of(3) };
     let prefix = [LONG_SILENCE, &[Resign(B | C)]].concat();
     check("checkpoint", system, &prefix, &[Mutation::CheckpointsFromPresent]);
+}
+
+#[test]
+fn silent_holder_has_a_waiter_while_acknowledgements_are_slow() {
+    let system = Cluster { first_ttl: LONG_TTL, has_waiter: true, ..Cluster::of(3) };
+    let prefix = [
+        &[SlowHeartbeat(B, 1_500); 3][..],
+        &[SlowHeartbeat(B, 6_000), SlowHeartbeat(B, 3_000), Resign(B | C)],
+    ]
+    .concat();
+    check("slow checkpoint", system, &prefix, &[Mutation::CheckpointsFromPresent]);
+}
+
+#[test]
+fn holder_renews_while_its_bound_is_raised() {
+    let prefix = [
+        ToggleReplication,
+        SlowHeartbeat(B, 1_500),
+        Congest(250),
+        Renew(SHORT_TTL),
+        Congest(1_500),
+        Renew(SHORT_TTL),
+        Resign(B | C),
+    ];
+    check("pending raises", Cluster::of(3), &prefix, &[Mutation::TrustsPendingRaise]);
+}
+
+/// The committed bound is long, but the next leader may recover the short one that follows it.
+#[test]
+fn bound_is_raised_before_its_lowering_is_committed() {
+    let system = Cluster { first_ttl: LONG_TTL, looks_ahead: true, ..Cluster::of(3) };
+    let lowering = [Heartbeat(Long, B), ToggleReplication, Renew(SHORT_TTL)];
+    let prefix = [LONG_SILENCE, &lowering, &[Wait(1_500), Congest(1_500)]].concat();
+    check("pending lowering", system, &prefix, &[Mutation::TrustsPendingRaise]);
 }
 
 #[test]

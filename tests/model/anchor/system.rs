@@ -69,6 +69,10 @@ pub enum Step {
     Wait(u32),
     /// The leader's heartbeat reaches these nodes.
     Heartbeat(Lease, Nodes),
+    /// The same with a long lease, but the acknowledgements take this many milliseconds.
+    SlowHeartbeat(Nodes, u32),
+    /// The leader measures this round trip to its quorum, which changes the bound that it needs.
+    Congest(u32),
     /// The last heartbeat reaches this node late, perhaps after its sender was deposed.
     Deliver(u8),
     /// As soon as their promises allow, the node's request for votes reaches these voters.
@@ -88,6 +92,8 @@ pub enum Step {
     RenewUnanswered(u32),
     /// Changes stop being committed, or are committed again.
     ToggleReplication,
+    /// While replication is stalled, the oldest pending change is committed.
+    CommitOne,
     Restart {
         node: u8,
         is_older: bool,
@@ -126,7 +132,10 @@ pub struct State {
     /// The latest table and its index, and the same for the committed one.
     table: (Table, u64),
     committed: (Table, u64),
+    /// The tables after `committed`, oldest first.
+    pending: Vec<(Table, u64)>,
     is_replicating: bool,
+    quorum_round_trip: Duration,
     requests_sent: u64,
     token: u64,
     /// The holder's deadline in true time.
@@ -350,6 +359,7 @@ impl Cluster {
         }
         // Nothing is answered before the leader's first change is committed.
         state.table.1 += 1;
+        state.pending = vec![state.table.clone()];
         let replica = replica(state, leader.first_term);
         let mut manager =
             LockManager::new(leader.since, leader.first_term, self.drift_ppm(), &replica);
@@ -395,7 +405,12 @@ impl Cluster {
                 heartbeat_interval,
                 lease: Lease::Short.duration(),
                 round_trip: Duration::ZERO,
-                commit_index: state.committed.1,
+                quorum_round_trip: state.quorum_round_trip,
+                commit_index: if self.is(Mutation::TrustsPendingRaise) {
+                    u64::MAX
+                } else {
+                    state.committed.1
+                },
                 is_stalled: false,
                 legacy_voter: None,
             };
@@ -427,10 +442,14 @@ impl Cluster {
                 }
             }
             state.table = (replica.table().clone(), replica.version().index);
+            if state.pending.last().unwrap_or(&state.committed).1 < state.table.1 {
+                state.pending.push(state.table.clone());
+            }
             if !state.is_replicating || state.committed.1 == state.table.1 {
                 return;
             }
             state.committed = state.table.clone();
+            state.pending.clear();
         }
     }
 
@@ -468,6 +487,14 @@ impl Cluster {
             let mut next = state.clone();
             self.fail_over(&mut next, candidate, voters);
             self.check(&next)?;
+            // The successor may also find only some of the pending changes, or none.
+            for table in state.pending.iter().chain([&state.committed]) {
+                if table.0 != state.table.0 {
+                    let mut next = State { table: table.clone(), ..state.clone() };
+                    self.fail_over(&mut next, candidate, voters);
+                    self.check(&next)?;
+                }
+            }
         }
         Ok(())
     }
@@ -533,7 +560,9 @@ impl System for Cluster {
             last_heartbeat: None,
             table: Default::default(),
             committed: Default::default(),
+            pending: Vec::new(),
             is_replicating: true,
+            quorum_round_trip: Duration::ZERO,
             requests_sent: 0,
             token: 0,
             deadline: Duration::ZERO,
@@ -587,6 +616,13 @@ impl System for Cluster {
             }
             return steps;
         }
+        steps.extend(
+            self.quorums(state, leader.node).map(|nodes| Step::SlowHeartbeat(nodes, 1_500)),
+        );
+        steps.extend([0, 250, 1_500].map(Step::Congest));
+        if !state.pending.is_empty() {
+            steps.push(Step::CommitOne);
+        }
         steps.extend([SHORT_TTL, LONG_TTL].map(Step::Renew));
         steps.extend([SHORT_TTL, LONG_TTL].map(Step::RenewUnanswered));
         for node in (0..self.nodes).filter(|&node| node != leader.node) {
@@ -606,6 +642,13 @@ impl System for Cluster {
         match step {
             Step::Wait(ms) => state.now += Duration::from_millis(ms.into()),
             Step::Heartbeat(lease, recipients) => self.heartbeat(state, leader, lease, recipients),
+            Step::SlowHeartbeat(recipients, ms) => {
+                // The lock manager sees the new anchor only once the time has passed.
+                self.heartbeat(state, leader, Lease::Long, recipients);
+                state.now += Duration::from_millis(ms.into());
+            }
+            Step::Congest(ms) => state.quorum_round_trip = Duration::from_millis(ms.into()),
+            Step::CommitOne => state.committed = state.pending.remove(0),
             Step::Deliver(to) => {
                 let (from, nonce, message) =
                     state.last_heartbeat.clone().expect("a heartbeat should have been sent");

@@ -520,6 +520,7 @@ impl Locks {
                 heartbeat_interval: Duration::ZERO,
                 lease: state.lease,
                 round_trip: Duration::ZERO,
+                quorum_round_trip: Duration::ZERO,
                 commit_index: committed,
                 is_stalled: false,
                 legacy_voter: state.has_legacy_voter.then(|| id(OPERATOR)),

@@ -4,6 +4,7 @@
 
 mod client;
 mod cluster;
+mod congestion;
 mod draining;
 mod failover;
 mod lasting_faults;

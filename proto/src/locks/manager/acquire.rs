@@ -1,5 +1,6 @@
 //! Grants a free lock to a requester or to its first waiter, and issues fencing tokens.
 
+use core::time::Duration;
 use ringrift_wire::{Change, Grant, Invocation, Limit, LockName, LockOp, LockResult, NodeId, Ttl};
 
 use super::lease::Lease;
@@ -77,7 +78,8 @@ impl LockManager {
         if let Some((grant, lease)) = replica.table().grant(lock).zip(self.leases.get_mut(&lock)) {
             // The bound may be a remainder. Until the holder renews, assume that it is like its waiter.
             lease.ttl.get_or_insert_with(|| {
-                GrantDuration::new(cx, self.drift_ppm, &request.from, grant.ttl).length
+                GrantDuration::new(cx, self.drift_ppm, &request.from, grant.ttl, Duration::ZERO)
+                    .length
             });
         }
         let accepts_retry = self.leases.get(&lock).is_some_and(|lease| lease.accepts_retry);

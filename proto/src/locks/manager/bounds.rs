@@ -1,17 +1,21 @@
 //! Raises and lowers the *bound* of a grant: how long the next leader must wait for its holder.
 //!
 //! Renewals are not written to the table, so the recorded bound must cover every deadline that a
-//! holder is given (rules 7 and 13 to 15).
+//! holder is given (rules 7 and 13 to 15). After the grant, it changes in three ways:
+//!
+//! - It is raised as soon as a request of the holder needs more: see [`raise`].
+//! - It is lowered when the holder's requests need less: see [`lower`].
+//! - It is lowered while the holder is silent and another client waits: see [`lower_to_remainder`].
 
 use core::time::Duration;
 use ringrift_wire::{Change, Grant, LockName, LockOp, TableFlags, Ttl};
 
-use super::lease::Lease;
+use super::lease::{Lease, Raise};
 use super::{LockManager, requesters_grant};
 use crate::locks::io::LeaderContext;
 use crate::locks::replica::Replica;
 use crate::locks::table::Table;
-use crate::locks::ttl::{ADDRESS_TTL_STEP_MS, GrantDuration};
+use crate::locks::ttl::GrantDuration;
 use crate::locks::waiters::Request;
 use crate::locks::{UNCONFIRMED_TTL, anchor, from_millis, millis};
 use crate::time::Instant;
@@ -23,6 +27,10 @@ const CHECKPOINT_GAIN: Duration = Duration::from_millis(3_300);
 /// How often the bounds of contended locks are reviewed.
 pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(400);
 
+/// How long a bound must have been higher than necessary before it is lowered. A round trip that
+/// fluctuates would otherwise cost a table write each time.
+const LOWERING_DELAY: Duration = Duration::from_secs(10);
+
 impl LockManager {
     /// Returns the duration of a grant in response to `request`.
     pub(super) fn duration(
@@ -32,7 +40,9 @@ impl LockManager {
         request: &Request,
         ttl: Ttl,
     ) -> GrantDuration {
-        let mut duration = GrantDuration::new(cx, self.drift_ppm, &request.from, ttl);
+        let lease = self.leases.get(&request.lock);
+        let renewal_time = lease.map_or(Duration::ZERO, |lease| lease.latency.round_trip());
+        let mut duration = GrantDuration::new(cx, self.drift_ppm, &request.from, ttl, renewal_time);
         // A new leader counts a job's bound from its election anyway, so an anchored bound would
         // only keep the job from renewing while the quorum is stalled.
         if is_for_job(table, request) {
@@ -62,27 +72,16 @@ impl LockManager {
         let lock = request.lock;
         let Some(grant) = replica.table().grant(lock) else { return };
         let Some(lease) = self.leases.get_mut(&lock) else { return };
-        let GrantDuration { length, mut bound_ms, is_short, .. } = duration;
-        // An explicit TTL keeps the allowance for the anchor's lag that it was granted with. Raising
-        // that would make the renewal wait for a commit just when the link has slowed down.
-        if matches!(ttl, Ttl::Fixed { .. }) && ttl == grant.ttl && grant.bound_ms >= millis(length)
-        {
-            bound_ms = bound_ms.min(grant.bound_ms);
+        let needed =
+            Grant { ttl, bound_ms: duration.bound_ms, is_short: duration.is_short, ..grant };
+        let adjustment = Adjustment { lock, recorded: grant, needed };
+        if needed.bound_ms >= grant.bound_ms {
+            lease.oversized_since = None;
         }
-        let needed = Grant { ttl, bound_ms, is_short, ..grant };
-
-        if bound_ms > grant.bound_ms || (grant.is_short && !is_short) {
-            let grant = Grant {
-                bound_ms: bound_ms.max(grant.bound_ms),
-                is_short: is_short && grant.is_short,
-                ..needed
-            };
-            lease.index = replica.append(cx.term, Change::Grant { lock, grant });
-        } else if differs_materially(grant, needed)
-            && may_lower(cx, lease, request.grant_length(length), bound_ms)
-        {
-            // The previous, larger bound is still safe, so no response waits for this commit.
-            replica.append(cx.term, Change::Grant { lock, grant: needed });
+        if needed.bound_ms > grant.bound_ms || adjustment.lifts_legacy_limit() {
+            raise(cx, replica, lease, adjustment, duration.required);
+        } else if needed != grant {
+            lower(cx, replica, lease, adjustment, request.grant_length(duration.length));
         }
     }
 
@@ -118,19 +117,77 @@ impl LockManager {
     }
 }
 
-/// Returns whether a renewal for `length` may lower the bound to `bound_ms` (rule 15).
-fn may_lower(cx: LeaderContext, lease: &Lease, length: Duration, bound_ms: u32) -> bool {
-    // If the TTL fluctuated faster than a commit, each fall would be followed by another rise, and
-    // the holder would never get its response.
-    if lease.index > cx.commit_index {
-        return false;
+/// A grant as it is recorded, and as the holder's latest request needs it.
+#[derive(Clone, Copy)]
+struct Adjustment {
+    lock: LockName,
+    recorded: Grant,
+    needed: Grant,
+}
+
+impl Adjustment {
+    /// Returns whether deadlines may from now on exceed what a 0.2.0 leader waits for (rule 10).
+    const fn lifts_legacy_limit(self) -> bool {
+        self.recorded.is_short && !self.needed.is_short
+    }
+}
+
+/// Raises the bound. The holder's response waits for the commit only if the previous bound does not
+/// allow a grant of the `required` length.
+fn raise(
+    cx: LeaderContext,
+    replica: &mut Replica,
+    lease: &mut Lease,
+    adjustment: Adjustment,
+    required: Duration,
+) {
+    let Adjustment { lock, recorded, needed } = adjustment;
+    let grant = Grant {
+        bound_ms: needed.bound_ms.max(recorded.bound_ms),
+        is_short: needed.is_short && recorded.is_short,
+        ..needed
+    };
+    let index = replica.append(cx.term, Change::Grant { lock, grant });
+    if adjustment.lifts_legacy_limit()
+        || lease.safe_bound_ms(cx, recorded.bound_ms) < millis(required)
+    {
+        lease.index = index;
+        return;
+    }
+    // A bound rises when the link has slowed down, which is just when a holder cannot afford to wait.
+    lease.raises.retain(|raise| raise.index > cx.commit_index);
+    lease.raises.push(Raise { index, previous_ms: recorded.bound_ms });
+}
+
+/// Lowers the bound for a renewal of `length`, once that is safe and worth a write (rule 15). The
+/// previous bound covers every deadline too, so no response waits for the commit.
+fn lower(
+    cx: LeaderContext,
+    replica: &mut Replica,
+    lease: &mut Lease,
+    adjustment: Adjustment,
+    length: Duration,
+) {
+    let Adjustment { lock, recorded, needed } = adjustment;
+    let oversized_since = *lease.oversized_since.get_or_insert(cx.now);
+    let may_be_fluctuation = (recorded.ttl, recorded.is_short) == (needed.ttl, needed.is_short);
+    if may_be_fluctuation && cx.now < oversized_since + LOWERING_DELAY {
+        return;
+    }
+    // If the TTL changed faster than a commit, each fall would be followed by another rise, and the
+    // holder would never get its response.
+    if !lease.is_committed(cx) {
+        return;
     }
     // The holder still has a later deadline than this renewal gives it.
     if lease.expires > cx.now + length {
-        return false;
+        return;
     }
     // The next leader may count the bound from the anchor.
-    lease.expires <= cx.anchor + from_millis(bound_ms)
+    if lease.expires > cx.anchor + from_millis(needed.bound_ms) {
+        return;
+    }
+    replica.append(cx.term, Change::Grant { lock, grant: needed });
 }
 
 /// Lowers the bound of a grant to its remaining time, if that gains enough.
@@ -140,8 +197,8 @@ fn lower_to_remainder(cx: LeaderContext, replica: &mut Replica, lock: LockName, 
     if anchor::is_anchored(grant.bound_ms) {
         return;
     }
-    // The holder is not silent, but waiting for a commit.
-    if lease.index > cx.commit_index {
+    // The holder may only seem silent, because it is waiting for that commit.
+    if !lease.is_committed(cx) {
         return;
     }
     if needs_full_bound(replica.table(), lock, &grant) {
@@ -168,12 +225,6 @@ fn is_for_job(table: &Table, request: &Request) -> bool {
     }
     let Some(grant) = requesters_grant(table, request) else { return false };
     table.jobs().runs(request.lock).any(|run| run.token == grant.token)
-}
-
-/// Returns whether `new` is worth a table write. A default TTL may fluctuate by one step.
-fn differs_materially(old: Grant, new: Grant) -> bool {
-    (old.ttl, old.is_short) != (new.ttl, new.is_short)
-        || old.bound_ms.abs_diff(new.bound_ms) > ADDRESS_TTL_STEP_MS
 }
 
 /// Returns whether a new leader must count the grant's whole bound from its election.

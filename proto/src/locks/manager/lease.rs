@@ -3,12 +3,13 @@
 use core::time::Duration;
 use ringrift_wire::{Change, NodeId};
 
+use crate::locks::congestion::HolderLatency;
 use crate::locks::io::LeaderContext;
 use crate::locks::replica::Replica;
 use crate::time::Instant;
 
 /// The in-memory part of a grant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Lease {
     pub(super) since: Instant,
     /// When the holder last sent a request, or else when this leader began to track the grant.
@@ -18,6 +19,11 @@ pub(super) struct Lease {
     pub(super) ttl: Option<Duration>,
     /// The response to the holder waits until this index is committed.
     pub(super) index: u64,
+    /// The raises of the bound that responses do not wait for. Some may have been committed since.
+    pub(super) raises: Vec<Raise>,
+    /// Since when the holder's requests have needed less than the recorded bound.
+    pub(super) oversized_since: Option<Instant>,
+    pub(super) latency: HolderLatency,
     /// The ID of the holder's latest request.
     pub(super) last_request: Option<u64>,
     /// Whether an acquire with the holder's attempt ID is treated as a retry. This is false after
@@ -35,19 +41,25 @@ pub(super) struct Lease {
     pub(super) has_passed: bool,
 }
 
+/// A change that raises a grant's bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Raise {
+    pub(super) index: u64,
+    /// The bound that the next leader may recover until `index` is committed.
+    pub(super) previous_ms: u32,
+}
+
 impl Lease {
-    pub(super) const fn new(
-        since: Instant,
-        expires: Instant,
-        index: u64,
-        accepts_retry: bool,
-    ) -> Self {
+    pub(super) fn new(since: Instant, expires: Instant, index: u64, accepts_retry: bool) -> Self {
         Self {
             since,
             renewed_at: since,
             expires,
             ttl: None,
             index,
+            raises: Vec::new(),
+            oversized_since: None,
+            latency: HolderLatency::default(),
             last_request: None,
             accepts_retry,
             is_done: false,
@@ -55,6 +67,19 @@ impl Lease {
             trial_index: None,
             has_passed: false,
         }
+    }
+
+    /// Returns the lowest bound that the next leader might recover, given the latest recorded one.
+    /// That holds once `index` is committed.
+    pub(super) fn safe_bound_ms(&self, cx: LeaderContext, recorded_ms: u32) -> u32 {
+        let pending = self.raises.iter().filter(|raise| raise.index > cx.commit_index);
+        pending.map(|raise| raise.previous_ms).fold(recorded_ms, u32::min)
+    }
+
+    /// Returns whether the grant and every raise of its bound are committed.
+    pub(super) fn is_committed(&self, cx: LeaderContext) -> bool {
+        self.index <= cx.commit_index
+            && self.raises.iter().all(|raise| raise.index <= cx.commit_index)
     }
 
     /// Appends a trial change unless there is one already, and returns its index.

@@ -80,8 +80,8 @@ impl LockManager {
         }
     }
 
-    /// Extends the holder's lease. Responds only once a committed grant records a TTL at least this
-    /// long (rules 5 and 7).
+    /// Extends the holder's lease. Responds only once the grant is committed, and only with a deadline
+    /// that the next leader is sure to wait for (rules 5 and 7).
     pub(super) fn extend(
         &mut self,
         cx: LeaderContext,
@@ -106,7 +106,8 @@ impl LockManager {
         let length = duration.length;
         let granted_length = request.grant_length(length);
         let recorded_ms = replica.table().grant(lock).map_or(0, |grant| grant.bound_ms);
-        let deadline = (cx.now + granted_length).min(anchor::latest_deadline(cx, recorded_ms));
+        let bound_ms = lease.safe_bound_ms(cx, recorded_ms);
+        let deadline = (cx.now + granted_length).min(anchor::latest_deadline(cx, bound_ms));
         lease.renewed_at = cx.now;
         lease.ttl = Some(length);
         lease.expires = lease.expires.max(deadline);
@@ -123,7 +124,7 @@ impl LockManager {
         if index > cx.commit_index {
             return self.defer(index, request, Decision::Holder(token));
         }
-        if deadline < cx.now + granted_length / 2 {
+        if deadline < cx.now + granted_length.min(duration.required) / 2 {
             // The quorum is stalled. A client would squeeze its grace period into so short a grant,
             // so leave the request to be retransmitted.
             return;
@@ -133,6 +134,9 @@ impl LockManager {
             recorded_ms >= millis(granted_length),
             "rule 7: the recorded bound covers every deadline"
         );
+        if request.from.candidate.is_some() && lease.last_request == Some(request.id) {
+            lease.latency.on_response(cx.now, request.id);
+        }
         let yields = self.prepare_handover(cx, replica, &request);
         let result = LockResult::Granted {
             token,

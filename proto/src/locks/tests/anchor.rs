@@ -19,6 +19,14 @@ impl Leader {
         self.manager.held(self.replica.table()).next().unwrap()
     }
 
+    /// Renews the grant of `a`, and returns the length of the immediate response.
+    fn renewed_for_ms(&mut self, token: u64) -> u32 {
+        match self.call("a", 1, renew(token)) {
+            LockResult::Granted { valid_ms, .. } => valid_ms,
+            other => panic!("not granted: {other:?}"),
+        }
+    }
+
     fn bound_ms(&self) -> u32 {
         self.status().grant.bound_ms
     }
@@ -176,12 +184,52 @@ fn bound_of_a_running_job_is_not_lowered() {
 }
 
 #[test]
-fn explicit_ttl_is_renewed_without_a_write_when_the_link_slows_down() {
+fn renewals_stay_within_the_committed_bound_while_it_is_raised() {
     let mut leader = Leader::new();
     let (token, _) = expect_granted(&leader.call("a", 1, acquire(SHORT, 0)));
-    let version = leader.replica.version();
-    (leader.cx.round_trip, leader.cx.heartbeat_interval) = (SECOND, SECOND / 2);
-    leader.auto_commit = false;
-    assert_eq!(expect_granted(&leader.call("a", 1, renew(token))), (token, 3));
-    assert_eq!(leader.replica.version(), version);
+    (leader.auto_commit, leader.has_quorum) = (false, false);
+    leader.advance(SECOND);
+    for (heartbeat_ms, bound_ms) in [(500, 3_500), (2_000, 5_000)] {
+        leader.cx.heartbeat_interval = Duration::from_millis(heartbeat_ms);
+        assert_eq!(leader.renewed_for_ms(token), 2_140);
+        assert_eq!(leader.bound_ms(), bound_ms);
+    }
+    for valid_ms in [2_500, 3_000] {
+        leader.cx.commit_index += 1;
+        assert_eq!(leader.renewed_for_ms(token), valid_ms);
+    }
+}
+
+#[test]
+fn renewals_stay_within_a_lower_bound_that_is_not_committed_yet() {
+    let mut leader = Leader::new();
+    leader.cx.heartbeat_interval = SECOND * 2;
+    let (token, _) = expect_granted(&leader.call("a", 1, acquire(SHORT, 0)));
+    (leader.auto_commit, leader.cx.heartbeat_interval) = (false, SECOND / 10);
+    for _ in 0..=10 {
+        assert_eq!(leader.bound_ms(), 5_000, "a fluctuation is not worth a write");
+        leader.advance(SECOND);
+        leader.renewed_for_ms(token);
+    }
+    assert_eq!(leader.bound_ms(), 3_100);
+
+    (leader.has_quorum, leader.cx.heartbeat_interval) = (false, SECOND * 2);
+    leader.advance(SECOND);
+    assert_eq!((leader.renewed_for_ms(token), leader.bound_ms()), (2_100, 5_000));
+}
+
+#[test]
+fn silent_holders_bound_is_lowered_from_the_anchor() {
+    let mut leader = Leader::new();
+    leader.call("a", 1, acquire(AUTO_TTL, 0));
+    leader.call("b", 2, acquire(AUTO_TTL, 60_000));
+    let deadline = leader.status().expires;
+    // Each acknowledgement takes a second.
+    leader.has_quorum = false;
+    while leader.bound_ms() > 5_500 {
+        leader.cx.anchor = leader.cx.now;
+        leader.advance(SECOND);
+    }
+    leader.time_left_after_election(SECOND);
+    assert!(leader.status().expires >= deadline);
 }

@@ -1,0 +1,244 @@
+//! Healthy work under lasting latency, for a range of leases and TTLs. The limits that these tests
+//! assert are those of docs/failover.md.
+
+use ringrift_proto::locks::LockStatus;
+use ringrift_wire::Ttl;
+
+use super::STEP;
+use super::client::Phase;
+use super::cluster::{Cluster, DEFAULT_TTL, HOLDER, fixed_ttl, status};
+use super::failover::{address_holder, options};
+use crate::host::duration;
+use crate::mutator::Mutation;
+use crate::operator::Operation;
+use crate::options::{MS, Nanos, Options, SECOND};
+use crate::world::World;
+
+const LEADER: usize = 0;
+const FOLLOWER: usize = 1;
+const WITNESS: usize = 2;
+
+/// The address helper sets a kernel lifetime only if this much of a grant is left.
+const USABLE_GRANT: Nanos = 2_260 * MS;
+
+/// How long before its deadline the kernel may remove an address.
+const ADDRESS_MARGIN: Nanos = 1_370 * MS;
+
+/// The time in which a queue fills.
+const RAMP: Nanos = 5 * SECOND;
+
+#[derive(Clone, Copy, Debug)]
+enum Work {
+    Address,
+    /// A command, which gets SIGTERM when this much of its grant is left.
+    Command(Nanos),
+}
+
+/// A holder that acquires its lock again whenever it has lost it.
+struct Trial {
+    cluster: Cluster,
+    client: usize,
+    work: Work,
+    /// When the work is interrupted, unless a renewal arrives.
+    works_until: Nanos,
+}
+
+impl Trial {
+    fn start(world: World, host: usize, work: Work, ttl: Ttl) -> Self {
+        let mut cluster = Cluster::start(world);
+        // Let the nodes measure their distances first.
+        cluster.run_for(20 * SECOND);
+        assert_eq!(cluster.leader(), LEADER);
+        let mut trial = Self { cluster, client: 0, work, works_until: 0 };
+        trial.acquire(host, ttl);
+        trial.downtime_within(3 * SECOND);
+        trial
+    }
+
+    fn with_default_address(host: usize) -> Self {
+        Self::start(world(None, Mutation::None), host, Work::Address, DEFAULT_TTL)
+    }
+
+    fn acquire(&mut self, host: usize, ttl: Ttl) {
+        self.client = self.cluster.request(host, "web", ttl);
+        if matches!(self.work, Work::Address) {
+            self.cluster.workload.clients[self.client].candidate = Some(address_holder());
+        }
+    }
+
+    /// Runs for `length`, and returns for how long the work was interrupted.
+    fn downtime_within(&mut self, length: Nanos) -> Nanos {
+        let mut downtime = 0;
+        for _ in 0..length / STEP {
+            self.cluster.run_for(STEP);
+            let (now, client) = (self.cluster.world.now, self.cluster.client(self.client));
+            match (client.deadline(&self.cluster.world), self.work) {
+                (None, _) => self.works_until = 0,
+                (Some(deadline), Work::Command(grace)) => self.works_until = deadline - grace,
+                (Some(deadline), Work::Address) if deadline >= now + USABLE_GRANT => {
+                    self.works_until = deadline - ADDRESS_MARGIN;
+                }
+                (Some(_), Work::Address) => {}
+            }
+            if matches!(client.phase, Phase::Released(_)) {
+                self.acquire(client.host, client.ttl);
+            }
+            if now >= self.works_until {
+                downtime += STEP;
+            }
+        }
+        downtime
+    }
+
+    /// Raises the round trip of `hosts` over the time `ramp`. Returns the downtime of the first 15 s.
+    fn congest(&mut self, hosts: &[usize], round_trip: Nanos, ramp: Nanos) -> Nanos {
+        let mut downtime = 0;
+        for step in 1..=10 {
+            for &host in hosts {
+                self.cluster.world.network.set_congestion(host, round_trip * step / 10);
+            }
+            downtime += self.downtime_within(ramp / 10);
+        }
+        downtime + self.downtime_within(15 * SECOND - ramp)
+    }
+
+    fn held(&self) -> LockStatus {
+        status(&self.cluster.world, self.cluster.leader()).locks.remove(0)
+    }
+
+    /// Returns the TTL and the bound in milliseconds, which determine the failover time.
+    fn ttl_and_bound(&self) -> (u128, u32) {
+        let held = self.held();
+        (held.ttl.as_millis(), held.grant.bound_ms)
+    }
+}
+
+/// Returns a world with a fixed lease, or else with the automatic one.
+fn world(lease: Option<Nanos>, mutation: Mutation) -> World {
+    let mut options = Options { drift_ppm: 10_000, ..options(1) };
+    if let Some(lease) = lease {
+        options = Options { lease, shortest_lease: None, heartbeat: lease / 5, ..options };
+    }
+    World::new(options, mutation, false)
+}
+
+/// Each holder, and the hosts whose links are congested.
+const PLACEMENTS: [(usize, &[usize]); 6] = [
+    (FOLLOWER, &[LEADER]),
+    (FOLLOWER, &[FOLLOWER]),
+    (HOLDER, &[LEADER]),
+    (HOLDER, &[HOLDER]),
+    (LEADER, &[LEADER]),
+    (FOLLOWER, &[LEADER, FOLLOWER, WITNESS]),
+];
+
+/// Returns the round trips to try, up to `limit`. Only an optimized build tries them all.
+fn round_trips(limit: Nanos) -> Vec<Nanos> {
+    let twelfths: &[u64] = if cfg!(debug_assertions) { &[12] } else { &[1, 3, 5, 7, 9, 12] };
+    twelfths.iter().map(|twelfths| limit * twelfths / 12).collect()
+}
+
+#[test]
+fn default_address_stays_up_under_congestion() {
+    for (holder, slow) in PLACEMENTS {
+        // A sudden delay on every link also costs an election over those links.
+        let max_step_gap = if slow.len() == 1 { 3 * SECOND } else { 6 * SECOND };
+        for round_trip in round_trips(1_200 * MS) {
+            for (ramp, max_gap) in [(0, max_step_gap), (RAMP, 100 * MS)] {
+                let case = format!(
+                    "holder {holder}, {:?} on {slow:?} within {:?}",
+                    duration(round_trip),
+                    duration(ramp)
+                );
+                let mut trial = Trial::with_default_address(holder);
+                let calm = trial.ttl_and_bound();
+                let gap = trial.congest(slow, round_trip, ramp);
+                assert!(gap <= max_gap, "{case}: down for {:?}", duration(gap));
+                assert_eq!(trial.downtime_within(45 * SECOND), 0, "{case}");
+                assert!(trial.held().ttl <= duration(5 * SECOND), "{case}");
+
+                assert_eq!(
+                    trial.congest(slow, 0, 0) + trial.downtime_within(45 * SECOND),
+                    0,
+                    "{case}"
+                );
+                assert_eq!(trial.ttl_and_bound(), calm, "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn heavy_and_lasting_congestion_raises_the_ttl_to_six_seconds() {
+    let mut trial = Trial::with_default_address(FOLLOWER);
+    trial.congest(&[LEADER], 2 * SECOND, 3 * RAMP);
+    assert_eq!(trial.downtime_within(700 * SECOND), 0);
+    assert_eq!(trial.held().ttl, duration(6 * SECOND));
+}
+
+#[test]
+fn work_is_not_interrupted_within_the_documented_limits() {
+    let works = [
+        (Work::Address, DEFAULT_TTL),
+        (Work::Address, fixed_ttl(3 * SECOND)),
+        (Work::Address, fixed_ttl(5 * SECOND)),
+        (Work::Command(2_100 * MS), DEFAULT_TTL),
+        (Work::Command(600 * MS), fixed_ttl(2 * SECOND)),
+        (Work::Command(850 * MS), fixed_ttl(3 * SECOND)),
+        (Work::Command(1_350 * MS), fixed_ttl(5 * SECOND)),
+    ];
+    for lease in [None, Some(2 * SECOND), Some(10 * SECOND), Some(30 * SECOND)] {
+        for (work, ttl) in works {
+            let limit = match ttl {
+                Ttl::Fixed { ms } => u64::from(ms) * MS / 5,
+                Ttl::Auto { .. } => SECOND,
+            };
+            for round_trip in round_trips(limit) {
+                for slow in [LEADER, FOLLOWER] {
+                    let mut trial = Trial::start(world(lease, Mutation::None), FOLLOWER, work, ttl);
+                    let downtime = trial.congest(&[slow], round_trip, RAMP)
+                        + trial.downtime_within(30 * SECOND);
+                    let (lease, round_trip) = (lease.map(duration), duration(round_trip));
+                    assert_eq!(
+                        downtime, 0,
+                        "{work:?}, {ttl:?}, lease {lease:?}, {round_trip:?} on host {slow}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn outages_pauses_and_a_slow_witness_raise_nothing() {
+    let mut trial = Trial::with_default_address(FOLLOWER);
+    let calm = trial.ttl_and_bound();
+    for length in [400 * MS, 900 * MS, 1_500 * MS] {
+        for host in [WITNESS, FOLLOWER, LEADER] {
+            trial.cluster.world.pause(host, length);
+            trial.downtime_within(length + 2 * SECOND);
+            assert_eq!(trial.ttl_and_bound(), calm, "after a pause of host {host}");
+
+            trial.cluster.isolate(host);
+            trial.downtime_within(length);
+            trial.cluster.reconnect();
+            trial.downtime_within(2 * SECOND);
+            assert_eq!(trial.ttl_and_bound(), calm, "after an outage of host {host}");
+        }
+    }
+    assert_eq!(trial.congest(&[WITNESS], 1_200 * MS, 0), 0);
+    assert_eq!(trial.ttl_and_bound(), calm);
+}
+
+#[test]
+fn short_ttl_survives_an_upgrade_with_a_long_lease() {
+    for (lease, work, ttl) in [(10, Work::Address, 3), (30, Work::Command(1_350 * MS), 5)] {
+        let world = world(Some(lease * SECOND), Mutation::OlderFirstHost);
+        let mut trial = Trial::start(world, HOLDER, work, fixed_ttl(ttl * SECOND));
+        let stored = trial.cluster.stored_table(FOLLOWER).table.grant(trial.held().lock);
+        assert_eq!(stored.map(|grant| u64::from(grant.bound_ms)), Some(ttl * 1_000));
+        trial.cluster.world.operate(LEADER, Operation::Transfer(FOLLOWER));
+        assert_eq!(trial.downtime_within(40 * SECOND), 0, "with a lease of {lease} s");
+        assert_eq!(trial.cluster.leader(), FOLLOWER);
+    }
+}
