@@ -43,7 +43,7 @@ mod service;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-pub use lifetime::EXPIRY_MARGIN;
+pub use lifetime::{EXPIRY_MARGIN, MIN_TIME_LEFT};
 pub use netlink::LinkChanges;
 pub use protocol::{Problem, Refusal, Request};
 

@@ -31,6 +31,10 @@ const SECOND: Duration = Duration::from_secs(1);
 pub const EXPIRY_MARGIN: Duration =
     KERNEL_DELAY.saturating_add(SLACK.saturating_mul(2)).saturating_add(KERNEL_ADVANCE);
 
+/// With less time than this until its deadline, an address cannot be given any lifetime.
+pub const MIN_TIME_LEFT: Duration =
+    KERNEL_DELAY.saturating_add(REQUEST_TIME).saturating_add(SECOND);
+
 /// The deadline and the kernel lifetime of an address.
 #[derive(Default)]
 pub(crate) struct Lifetime {

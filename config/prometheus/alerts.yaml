@@ -295,6 +295,14 @@ groups:
           summary: 'A service of {{ $labels.job }} has no healthy machine'
           description: '`ringrift-p2p status` names the service, and says whether it is stopped or why each machine fails.'
           runbook: docs/runbook.md#a-service-has-no-healthy-machine
+      - alert: RingriftServiceAddressLapsing
+        expr: max by (job) (ringrift_p2p_problem{problem="service_address_lapsing"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A virtual IP of {{ $labels.job }} is down or keeps lapsing, although its lock is held'
+          description: The holder's renewals arrive too late. `ringrift-p2p status` names the service and its holder.
+          runbook: docs/runbook.md#a-virtual-ip-keeps-lapsing
       - alert: RingriftServiceNoFailover
         expr: max by (job) (ringrift_p2p_problem{problem="service_no_failover"}) == 1
         for: 5m

@@ -87,6 +87,8 @@ kinds! {
     HolderSilent = "holder_silent" Critical: "the holder of a lock has not renewed it for 15 seconds",
     ServiceDown = "service_down" Critical:
         "a service has had no healthy machine for ten seconds, or is installed but has been stopped everywhere for 30",
+    ServiceAddressLapsing = "service_address_lapsing" Critical:
+        "late renewals have kept a held virtual IP down for five seconds, or interrupted it three times in a minute",
     ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
     ServiceUnreachable = "service_unreachable" Warning:
         "a machine that waits for a service gets no reply from the holder's virtual IP",

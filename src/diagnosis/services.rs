@@ -8,7 +8,8 @@ use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
 use crate::state::summary::{
-    Affected, ServicesSummary, SharedAddress, StoppedService, TiedPreference, UnreachableAddress,
+    Affected, LapsingService, ServicesSummary, SharedAddress, StoppedService, TiedPreference,
+    UnreachableAddress,
 };
 
 const CHANGE_OPTIONS: &str =
@@ -24,6 +25,11 @@ impl Problems<'_> {
         }
         self.report_rest(Kind::ServiceDown, &services.down, "Services with no healthy machine");
         self.report_stopped(&services.stopped);
+        for lapsing in &services.lapsing.first {
+            self.report_lapsing(lapsing);
+        }
+        let what = "Services whose address lapses because renewals are late";
+        self.report_rest(Kind::ServiceAddressLapsing, &services.lapsing, what);
         for service in named(&services.no_failover) {
             self.report_no_failover(service);
         }
@@ -96,6 +102,16 @@ impl Problems<'_> {
             let fix = "To list a machine's units: `systemctl list-units --all 'ringrift-lock@*'`";
             self.add(Kind::ServiceDown, text, fix.to_owned());
         }
+    }
+
+    fn report_lapsing(&mut self, LapsingService { lock, holder }: &LapsingService) {
+        let text = format!(
+            "{holder} holds the service {lock}, but its renewals arrive so late that the address is down or keeps lapsing"
+        );
+        let fix = format!(
+            "Look for congestion or overload on {holder} and on the voters: `ringrift-p2p members` shows the round trips. To ride it out, give the lock command a longer --ttl on every machine. {CHANGE_OPTIONS}"
+        );
+        self.add(Kind::ServiceAddressLapsing, text, fix);
     }
 
     fn report_no_failover(&mut self, service: &ServiceInfo) {

@@ -9,7 +9,7 @@ use ringrift_proto::time::Instant;
 use ringrift_wire::{Eligibility, Health, LAST_RANK, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::summary::{TiedPreference, UnreachableAddress};
+use super::summary::{LapsingService, TiedPreference, UnreachableAddress};
 use crate::telemetry::View;
 
 /// The preference of the machines that `--prefer` does not list.
@@ -115,11 +115,21 @@ impl<'a> Service<'a> {
         self.record.candidates.iter().position(|entry| addresses(entry) != expected)
     }
 
+    /// Describes the service if its holder's renewals arrive too late to keep its addresses.
+    pub(crate) fn lapsing(self) -> Option<LapsingService> {
+        let holder = self.holder.filter(|holder| holder.candidate.addresses.are_lapsing())?;
+        Some(LapsingService { lock: self.record.lock.to_string(), holder: holder.node.to_string() })
+    }
+
     /// Returns the first address of a working holder for which a waiter gets no reply.
     pub(crate) fn unreachable_address(self) -> Option<UnreachableAddress> {
         // A machine without a link is reported as such.
         let has_link = |entry: &&CandidateStatus| entry.candidate.health != Health::Unable;
         let holder = self.holder.filter(has_link)?;
+        // The network is not to blame for an address that the holder does not have.
+        if holder.candidate.addresses.are_lapsing() {
+            return None;
+        }
         let mut held = addresses(holder);
         // A holder whose command is stopping marks the addresses that it has removed.
         held.retain(|ip| holder.candidate.addresses.unreachable().all(|removed| removed != *ip));

@@ -259,6 +259,8 @@ pub struct ServicesSummary {
     pub shared_addresses: Affected<SharedAddress>,
     /// The services with an address that a waiter cannot reach.
     pub unreachable: Affected<UnreachableAddress>,
+    /// The services whose holder cannot keep the addresses assigned.
+    pub lapsing: Affected<LapsingService>,
     /// The services in which two machines have the same position in `--prefer`.
     pub tied_preferences: Affected<TiedPreference>,
     /// The installed services that have neither a holder nor a waiter. They are not `listed`.
@@ -273,6 +275,14 @@ pub struct ServicesSummary {
 pub struct Affected<T> {
     pub count: usize,
     pub first: Vec<T>,
+}
+
+/// A service whose renewals arrive too late to keep its addresses assigned.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LapsingService {
+    pub lock: String,
+    pub holder: String,
 }
 
 /// An address that has more than one claimant.

@@ -2,6 +2,8 @@
 //!
 //! Throughout each test, the hosts are sampled to check that an address never has two owners.
 
+mod congestion;
+
 use core::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -63,14 +65,17 @@ impl Fixture {
     }
 
     fn without_nodes(ip: IpAddr) -> Self {
-        let network = Network::new(3);
+        Self::on(Network::new(3), TIMING, ip)
+    }
+
+    fn on(network: Network, timing: Timing, ip: IpAddr) -> Self {
         let samples = Arc::<Samples>::default();
         let (hosts, shared) = (network.hosts().to_vec(), Arc::clone(&samples));
         let sampler = Some(thread::spawn(move || sample(&hosts, ip, &shared)));
         Self {
             ip,
             locks: [None, None, None],
-            cluster: network.cluster(TIMING),
+            cluster: network.cluster(timing),
             network,
             samples,
             sampler,

@@ -87,13 +87,16 @@ enum Slot {
     /// An address for which a waiter gets no reply on its link, or which the holder has removed.
     /// Requires revision 2.
     Unreachable(IpAddr),
+    /// An address that the holder cannot keep assigned, because its renewals arrive too late.
+    /// Requires revision 3.
+    Lapsing(IpAddr),
 }
 
 impl Slot {
     const fn ip(self) -> Option<IpAddr> {
         match self {
             Self::Empty => None,
-            Self::Address(ip) | Self::Unreachable(ip) => Some(ip),
+            Self::Address(ip) | Self::Unreachable(ip) | Self::Lapsing(ip) => Some(ip),
         }
     }
 }
@@ -124,6 +127,21 @@ impl Addresses {
     /// Returns the addresses for which the candidate gets no reply on its link.
     pub fn unreachable(&self) -> impl Iterator<Item = IpAddr> + use<> {
         self.0.into_iter().filter(|slot| matches!(slot, Slot::Unreachable(_))).filter_map(Slot::ip)
+    }
+
+    /// Marks the addresses as lapsing, except those that the holder has removed on purpose.
+    #[must_use]
+    pub fn marked_lapsing(self) -> Self {
+        Self(self.0.map(|slot| match slot {
+            Slot::Address(ip) => Slot::Lapsing(ip),
+            other => other,
+        }))
+    }
+
+    /// Returns whether the holder's renewals arrive too late to keep the addresses assigned.
+    #[must_use]
+    pub fn are_lapsing(&self) -> bool {
+        self.0.iter().any(|slot| matches!(slot, Slot::Lapsing(_)))
     }
 
     #[must_use]

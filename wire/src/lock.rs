@@ -17,12 +17,12 @@ use core::str::FromStr;
 
 use crate::{NodeId, NodeIdError};
 
-/// The revision of the lock protocol. Release 0.3.0 has revision 0, and 0.4.0 has revision 1. A
+/// The revision of the lock protocol. Releases 0.3.0, 0.4.0 and 0.5.0 have revisions 0, 1 and 2. A
 /// request that needs a later one is sent only to a leader that has announced it in
 /// [`TableSync::Revision`].
 ///
 /// [`TableSync::Revision`]: crate::TableSync::Revision
-pub const LOCK_REVISION: u8 = 2;
+pub const LOCK_REVISION: u8 = 3;
 
 /// The name of a lock, such as `nightly`. It has the same character set and length limit as a
 /// [`NodeId`].

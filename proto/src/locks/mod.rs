@@ -21,7 +21,7 @@
 //! | `congestion` | measures the delays that TTLs and bounds allow for |
 //! | `placement` | the order of waiters, and when a holder yields to one |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
-//! | `interruptions` | the client's node: notices when a stall interrupts a virtual IP |
+//! | `interruptions` | the client's node: notices when late renewals interrupt a virtual IP |
 //! | `compat` | nodes of earlier releases |
 //!
 //! # Replication
@@ -106,6 +106,7 @@ mod waiters;
 
 use core::time::Duration;
 
+pub use interruptions::MIN_USABLE_GRANT;
 pub use io::{
     CandidateStatus, CommitStall, LeaderContext, LockEvent, LockStatus, LockTableStatus, Requester,
     Response, ServiceStatus,

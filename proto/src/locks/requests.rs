@@ -211,6 +211,9 @@ impl Requests {
     pub(super) fn submit(&mut self, now: Instant, number: u64, mut command: LockCommand) {
         if let Some(candidate) = &mut command.candidate {
             self.failures.apply(now, command.lock, command.op, candidate);
+            if self.interruptions.is_lapsing(now, command.lock, command.attempt) {
+                candidate.addresses = candidate.addresses.marked_lapsing();
+            }
         }
         self.supersede(&command);
         if self.pending.len() >= MAX_PENDING {
@@ -473,7 +476,8 @@ impl PendingRequest {
                 Message::JobRequest(Box::new(JobRequest { caller, request }))
             }
             (Some(Capability::Table), Some(revision @ 1..), _, Some(mut candidate)) => {
-                if revision < 2 {
+                // Clear the marks that the leader could not decode.
+                if revision < 2 || (revision < 3 && candidate.addresses.are_lapsing()) {
                     candidate.addresses = candidate.addresses.with_unreachable(&[]);
                 }
                 Message::ServiceRequest(Box::new(ServiceRequest { candidate, request }))

@@ -96,6 +96,9 @@ impl Tracker {
             ] {
                 is_named |= lasted.is_some() && add(affected, || record.lock.to_string());
             }
+            if let Some(lapsing) = service.lapsing() {
+                add(&mut summary.lapsing, || lapsing);
+            }
             if let Some(address) =
                 unreachable.filter(now, service.unreachable_address(), UNREACHABLE_AFTER)
             {

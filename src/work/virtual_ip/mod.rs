@@ -13,10 +13,11 @@
 //!    time, even if the helper hangs.
 
 mod helper;
+mod lapses;
 
 use core::net::IpAddr;
 use core::time::Duration;
-use ringrift_p2p_address::{LinkChanges, Problem, Refusal, Request};
+use ringrift_p2p_address::{LinkChanges, MIN_TIME_LEFT, Problem, Refusal, Request};
 use rustix::process::geteuid;
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::os::unix::net;
@@ -35,11 +36,12 @@ use crate::config::{SERVICE_USER, uid_and_gid};
 use crate::system::clock::{Clock as _, SystemClock};
 pub use helper::Helper;
 pub use ringrift_p2p_address::EXPIRY_MARGIN;
-use ringrift_proto::locks::ADDRESS_MARGIN;
+use ringrift_proto::locks::{ADDRESS_MARGIN, MIN_USABLE_GRANT};
 use ringrift_proto::time::Instant;
 
-// The leader sizes a virtual IP's TTL by its own copy, because `proto` cannot depend on the helper.
+// `proto` has its own copies, because it cannot depend on the helper.
 const _: () = assert!(ADDRESS_MARGIN.as_nanos() == EXPIRY_MARGIN.as_nanos());
+const _: () = assert!(MIN_USABLE_GRANT.as_nanos() == MIN_TIME_LEFT.as_nanos());
 
 /// How long to wait for a response from the helper, and how long leader work waits for the address.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,7 +81,11 @@ impl HeldAddress {
     /// renewals, the address may be removed up to [`EXPIRY_MARGIN`] earlier.
     pub fn hold(ip: IpAddr, until: watch::Receiver<Instant>) -> Self {
         let (sender, state) = watch::channel(AddressState::Pending);
-        let task = tokio::spawn(keep_assigned(ip, until.clone(), sender));
+        let assignment = keep_assigned(ip, until.clone(), sender);
+        let lapses = lapses::log(ip, until.clone(), state.clone());
+        let task = tokio::spawn(async move {
+            tokio::join!(assignment, lapses);
+        });
         Self { ip, until, state, task }
     }
 

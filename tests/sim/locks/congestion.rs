@@ -242,3 +242,32 @@ fn short_ttl_survives_an_upgrade_with_a_long_lease() {
         assert_eq!(trial.cluster.leader(), FOLLOWER);
     }
 }
+
+fn is_reported_as_lapsing(trial: &Trial) -> bool {
+    let table = status(&trial.cluster.world, trial.cluster.leader()).lock_table;
+    let service = table.expect("the table should be recovered").services.remove(0);
+    service.candidates[0].candidate.addresses.are_lapsing()
+}
+
+#[test]
+fn lasting_lapse_is_reported_until_the_address_returns() {
+    let mut trial =
+        Trial::start(world(None, Mutation::None), HOLDER, Work::Address, fixed_ttl(3 * SECOND));
+    assert!(trial.congest(&[HOLDER], SECOND, 0) > 10 * SECOND);
+    assert!(is_reported_as_lapsing(&trial));
+    trial.congest(&[HOLDER], 0, 0);
+    assert!(!is_reported_as_lapsing(&trial));
+}
+
+#[test]
+fn third_lapse_within_a_minute_is_reported() {
+    let mut trial = Trial::with_default_address(HOLDER);
+    for _ in 0..3 {
+        assert!(!is_reported_as_lapsing(&trial));
+        trial.cluster.world.pause(HOLDER, 2_500 * MS);
+        assert!(trial.downtime_within(5 * SECOND) > 0);
+    }
+    assert!(is_reported_as_lapsing(&trial));
+    trial.downtime_within(60 * SECOND);
+    assert!(!is_reported_as_lapsing(&trial));
+}

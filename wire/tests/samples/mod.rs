@@ -393,7 +393,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The messages that revisions 1 and 2 of the lock protocol have added.
-fn lock_revisions() -> [(&'static str, Message); 13] {
+fn lock_revisions() -> [(&'static str, Message); 14] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -421,6 +421,8 @@ fn lock_revisions() -> [(&'static str, Message); 13] {
     let mut standby_request = service_request;
     let marked = service_request.candidate.addresses.with_unreachable(&addresses[..1]);
     standby_request.candidate.addresses = marked;
+    let mut lapsing_request = service_request;
+    lapsing_request.candidate.addresses = service_request.candidate.addresses.marked_lapsing();
     [
         ("table_revision", Message::TableSync(TableSync::Revision(1))),
         ("job_request", Message::JobRequest(Box::new(job_request))),
@@ -438,6 +440,7 @@ fn lock_revisions() -> [(&'static str, Message); 13] {
         ("lock_handover", message(LockOp::Handover { to: by })),
         ("lock_commits_stalled", response(LockResult::CommitsStalled)),
         ("lock_drained", response(LockResult::Drained)),
+        ("service_request_lapsing", Message::ServiceRequest(Box::new(lapsing_request))),
     ]
 }
 
