@@ -6,6 +6,8 @@ use ringrift_wire::LockName;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::unit_file;
+
 const DIRECTORY: &str = "/etc/systemd/system";
 
 /// The first line of the drop-in. The package's `postrm` looks for it too.
@@ -54,7 +56,7 @@ impl LockUnit {
     /// Returns whether the options of `lock` select a node, which may belong to another cluster.
     fn selects_node(&self) -> bool {
         let text = self.installed_text().unwrap_or_default();
-        let line = text.lines().rev().find_map(|line| line.strip_prefix("ExecStart="));
+        let line = unit_file::start_commands(&text).next_back();
         // `--install` quotes only whole words. One may be shell code, such as "ping -c1 gateway".
         let line = line.unwrap_or_default().replace(r"\\", "_").replace(r#"\""#, "_");
         let words = line.split('"').enumerate().flat_map(|(index, part)| {

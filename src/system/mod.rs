@@ -6,6 +6,7 @@ pub mod json_lines;
 pub(crate) mod lock_unit;
 pub mod scheduling;
 pub mod systemd;
+pub(crate) mod unit_file;
 
 use crate::config::token;
 

@@ -20,6 +20,7 @@ use super::text::{describe_lease_memory, line};
 use crate::config::identity::IdentityError;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
 use crate::net::bind_addr;
+use crate::system::unit_file;
 use crate::work::health_check;
 use ringrift_proto::time::format_duration;
 
@@ -243,9 +244,8 @@ fn never_leads(config: &Config, id: NodeId) -> bool {
 /// Returns a warning if `unit`, the contents of [`LOCAL_UNIT`], starts another program. The legacy
 /// `p2p_orchestrator.py` has a service of the same name.
 fn service_conflict(unit: &str) -> Option<String> {
-    let mut exec_lines = unit.lines().filter(|line| line.starts_with("ExecStart=")).peekable();
-    exec_lines.peek()?;
-    if exec_lines.any(|line| line.contains("/ringrift-p2p ")) {
+    unit_file::start_commands(unit).next()?;
+    if unit_file::starts_program(unit, "/ringrift-p2p") {
         return None;
     }
     let renamed_unit = LOCAL_UNIT.replace("p2p", "python");

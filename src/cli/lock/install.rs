@@ -20,6 +20,7 @@ use super::super::terminal::print;
 use super::super::text::sanitize;
 use super::LockArgs;
 use crate::system::lock_unit::LockUnit;
+use crate::system::unit_file;
 
 /// How long the unit may take to report its status.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
@@ -146,9 +147,7 @@ fn conflict(unit: &LockUnit, args: &LockArgs, is_installed: bool) -> Option<Stri
 /// Returns the last value of `ExecStart=` in a unit file or drop-in.
 fn exec_start(path: &Path) -> Option<String> {
     let bytes = fs::read(path).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
-    let mut settings = text.lines().filter_map(|line| line.split_once('='));
-    settings.rfind(|(key, _)| key.trim() == "ExecStart").map(|(_, value)| value.trim().to_owned())
+    unit_file::start_commands(&String::from_utf8_lossy(&bytes)).next_back().map(str::to_owned)
 }
 
 /// Returns the binary that the template runs. Unlike this process's own, which may be a download in

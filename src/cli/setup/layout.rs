@@ -10,6 +10,7 @@ use super::super::exit::Failure;
 use super::super::target::local;
 use super::steps::Manifest;
 use crate::config::{self, Env};
+use crate::system::unit_file::starts_program;
 
 const UNIT: &str = "systemd/system/ringrift-p2p.service";
 
@@ -174,15 +175,11 @@ fn detect_service_unit(unit: &Path) -> Result<StartMethod, Failure> {
     let Ok(text) = fs::read_to_string(unit) else {
         return Ok(if is_packaged { StartMethod::PackageUnit } else { StartMethod::SetupUnit });
     };
-    let starts = |program: &str| {
-        let program = format!("{program} ");
-        text.lines().any(|line| line.starts_with("ExecStart=") && line.contains(&program))
-    };
-    if BINARY_PATHS.into_iter().any(starts) {
+    if BINARY_PATHS.iter().any(|path| starts_program(&text, path)) {
         Ok(StartMethod::SetupUnit)
-    } else if starts(PACKAGED_BINARY) && !is_packaged {
+    } else if starts_program(&text, PACKAGED_BINARY) && !is_packaged {
         Ok(StartMethod::InstallScriptUnit)
-    } else if starts("/ringrift-p2p") {
+    } else if starts_program(&text, "/ringrift-p2p") {
         Ok(StartMethod::PackageUnit)
     } else {
         Err(Failure::refused(format!(
