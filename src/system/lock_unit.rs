@@ -2,13 +2,22 @@
 //!
 //! Such an instance has a drop-in that starts with [`MARKER`]. There is no other record of it.
 
+use core::time::Duration;
 use ringrift_wire::LockName;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::unit_file;
+use crate::config::scalar::parse_duration;
 
 const DIRECTORY: &str = "/etc/systemd/system";
+
+/// Holds the masks and edits of `systemctl --runtime`.
+const RUNTIME_DIRECTORY: &str = "/run/systemd/system";
+
+/// A unit that waits longer between runs may be reported as stopped, which takes 30 s.
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(20);
 
 /// The first line of the drop-in. The package's `postrm` looks for it too.
 pub(crate) const MARKER: &str = "# Written by `ringrift-p2p lock --install`.\n";
@@ -69,51 +78,75 @@ impl LockUnit {
         })
     }
 
-    /// Returns whether systemd restarts the unit even after its program has succeeded, as it does
-    /// unless the unit is masked or `Restart=` has been edited.
+    /// Returns the unit file followed by its drop-ins, or nothing if the unit is masked. Earlier
+    /// `directories` take precedence.
     ///
     /// # Errors
     /// One of the unit's files cannot be read.
-    fn restarts_always(&self, directory: &Path) -> io::Result<bool> {
+    fn effective_text(&self, directories: [&Path; 2]) -> io::Result<String> {
         let names = [self.name.as_str(), "ringrift-lock@.service"];
-        let unit_file = names.iter().map(|name| directory.join(name)).find(|path| path.exists());
-        let base = match unit_file {
+        let paths = names.map(|name| directories.map(|directory| directory.join(name)));
+        let mut text = match paths.as_flattened().iter().find(|path| path.exists()) {
             Some(path) => fs::read_to_string(path)?,
             // The packaged template applies.
             None => "Restart=always".to_owned(),
         };
         // A masked unit is empty, or a link to /dev/null.
-        if base.is_empty() {
-            return Ok(false);
+        if text.is_empty() {
+            return Ok(text);
         }
-        let mut files = Vec::new();
-        for drop_ins in names.map(|name| directory.join(format!("{name}.d"))) {
-            if drop_ins.exists() {
-                files.extend(fs::read_dir(drop_ins)?.flatten().map(|entry| entry.path()));
+        let mut drop_ins = BTreeMap::new();
+        for path in paths.as_flattened() {
+            let directory = path.with_added_extension("d");
+            if directory.exists() {
+                for entry in fs::read_dir(directory)?.flatten() {
+                    drop_ins.entry(entry.file_name()).or_insert_with(|| entry.path());
+                }
             }
         }
-        files.retain(|file| file.extension() == Some("conf".as_ref()));
-        files.sort_by(|a, b| a.file_name().cmp(&b.file_name()));
-        let texts = files.iter().map(fs::read_to_string).collect::<io::Result<Vec<_>>>()?;
-        let lines = base.lines().chain(texts.iter().flat_map(|text| text.lines()));
-        let restart =
-            lines.filter_map(|line| line.split_once('=')).rfind(|(key, _)| key.trim() == "Restart");
-        Ok(restart.is_some_and(|(_, value)| value.trim() == "always"))
+        for file in drop_ins.values().filter(|file| file.extension() == Some("conf".as_ref())) {
+            text.push('\n');
+            text += &fs::read_to_string(file)?;
+        }
+        Ok(text)
+    }
+}
+
+/// Returns whether systemd always starts a unit with this text, and restarts it promptly even after
+/// its program has succeeded.
+fn runs_continuously(text: &str) -> bool {
+    // The last assignment wins, and an empty one resets the setting.
+    let mut settings = BTreeMap::new();
+    settings.extend(unit_file::settings(text));
+    settings.retain(|_, value| !value.is_empty());
+    settings.get("Restart") == Some(&"always")
+        && !settings.iter().any(|(key, value)| may_pause_unit(key, value))
+}
+
+fn may_pause_unit(key: &str, value: &str) -> bool {
+    match key {
+        "RestartSec" | "RestartMaxDelaySec" => {
+            !parse_duration(value).is_ok_and(|delay| delay <= MAX_RESTART_DELAY)
+        }
+        "RestartPreventExitStatus" | "ExecCondition" => true,
+        _ => key.starts_with("Condition"),
     }
 }
 
 /// Lists the locks that this machine's installed units should always be holding or waiting for.
 pub(crate) fn enabled_locks() -> Vec<LockName> {
-    enabled_locks_below(Path::new(DIRECTORY))
+    enabled_locks_below(Path::new(DIRECTORY), Path::new(RUNTIME_DIRECTORY))
 }
 
-fn enabled_locks_below(directory: &Path) -> Vec<LockName> {
+fn enabled_locks_below(directory: &Path, runtime_directory: &Path) -> Vec<LockName> {
     let wants = directory.join("multi-user.target.wants");
     let mut units = LockUnit::installed_below(directory);
     units.retain(|unit| {
         wants.join(&unit.name).is_symlink()
             && !unit.selects_node()
-            && unit.restarts_always(directory).unwrap_or(false)
+            && unit
+                .effective_text([directory, runtime_directory])
+                .is_ok_and(|text| runs_continuously(&text))
     });
     units.into_iter().map(|unit| unit.lock).collect()
 }
@@ -126,6 +159,10 @@ fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
+
+    fn listed(root: &Path) -> Vec<LockName> {
+        enabled_locks_below(root, &root.join("run"))
+    }
 
     #[test]
     fn lists_only_enabled_permanent_units_of_install() {
@@ -147,7 +184,7 @@ mod tests {
                 symlink("../ringrift-lock@.service", wants.join(&unit.name)).unwrap();
             }
         }
-        let locks = enabled_locks_below(root.path());
+        let locks = listed(root.path());
         assert_eq!(locks.iter().map(LockName::as_str).collect::<Vec<_>>(), ["db.service", "web"]);
     }
 
@@ -178,14 +215,14 @@ mod tests {
             (r#"-c "exec" sh ringrift-p2p lock web -- app"#, false),
         ] {
             let (root, _) = install(arguments);
-            assert_eq!(enabled_locks_below(root.path()).is_empty(), is_exempt, "{arguments}");
+            assert_eq!(listed(root.path()).is_empty(), is_exempt, "{arguments}");
         }
     }
 
     #[test]
     fn edited_masked_and_unreadable_units_are_exempt() {
         let (root, unit) = install("lock web -- app");
-        let is_listed = || !enabled_locks_below(root.path()).is_empty();
+        let is_listed = || !listed(root.path()).is_empty();
         for (template, expected) in
             [("Restart=on-failure", false), ("[Service]", false), ("Restart=always", true)]
         {
@@ -203,5 +240,38 @@ mod tests {
         assert!(is_listed());
         symlink("/dev/null", root.path().join(&unit.name)).unwrap();
         assert!(!is_listed());
+    }
+
+    #[test]
+    fn units_that_pause_on_purpose_are_exempt() {
+        let (root, unit) = install("lock web -- app");
+        for (edit, is_exempt) in [
+            ("RestartSec=5min", true),
+            ("RestartSec=30", true),
+            ("RestartSec=5min\nRestartSec=500ms", false),
+            ("RestartSec=5", false),
+            ("RestartSteps=4\nRestartMaxDelaySec=1min 30s", true),
+            ("RestartPreventExitStatus=0", true),
+            ("RestartPreventExitStatus=0\nRestartPreventExitStatus=", false),
+            ("ConditionPathExists=!/etc/maintenance", true),
+            ("ExecCondition=/bin/is-weekday", true),
+        ] {
+            fs::write(unit.drop_in.with_file_name("override.conf"), edit).unwrap();
+            assert_eq!(listed(root.path()).is_empty(), is_exempt, "{edit}");
+        }
+    }
+
+    #[test]
+    fn runtime_masks_and_edits_apply() {
+        let (root, unit) = install("lock web -- app");
+        fs::write(root.path().join("ringrift-lock@.service"), "Restart=always").unwrap();
+        let edit = root.path().join("run/ringrift-lock@web.service.d/override.conf");
+        fs::create_dir_all(edit.parent().unwrap()).unwrap();
+        fs::write(&edit, "Restart=no").unwrap();
+        assert!(listed(root.path()).is_empty());
+        fs::remove_file(edit).unwrap();
+        assert!(!listed(root.path()).is_empty());
+        symlink("/dev/null", root.path().join("run").join(&unit.name)).unwrap();
+        assert!(listed(root.path()).is_empty());
     }
 }
