@@ -14,6 +14,7 @@ use super::exit::Failure;
 use super::help::CONFIG_HELP;
 use super::net::{self, NetArgs};
 use super::preflight;
+use super::setup::environment_file;
 use super::target::local;
 use super::terminal::print;
 use super::text::{describe_lease_memory, line};
@@ -130,6 +131,11 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let mut text = summary(&loaded, me, &env, &cluster, prediction);
     let unit = std::fs::read_to_string(LOCAL_UNIT).unwrap_or_default();
     if let Some(warning) = service_conflict(&unit) {
+        text += &line("warning", &warning);
+    }
+    if let Some(warning) =
+        environment_file::exposed_token_warning(Path::new(environment_file::PATH))
+    {
         text += &line("warning", &warning);
     }
     print(&text)

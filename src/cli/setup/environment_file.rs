@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use super::layout::is_read_only;
 use super::service::property;
 use super::steps::Step;
 use crate::config::scalar::strip_quotes;
-use crate::config::{SERVICE_USER, uid_and_gid};
+use crate::config::{SERVICE_USER, token, uid_and_gid};
 
 pub(in crate::cli) const PATH: &str = "/etc/default/ringrift-p2p";
 
@@ -27,6 +27,23 @@ pub(in crate::cli) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMa
     pairs
         .map(|(name, value)| (name.trim().to_owned(), strip_quotes(value.trim()).to_owned()))
         .collect()
+}
+
+/// Returns a warning if the environment file at `path` has a token that every user can read.
+/// Access for a group is taken to be deliberate.
+pub(in crate::cli) fn exposed_token_warning(path: &Path) -> Option<String> {
+    if fs::metadata(path).ok()?.permissions().mode() & 0o004 == 0 {
+        return None;
+    }
+    let variables = parse(String::from_utf8_lossy(&fs::read(path).ok()?).lines());
+    let name = [token::VARIABLE, token::READ_VARIABLE]
+        .into_iter()
+        .find(|name| variables.get(*name).is_some_and(|value| !value.is_empty()))?;
+    Some(format!(
+        "every user of this machine can read {name} in {0}: run `sudo chmod 600 {0}`, and consider \
+         changing the token",
+        path.display()
+    ))
 }
 
 /// Returns the step that records the UID of the service, unless the administrator has named a user.
@@ -64,7 +81,8 @@ fn append(path: &Path, text: &str, lines: &str) -> io::Result<()> {
         DirBuilder::new().recursive(true).create(directory)?;
     }
     let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-    let mut file = OpenOptions::new().append(true).create(true).mode(0o644).open(path)?;
+    // The administrator may add a token later.
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     file.write_all(format!("{separator}{lines}\n").as_bytes())?;
     file.sync_all()
 }
@@ -91,11 +109,37 @@ mod tests {
 
     #[test]
     fn appending_keeps_the_contents_and_the_mode() {
-        use std::os::unix::fs::PermissionsExt as _;
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "TOKEN=secret").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
         append(file.path(), "TOKEN=secret", "USER=1").unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "TOKEN=secret\nUSER=1\n");
-        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
+    }
+
+    #[test]
+    fn new_file_is_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("ringrift-p2p");
+        append(&path, "", "USER=1").unwrap();
+        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn warns_only_about_a_token_that_everyone_can_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, mode, is_exposed) in [
+            ("RINGRIFT_CLUSTER_AUTH_TOKEN=secret", 0o644, true),
+            ("RINGRIFT_READ_TOKEN=secret", 0o644, true),
+            ("RINGRIFT_CLUSTER_AUTH_TOKEN=secret", 0o640, false),
+            ("RINGRIFT_CLUSTER_AUTH_TOKEN=", 0o644, false),
+            ("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=/etc/token", 0o644, false),
+        ] {
+            fs::write(&file, text).unwrap();
+            fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
+            let warning = exposed_token_warning(file.path());
+            assert_eq!(warning.is_some(), is_exposed, "{text} with mode {mode:o}");
+            assert!(!warning.unwrap_or_default().contains("secret"));
+        }
     }
 }

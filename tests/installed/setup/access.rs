@@ -96,3 +96,17 @@ fn booted_service_identifies_users_from_its_sandbox() {
     assert!(!a.try_run("runuser -u nobody -- cat /etc/ringrift/keys").0);
     a.run("curl -fsS -X POST http://localhost:8770/locks/x");
 }
+
+#[test]
+fn check_warns_about_a_world_readable_token() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(1);
+    let a = Machine::new("a", &nets[0]);
+    a.run_ok("./ringrift-p2p setup");
+    a.run_ok("echo RINGRIFT_CLUSTER_AUTH_TOKEN=made-up >/etc/default/ringrift-p2p");
+    for (mode, is_exposed) in [("644", true), ("600", false)] {
+        a.run_ok(&format!("chmod {mode} /etc/default/ringrift-p2p"));
+        let check = a.run_ok("ringrift-p2p check");
+        assert_eq!(check.contains("/etc/default/ringrift-p2p"), is_exposed, "{check}");
+    }
+}
