@@ -128,7 +128,8 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     if cluster.voters.iter().all(|id| never_leads(config, *id)) && !cluster.is_assumed {
         fail_on(&["every voter has priority `never`".to_owned()], "no node could lead")?;
     }
-    let mut text = summary(&loaded, me, &env, &cluster, prediction);
+    let runs_exec = service.as_ref().is_some_and(Service::runs_exec);
+    let mut text = summary(&loaded, me, &env, &cluster, prediction, runs_exec);
     let unit = std::fs::read_to_string(LOCAL_UNIT).unwrap_or_default();
     if let Some(warning) = service_conflict(&unit) {
         text += &line("warning", &warning);
@@ -268,6 +269,7 @@ fn summary(
     env: &Env,
     cluster: &Cluster,
     prediction: Option<Prediction>,
+    runs_exec: bool,
 ) -> String {
     let LoadedConfig { config, unknown_keys, .. } = loaded;
     let file = config.path.as_ref().map(|path| path.display().to_string());
@@ -298,7 +300,7 @@ fn summary(
     };
     out += &line("lease", &lease);
     if !config.election.lease.is_fixed() {
-        let (memory, reason) = config.lease_memory(false);
+        let (memory, reason) = config.lease_memory(runs_exec);
         out += &line("stalls", &describe_lease_memory(memory.as_str(), reason));
     }
     let [mean, worst_near, worst_far] =
@@ -418,7 +420,7 @@ mod tests {
             running: None,
             is_assumed: true,
         };
-        let text = summary(&loaded, me.map(|me| me.parse().unwrap()), &env, &cluster, None);
+        let text = summary(&loaded, me.map(|me| me.parse().unwrap()), &env, &cluster, None, false);
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         text
     }

@@ -56,6 +56,15 @@ impl Service {
         self.words.windows(2).rfind(|pair| pair[0] == key).map(|pair| pair[1].as_str())
     }
 
+    /// Returns whether the service runs the node with `exec`, which gives the leader work.
+    pub(super) fn runs_exec(&self) -> bool {
+        // The installed unit gives the binary its legacy name.
+        let names = ["ringrift-p2p", "p2p_orchestrator"];
+        self.words
+            .windows(2)
+            .any(|pair| names.iter().any(|name| pair[0].ends_with(name)) && pair[1] == "exec")
+    }
+
     /// Returns the environment in which the service runs the node.
     pub(super) fn env(&self, shell_env: &Env) -> Env {
         let node = self.value_of("--node").or_else(|| self.value_of("RINGRIFT_NODE_ID"));
@@ -229,4 +238,23 @@ fn as_user<T: Send>(user: &str, check: impl FnOnce() -> T + Send) -> Option<T> {
         Some(check())
     };
     std::thread::scope(|scope| scope.spawn(run).join().ok().flatten())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exec_is_recognized_only_as_the_subcommand() {
+        for (command, expected) in [
+            ("/usr/bin/ringrift-p2p exec -- worker", true),
+            ("p2p_orchestrator exec $RINGRIFT_OPTIONS -- worker", true),
+            ("p2p_orchestrator run --node exec", false),
+            ("/bin/sh -c exec ringrift-p2p run", false),
+        ] {
+            let words = command.split(' ').map(str::to_owned).collect();
+            let service = Service { user: None, words, variables: None };
+            assert_eq!(service.runs_exec(), expected, "{command}");
+        }
+    }
 }
