@@ -8,10 +8,13 @@ use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::io;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::process::ChildStderr;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use self::sandbox::Sandbox;
 use super::{Job, SELF_EXE, reaper};
@@ -20,6 +23,10 @@ use ringrift_proto::time::Instant;
 
 /// The number of trailing bytes of a command's stderr that are kept.
 const MAX_STDERR: usize = 1_000;
+
+/// How many finished runs may have descendants that keep their stderr open. Each costs this process
+/// a file descriptor.
+const MAX_LINGERING_RUNS: usize = 16;
 
 /// How long to wait for a killed command to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,6 +62,9 @@ pub struct TimedCommand {
     time_limit: Duration,
     /// Whether processes that the command leaves behind keep running.
     keeps_descendants: bool,
+    /// A finished run holds a permit until its descendants have closed its stderr.
+    lingering_runs: Arc<Semaphore>,
+    has_warned_of_limit: Cell<bool>,
     /// The reaper process of a killed run that is still running, for example because it is
     /// blocked on a dead disk. No new run starts until the reaper exits.
     stuck_reaper: Cell<Option<Child>>,
@@ -65,7 +75,7 @@ impl TimedCommand {
         let program = command.first().cloned().unwrap_or_default();
         let environment = vec![("RINGRIFT_NODE_ID".to_owned(), me.to_string())];
         let job = Job { command, environment, store: None };
-        Self { job, program, time_limit, keeps_descendants: true, stuck_reaper: Cell::default() }
+        Self::new(job, program, time_limit, true)
     }
 
     /// Creates a command from shell code. Its descendants are always killed if it times out.
@@ -83,7 +93,19 @@ impl TimedCommand {
         let environment =
             variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         let job = Job { command, environment, store: None };
-        Self { job, program, time_limit, keeps_descendants, stuck_reaper: Cell::default() }
+        Self::new(job, program, time_limit, keeps_descendants)
+    }
+
+    fn new(job: Job, program: String, time_limit: Duration, keeps_descendants: bool) -> Self {
+        Self {
+            job,
+            program,
+            time_limit,
+            keeps_descendants,
+            lingering_runs: Arc::new(Semaphore::new(MAX_LINGERING_RUNS)),
+            has_warned_of_limit: Cell::default(),
+            stuck_reaper: Cell::default(),
+        }
     }
 
     /// Runs the command. Dropping the future kills it and its descendants.
@@ -117,7 +139,8 @@ impl TimedCommand {
             self.wait_for_exit(reaper).await;
             return Err(timed_out().into());
         };
-        if self.keeps_descendants {
+        let permit = self.acquire_permit_to_linger();
+        if permit.is_some() {
             let _ = reaper.kill().and_then(|()| reaper.wait());
         } else {
             drop(stream);
@@ -126,7 +149,10 @@ impl TimedCommand {
         let output = stderr_tail.last_line();
         if stderr_tail.stderr.is_some() {
             // A service that the command has started would die of SIGPIPE if the pipe were closed.
-            tokio::spawn(async move { while stderr_tail.read().await {} });
+            tokio::spawn(async move {
+                while stderr_tail.read().await {}
+                drop(permit);
+            });
         }
         let mut reason = match reply.as_slice() {
             [0] => return Ok(()),
@@ -138,6 +164,22 @@ impl TimedCommand {
             reason = format!("{reason} ({cause})");
         }
         Err(RunError { reason, output })
+    }
+
+    /// Returns a permit for a run's descendants to keep running, or `None` if they must be killed.
+    fn acquire_permit_to_linger(&self) -> Option<OwnedSemaphorePermit> {
+        if !self.keeps_descendants {
+            return None;
+        }
+        let permit = Arc::clone(&self.lingering_runs).try_acquire_owned().ok();
+        if permit.is_none() && !self.has_warned_of_limit.replace(true) {
+            warn!(
+                program = self.program,
+                runs = MAX_LINGERING_RUNS,
+                "the health check keeps leaving processes behind; killing those of further runs"
+            );
+        }
+        permit
     }
 
     /// Waits briefly for a killed run to exit, and records it as stuck otherwise.
