@@ -49,8 +49,7 @@ pub(crate) fn no_interface(ip: IpAddr) -> io::Error {
 }
 
 /// Returns the link that already has `ip`, or else the one with the most specific direct route to
-/// it, or else one with an address in its subnet. This never lists the routes, of which a router
-/// may have a million.
+/// it, or else one with an address in its subnet.
 fn select<'a>(ip: IpAddr, links: &'a [Link], addresses: &[Assigned]) -> Option<&'a Link> {
     let links = links.iter().filter(|link| link.has_flags(IFF_UP) && !link.has_flags(IFF_LOOPBACK));
     let link = |index| links.clone().find(|link| link.index == index);
@@ -64,6 +63,9 @@ fn select<'a>(ip: IpAddr, links: &'a [Link], addresses: &[Assigned]) -> Option<&
         let route = netlink::direct_route(ip, Some(link.index))?;
         (route.is_main || link.mac.is_some()).then_some(route)
     });
+    // A lookup returns only the winning route, which may hide a direct one through the same link.
+    let routes = routes.chain(netlink::main_routes(ip));
+    let routes = routes.filter(|route| link(route.interface).is_some());
     let best = routes.min_by_key(|route| (!route.is_main, Reverse(route.prefix_len), route.metric));
     // No lookup finds a table that is selected by the source address or by a mark.
     best.and_then(|route| link(route.interface)).or_else(|| {

@@ -1,5 +1,5 @@
 //! The few rtnetlink(7) operations that the helper needs: listing, adding and removing addresses,
-//! listing and watching links, and looking up a route.
+//! listing and watching links, and finding routes.
 
 use core::net::IpAddr;
 use nix::errno::Errno;
@@ -26,6 +26,9 @@ const RTM_F_FIB_MATCH: u32 = 0x2000;
 
 /// How often an interrupted dump is attempted.
 const DUMP_ATTEMPTS: u32 = 5;
+
+/// How many routes are read at most. A router may have a million.
+const MAX_ROUTES: usize = 10_000;
 
 /// Lists this machine's addresses in the family of `ip`.
 pub(crate) fn addresses(ip: IpAddr) -> io::Result<Vec<Assigned>> {
@@ -68,6 +71,16 @@ pub(crate) fn direct_route(ip: IpAddr, interface: Option<u32>) -> Option<DirectR
     let response = request(libc::RTM_GETROUTE, libc::NLM_F_ACK, &message).ok()?;
     let route = DirectRoute::decode(response.payloads.first()?)?;
     interface.is_none_or(|interface| interface == route.interface).then_some(route)
+}
+
+/// Lists the main table's direct routes to `ip`, among this machine's first [`MAX_ROUTES`] routes.
+pub(crate) fn main_routes(ip: IpAddr) -> Vec<DirectRoute> {
+    let mut message = [0; ROUTE_HEADER_LEN];
+    message[0] = family(ip);
+    let response = request_up_to(MAX_ROUTES, libc::RTM_GETROUTE, libc::NLM_F_DUMP, &message);
+    let payloads = response.unwrap_or_default().payloads;
+    let routes = payloads.iter().filter_map(|payload| DirectRoute::decode(payload));
+    routes.filter(|route| route.is_main && route.leads_to(ip)).collect()
 }
 
 /// Adds the address, or refreshes it, with a lifetime of `seconds`.
@@ -169,6 +182,16 @@ fn open() -> nix::Result<OwnedFd> {
 }
 
 fn request(kind: u16, flags: libc::c_int, payload: &[u8]) -> nix::Result<Response> {
+    request_up_to(usize::MAX, kind, flags, payload)
+}
+
+/// Sends a request, and stops reading the response once it has `limit` messages.
+fn request_up_to(
+    limit: usize,
+    kind: u16,
+    flags: libc::c_int,
+    payload: &[u8],
+) -> nix::Result<Response> {
     let length = ((HEADER_LEN + payload.len()) as u32).to_ne_bytes();
     let flags = ((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes();
     // The socket is used once, so the sequence number and the port ID can stay zero.
@@ -180,7 +203,7 @@ fn request(kind: u16, flags: libc::c_int, payload: &[u8]) -> nix::Result<Respons
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         let length = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
-        if response.push(&buffer[..length])? {
+        if response.push(&buffer[..length])? || response.payloads.len() >= limit {
             return Ok(response);
         }
     }

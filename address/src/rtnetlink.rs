@@ -65,8 +65,7 @@ impl Assigned {
             payload.split_first_chunk::<ADDRESS_HEADER_LEN>()?;
         // If both are present, `IFA_ADDRESS` may be the peer's.
         let ip = find(attributes, libc::IFA_LOCAL).or(find(attributes, libc::IFA_ADDRESS))?;
-        let v4 = <[u8; 4]>::try_from(ip).map(IpAddr::from);
-        let ip = v4.or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from)).ok()?;
+        let ip = address(ip)?;
         Some(Self { ip, prefix_len, interface: u32::from_ne_bytes(index), flags: flags.into() })
     }
 
@@ -79,12 +78,7 @@ impl Assigned {
 
     /// Returns whether `ip` is another address in this one's subnet.
     pub(crate) fn is_neighbor(&self, ip: IpAddr) -> bool {
-        let common_prefix_len = match (ip, self.ip) {
-            (IpAddr::V4(ip), IpAddr::V4(own)) => (ip.to_bits() ^ own.to_bits()).leading_zeros(),
-            (IpAddr::V6(ip), IpAddr::V6(own)) => (ip.to_bits() ^ own.to_bits()).leading_zeros(),
-            _ => return false,
-        };
-        ip != self.ip && common_prefix_len >= self.prefix_len.into()
+        ip != self.ip && share_prefix(ip, self.ip, self.prefix_len)
     }
 
     /// Returns whether `ip` is the broadcast address of this one's subnet.
@@ -93,6 +87,15 @@ impl Assigned {
         // A point-to-point subnet has none.
         self.prefix_len < 31 && ip.to_bits() == own.to_bits() | u32::MAX >> self.prefix_len
     }
+}
+
+fn share_prefix(left: IpAddr, right: IpAddr, prefix_len: u8) -> bool {
+    let common_prefix_len = match (left, right) {
+        (IpAddr::V4(left), IpAddr::V4(right)) => (left.to_bits() ^ right.to_bits()).leading_zeros(),
+        (IpAddr::V6(left), IpAddr::V6(right)) => (left.to_bits() ^ right.to_bits()).leading_zeros(),
+        _ => return false,
+    };
+    common_prefix_len >= prefix_len.into()
 }
 
 pub(crate) const fn host_prefix_len(ip: IpAddr) -> u8 {
@@ -142,6 +145,7 @@ impl Link {
 /// A route without a gateway, other than a default route.
 pub struct DirectRoute {
     pub(crate) interface: u32,
+    destination: IpAddr,
     pub(crate) prefix_len: u8,
     pub(crate) metric: u32,
     /// It is in the main table, or it is the local route of an assigned address.
@@ -162,10 +166,15 @@ impl DirectRoute {
         }
         Some(Self {
             interface: number(find(attributes, libc::RTA_OIF)?)?,
+            destination: address(find(attributes, libc::RTA_DST)?)?,
             prefix_len,
             metric: find(attributes, libc::RTA_PRIORITY).and_then(number).unwrap_or(0),
             is_main: table == libc::RT_TABLE_MAIN || kind == libc::RTN_LOCAL,
         })
+    }
+
+    pub(crate) fn leads_to(&self, ip: IpAddr) -> bool {
+        share_prefix(ip, self.destination, self.prefix_len)
     }
 }
 
@@ -180,6 +189,11 @@ fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
         }
         attributes = attributes.get(length.next_multiple_of(4)..)?;
     }
+}
+
+fn address(value: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(value).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
 }
 
 fn number(value: &[u8]) -> Option<u32> {

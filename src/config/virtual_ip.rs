@@ -46,7 +46,11 @@ impl Invalid {
     /// Returns the remedy, which is `for_several` if there is more than one address.
     fn remedy(&self, for_several: &str) -> String {
         match self {
-            Self::Syntax(_) | Self::Network(..) | Self::Broadcast(..) => {
+            Self::Broadcast(..) => {
+                "choose another address, or omit the prefix length if the block is routed"
+                    .to_owned()
+            }
+            Self::Syntax(_) | Self::Network(..) => {
                 "use an unused address on the machines' subnet, such as 10.0.0.100".to_owned()
             }
             Self::Several(_) => for_several.to_owned(),
@@ -63,8 +67,12 @@ impl Invalid {
 /// # Errors
 /// Returns the problem and its remedy.
 pub fn parse_virtual_ip(text: &str) -> Result<IpAddr, String> {
-    parse(text)
-        .map_err(|invalid| format!("{invalid}; {}", invalid.remedy("repeat --address for each")))
+    match parse(text) {
+        // The last address of a routed block is usable. The helper refuses the actual broadcast
+        // address of an interface.
+        Ok(ip) | Err(Invalid::Broadcast(_, ip)) => Ok(ip),
+        Err(invalid) => Err(format!("{invalid}; {}", invalid.remedy("repeat --address for each"))),
+    }
 }
 
 fn parse(text: &str) -> Result<IpAddr, Invalid> {
@@ -255,11 +263,15 @@ mod tests {
             ("10.0.0.100/24 dev eth0", "keepalived"),
             ("10.0.0.100,fd00::5", "repeat --address"),
             ("fd00::/64", "is a network"),
-            ("10.0.0.255/24", "broadcast"),
             ("100.100.1.1", "cannot move"),
         ] {
             let error = parse_virtual_ip(invalid).unwrap_err();
             assert!(error.contains(expected), "{invalid}: {error}");
         }
+    }
+
+    #[test]
+    fn option_accepts_the_last_address_of_a_routed_block() {
+        assert_eq!(parse_virtual_ip("192.0.2.7/29"), Ok([192, 0, 2, 7].into()));
     }
 }

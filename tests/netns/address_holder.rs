@@ -469,16 +469,42 @@ fn interface_is_found_under_policy_routing() {
 }
 
 #[test]
+fn direct_route_is_found_behind_a_gateway_on_the_same_link() {
+    for (ip, family, block, gateway) in [
+        ("192.0.2.7", "-4", "192.0.2.0/29", "10.77.0.2"),
+        ("2001:db8::7", "-6", "2001:db8::/64", "fd00:77::2"),
+    ] {
+        let mut fixture = Fixture::new(ip.parse().expect("a valid address"));
+        let refusal = fixture.client.request("check");
+        assert!(refusal.starts_with("no interface"), "{refusal}");
+        for command in [
+            format!("route add {block} dev eth0"),
+            format!("route add default via {gateway} table 7"),
+            "rule add priority 77 table 7".to_owned(),
+            format!("route add {ip} via {gateway}"),
+            "rule del priority 77".to_owned(),
+        ] {
+            fixture.cluster.net(0).ip(&format!("{family} {command}"));
+            assert_eq!(fixture.chosen_interface(), "eth0", "after `{command}`");
+        }
+    }
+}
+
+#[test]
 fn interface_is_found_among_many_routes() {
     let mut fixture = Fixture::new(IP6);
     let route = |n: u32| format!("route add 2001:db8:{n:x}::/64 via fd00:77::2\n");
     let batch = fixture.cluster.dir.path().join("routes");
     std::fs::write(&batch, (0..50_000).map(route).collect::<String>()).expect("write the file");
     fixture.cluster.net(0).ip(&format!("-batch {}", batch.display()));
-    // A client gives up after this time.
-    let deadline = in_seconds(2);
-    assert_eq!(fixture.client.request("check"), "");
-    assert!(SystemClock.now() < deadline);
+    // Behind the host route, the helper has to list the routes.
+    for action in ["add", "del"] {
+        fixture.cluster.net(0).ip(&format!("route {action} {IP6} via fd00:77::2"));
+        // A client gives up after this time.
+        let deadline = in_seconds(2);
+        assert_eq!(fixture.client.request("check"), "");
+        assert!(SystemClock.now() < deadline);
+    }
 }
 
 #[test]
