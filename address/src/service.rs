@@ -35,6 +35,9 @@ const MAX_LEASE: Duration = Duration::from_secs(3_600);
 /// The maximum age of a `check` request for which the client can still be waiting.
 const MAX_REQUEST_AGE: Duration = Duration::from_secs(2);
 
+/// How long an [`UnusedProbe`] stays valid. The client retries with its next renewal.
+const MAX_PROBE_AGE: Duration = Duration::from_secs(1);
+
 /// The state shared by all connections. The address is changed and announced only under its lock.
 #[derive(Default)]
 struct State {
@@ -45,6 +48,15 @@ struct State {
     duplicate: Option<Duplicate>,
     /// Before the address was assigned, its interface had another in the same subnet.
     had_subnet: bool,
+    unused_probe: Option<UnusedProbe>,
+}
+
+/// A probe that found no duplicate, but ended too close to the deadline for an assignment.
+///
+/// The retry relies on it, because the rate limit on ARP would delay another probe just as long.
+struct UnusedProbe {
+    interface: Interface,
+    ended_at: Duration,
 }
 
 /// The connection that holds the address.
@@ -154,6 +166,7 @@ impl Connection {
             Request::Release => {
                 let mut state = self.state.lock();
                 state.last_release_id = state.last_release_id.max(self.id);
+                state.unused_probe = None;
                 if state.holder.take_if(|holder| holder.id < self.id).is_some() {
                     netlink::remove_virtual(self.ip)?;
                     eprintln!("released {}", self.ip);
@@ -239,7 +252,15 @@ impl Connection {
         let link_changes = LinkChanges::subscribe()?;
         let interface = self.usable_interface()?;
         let neighbors = Neighbors::open(ip, &interface)?;
-        let duplicate = neighbors.find_duplicate(ATTEMPTS)?;
+        let unused_probe = self.state.lock().unused_probe.take();
+        let (duplicate, ended_at) = match unused_probe {
+            Some(probe)
+                if probe.interface == interface && now() < probe.ended_at + MAX_PROBE_AGE =>
+            {
+                (None, probe.ended_at)
+            }
+            _ => (neighbors.find_duplicate(ATTEMPTS)?, now()),
+        };
         // The carrier may have been lost while probing.
         if self.usable_interface()? != interface {
             return Err(io::Error::other(format!("{} has changed", interface.name)));
@@ -254,6 +275,10 @@ impl Connection {
         // If the lease has ended in the meantime, the probe may have found the rightful holder.
         self.ensure_not_released(&state)?;
         if held.lifetime.due(now()).is_none_or(|seconds| seconds == 0) {
+            // After the deadline, another machine may be granted the address at any moment.
+            if duplicate.is_none() && now() < deadline {
+                state.unused_probe = Some(UnusedProbe { interface: held.interface, ended_at });
+            }
             return Err(Refusal::Expiring.into());
         }
         state.duplicate = duplicate;

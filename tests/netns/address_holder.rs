@@ -169,6 +169,19 @@ fn socket_to(net: &Net, ip: IpAddr) -> UdpSocket {
     socket
 }
 
+/// Returns a socket that receives the ARP frames in `net`, and times out after two seconds.
+fn capture_arp(net: &Net) -> Socket {
+    let arp = Protocol::from(i32::from(0x0806_u16.to_be()));
+    let open = || Socket::new(Domain::PACKET, Type::RAW, Some(arp));
+    let capture = net.within(open).expect("open a packet socket");
+    capture.set_read_timeout(Some(SECOND * 2)).expect("set the timeout");
+    capture
+}
+
+fn arp_target(frame: &[u8]) -> IpAddr {
+    IpAddr::from(*frame[38..].first_chunk::<4>().expect("the target"))
+}
+
 fn in_seconds(seconds: u32) -> Instant {
     SystemClock.now() + SECOND * seconds
 }
@@ -372,14 +385,11 @@ fn ipv6_announcement_says_whether_the_machine_forwards() {
 #[test]
 fn at_most_seven_arp_packets_are_sent_in_a_second() {
     let mut fixture = Fixture::new(IP);
-    let arp = Protocol::from(i32::from(0x0806_u16.to_be()));
-    let open = || Socket::new(Domain::PACKET, Type::RAW, Some(arp));
-    let capture = fixture.cluster.net(1).within(open).expect("open a packet socket");
-    capture.set_read_timeout(Some(SECOND * 2)).expect("set the timeout");
+    let capture = capture_arp(fixture.cluster.net(1));
     let arrivals = thread::spawn(move || {
         let (mut frame, mut arrivals) = ([0; 64], Vec::new());
         while (&capture).read(&mut frame).is_ok() {
-            if IpAddr::from(*frame[38..].first_chunk::<4>().expect("the target")) == IP {
+            if arp_target(&frame) == IP {
                 arrivals.push(SystemClock.now());
             }
         }
@@ -398,6 +408,31 @@ fn at_most_seven_arp_packets_are_sent_in_a_second() {
     let arrivals = arrivals.join().expect("capture the packets");
     assert!(arrivals.len() >= 17, "{arrivals:?}");
     assert!(arrivals.windows(8).all(|eight| eight[7].since(eight[0]) > SECOND), "{arrivals:?}");
+}
+
+/// Another probe would wait for the rate limit, and so miss its deadline too.
+#[test]
+fn retry_after_a_missed_deadline_does_not_probe_again() {
+    let mut fixture = Fixture::new(IP);
+    let capture = capture_arp(fixture.cluster.net(1));
+    assert_ne!(fixture.client.hold(in_seconds(2)), "");
+    assert_eq!(fixture.client.hold(in_seconds(60)), "");
+    let (mut frame, mut requests) = ([0; 64], 0);
+    // An announcement has the virtual IP as its sender.
+    while frame[28..32] != frame[38..42] || arp_target(&frame) != IP {
+        requests += u32::from(arp_target(&frame) == IP);
+        assert_ne!((&capture).read(&mut frame).expect("capture a packet"), 0);
+    }
+    assert_eq!(requests, 3);
+}
+
+#[test]
+fn probe_is_not_reused_after_a_release() {
+    let mut fixture = Fixture::new(IP);
+    assert_ne!(fixture.client.hold(in_seconds(2)), "");
+    assert_eq!(fixture.client.request("release"), "");
+    fixture.on_other_host("add");
+    fixture.assert_refused_as_duplicate();
 }
 
 #[test]
