@@ -6,6 +6,7 @@ use hyper::Uri;
 use serde_json::{Map, Value as Json, json};
 
 use super::group::group;
+use super::health_url::HealthUrl;
 use super::keys::nearest;
 use super::raw::Value;
 use super::scalar::{escaped, port_of, strip_quotes};
@@ -37,7 +38,7 @@ pub enum Probe {
     /// A program and its arguments, which must exit with status 0.
     Command(Vec<String>),
     /// A URL, which must respond with a status below 400.
-    Http(Uri),
+    Http(HealthUrl),
 }
 
 impl HealthCheck {
@@ -45,7 +46,7 @@ impl HealthCheck {
     pub(super) fn to_value(&self) -> Json {
         let (key, value) = match &self.probe {
             Probe::Command(argv) => ("command", json!(argv)),
-            Probe::Http(url) => ("http", json!(url.to_string())),
+            Probe::Http(url) => ("http", json!(url.unredacted())),
         };
         let mut keys = Map::from_iter([(key.to_owned(), value)]);
         keys.extend(self.keys());
@@ -124,7 +125,7 @@ pub fn missing_scheme(text: &str) -> Option<String> {
 }
 
 /// Masks the password in a URL that may be invalid, because errors are logged.
-pub(crate) fn hide_password(url: &str) -> String {
+fn hide_password(url: &str) -> String {
     let after_letters = url.trim_start_matches(|c: char| c.is_ascii_alphabetic());
     let start = after_letters.strip_prefix("://").map_or(0, |rest| url.len() - rest.len());
     let credentials = url[start..].rsplit_once('@');
@@ -148,10 +149,11 @@ pub(crate) fn check_port(text: &str, url: &Uri) -> Result<(), (String, &'static 
 }
 
 impl Section<'_> {
-    fn url(&mut self, name: &str) -> Option<Uri> {
-        self.parse_with(name, |text| {
-            let url: Option<Uri> = strip_quotes(text).parse().ok();
-            let is_url = |url: &Uri| url.scheme_str() == Some("http") && url.host().is_some();
+    fn url(&mut self, name: &str) -> Option<HealthUrl> {
+        let url = self.parse_with(name, |text| {
+            let url: Option<HealthUrl> = strip_quotes(text).parse().ok();
+            let is_url =
+                |url: &HealthUrl| url.uri.scheme_str() == Some("http") && url.uri.host().is_some();
             let url = url.filter(is_url).ok_or_else(|| {
                 let problem = format!("`{}` is not an http:// URL", escaped(&hide_password(text)));
                 match missing_scheme(strip_quotes(text)) {
@@ -159,8 +161,12 @@ impl Section<'_> {
                     None => (problem, "for other schemes, use a command such as [curl, -fsS, URL]"),
                 }
             })?;
-            check_port(strip_quotes(text), &url).map(|()| url)
-        })
+            check_port(strip_quotes(text), &url.uri).map(|()| url)
+        })?;
+        if let Some((problem, remedy)) = url.warning() {
+            self.warn(name, problem, remedy);
+        }
+        Some(url)
     }
 }
 
@@ -221,5 +227,13 @@ mod tests {
             assert!(config.health.is_some());
             assert_eq!(reparsed.health, config.health);
         }
+    }
+
+    #[test]
+    fn ambiguous_url_is_accepted_with_a_warning() {
+        let loaded = parse("voters: [a]\nhealth: {http: 'http://me:P@s3cret#1@web1/'}").unwrap();
+        assert!(loaded.config.health.is_some());
+        let warnings: String = loaded.warnings.iter().map(ToString::to_string).collect();
+        assert!(warnings.contains("health.http") && !warnings.contains("s3cret"), "{warnings}");
     }
 }

@@ -42,6 +42,7 @@ pub mod generate;
 mod gossip;
 mod group;
 mod health;
+mod health_url;
 mod hooks;
 mod hosts;
 mod http;
@@ -85,8 +86,9 @@ pub use file::{
 };
 pub use forward::{Forward, Service};
 pub use gossip::{GossipConfig, PlaintextPolicy};
+pub(crate) use health::check_port;
 pub use health::{HealthCheck, Probe, missing_scheme};
-pub(crate) use health::{check_port, hide_password};
+pub use health_url::HealthUrl;
 pub use hooks::Hooks;
 pub use hosts::Host;
 pub use http::{ADMIN_GROUP, HttpConfig};

@@ -7,7 +7,6 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use core::convert::Infallible;
 use core::net::IpAddr;
 use core::time::Duration;
-use hyper::Uri;
 use ringrift_wire::NodeId;
 use std::collections::VecDeque;
 use std::io;
@@ -15,7 +14,7 @@ use std::sync::Arc;
 use std::thread;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::config::{HealthCheck, Probe, hide_password};
+use crate::config::{HealthCheck, HealthUrl, Probe};
 use crate::peer::endpoint;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::work::timed_command::{RunError, TimedCommand};
@@ -64,7 +63,7 @@ pub enum ServiceProbe {
     /// Shell code, which must exit with status 0.
     Shell(String),
     /// A URL, which must respond with a status below 400.
-    Http(Uri),
+    Http(HealthUrl),
 }
 
 impl ServiceCheck {
@@ -247,16 +246,9 @@ impl Streak {
     }
 }
 
-/// Formats a URL for errors, which are shown in `/status`. Credentials or a query may be secret.
-fn display_url(url: &Uri) -> String {
-    let authority = url.authority().map_or("", |authority| authority.as_str());
-    // A password such as `12/x` is parsed as a port and a path.
-    hide_password(&format!("http://{}{}", authority.rsplit('@').next().unwrap_or(""), url.path()))
-}
-
-async fn check_http(url: &Uri, time_limit: Duration) -> Result<(), String> {
-    let display_url = display_url(url);
-    match timeout(time_limit, endpoint::status_of(url)).await {
+async fn check_http(url: &HealthUrl, time_limit: Duration) -> Result<(), String> {
+    let display_url = url.redacted();
+    match timeout(time_limit, endpoint::status_of(&url.uri)).await {
         Ok(Ok(status)) if status.as_u16() < 400 => Ok(()),
         Ok(Ok(status)) => Err(format!("{display_url} responded with {status}")),
         Ok(Err(error)) => Err(format!("{display_url}: {error}")),
@@ -315,11 +307,15 @@ mod tests {
         assert!(error.contains("127.0.0.1") && !error.contains("secret"), "{error}");
     }
 
-    #[test]
-    fn password_parsed_as_a_path_is_hidden() {
-        let display = |url: &str| display_url(&url.parse().unwrap());
-        assert_eq!(display("http://admin:12/Xy9@web1/"), "http://admin:***@web1/");
-        assert_eq!(display("http://admin:Xy9@web1:81/up?key"), "http://web1:81/up");
+    #[tokio::test]
+    async fn failure_of_an_ambiguous_url_names_neither_host_nor_port() {
+        // The port is reserved, but refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = socket.local_addr().unwrap().port().to_string();
+        let url = format!("http://admin:P@127.0.0.1:{port}#1@localhost/").parse().unwrap();
+        let error = check_http(&url, Duration::from_secs(5)).await.unwrap_err();
+        assert!(!error.contains("127.0.0.1") && !error.contains(&port), "{error}");
     }
 
     #[test]

@@ -3,13 +3,12 @@
 use clap::Args;
 use core::net::IpAddr;
 use core::time::Duration;
-use hyper::Uri;
 use ringrift_client::session::{MAX_ADDRESSES, Service};
 use ringrift_wire::NodeId;
 
 use super::super::client::{NodeUrl, block_on, get_json};
 use super::{JobArgs, parse_duration};
-use crate::config::{check_port, missing_scheme, parse_virtual_ip};
+use crate::config::{HealthUrl, check_port, missing_scheme, parse_virtual_ip};
 use crate::work::health_check::{ServiceCheck, ServiceProbe};
 use crate::work::virtual_ip::EXPIRY_MARGIN;
 use ringrift_proto::time::format_duration;
@@ -112,7 +111,8 @@ impl ServiceArgs {
         let Some(text) = &self.health else { return Ok(None) };
         let probe = parse_probe(text)?;
         if let ServiceProbe::Http(url) = &probe
-            && let Some(ip) = url.host().and_then(|host| host.trim_matches(['[', ']']).parse().ok())
+            && let Some(ip) =
+                url.uri.host().and_then(|host| host.trim_matches(['[', ']']).parse().ok())
             && self.addresses.contains(&ip)
             && job.command.is_empty()
         {
@@ -141,6 +141,11 @@ impl ServiceArgs {
                  pass; use `pidof NAME` or `pgrep -x NAME`"
                     .to_owned(),
             );
+        }
+        if let Some(Ok(ServiceProbe::Http(url))) = self.health.as_deref().map(parse_probe)
+            && let Some((problem, remedy)) = url.warning()
+        {
+            warnings.push(format!("--health: {problem}; {remedy}"));
         }
         warnings.extend(self.unknown_nodes(node).unwrap_or_default().into_iter().map(|name| {
             format!("--prefer lists {name}, which is not a member of the cluster at present")
@@ -177,9 +182,12 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
         None => Ok(ServiceProbe::Shell(text.to_owned())),
         Some(scheme) if scheme.eq_ignore_ascii_case("http") => {
             let invalid = |problem: &str| format!("invalid URL in --health: {problem}");
-            let url = text.parse::<Uri>().map_err(|error| invalid(&error.to_string()))?;
-            url.host().filter(|host| !host.is_empty()).ok_or_else(|| invalid("it has no host"))?;
-            check_port(text, &url)
+            let url = text.parse::<HealthUrl>().map_err(|error| invalid(&error.to_string()))?;
+            url.uri
+                .host()
+                .filter(|host| !host.is_empty())
+                .ok_or_else(|| invalid("it has no host"))?;
+            check_port(text, &url.uri)
                 .map_err(|(problem, remedy)| invalid(&format!("{problem}; {remedy}")))?;
             Ok(ServiceProbe::Http(url))
         }

@@ -105,3 +105,12 @@ fn machine_whose_command_failed_is_not_preferred() {
         assert_eq!(finish(waiter).0, 0);
     }
 }
+
+#[test]
+fn ambiguous_health_url_is_accepted_with_a_warning() {
+    let machine = Machine::new();
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://me:secret@{}/users/@me", server.local_addr().unwrap());
+    let (status, _, log) = machine.run(&format!("$P lock web --health {url} -- true"));
+    assert!(status == 0 && log.contains("%40") && !log.contains("secret"), "{status}: {log}");
+}
