@@ -1,4 +1,4 @@
-//! The substitutions that normalize a state for the model checker. See `safety/normal.rs`.
+//! The substitutions that normalize a state for the model checker. See `safety/normalization.rs`.
 
 use ringrift_wire::{NodeId, Voter, VoterSet};
 use std::collections::BTreeMap;
