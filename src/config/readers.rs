@@ -26,12 +26,6 @@ impl Readers {
         self.all
     }
 
-    /// Returns whether every private and Tailscale address has read access.
-    #[must_use]
-    pub const fn includes_private(&self) -> bool {
-        self.all || self.private
-    }
-
     /// Returns whether `ip` has read access.
     #[must_use]
     pub fn includes(&self, ip: IpAddr) -> bool {
