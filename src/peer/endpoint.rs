@@ -7,6 +7,7 @@ use hyper::body::Bytes;
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::client::proxy::matcher::Intercept;
+use percent_encoding::percent_decode_str;
 use ringrift_wire::Key;
 use std::io;
 use tokio::time::timeout;
@@ -155,23 +156,8 @@ fn get(url: &Uri) -> Builder {
         return request;
     }
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-    let pair = percent_decode(format!("{user}:{password}").as_bytes());
+    let pair: Vec<u8> = percent_decode_str(&format!("{user}:{password}")).collect();
     request.header("authorization", format!("Basic {}", STANDARD.encode(pair)))
-}
-
-/// Decodes `%XX` escapes. Any other `%` is kept literally.
-fn percent_decode(mut text: &[u8]) -> Vec<u8> {
-    let digit = |byte: Option<&u8>| u8::try_from(char::from(*byte?).to_digit(16)?).ok();
-    let mut decoded = Vec::new();
-    while let [first, rest @ ..] = text {
-        let (byte, rest) = match (first, digit(rest.first()), digit(rest.get(1))) {
-            (b'%', Some(high), Some(low)) => (high * 16 + low, &rest[2..]),
-            _ => (*first, rest),
-        };
-        decoded.push(byte);
-        text = rest;
-    }
-    decoded
 }
 
 #[cfg(test)]
