@@ -6,6 +6,8 @@
 
 use core::time::Duration;
 
+use crate::time::nanos_u64;
+
 /// A deterministic generator. The sequence for a given seed never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Rng(u64);
@@ -33,7 +35,7 @@ impl Rng {
 
     /// Returns a duration from zero up to, but not including, `bound`.
     pub fn duration_below(&mut self, bound: Duration) -> Duration {
-        Duration::from_nanos(self.below(u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX)))
+        Duration::from_nanos(self.below(nanos_u64(bound)))
     }
 
     /// Shuffles a slice with the Fisher-Yates algorithm.

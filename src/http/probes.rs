@@ -4,6 +4,7 @@ use core::time::Duration;
 use hyper::StatusCode;
 use hyper::header::{HeaderName, HeaderValue};
 use ringrift_client::api::{HealthResponse, LeaderResponse, OldHealthFields, ReadyResponse};
+use ringrift_proto::time::millis_u64;
 use serde_json::json;
 
 use super::context::{RequestContext, name, seconds};
@@ -99,8 +100,7 @@ pub(super) fn with_headers(status: StatusCode, body: &LeaderResponse) -> HttpRes
     if status != StatusCode::OK {
         return response;
     }
-    let remaining = Duration::try_from_secs_f64(body.lease_ttl).unwrap_or_default().as_millis();
-    let remaining = u64::try_from(remaining).unwrap_or(u64::MAX);
+    let remaining = millis_u64(Duration::try_from_secs_f64(body.lease_ttl).unwrap_or_default());
     response
         .with_header(HeaderName::from_static("x-leader-term"), HeaderValue::from(body.term))
         .with_header(HeaderName::from_static("x-lease-remaining-ms"), HeaderValue::from(remaining))

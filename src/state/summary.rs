@@ -14,7 +14,7 @@ use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::node::status::{Status, VoteProblem};
 use ringrift_proto::stalls::Stall;
-use ringrift_proto::time::Instant;
+use ringrift_proto::time::{Instant, millis_u32};
 use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -106,7 +106,7 @@ pub struct StallReport {
 
 impl From<&Stall> for StallReport {
     fn from(stall: &Stall) -> Self {
-        let length_ms = u32::try_from(stall.length.as_millis()).unwrap_or(u32::MAX);
+        let length_ms = millis_u32(stall.length);
         Self { lock: stall.lock.map(|lock| lock.to_string()), length_ms }
     }
 }

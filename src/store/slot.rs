@@ -35,6 +35,7 @@
 //! 2. A slot without a valid checksum is ignored.
 
 use core::time::Duration;
+use ringrift_proto::time::nanos_u64;
 use ringrift_wire::{Boot, MAX_VOTERS, Voter, VoterSet, VoterSetId};
 use std::fs::File;
 use std::io;
@@ -127,7 +128,7 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
         writer.name(record.voted_for);
         writer.u64(record.term);
         writer.u64(record.nonce);
-        writer.u64(u64::try_from(record.longest_lease.as_nanos()).unwrap_or(u64::MAX));
+        writer.u64(nanos_u64(record.longest_lease));
         write_voters(&mut writer, &record.voters);
     } else {
         writer.u8(0);

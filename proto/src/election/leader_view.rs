@@ -10,8 +10,7 @@ use core::time::Duration;
 use ringrift_wire::{Beacon, NodeId, VoterSetId};
 use std::collections::BTreeMap;
 
-use super::safety::millis;
-use crate::time::Instant;
+use crate::time::{Instant, millis_u32};
 
 /// The most recent information about a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,8 +159,8 @@ impl LeaderView {
             nonce: hint.nonce,
             term: hint.term,
             heartbeat_id: hint.heartbeat_id,
-            age_ms: millis(now.since(hint.heard_at)).saturating_add(1),
-            lease_ms: millis(hint.lease),
+            age_ms: millis_u32(now.since(hint.heard_at)).saturating_add(1),
+            lease_ms: millis_u32(hint.lease),
             set,
         })
     }

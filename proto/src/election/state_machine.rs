@@ -34,7 +34,7 @@ use super::preemption_limiter::PreemptionLimiter;
 use super::ranking::{Ineligible, OwnRank, rank};
 use super::record::{Promise, Restored};
 use super::refused::{Refused, Seconds};
-use super::safety::{Core, CoreConfig, ReplyOutcome, micros, millis};
+use super::safety::{Core, CoreConfig, ReplyOutcome, micros};
 use super::status::ElectionStatus;
 use super::store_health::StoreHealth;
 use super::transfer::target::ReadinessCheck;
@@ -42,7 +42,7 @@ use super::transfer::{AwaitedSuccessor, Step, Timeouts, head_start, send_timeout
 use crate::sender::Sender;
 use crate::setup::Setup;
 use crate::stalls::{Outage, Stall, StallLog};
-use crate::time::{Deadline, Instant};
+use crate::time::{Deadline, Instant, millis_u32};
 
 /// The minimum interval between successful forced elections.
 const TRIGGER_COOLDOWN: Duration = Duration::from_secs(10);
@@ -655,8 +655,8 @@ impl Election {
             nonce: self.cx.setup.boot.nonce,
             term: leader.term,
             heartbeat_id: 0,
-            age_ms: millis(now.since(leader.last_heartbeat)).saturating_add(1),
-            lease_ms: millis(self.cx.lease()),
+            age_ms: millis_u32(now.since(leader.last_heartbeat)).saturating_add(1),
+            lease_ms: millis_u32(self.cx.lease()),
             set,
         })
         .filter(|_| self.leads(now))

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use ringrift_client::api::ExtendedLockRequest;
 use ringrift_proto::locks::{DEFAULT_GRACE, LockCommand, MAX_ATTEMPT, MAX_TTL, MAX_WAIT, MIN_TTL};
-use ringrift_proto::time::Instant;
+use ringrift_proto::time::{Instant, millis_u32, millis_u64};
 use ringrift_wire::{Caller, Invocation, LockName, LockOp, Outcome, Report, Ttl, UserName};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -200,14 +200,6 @@ fn worked_ms(request: &ExtendedLockRequest) -> Result<u64, String> {
 pub(super) fn parse_seconds(field: &str, seconds: Option<f64>) -> Result<Option<Duration>, String> {
     let invalid = |_| format!("`{field}` must be a number of seconds from 0 to 2^64");
     seconds.map(Duration::try_from_secs_f64).transpose().map_err(invalid)
-}
-
-pub(super) fn millis_u32(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
-fn millis_u64(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@
 
 use ringrift_client::api::{self, ExtendedLockRequest, ServiceReport};
 use ringrift_proto::locks::LockCommand;
+use ringrift_proto::time::millis_u32;
 use ringrift_wire::{Addresses, Candidate, Health, LockOp, MAX_ADDRESSES, NodeId, Reason};
 
-use super::request::{concerns_job, millis_u32, parse_seconds};
+use super::request::{concerns_job, parse_seconds};
 use crate::http::response::HttpResponse;
 use crate::state::services::UNLISTED;
 

@@ -5,11 +5,12 @@
 use core::time::Duration;
 use ringrift_proto::locks::{LockCommand, MAX_WAIT};
 use ringrift_proto::node::Refused;
+use ringrift_proto::time::millis_u32;
 use ringrift_wire::{LockName, LockOp, LockResult, NodeId};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::request::{DEFAULT_TIMEOUT, millis_u32};
+use super::request::DEFAULT_TIMEOUT;
 use crate::http::known_locks::{Holder, HolderResult, LatestHolder, Unavailable};
 use crate::http::shared::Shared;
 

@@ -4,6 +4,7 @@ use core::fmt::Display;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use prometheus::proto;
+use ringrift_proto::time::nanos_u64;
 use std::collections::BTreeMap;
 
 /// An atomic counter or gauge.
@@ -67,7 +68,7 @@ impl Histogram {
             .filter(|(bound, _)| seconds <= *bound)
             .for_each(|(_, count)| count.add(1));
         self.total.add(1);
-        self.sum_nanos.add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
+        self.sum_nanos.add(nanos_u64(duration));
     }
 
     pub(crate) fn sample(&self, labels: &[&str]) -> Sample {

@@ -11,9 +11,9 @@ use super::super::record::Promise;
 use super::super::tally::QuorumProof;
 use super::anchor::Anchor;
 use super::voters::{Confirmation, Invited};
-use super::{Candidacy, Core, Leading, Output, Role, millis};
+use super::{Candidacy, Core, Leading, Output, Role};
 use crate::past_promises::PastPromise;
-use crate::time::Instant;
+use crate::time::{Instant, millis_u32};
 
 /// The effect of a reply to a vote request or heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl Core {
         let request_id = self.next_request_id();
         self.in_flight.record(now, request_id, term, grant);
         self.renew_own_promise(now, term);
-        let lease_ms = millis(lease);
+        let lease_ms = millis_u32(lease);
         let request =
             VoteRequest { set: self.record.voters.id, term, request_id, lease_ms, priority };
         for &to in recipients {
@@ -266,7 +266,7 @@ impl Core {
             "I3: a leader's promise to itself must cover its lease"
         );
         let Role::Leader(leading) = &self.role else { return None };
-        let (set, lease_ms) = (self.record.voters.id, millis(lease));
+        let (set, lease_ms) = (self.record.voters.id, millis_u32(lease));
         for &to in recipients {
             let is_stored = leading.confirmation.stored_by.contains(&to);
             let voters = (!is_stored).then(|| Arc::clone(&self.record.voters));

@@ -448,10 +448,5 @@ pub(super) fn micros(length: Duration) -> u64 {
     u64::try_from(length.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
-/// Converts to whole milliseconds, saturating.
-pub(super) fn millis(length: Duration) -> u32 {
-    u32::try_from(length.as_millis()).unwrap_or(u32::MAX)
-}
-
 #[cfg(test)]
 mod tests;
