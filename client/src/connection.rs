@@ -1,15 +1,13 @@
 //! An HTTP connection to a node.
 
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper::http::request::Builder;
 use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
+use super::http::{ExchangeError, HttpConnection, collect};
 use super::listener::{self, UnknownListener};
 use super::token::Token;
 
@@ -36,10 +34,20 @@ impl From<hyper::Error> for Error {
     }
 }
 
+impl From<ExchangeError> for Error {
+    fn from(error: ExchangeError) -> Self {
+        match error {
+            ExchangeError::Request(cause) => Self::Http(cause.to_string()),
+            ExchangeError::Transport(cause) => cause.into(),
+            ExchangeError::Body(cause) => Self::Http(cause.to_string()),
+        }
+    }
+}
+
 /// A connection that stays open between requests.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    sender: SendRequest<Full<Bytes>>,
+    http: HttpConnection,
     /// The token to send with each request, or the reason why it is withheld.
     token: Result<Option<Token>, UnknownListener>,
 }
@@ -64,14 +72,11 @@ impl Connection {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         token: Result<Option<Token>, UnknownListener>,
     ) -> Result<Self, Error> {
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // Drives the connection until either side closes it; the next request then fails.
-        tokio::spawn(connection);
-        Ok(Self { sender, token })
+        Ok(Self { http: HttpConnection::new(stream).await?, token })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+        self.http.is_closed()
     }
 
     /// Sends a GET request and waits for the response head. `host` is the value of the `Host`
@@ -86,7 +91,7 @@ impl Connection {
         if let Some(id) = last_event_id {
             request = request.header("last-event-id", id);
         }
-        self.send(request, Full::default()).await
+        self.send(request, String::new()).await
     }
 
     /// Sends a POST request with a JSON body, and returns the status and the body of the response.
@@ -97,23 +102,21 @@ impl Connection {
         body: String,
     ) -> Result<(u16, Bytes), Error> {
         let request = Request::post(path).header("host", host);
-        let (head, body) = self.send(request, Full::from(body)).await?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-        let body = body.map_err(|error| Error::Http(error.to_string()))?;
-        Ok((head.status.as_u16(), body.to_bytes()))
+        let response = self.send(request, body).await?;
+        let (status, body) = collect(response, MAX_RESPONSE_BYTES).await?;
+        Ok((status.as_u16(), body))
     }
 
     async fn send(
         &mut self,
         mut request: Builder,
-        body: Full<Bytes>,
+        body: String,
     ) -> Result<Response<Incoming>, Error> {
-        self.sender.ready().await?;
+        self.http.wait_until_ready().await?;
         if let Ok(Some(token)) = &self.token {
             request = request.header("authorization", token.to_header());
         }
-        let request = request.body(body).map_err(|error| Error::Http(error.to_string()))?;
-        let response = self.sender.send_request(request).await?;
+        let response = self.http.send(request, body).await?;
         match self.token {
             Err(listener) if response.status() == StatusCode::UNAUTHORIZED => {
                 Err(Error::Connect(listener.into()))

@@ -27,6 +27,8 @@ pub mod api;
 pub mod attempt;
 mod connection;
 mod events;
+#[doc(hidden)]
+pub mod http;
 mod leader;
 mod leadership;
 #[doc(hidden)]

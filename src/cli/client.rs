@@ -329,7 +329,8 @@ pub(super) async fn send(
             }
         };
         let response = exchange(stream, request(), body, MAX_BODY_BYTES).await;
-        let (status, body) = response.map_err(HttpError::InvalidResponse)?;
+        let (status, body) =
+            response.map_err(|error| HttpError::InvalidResponse(error.to_string()))?;
         if let Some(listener) = unknown.filter(|_| status == StatusCode::UNAUTHORIZED) {
             return Err(HttpError::TokenWithheld(listener));
         }

@@ -46,7 +46,7 @@ impl Peers {
                 return self.forward_command_legacy(target, path, body).await;
             };
             let request = Request::post(path).header("host", node.as_str());
-            exchange(channel, request, body, MAX_RESPONSE).await
+            exchange(channel, request, body, MAX_RESPONSE).await.map_err(|error| error.to_string())
         };
         timeout(CONNECT_TIMEOUT + execution_timeout, forward)
             .await

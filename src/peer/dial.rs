@@ -12,13 +12,13 @@ use hyper::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use ringrift_client::http::error_chain;
 use std::io;
 use std::sync::Arc;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tower_service::Service as _;
 
-use super::client::error_chain;
 use super::known_hosts::KnownHosts;
 
 /// The timeout for connecting to a host or a proxy.

@@ -115,7 +115,8 @@ impl Endpoint {
         if let Some(token) = self.token.as_ref().filter(|_| self.key.is_none()) {
             request = request.header("authorization", token.to_header());
         }
-        match exchange(channel, request, String::new(), MAX_RESPONSE_BYTES).await? {
+        let response = exchange(channel, request, String::new(), MAX_RESPONSE_BYTES).await;
+        match response.map_err(|error| error.to_string())? {
             (StatusCode::OK, body) => Ok((body, protocol)),
             (StatusCode::UNAUTHORIZED, _) => Err(format!(
                 "it does not allow this machine to read its API: pass the cluster's key with --key-file, add this \
@@ -142,7 +143,8 @@ impl Endpoint {
 /// Fails if no response arrives.
 pub async fn status_of(url: &Uri) -> Result<StatusCode, String> {
     let stream = connect(url, None).await.map_err(|error| error.to_string())?;
-    send(stream, get(url), String::new()).await.map(|response| response.status())
+    let response = send(stream, get(url), String::new()).await;
+    response.map(|response| response.status()).map_err(|error| error.to_string())
 }
 
 /// Builds a `GET` request for a URL. As in curl, its credentials become Basic authentication.

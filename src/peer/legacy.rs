@@ -178,7 +178,8 @@ impl Peers {
         let (sealed, counter) =
             self.seal_request(key, target, path, body).map_err(|error| error.to_string())?;
         let request = Request::post(COMMAND_PATH).header("host", target.address.to_string());
-        let (status, body) = exchange(stream, request, sealed, MAX_RESPONSE).await?;
+        let response = exchange(stream, request, sealed, MAX_RESPONSE).await;
+        let (status, body) = response.map_err(|error| error.to_string())?;
         match open::<SealedResponse>(key, BlobKind::Reply, &body) {
             Some(response) if response.counter == counter => {
                 let status = StatusCode::from_u16(response.status);

@@ -3,11 +3,12 @@
 use core::net::SocketAddr;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
+use ringrift_client::http::{HttpConnection, collect};
 use ringrift_wire::NodeId;
 use std::io;
 use std::sync::Arc;
 
-use super::client::{Connection, collect};
+use super::client::handshake;
 use super::{Channel, Peers, Protocol, Purpose, Revocation, other_sources};
 use crate::config::PlaintextPolicy;
 
@@ -23,7 +24,7 @@ pub struct Reader {
 
 #[derive(Debug)]
 struct Session {
-    connection: Connection,
+    connection: HttpConnection,
     /// The node's gossip address, which serves as the `Host` header.
     host: SocketAddr,
     protocol: Protocol,
@@ -46,7 +47,7 @@ impl Reader {
     pub async fn get(&mut self, path: &str, max_length: usize) -> Result<Response, String> {
         let mut kept = self.session.take().filter(|session| self.may_reuse(session));
         if let Some(session) = &mut kept
-            && session.connection.is_open().await
+            && session.connection.wait_until_ready().await.is_ok()
         {
             let response = session.get(path, max_length).await?;
             self.session = kept;
@@ -101,8 +102,8 @@ impl Session {
         max_length: usize,
     ) -> Result<(Self, Response), String> {
         let (protocol, revocation) = (channel.protocol(), channel.revocation());
-        let mut session =
-            Self { connection: Connection::new(channel).await?, host, protocol, revocation };
+        let connection = handshake(channel).await.map_err(|error| error.to_string())?;
+        let mut session = Self { connection, host, protocol, revocation };
         let response = session.get(path, max_length).await?;
         Ok((session, response))
     }
@@ -117,7 +118,7 @@ impl Session {
             () = self.revocation.revoked() => {
                 Err("the gossip key of the connection has been removed".to_owned())
             }
-            response = exchange => response,
+            response = exchange => response.map_err(|error| error.to_string()),
         }
     }
 }

@@ -70,6 +70,6 @@ mod tests {
         let (client, mut server) = tokio::io::duplex(1_024);
         server.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
         let response = send(client, Request::get("/"), String::new()).await;
-        assert_eq!(response.map(|response| response.status()), Ok(StatusCode::OK));
+        assert_eq!(response.unwrap().status(), StatusCode::OK);
     }
 }
