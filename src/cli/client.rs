@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode};
-use ringrift_client::api::ErrorResponse;
+use ringrift_client::api::{ErrorCode, ErrorResponse};
 use ringrift_client::listener::{self, UnknownListener};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -17,7 +17,6 @@ use super::terminal::Progress;
 use super::text::sanitize_json;
 use crate::config::scalar::node_url;
 use crate::config::token::{self, READ_VARIABLE, Token};
-use crate::http::READ_RESTRICTED;
 use crate::peer::client::exchange;
 use crate::peer::dial::Proxy;
 use crate::peer::other_sources::retry_read;
@@ -173,7 +172,8 @@ impl NodeUrl {
 /// Returns whether the response is a rejection caused by `http.readers`.
 pub(super) fn is_restricted(body: &[u8], status: StatusCode) -> bool {
     status == StatusCode::UNAUTHORIZED
-        && parse::<ErrorResponse>(body).is_ok_and(|refusal| refusal.error_code == READ_RESTRICTED)
+        && parse::<ErrorResponse>(body)
+            .is_ok_and(|refusal| refusal.error_code() == Some(ErrorCode::ReadRestricted))
 }
 
 /// Returns the token to send with reads. Reads do not use the admin token by default, since HTTP is

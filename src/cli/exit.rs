@@ -1,6 +1,7 @@
 //! Exit statuses, the error type of all subcommands, and termination signals.
 
 use core::fmt;
+use ringrift_client::api::ErrorCode;
 use std::io;
 use std::process::ExitCode;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -88,7 +89,7 @@ pub struct Failure {
     /// The text to print to standard error after `error: `. It starts in lowercase.
     pub message: String,
     /// The error code with which a node refused the request.
-    pub(super) error_code: Option<String>,
+    pub(super) error_code: Option<ErrorCode>,
 }
 
 impl Failure {
@@ -99,8 +100,8 @@ impl Failure {
     }
 
     /// Returns whether a node refused the request with this error code.
-    pub(super) fn has_code(&self, code: &str) -> bool {
-        self.error_code.as_deref() == Some(code)
+    pub(super) fn has_code(&self, code: ErrorCode) -> bool {
+        self.error_code == Some(code)
     }
 
     /// Creates a failure for invalid arguments or configuration (status 64).

@@ -5,7 +5,7 @@ use core::fmt::{self, Write as _};
 use core::time::Duration;
 use hyper::StatusCode;
 use ringrift_client::api::{
-    ErrorResponse, JobInfo, JobRun, JobsRequest, JobsResponse, OperatorResponse,
+    ErrorCode, ErrorResponse, JobInfo, JobRun, JobsRequest, JobsResponse, OperatorResponse,
 };
 use ringrift_wire::LockName;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -94,7 +94,7 @@ fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String
     (request.forget, request.user) = (Some(job.to_string()), user);
     let describe = |_: OperatorResponse| format!("forgot {job}, run as {}\n", users.join(", "));
     post(node, false, "/jobs", &request, describe).map_err(|failure| {
-        match failure.has_code("METHOD_NOT_ALLOWED") {
+        match failure.has_code(ErrorCode::MethodNotAllowed) {
             true => Failure::unavailable("the node runs an earlier release: upgrade it"),
             false => failure,
         }

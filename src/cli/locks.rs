@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use core::fmt::{self, Write as _};
 use core::time::Duration;
 use ringrift_client::api::{
-    ErrorResponse, ExtendedLockInfo, ExtendedLocksResponse, LockRequest, LockResponse,
+    ErrorCode, ErrorResponse, ExtendedLockInfo, ExtendedLocksResponse, LockRequest, LockResponse,
     LocksRequest, OperatorResponse, ServiceInfo,
 };
 use ringrift_proto::locks::STALE_AFTER;
@@ -144,7 +144,8 @@ fn find_service(lock: LockName, node: &TargetArgs) -> Option<ServiceInfo> {
 
 /// Gives the real reason for a refused move. The leader treats an unhealthy target as not waiting.
 fn explain_refusal(failure: Failure, service: Option<&ServiceInfo>, to: NodeId) -> Failure {
-    let is_about_target = failure.has_code("NOT_WAITING") || failure.has_code("NOT_HELD");
+    let is_about_target =
+        failure.has_code(ErrorCode::NotWaiting) || failure.has_code(ErrorCode::NotHeld);
     let Some(service) = service.filter(|_| is_about_target) else { return failure };
     let mut on_target = service.candidates.iter().filter(|candidate| candidate.node == to.as_str());
     if on_target.clone().any(|candidate| is_healthy_name(&candidate.health)) {

@@ -6,8 +6,8 @@
 use clap::Args;
 use hyper::{Method, StatusCode};
 use ringrift_client::api::{
-    GossipKeys, OperatorResponse, RefusalResponse, StatusResponse, TransferTarget, TriggerRequest,
-    TriggerResponse,
+    ErrorCode, GossipKeys, OperatorResponse, RefusalResponse, StatusResponse, TransferTarget,
+    TriggerRequest, TriggerResponse,
 };
 use ringrift_wire::NodeId;
 use serde::Serialize;
@@ -17,7 +17,7 @@ use super::client::{HttpError, NodeUrl, failure, parse, raw_json, request};
 use super::exit::{Exit, Failure};
 use super::target::{NamedArgs, TargetArgs};
 use crate::config::token;
-use crate::http::{NO_EXPLANATION, NOT_ADMIN, UNIDENTIFIED};
+use crate::http::NO_EXPLANATION;
 
 /// The arguments of the admin commands that need only a node.
 #[derive(Debug, Args)]
@@ -197,6 +197,7 @@ pub(super) fn refused(
     had_token: bool,
 ) -> Failure {
     let RefusalResponse { error, error_code, address, leader_id, .. } = refusal;
+    let code = refusal.error_code();
     let message = match (status, address) {
         (StatusCode::UNAUTHORIZED, _) if error != NO_EXPLANATION => {
             format!("{addr} refused the request: {error}")
@@ -209,7 +210,7 @@ pub(super) fn refused(
              run this there, or set {}",
             token::VARIABLE
         ),
-        (StatusCode::FORBIDDEN, _) if error_code == NOT_ADMIN => {
+        (StatusCode::FORBIDDEN, _) if code == Some(ErrorCode::NotAdmin) => {
             // `sudo` may have a PATH without /usr/local/bin.
             let program = std::env::current_exe().unwrap_or_else(|_| "ringrift-p2p".into());
             let words = [program.into_os_string()].into_iter().chain(std::env::args_os().skip(1));
@@ -217,7 +218,7 @@ pub(super) fn refused(
                 words.map(|word| shell_quoted(&word.to_string_lossy())).collect();
             format!("permission denied: {error}. Or run `sudo {}`", words.join(" "))
         }
-        (StatusCode::FORBIDDEN, _) if error_code == UNIDENTIFIED => format!(
+        (StatusCode::FORBIDDEN, _) if code == Some(ErrorCode::Unidentified) => format!(
             "permission denied: {addr} cannot identify you, because its Unix socket is \
              unreachable or belongs to another ordinary user. Run this as the user of the node, \
              or set {}",
@@ -237,8 +238,8 @@ pub(super) fn refused(
         _ => format!("{error_code}: {error}"),
     };
     // A command that timed out may still take effect, so it does not count as refused.
-    let exit = if error_code == "TIMEOUT" { Exit::Unavailable } else { Exit::Refused };
-    Failure { error_code: Some(error_code.clone()), ..Failure::new(exit, message) }
+    let exit = if code == Some(ErrorCode::Timeout) { Exit::Unavailable } else { Exit::Refused };
+    Failure { error_code: code, ..Failure::new(exit, message) }
 }
 
 fn shell_quoted(word: &str) -> String {

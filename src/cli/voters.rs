@@ -8,8 +8,8 @@ use core::fmt::Write as _;
 use core::time::Duration;
 use hyper::{Method, StatusCode};
 use ringrift_client::api::{
-    ElectionStatusResponse, MemberInfo, MembersResponse, OperatorResponse, RefusalResponse,
-    StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
+    ElectionStatusResponse, ErrorCode, MemberInfo, MembersResponse, OperatorResponse,
+    RefusalResponse, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
 };
 use ringrift_proto::election::MAX_TRANSFER_DURATION;
 use std::time::Instant;
@@ -286,11 +286,18 @@ pub(super) fn post(
         }
         let redirect = refusal.address.clone().flatten();
         let is_retryable = matches!(
-            refusal.error_code.as_str(),
-            "NOT_LEADER" | "NOT_FOUNDER" | "CHANGE_IN_PROGRESS" | "TIMEOUT"
+            refusal.error_code(),
+            Some(
+                ErrorCode::NotLeader
+                    | ErrorCode::NotFounder
+                    | ErrorCode::ChangeInProgress
+                    | ErrorCode::Timeout
+            )
         );
         if !is_retryable || timed_out {
-            if refusal.error_code == "NOT_LEADER" && refusal.leader_id.clone().flatten().is_none() {
+            if refusal.error_code() == Some(ErrorCode::NotLeader)
+                && refusal.leader_id.clone().flatten().is_none()
+            {
                 refusal.error += ". Changing the voters requires a quorum. If it is lost \
                     permanently, `ringrift-p2p voters` prints the `voters rescue` command that \
                     recovers from that";

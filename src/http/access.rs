@@ -19,6 +19,7 @@ use core::net::IpAddr;
 use core::sync::atomic::Ordering;
 use hyper::header::{self, HeaderValue};
 use hyper::{HeaderMap, StatusCode};
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::Health;
 
@@ -30,15 +31,6 @@ use super::shared::Shared;
 use crate::config::Readers;
 use crate::config::token::{READ_VARIABLE, Token, VARIABLE};
 use crate::state::NodeInfo;
-
-/// The error code of a read that `http.readers` does not allow.
-pub const READ_RESTRICTED: &str = "READ_RESTRICTED";
-
-/// The error code of an admin command from a local user who is not an admin.
-pub const NOT_ADMIN: &str = "NOT_ADMIN";
-
-/// The error code of an admin command over TCP from localhost, whose user is unknown.
-pub const UNIDENTIFIED: &str = "UNIDENTIFIED";
 
 /// The `error` of a 401 response that only lacks the admin token. It is a protocol value: commands
 /// of every release replace it with their own advice.
@@ -209,18 +201,18 @@ impl Caller {
             "{subject} is not allowed to read this node's API. Connect from a machine of the cluster, add {address} to \
              `http.readers` in the node's configuration, or send the node's {READ_VARIABLE} as a bearer token"
         );
-        unauthorized(READ_RESTRICTED, error)
+        unauthorized(ErrorCode::ReadRestricted.as_str(), error)
     }
 
     fn admin_refusal(&self, group: &str) -> HttpResponse {
         let join_command = format!("sudo usermod -aG {group} \"$USER\"");
         let (code, remedy) = match self.privilege {
             Some(Privilege::NoSuchGroup) => {
-                (NOT_ADMIN, format!("To create and join it, run `sudo groupadd --system {group} && {join_command}`"))
+                (ErrorCode::NotAdmin, format!("To create and join it, run `sudo groupadd --system {group} && {join_command}`"))
             }
-            Some(_) => (NOT_ADMIN, format!("To join it, run `{join_command}`")),
+            Some(_) => (ErrorCode::NotAdmin, format!("To join it, run `{join_command}`")),
             None => (
-                UNIDENTIFIED,
+                ErrorCode::Unidentified,
                 "The node cannot identify users over TCP: use the `ringrift-p2p` command, which connects through the \
                  Unix socket, or send the admin token"
                     .to_owned(),
@@ -228,7 +220,7 @@ impl Caller {
         };
         let error =
             format!("admin commands need root, the node's own user or the group {group}. {remedy}");
-        HttpResponse::error(StatusCode::FORBIDDEN, code, error)
+        HttpResponse::error(StatusCode::FORBIDDEN, code.as_str(), error)
     }
 }
 
@@ -394,7 +386,7 @@ mod tests {
             refusal(unix_caller(Privilege::NoSuchGroup, &[], info))
                 .contains("groupadd --system ops")
         );
-        assert!(refusal(tcp_caller("127.0.0.1:1", &[], info)).contains(UNIDENTIFIED));
+        assert!(refusal(tcp_caller("127.0.0.1:1", &[], info)).contains("UNIDENTIFIED"));
         assert!(!refusal(tcp_caller(OUTSIDER, &[], info)).contains("ops"));
     }
 }

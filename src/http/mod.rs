@@ -96,7 +96,7 @@ mod summary;
 mod voters;
 mod work;
 
-pub use access::{NO_EXPLANATION, NOT_ADMIN, READ_RESTRICTED, UNIDENTIFIED};
+pub use access::NO_EXPLANATION;
 pub use feed::{Feed, feed};
 pub use limits::{Limits, MAX_CONNECTIONS, MAX_UNIX_CONNECTIONS};
 pub use logins::recorded_user;

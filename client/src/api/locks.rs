@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{ErrorCode, LockState};
+
 /// The body of `POST /locks/NAME`. An empty request acquires the lock if it is free.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -96,6 +98,20 @@ pub struct LockResponse {
     /// With status 409: a human-readable message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+}
+
+impl LockResponse {
+    /// Returns the result, or `None` if the response has none or this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<LockState> {
+        LockState::from_name(&self.state)
+    }
+
+    /// Returns the error code, if it is one that [`ErrorCode`] lists.
+    #[must_use]
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::from_name(self.error_code.as_deref()?)
+    }
 }
 
 /// The response to `GET /locks`.

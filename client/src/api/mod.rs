@@ -27,12 +27,14 @@
 //! - Durations are in seconds with microsecond precision, unless the field name says otherwise.
 //!   Timestamps are RFC 3339 in UTC.
 //! - Enumerated values such as roles and states are strings, so that a client can read responses
-//!   from a newer node that has more of them.
+//!   from a newer node that has more of them. Methods named after the fields return a [`LockState`]
+//!   or an [`ErrorCode`].
 //! - A value that the node does not know is `None` (`null` in JSON). It is never guessed.
 //! - Fields added in later releases are `#[serde(default)]`, so that a newer client can read
 //!   responses from an older node.
 //! - Types named `Old*` hold legacy fields that only clients of the Python orchestrator read.
 
+mod codes;
 mod election;
 mod jobs;
 mod locks;
@@ -46,6 +48,7 @@ mod voters;
 
 use indexmap::IndexMap;
 
+pub use codes::{ErrorCode, LockState};
 pub use election::{
     ElectionEnd, ElectionRecord, ElectionStatusResponse, LeaseInfo, PreemptionInfo, PromiseInfo,
     RankedVoter, Reasons, VoterResponseInfo, VoterWord,

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::ErrorCode;
+
 /// The optional body of `POST /election/trigger`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TriggerRequest {
@@ -85,6 +87,14 @@ pub struct RefusalResponse {
     pub retry_after_seconds: Option<f64>,
 }
 
+impl RefusalResponse {
+    /// Returns the error code, if it is one that [`ErrorCode`] lists.
+    #[must_use]
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::from_name(&self.error_code)
+    }
+}
+
 /// The response to an invalid or forbidden request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorResponse {
@@ -92,6 +102,14 @@ pub struct ErrorResponse {
     pub error: String,
     /// A machine-readable code, such as `NOT_FOUND`.
     pub error_code: String,
+}
+
+impl ErrorResponse {
+    /// Returns the error code, if it is one that [`ErrorCode`] lists.
+    #[must_use]
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::from_name(&self.error_code)
+    }
 }
 
 /// Distinguishes a null field from an absent one.

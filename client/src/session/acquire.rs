@@ -6,7 +6,7 @@ use super::{
     Condition, Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session, duration, elapsed,
     pace,
 };
-use crate::api::{ExtendedLockRequest, ExtendedLockResponse, Health};
+use crate::api::{ErrorCode, ExtendedLockRequest, ExtendedLockResponse, Health};
 use crate::leadership::boot_clock;
 
 const LONG_POLL: Duration = Duration::from_secs(60);
@@ -59,6 +59,14 @@ pub struct Waiting {
     pub held_for: Option<Duration>,
     /// The time since the acquisition began.
     pub waited: Duration,
+}
+
+impl Waiting {
+    /// Returns the error code, if it is one that [`ErrorCode`] lists.
+    #[must_use]
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::from_name(self.code.as_deref()?)
+    }
 }
 
 impl Session {

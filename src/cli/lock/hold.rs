@@ -6,7 +6,7 @@
 use core::future::pending;
 use core::time::Duration;
 use nix::sys::signal::Signal;
-use ringrift_client::api::Health;
+use ringrift_client::api::{ErrorCode, Health};
 use ringrift_client::session::{
     AcquireError, Acquired, Config, Grant, Limits, RELEASE_TIMEOUT, Session, Status, Waiting,
 };
@@ -144,11 +144,11 @@ async fn acquire(
 
 /// Returns what must change for a wait to be logged again.
 fn wait_state(waiting: &Waiting) -> &str {
-    match waiting.code.as_deref() {
-        // The reason names the holder. With any other code, it may include a changing duration.
-        Some("HELD") | None => &waiting.reason,
-        Some(code) => code,
+    // The reason names the holder. With any other code, it may include a changing duration.
+    if waiting.error_code() == Some(ErrorCode::Held) {
+        return &waiting.reason;
     }
+    waiting.code.as_deref().unwrap_or(&waiting.reason)
 }
 
 /// Renews the lock and keeps its addresses assigned.

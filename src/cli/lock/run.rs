@@ -3,7 +3,7 @@
 use core::time::Duration;
 use hyper::StatusCode;
 use nix::sys::signal::{SigSet, Signal, raise};
-use ringrift_client::api::ExtendedLockResponse;
+use ringrift_client::api::{ErrorCode, ExtendedLockResponse};
 use ringrift_client::session::{
     AcquireError, Acquired, Config, Grant, Limits, RequestError, Session, Waiting,
 };
@@ -127,7 +127,7 @@ async fn run_command(
             exit_for_ending(config, ending, received.contains(Signal::SIGINT)).map(Some)
         }
         Ok(Ok(Acquired::Skipped(response)))
-            if response.base.error_code.as_deref() == Some("SUPERSEDED") =>
+            if response.base.error_code() == Some(ErrorCode::Superseded) =>
         {
             session.cancel().await;
             Err(Failure::refused(format!(
@@ -221,7 +221,7 @@ fn not_acquired(config: &Config, reason: &str) -> Failure {
 
 fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Failure> {
     let name = &config.name;
-    if response.base.error_code.as_deref() == Some("TOO_OLD") {
+    if response.base.error_code() == Some(ErrorCode::TooOld) {
         return Err(Failure::refused(format!(
             "skipped job {name}: this invocation is older than its recorded history, so it may or \
              may not have run; check this machine's clock, or use --force to run it now"
@@ -337,11 +337,10 @@ impl WaitDisplay {
     /// from cron.
     fn warning(&mut self, waiting: &Waiting) -> Option<String> {
         // These conditions persist until an operator acts, so warn immediately.
-        if waiting
-            .code
-            .as_deref()
-            .is_some_and(|code| code.starts_with("OLD_") || code == "QUARANTINED")
-        {
+        if matches!(
+            waiting.error_code(),
+            Some(ErrorCode::OldLeader | ErrorCode::OldVoter | ErrorCode::Quarantined)
+        ) {
             return Some(String::new());
         }
         // Waiting for the current run is normal however long it takes. A holder that acquired the

@@ -1,7 +1,7 @@
 //! Translates the leader's result into the response to `POST /locks/NAME`.
 
 use hyper::StatusCode;
-use ringrift_client::api::{ExtendedLockResponse, JobRun, LockResponse};
+use ringrift_client::api::{ErrorCode, ExtendedLockResponse, JobRun, LockResponse, LockState};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::node::Refused;
 use ringrift_wire::{Limit, LockOp, LockResult, Run};
@@ -38,34 +38,40 @@ pub(super) fn from_result(
         return conflict(&refusal);
     }
     let (state, error) = match result {
-        None => ("new_leader", None),
+        None => (LockState::NewLeader, None),
         Some(LockResult::Granted { token, valid_ms, ttl_ms, yields, limited_by }) => {
             body.base.token = Some(token);
             body.base.seconds_left = Some(seconds(valid_ms.into()));
             body.base.yields = yields;
             body.ttl_seconds = Some(seconds(ttl_ms.into()));
             body.limited_by = limited_by.map(|voter| voter.to_string());
-            ("yours", None)
+            (LockState::Yours, None)
         }
         Some(LockResult::Held { by, token, since_ms, .. }) => {
             body.base.token = Some(token);
             body.base.holder = Some(by.to_string());
             body.base.since_seconds = Some(seconds(since_ms));
-            ("held", Some(Refused::Held { lock, by }))
+            (LockState::Held, Some(Refused::Held { lock, by }))
         }
         Some(LockResult::Unsettled { for_ms }) => {
             body.base.seconds_left = Some(seconds(for_ms.into()));
-            ("unsettled", Some(Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }))
+            (
+                LockState::Unsettled,
+                Some(Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }),
+            )
         }
         Some(LockResult::Quarantined { for_ms }) => {
             body.base.seconds_left = Some(seconds(for_ms.into()));
-            ("unsettled", Some(Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }))
+            (
+                LockState::Unsettled,
+                Some(Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }),
+            )
         }
         Some(LockResult::Done { run, repeated }) => {
             (body.run, body.repeated) = (run.as_deref().map(job_run), repeated);
-            ("done", None)
+            (LockState::Done, None)
         }
-        Some(LockResult::TooOld) => ("done", Some(Refused::TooOld { lock })),
+        Some(LockResult::TooOld) => (LockState::Done, Some(Refused::TooOld { lock })),
         // The node never returns `Queued`, and the others answer only admin commands.
         Some(
             LockResult::Free
@@ -76,14 +82,20 @@ pub(super) fn from_result(
             | LockResult::Broken
             | LockResult::HolderAlive { .. }
             | LockResult::RecentlyRenewed { .. },
-        ) => ("free", None),
-        Some(LockResult::TooMany(Limit::Locks)) => ("refused", Some(Refused::TooManyLocks)),
-        Some(LockResult::TooMany(Limit::Waiters)) => ("refused", Some(Refused::TooManyWaiters)),
-        Some(LockResult::TooMany(Limit::Jobs)) => ("refused", Some(Refused::TooManyJobs)),
-        Some(LockResult::LegacyVoter(voter)) => ("refused", Some(Refused::LegacyVoter { voter })),
+        ) => (LockState::Free, None),
+        Some(LockResult::TooMany(Limit::Locks)) => {
+            (LockState::Refused, Some(Refused::TooManyLocks))
+        }
+        Some(LockResult::TooMany(Limit::Waiters)) => {
+            (LockState::Refused, Some(Refused::TooManyWaiters))
+        }
+        Some(LockResult::TooMany(Limit::Jobs)) => (LockState::Refused, Some(Refused::TooManyJobs)),
+        Some(LockResult::LegacyVoter(voter)) => {
+            (LockState::Refused, Some(Refused::LegacyVoter { voter }))
+        }
     };
-    let is_conflict = error.is_some() && state != "done";
-    state.clone_into(&mut body.base.state);
+    let is_conflict = error.is_some() && state != LockState::Done;
+    state.as_str().clone_into(&mut body.base.state);
     (body.base.error_code, body.base.error) =
         error.map(|refusal| (refusal.code().to_owned(), refusal.to_string())).unzip();
     HttpResponse::json(if is_conflict { StatusCode::CONFLICT } else { StatusCode::OK }, &body)
@@ -94,10 +106,10 @@ pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpRespon
     let LockCommand { lock, attempt, .. } = *command;
     let body = LockResponse {
         lock: lock.to_string(),
-        state: "done".to_owned(),
+        state: LockState::Done.as_str().to_owned(),
         attempt,
         term: term.unwrap_or_default(),
-        error_code: Some("SUPERSEDED".to_owned()),
+        error_code: Some(ErrorCode::Superseded.as_str().to_owned()),
         error: Some(format!("a later invocation of {lock} has superseded this one")),
         ..LockResponse::default()
     };
@@ -129,4 +141,28 @@ pub(super) fn job_run(run: &Run) -> JobRun {
 
 pub(super) fn seconds(ms: u64) -> f64 {
     ms as f64 / 1e3
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The protocol and the client do not depend on each other, so each spells these codes itself.
+    #[test]
+    fn client_recognizes_lock_refusals() {
+        let (lock, node) = ("web".parse().unwrap(), "a".parse().unwrap());
+        for (refusal, code) in [
+            (Refused::Held { lock, by: node }, ErrorCode::Held),
+            (Refused::NotHeld { lock }, ErrorCode::NotHeld),
+            (Refused::NotWaiting { lock, by: node, to: node }, ErrorCode::NotWaiting),
+            (Refused::LegacyLeader { leader: node }, ErrorCode::OldLeader),
+            (Refused::LegacyVoter { voter: node }, ErrorCode::OldVoter),
+            (Refused::Quarantined { lock, minutes: 1 }, ErrorCode::Quarantined),
+            (Refused::TooManyLocks, ErrorCode::TooMany),
+            (Refused::TooOld { lock }, ErrorCode::TooOld),
+            (Refused::Unsettled { lock, seconds: 1 }, ErrorCode::Unsettled),
+        ] {
+            assert_eq!(ErrorCode::from_name(refusal.code()), Some(code));
+        }
+    }
 }

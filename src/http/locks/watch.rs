@@ -3,6 +3,7 @@
 //! All local watchers of a lock share one long poll at the leader, which pushes each change.
 
 use core::time::Duration;
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::locks::{LockCommand, MAX_WAIT};
 use ringrift_proto::node::Refused;
 use ringrift_proto::time::millis_u32;
@@ -44,7 +45,7 @@ impl Shared {
         let last_holders = &mut self.locks.watches.state().forwarded;
         match latest {
             Some(Ok(Holder { node, .. })) => drop(last_holders.insert(lock, node)),
-            Some(Err(error)) if error.code == NO_HOLDER => {
+            Some(Err(error)) if ErrorCode::from_name(error.code) == Some(ErrorCode::NoHolder) => {
                 last_holders.remove(&lock);
                 return Err(error.reason);
             }
@@ -151,8 +152,9 @@ impl Shared {
     }
 }
 
-const NO_HOLDER: &str = "NO_HOLDER";
-
 fn no_holder(lock: LockName) -> Unavailable {
-    Unavailable { code: NO_HOLDER, reason: Refused::NotHeld { lock }.to_string() }
+    Unavailable {
+        code: ErrorCode::NoHolder.as_str(),
+        reason: Refused::NotHeld { lock }.to_string(),
+    }
 }
