@@ -71,6 +71,12 @@ impl Attempt {
         }
     }
 
+    /// Returns whether the lock is held at `now`.
+    #[must_use]
+    pub fn is_held(self, now: Duration) -> bool {
+        matches!(self.state, State::Holding { deadline, .. } if now < deadline)
+    }
+
     /// Ends the attempt. It never holds the lock again.
     pub const fn end(&mut self) {
         self.state = State::Over;

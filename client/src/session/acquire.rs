@@ -6,7 +6,9 @@ use super::{
     Condition, Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session, duration, elapsed,
     pace,
 };
-use crate::api::{ErrorCode, ExtendedLockRequest, ExtendedLockResponse, Health};
+use crate::api::{
+    ErrorCode, ExtendedLockRequest, ExtendedLockResponse, Health, LockResponse, LockState,
+};
 use crate::leadership::boot_clock;
 
 const LONG_POLL: Duration = Duration::from_secs(60);
@@ -69,6 +71,66 @@ impl Waiting {
     }
 }
 
+/// The progress of one call to [`Session::acquire`].
+struct Acquisition {
+    limits: Limits,
+    started_at: Duration,
+    /// Whether the node has replied to any request.
+    has_replied: bool,
+    /// Whether requests wait in the leader's queue.
+    long_poll: bool,
+}
+
+impl Acquisition {
+    /// Returns whether a failed request ends the acquisition.
+    fn is_fatal(&self, error: &RequestError) -> bool {
+        if !self.has_replied && elapsed(self.started_at) >= self.limits.connect {
+            return true;
+        }
+        match error {
+            RequestError::Connection(_) | RequestError::Timeout(_) => false,
+            RequestError::Rejected(status, _) => !matches!(status, 408 | 429 | 500..),
+            // A server that has never sent a valid reply is probably not a node.
+            RequestError::Malformed(_) => !self.has_replied,
+        }
+    }
+
+    fn has_timed_out(&self, retry: &Retry) -> bool {
+        // Only `limits.connect` applies until the node has replied.
+        if !self.has_replied {
+            return false;
+        }
+        match self.limits.wait {
+            None => false,
+            Some(Duration::ZERO) if retry.is_undecided => retry.waiting.waited >= SETTLE_TIMEOUT,
+            Some(limit) => retry.waiting.waited >= limit,
+        }
+    }
+
+    /// Returns an ordinary retry for this reason.
+    fn retry(&self, reason: String) -> Retry {
+        let waiting = Waiting { reason, waited: elapsed(self.started_at), ..Waiting::default() };
+        Retry { waiting, is_undecided: false, delay: RETRY_INTERVAL }
+    }
+}
+
+/// What follows a request.
+enum Step {
+    Finish(Acquired),
+    /// Confirm a provisional grant with an immediate request, even if the time limit has passed.
+    Confirm,
+    /// Send another request, unless the time limit has passed.
+    Retry(Retry),
+}
+
+struct Retry {
+    waiting: Waiting,
+    /// The reply does not say whether the lock is free.
+    is_undecided: bool,
+    /// The minimum time between the previous request and the next.
+    delay: Duration,
+}
+
 impl Session {
     /// Acquires the lock, calling `on_wait` after each request that fails to acquire it.
     ///
@@ -82,16 +144,11 @@ impl Session {
         limits: Limits,
         mut on_wait: impl FnMut(&Waiting),
     ) -> Result<Acquired, AcquireError> {
-        let started = boot_clock();
-        let mut has_replied = false;
-        let mut long_poll = false;
+        let mut acquisition =
+            Acquisition { limits, started_at: boot_clock(), has_replied: false, long_poll: false };
         loop {
             let sent_at = boot_clock();
-            let request = self.acquire_request(elapsed(started), limits.wait, long_poll);
-            let mut waiting = Waiting::default();
-            // Set if the reply does not say whether the lock is free.
-            let mut is_undecided = false;
-            let mut delay = RETRY_INTERVAL;
+            let request = self.acquire_request(&acquisition);
             let health_changed = self.reporter.changed();
             let reply = tokio::select! {
                 biased;
@@ -99,7 +156,7 @@ impl Session {
                 // The next request replaces this one in the queue, or collects its grant.
                 () = health_changed => continue,
             };
-            match reply {
+            let step = match reply {
                 Ok(response) if ignores_service(&request, &response) => {
                     self.cancel().await;
                     return Err(AcquireError::Limit(format!(
@@ -108,59 +165,77 @@ impl Session {
                         self.config.node
                     )));
                 }
-                Ok(response) => {
-                    has_replied = true;
-                    if let Some(offer) = Grant::from_response(&self.config, sent_at, &response) {
-                        if offer.is_usable(boot_clock(), long_poll)
-                            && self.accept(sent_at, offer.clone())
-                        {
-                            self.acquired_at = boot_clock();
-                            return Ok(Acquired::Held(offer));
-                        }
-                        if core::mem::take(&mut long_poll) {
-                            continue;
-                        }
-                        "the lock was granted, but the round trip is too slow for its TTL"
-                            .clone_into(&mut waiting.reason);
-                    } else if response.base.state == "done" {
-                        return Ok(Acquired::Skipped(Box::new(response)));
-                    } else {
-                        let base = response.base;
-                        waiting.reason = (base.error)
-                            .or_else(|| self.why_unable())
-                            .unwrap_or_else(|| "the leader has changed".to_owned());
-                        let code = base.error_code.as_deref();
-                        if code == Some("TOO_MANY") {
-                            return Err(AcquireError::Limit(waiting.reason));
-                        }
-                        is_undecided = matches!(base.state.as_str(), "new_leader" | "free")
-                            || code == Some("UNSETTLED");
-                        waiting.held_for = duration(base.since_seconds);
-                        waiting.code = base.error_code;
-                        if !core::mem::replace(&mut long_poll, true) {
-                            delay = Duration::ZERO;
-                        }
-                    }
+                Ok(response) => self.on_response(&mut acquisition, sent_at, response)?,
+                Err(error) if acquisition.is_fatal(&error) => {
+                    return Err(AcquireError::Request(error));
                 }
-                Err(error) => {
-                    let is_overdue = !has_replied && elapsed(started) >= limits.connect;
-                    if is_overdue || is_permanent(&error, has_replied) {
-                        return Err(AcquireError::Request(error));
-                    }
-                    waiting.reason = error.to_string();
-                }
-            }
-            waiting.waited = elapsed(started);
-            let limit = match limits.wait {
-                Some(Duration::ZERO) if is_undecided => Some(SETTLE_TIMEOUT),
-                limit => limit,
+                Err(error) => Step::Retry(acquisition.retry(error.to_string())),
             };
-            if has_replied && limit.is_some_and(|limit| waiting.waited >= limit) {
-                return Err(AcquireError::Timeout(waiting.reason));
+            let retry = match step {
+                Step::Finish(acquired) => return Ok(acquired),
+                Step::Confirm => continue,
+                Step::Retry(retry) => retry,
+            };
+            if acquisition.has_timed_out(&retry) {
+                return Err(AcquireError::Timeout(retry.waiting.reason));
             }
-            on_wait(&waiting);
-            pace(sent_at, delay).await;
+            on_wait(&retry.waiting);
+            pace(sent_at, retry.delay).await;
         }
+    }
+
+    fn on_response(
+        &mut self,
+        acquisition: &mut Acquisition,
+        sent_at: Duration,
+        response: ExtendedLockResponse,
+    ) -> Result<Step, AcquireError> {
+        acquisition.has_replied = true;
+        if let Some(offer) = Grant::from_response(&self.config, sent_at, &response) {
+            return Ok(self.on_offer(acquisition, sent_at, offer));
+        }
+        if response.base.state() == Some(LockState::Done) {
+            return Ok(Step::Finish(Acquired::Skipped(Box::new(response))));
+        }
+        self.on_refusal(acquisition, response.base).map(Step::Retry)
+    }
+
+    fn on_offer(&mut self, acquisition: &mut Acquisition, sent_at: Duration, offer: Grant) -> Step {
+        if offer.is_usable(boot_clock(), acquisition.long_poll) {
+            let is_held = self.accept(sent_at, offer.clone());
+            if is_held {
+                self.acquired_at = boot_clock();
+                return Step::Finish(Acquired::Held(offer));
+            }
+        }
+        if acquisition.long_poll {
+            acquisition.long_poll = false;
+            return Step::Confirm;
+        }
+        let reason = "the lock was granted, but the round trip is too slow for its TTL";
+        Step::Retry(acquisition.retry(reason.to_owned()))
+    }
+
+    fn on_refusal(
+        &self,
+        acquisition: &mut Acquisition,
+        response: LockResponse,
+    ) -> Result<Retry, AcquireError> {
+        let reason = response.error.clone().or_else(|| self.why_unable());
+        let reason = reason.unwrap_or_else(|| "the leader has changed".to_owned());
+        if response.error_code() == Some(ErrorCode::TooMany) {
+            return Err(AcquireError::Limit(reason));
+        }
+        let mut retry = acquisition.retry(reason);
+        retry.is_undecided = is_undecided(&response);
+        retry.waiting.held_for = duration(response.since_seconds);
+        retry.waiting.code = response.error_code;
+        if !acquisition.long_poll {
+            // Join the leader's queue without delay.
+            acquisition.long_poll = true;
+            retry.delay = Duration::ZERO;
+        }
+        Ok(retry)
     }
 
     /// Returns why this machine is not given the lock even if it is free.
@@ -169,13 +244,10 @@ impl Session {
         reason.filter(|_| health == Health::Unable)
     }
 
-    fn acquire_request(
-        &mut self,
-        waited: Duration,
-        limit: Option<Duration>,
-        long_poll: bool,
-    ) -> ExtendedLockRequest {
-        let remaining = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(waited));
+    fn acquire_request(&mut self, acquisition: &Acquisition) -> ExtendedLockRequest {
+        let Acquisition { limits, started_at, long_poll, .. } = *acquisition;
+        let waited = elapsed(started_at);
+        let remaining = limits.wait.map_or(Duration::MAX, |limit| limit.saturating_sub(waited));
         let wait = if long_poll { remaining.min(LONG_POLL) } else { Duration::ZERO };
         let mut request =
             self.request((remaining - wait).clamp(MIN_LEADER_TIMEOUT, LEADER_TIMEOUT));
@@ -198,10 +270,9 @@ const fn ignores_service(request: &ExtendedLockRequest, response: &ExtendedLockR
     request.service.is_some() && !response.is_service && !response.base.state.is_empty()
 }
 
-fn is_permanent(error: &RequestError, has_replied: bool) -> bool {
-    match error {
-        RequestError::Connection(_) | RequestError::Timeout(_) => false,
-        RequestError::Rejected(status, _) => !matches!(status, 408 | 429 | 500..),
-        RequestError::Malformed(_) => !has_replied,
-    }
+/// Returns whether a response leaves open if another attempt holds the lock.
+fn is_undecided(response: &LockResponse) -> bool {
+    // A quarantine has the state `Unsettled` too, but lasts too long to wait for.
+    matches!(response.state(), Some(LockState::NewLeader | LockState::Free))
+        || response.error_code() == Some(ErrorCode::Unsettled)
 }

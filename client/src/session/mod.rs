@@ -14,6 +14,7 @@ mod timing;
 
 use core::net::IpAddr;
 use core::time::Duration;
+use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::sync::watch;
@@ -86,12 +87,8 @@ impl Config {
     /// # Errors
     /// Describes the first one that is invalid.
     pub fn validate(&self) -> Result<(), String> {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         let name = &self.name;
-        if name.len() > 63
-            || !name.starts_with(|c: char| c.is_ascii_alphanumeric())
-            || !name.chars().all(is_allowed)
-        {
+        if !is_valid_name(name) {
             return Err(format!(
                 "invalid lock name {name:?}: expected 1 to 63 letters, digits, '.', '_' or '-', starting with a \
                  letter or digit"
@@ -111,6 +108,12 @@ impl Config {
             _ => Ok(()),
         }
     }
+}
+
+fn is_valid_name(name: &str) -> bool {
+    name.len() <= 63
+        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
 }
 
 /// A held lock's token and timing, as of the latest renewal. Instants are readings of
@@ -215,10 +218,12 @@ impl Session {
     #[must_use]
     pub fn resume(Handover { config, attempt, grant, acquired_at }: Handover) -> Self {
         let mut attempt = Attempt::new(attempt);
-        let is_held = grant.as_ref().is_some_and(|grant| {
-            attempt.grant(boot_clock(), grant.deadline, grant.token, Duration::ZERO)
-        });
-        if !is_held {
+        let now = boot_clock();
+        if let Some(grant) = &grant {
+            // A grant of no length that counts from the deadline restores that deadline.
+            attempt.grant(now, grant.deadline, grant.token, Duration::ZERO);
+        }
+        if !attempt.is_held(now) {
             attempt.end();
         }
         Self {
@@ -249,8 +254,11 @@ impl Session {
     }
 
     /// Returns the grant if the lock is held now.
-    pub fn held(&mut self) -> Option<&Grant> {
-        self.attempt.held(boot_clock()).and(self.grant.as_ref())
+    pub fn held(&self) -> Option<&Grant> {
+        if !self.attempt.is_held(boot_clock()) {
+            return None;
+        }
+        self.grant.as_ref()
     }
 
     /// Builds a request with the fields that every operation shares.
@@ -282,25 +290,13 @@ impl Session {
         &mut self,
         request: &ExtendedLockRequest,
     ) -> Result<ExtendedLockResponse, RequestError> {
-        let malformed = |error: serde_json::Error| RequestError::Malformed(error.to_string());
         let body = serde_json::to_string(request).map_err(malformed)?;
         let waits = [request.base.wait_seconds, request.timeout_seconds];
         let limit = REPLY_TIMEOUT + waits.into_iter().filter_map(duration).sum();
-        let Config { node, name, admin_token, .. } = &self.config;
-        let idle = self.connection.take();
-        let exchange = async {
-            let mut connection = match idle {
-                Some(connection) => connection,
-                None => Connection::open_identified(node, admin_token.as_ref()).await?,
-            };
-            let path = format!("/locks/{name}");
-            let reply = connection.post(node, &path, body).await?;
-            Ok((connection, reply))
-        };
-        let (connection, (status, body)) = timeout(limit, exchange)
-            .await
-            .map_err(|_| RequestError::Timeout(limit))?
-            .map_err(RequestError::Connection)?;
+        let exchange = timeout(limit, self.post(body)).await;
+        let reply = exchange.map_err(|_| RequestError::Timeout(limit))?;
+        let (connection, status, body) = reply.map_err(RequestError::Connection)?;
+        // A conflict and the lack of a leader are lock responses too.
         if !matches!(status, 200 | 409 | 503) {
             let refusal = serde_json::from_slice(&body).unwrap_or_default();
             return Err(RequestError::Rejected(status, refusal));
@@ -309,6 +305,22 @@ impl Session {
         self.connection = Some(connection);
         Ok(response)
     }
+
+    /// Posts `body` over the idle connection or a new one. Returns that connection with the
+    /// response's status and body, so that only a valid response leads to its reuse.
+    async fn post(&mut self, body: String) -> Result<(Connection, u16, Bytes), Error> {
+        let Config { node, name, admin_token, .. } = &self.config;
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => Connection::open_identified(node, admin_token.as_ref()).await?,
+        };
+        let (status, body) = connection.post(node, &format!("/locks/{name}"), body).await?;
+        Ok((connection, status, body))
+    }
+}
+
+fn malformed(error: serde_json::Error) -> RequestError {
+    RequestError::Malformed(error.to_string())
 }
 
 fn duration(seconds: Option<f64>) -> Option<Duration> {

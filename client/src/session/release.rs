@@ -4,7 +4,7 @@ use core::time::Duration;
 use tokio::time::timeout;
 
 use super::{LEADER_TIMEOUT, RETRY_INTERVAL, Session, Status, elapsed, pace};
-use crate::api::ExtendedLockRequest;
+use crate::api::{ExtendedLockRequest, LockState};
 use crate::connection::Connection;
 use crate::leadership::boot_clock;
 
@@ -44,6 +44,21 @@ impl Report {
     }
 }
 
+/// A finished job in the form that 0.2.0 expects, which is part of a renewal.
+#[derive(Clone, Copy)]
+pub(super) struct FinishedJob {
+    report: Report,
+    worked_seconds: Option<f64>,
+}
+
+impl FinishedJob {
+    pub(super) fn add_to(self, request: &mut ExtendedLockRequest) {
+        request.base.done = true;
+        request.base.worked_seconds = self.worked_seconds;
+        self.report.add_to(request);
+    }
+}
+
 impl Session {
     /// Releases the lock, retrying until the leader confirms. The caller bounds this with a
     /// timeout.
@@ -60,19 +75,16 @@ impl Session {
         let mut is_recorded = true;
         if let Some(report) = report {
             report.add_to(&mut request);
-            let is_legacy = self.grant.as_ref().is_some_and(|grant| grant.limited_by.is_some());
-            // A new connection may reach a node that has been rolled back, which would drop the
-            // outcome of a release.
-            let must_reconnect = self.connection.as_ref().is_none_or(Connection::is_closed);
-            if (is_legacy || must_reconnect) && report.outcome == Outcome::Finished {
-                is_recorded =
-                    self.report_in_renewal(report, request.base.worked_seconds).await || !is_legacy;
+            if report.outcome == Outcome::Finished {
+                let job = FinishedJob { report, worked_seconds: request.base.worked_seconds };
+                is_recorded = self.report_to_legacy_nodes(job).await;
             }
         }
         self.attempt.end();
         loop {
             let sent_at = boot_clock();
-            if self.send(&request).await.is_ok_and(|response| response.base.state == "free") {
+            let reply = self.send(&request).await;
+            if reply.is_ok_and(|response| response.base.state() == Some(LockState::Free)) {
                 return is_recorded;
             }
             pace(sent_at, RETRY_INTERVAL).await;
@@ -93,19 +105,27 @@ impl Session {
         let _ = timeout(RELEASE_TIMEOUT, self.send(&request)).await;
     }
 
+    /// Reports a finished job ahead of the release, whose outcome a 0.2.0 node would drop. Returns
+    /// `false` if such a node is known to be involved and could not be told.
+    async fn report_to_legacy_nodes(&mut self, job: FinishedJob) -> bool {
+        if self.grant.as_ref().is_some_and(|grant| grant.limited_by.is_some()) {
+            return self.report_in_renewal(job).await;
+        }
+        // A new connection may reach a node that has been rolled back.
+        if self.connection.as_ref().is_none_or(Connection::is_closed) {
+            self.report_in_renewal(job).await;
+        }
+        true
+    }
+
     /// Reports a finished job the way 0.2.0 expects. Returns whether the leader received it.
     ///
     /// A 0.2.0 leader may mistake such a renewal for a live holder, so it is never sent after the
     /// lock has lapsed.
-    async fn report_in_renewal(&mut self, report: Report, worked_seconds: Option<f64>) -> bool {
+    async fn report_in_renewal(&mut self, job: FinishedJob) -> bool {
         loop {
             let sent_at = boot_clock();
-            let mark_done = |request: &mut ExtendedLockRequest| {
-                request.base.done = true;
-                request.base.worked_seconds = worked_seconds;
-                report.add_to(request);
-            };
-            match self.renew(mark_done).await {
+            match self.renew(Some(job)).await {
                 Some(Status::Renewed(_)) => return true,
                 Some(Status::Failed(_)) => pace(sent_at, RETRY_INTERVAL).await,
                 Some(Status::Revoked(_)) | None => return false,

@@ -2,9 +2,10 @@
 
 use tokio::time::timeout;
 
+use super::release::FinishedJob;
 use super::timing::renewal_interval;
 use super::{Grant, LEADER_TIMEOUT, RETRY_INTERVAL, Session, elapsed, pace};
-use crate::api::ExtendedLockRequest;
+use crate::api::LockState;
 use crate::connection::Connection;
 use crate::leadership::boot_clock;
 
@@ -40,7 +41,7 @@ impl Session {
                 () = self.reporter.changed() => {}
             }
             sent_at = boot_clock();
-            let Some(status) = self.renew(|_| {}).await else { return };
+            let Some(status) = self.renew(None).await else { return };
             delay = match &status {
                 Status::Renewed(grant) => renewal_interval(grant.ttl),
                 Status::Failed(_) => RETRY_INTERVAL,
@@ -52,10 +53,7 @@ impl Session {
 
     /// Renews the lock once, following a change of leader. Returns `None`, and sends nothing, if it
     /// has lapsed.
-    pub(super) async fn renew(
-        &mut self,
-        amend: impl Fn(&mut ExtendedLockRequest),
-    ) -> Option<Status> {
+    pub(super) async fn renew(&mut self, finished: Option<FinishedJob>) -> Option<Status> {
         loop {
             let sent_at = boot_clock();
             let &Grant { token, term, .. } = self.held()?;
@@ -63,7 +61,9 @@ impl Session {
             request.base.token = Some(token);
             request.base.term = Some(term);
             request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
-            amend(&mut request);
+            if let Some(job) = finished {
+                job.add_to(&mut request);
+            }
             let response = match self.send(&request).await {
                 Ok(response) => response,
                 Err(error) => return Some(Status::Failed(error.to_string())),
@@ -74,14 +74,22 @@ impl Session {
                 return self.held().cloned().map(Status::Renewed);
             }
             let base = response.base;
-            let reason = |default: &str| base.error.clone().unwrap_or_else(|| default.to_owned());
-            match base.state.as_str() {
-                "new_leader" if base.term != term => self.grant.as_mut()?.term = base.term,
-                "free" | "held" | "yours" => {
-                    self.attempt.end();
-                    return Some(Status::Revoked(reason("the leader no longer has this grant")));
+            match base.state() {
+                Some(LockState::NewLeader) if base.term != term => {
+                    // Repeat the renewal in the new leader's term.
+                    self.grant.as_mut()?.term = base.term;
                 }
-                _ => return Some(Status::Failed(reason("the leader did not renew it"))),
+                // At this point, `Yours` does not refer to the token that the work is using.
+                Some(LockState::Free | LockState::Held | LockState::Yours) => {
+                    self.attempt.end();
+                    let reason =
+                        base.error.as_deref().unwrap_or("the leader no longer has this grant");
+                    return Some(Status::Revoked(reason.to_owned()));
+                }
+                _ => {
+                    let reason = base.error.as_deref().unwrap_or("the leader did not renew it");
+                    return Some(Status::Failed(reason.to_owned()));
+                }
             }
         }
     }

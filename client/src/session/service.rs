@@ -55,12 +55,15 @@ impl Reporter {
         self.updates.as_ref().map(|updates| updates.borrow().clone()).unwrap_or_default()
     }
 
-    /// Returns the report for the next request.
+    /// Builds the report for the next request, with which [`Self::changed`] compares from now on.
     pub(super) fn report(&mut self, service: &Service) -> ServiceReport {
         let Condition { health, reason } = self.condition();
         self.reported = health;
-        self.healthy_since =
-            health.is_healthy().then(|| self.healthy_since.unwrap_or_else(boot_clock));
+        if !health.is_healthy() {
+            self.healthy_since = None;
+        } else if self.healthy_since.is_none() {
+            self.healthy_since = Some(boot_clock());
+        }
         let unreachable =
             self.unreachable.as_mut().map(|latest| latest.borrow_and_update().clone());
         ServiceReport {

@@ -5,7 +5,7 @@
 use core::time::Duration;
 
 use super::{Config, DEFAULT_GRACE, Grant, MAX_TTL, duration};
-use crate::api::ExtendedLockResponse;
+use crate::api::{ExtendedLockResponse, LockState};
 
 /// Work is killed this long before its deadline, so that it is gone in time even on a busy machine.
 pub const KILL_MARGIN: Duration = Duration::from_millis(100);
@@ -37,11 +37,15 @@ impl Grant {
         response: &ExtendedLockResponse,
     ) -> Option<Self> {
         let base = &response.base;
-        let length = duration(base.seconds_left).filter(|_| base.state == "yours")?;
+        if base.state() != Some(LockState::Yours) {
+            return None;
+        }
+        let length = duration(base.seconds_left)?;
         let reported_ttl = duration(response.ttl_seconds);
         let ttl = reported_ttl.unwrap_or(length);
         let limited_by = match reported_ttl {
             Some(_) => response.limited_by.clone(),
+            // Only a 0.2.0 node omits the TTL.
             None => Some(config.node.clone()),
         };
         let mut grace = config.grace_for(ttl);
@@ -84,8 +88,10 @@ impl Grant {
     /// node or leader does not credit the time that the request waited. An immediate request
     /// confirms the grant in both cases.
     pub(super) fn is_usable(&self, now: Duration, long_poll: bool) -> bool {
-        now < self.stop_at()
-            && (!long_poll || self.deadline.saturating_sub(now) >= self.ttl / 10 * 9)
+        if now >= self.stop_at() {
+            return false;
+        }
+        !long_poll || self.deadline.saturating_sub(now) >= self.ttl / 10 * 9
     }
 
     /// Returns whether a long grace period leaves too little of the TTL for one [`FAILOVER`].
@@ -94,10 +100,17 @@ impl Grant {
     /// a long grace period is taken to be deliberate.
     #[must_use]
     pub fn grace_leaves_no_margin(&self, config: &Config) -> bool {
-        config.grace.is_some_and(|grace| grace >= FAILOVER)
-            && (config.ttl.is_some() || self.ttl >= MAX_TTL)
-            && self.limited_by.is_none()
-            && self.max_outage < FAILOVER
+        if config.grace.is_none_or(|grace| grace < FAILOVER) {
+            return false;
+        }
+        if config.ttl.is_none() && self.ttl < MAX_TTL {
+            return false;
+        }
+        // With a 0.2.0 node, no choice of options would leave a margin.
+        if self.limited_by.is_some() {
+            return false;
+        }
+        self.max_outage < FAILOVER
     }
 }
 
