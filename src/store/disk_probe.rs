@@ -104,16 +104,20 @@ pub fn spawn(
 ) -> io::Result<(SyncSender<()>, mpsc::Receiver<DiskProbeResult>)> {
     let (results, receiver) = mpsc::channel(1);
     let (start, requests) = sync_channel(1);
-    let run = move || {
-        while requests.recv().is_ok() && results.blocking_send(probe.run()).is_ok() {}
-    };
-    thread::Builder::new().name("disk-probe".into()).spawn(run)?;
+    thread::Builder::new().name("disk-probe".into()).spawn(move || {
+        for () in requests {
+            let result = probe.run();
+            if results.blocking_send(result).is_err() {
+                return;
+            }
+        }
+    })?;
     Ok((start, receiver))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{FileId, file_id_of};
+    use super::super::FileId;
     use super::*;
     use std::fs;
     use tempfile::TempDir;
@@ -122,7 +126,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let votes = dir.path().join("votes");
         let file = File::create(&votes).unwrap();
-        let file: FileId = file_id_of(&file, &votes).unwrap();
+        let file = FileId::of(&file.metadata().unwrap());
         (dir, DiskProbe::new(StoreLocation { path: votes, file }))
     }
 

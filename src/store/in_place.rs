@@ -5,8 +5,11 @@
 //! empty. Where that is unavailable, the [disk probe](super::disk_probe) reports a full disk.
 
 use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
-use std::fs::File;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::Path;
+
+use super::{create_file, sync_dir};
 
 /// Sets the `NOCOW` attribute on an empty file.
 pub(super) fn disable_cow(file: &File) {
@@ -18,29 +21,35 @@ pub(super) fn disable_cow(file: &File) {
 /// space. The promise file does not match the copy, so the voter then starts as it would after a
 /// reboot.
 pub(super) fn migrate(votes: &Path) {
-    if needs_migration(votes) {
-        let temp_path = votes.with_file_name("votes.new");
-        let copied = std::fs::read(votes).and_then(|content| {
-            use std::io::Write as _;
-            let mut file = super::create_file(&temp_path)?;
-            file.write_all(&content)?;
-            file.sync_all()?;
-            std::fs::rename(&temp_path, votes)?;
-            File::open(votes.parent().unwrap_or(votes))?.sync_all()
-        });
-        if copied.is_err() {
-            let _ = std::fs::remove_file(&temp_path);
-        }
-        let _ = std::fs::remove_file(votes.with_file_name("check"));
+    let Ok(file) = File::open(votes) else { return };
+    if !is_copy_on_write(&file) {
+        return;
     }
+    // Another process has the store open.
+    if file.try_lock().is_err() {
+        return;
+    }
+    drop(file);
+    let temp_path = votes.with_file_name("votes.new");
+    if replace_with_copy(votes, &temp_path).is_err() {
+        let _ = fs::remove_file(&temp_path);
+    }
+    // The disk probe recreates its file with the attribute.
+    let _ = fs::remove_file(votes.with_file_name("check"));
 }
 
-/// Returns whether `votes` is on btrfs, lacks `NOCOW`, and is not in use by another process.
-fn needs_migration(votes: &Path) -> bool {
+fn replace_with_copy(votes: &Path, temp_path: &Path) -> io::Result<()> {
+    let content = fs::read(votes)?;
+    let mut file = create_file(temp_path)?;
+    file.write_all(&content)?;
+    file.sync_all()?;
+    fs::rename(temp_path, votes)?;
+    sync_dir(votes.parent().unwrap_or(votes))
+}
+
+/// Returns whether `file` is on btrfs and lacks `NOCOW`.
+fn is_copy_on_write(file: &File) -> bool {
     const BTRFS: u32 = 0x9123_683e;
-    let Ok(file) = File::open(votes) else { return false };
-    let is_btrfs = fstatfs(&file).is_ok_and(|stats| u32::try_from(stats.f_type) == Ok(BTRFS));
-    is_btrfs
-        && ioctl_getflags(&file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
-        && file.try_lock().is_ok()
+    let is_btrfs = fstatfs(file).is_ok_and(|stats| u32::try_from(stats.f_type) == Ok(BTRFS));
+    is_btrfs && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
 }

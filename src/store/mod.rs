@@ -7,6 +7,8 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `data_dir.rs` | creates and locks the data directory |
+//! | `votes_file.rs` | opens and creates `votes` |
 //! | `slot.rs` | the format of `votes`: two slots, written alternately |
 //! | `promise.rs` | the promise file |
 //! | `in_place.rs` | allows votes to be written on a full disk |
@@ -37,6 +39,7 @@
 //!    the other voters detect that a node has lost its store.
 //! 6. A record counts as written only if the next start will find the file that it was written to.
 
+mod data_dir;
 pub mod disk_probe;
 mod error;
 pub(crate) mod fields;
@@ -47,15 +50,18 @@ pub mod removals;
 pub(crate) mod slot;
 pub mod table;
 pub mod text_file;
+mod votes_file;
 pub mod worker;
 
 use core::fmt;
 use ringrift_wire::{Boot, NodeId, VoterSet};
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
-use std::io::{self, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+pub use data_dir::mark_clean;
+use data_dir::{lock, make_private_dir};
 pub use error::StoreError;
 use error::io_error;
 use promise::{PromiseFile, Proof};
@@ -64,12 +70,19 @@ use ringrift_proto::hash::fnv1a;
 use ringrift_proto::time::Instant;
 pub use slot::UncleanStarts;
 use slot::{Medium, Slot, Slots};
+use votes_file::VotesFile;
 
 /// Identifies the `votes` file. A copy has a different identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
     pub device: u64,
     pub inode: u64,
+}
+
+impl FileId {
+    fn of(metadata: &fs::Metadata) -> Self {
+        Self { device: metadata.dev(), inode: metadata.ino() }
+    }
 }
 
 /// The path at which a store was opened, and the identity of the file at that time.
@@ -83,11 +96,7 @@ impl StoreLocation {
     /// Checks that the path still refers to the open file, so that the next start will find it.
     fn verify(&self) -> io::Result<()> {
         let change = match fs::metadata(&self.path) {
-            Ok(metadata)
-                if (metadata.dev(), metadata.ino()) == (self.file.device, self.file.inode) =>
-            {
-                return Ok(());
-            }
+            Ok(metadata) if FileId::of(&metadata) == self.file => return Ok(()),
             Ok(_) => "replaced",
             Err(error) if error.kind() == io::ErrorKind::NotFound => "removed",
             Err(error) => return Err(error),
@@ -203,137 +212,98 @@ pub fn open(
     let (lock, exited_cleanly) = lock(data_dir)?;
     let path = data_dir.join("votes");
     in_place::migrate(&path);
-    let mut existing = read_slots(&path)?;
-    let owner = owner(options.node);
-    let is_first_release = existing
-        .as_mut()
-        .is_some_and(|existing| existing.slot.fill_legacy_fields(owner, options.new_store_id));
-    if existing.as_ref().is_some_and(|existing| existing.slot.owner != owner) {
-        return Err(StoreError::WrongNode { path, node: options.node });
-    }
-    let previous_boot = existing.as_ref().map(|existing| existing.slot.boot);
-    let previous_sequence = previous_boot.map_or(0, |boot| boot.sequence);
-    let boot = Boot {
-        sequence: options.unix_seconds.max(previous_sequence.saturating_add(1)),
-        nonce: options.nonce,
-    };
-    let promise_file = promise_path.zip(options.boot_clock);
-    let unknown = RestoredPromise::Unknown { last_possible: options.now };
-    // The first release's promise file has a different layout too, and its promises are void.
-    let (trusted_file, fallback) = if is_first_release {
-        (None, RestoredPromise::Exact(None))
-    } else {
-        (promise_file, unknown)
-    };
-    let (slots, file_id, proven_promise) = match existing {
-        Some(existing) => {
-            let proof = trusted_file.and_then(|(path, clock)| promise::read(path, clock));
-            if proof.is_some_and(|proof| proof.sequence > existing.slot.sequence) {
-                return Err(StoreError::Outdated { path });
+    // A promise is meaningless without the identity of the clock that times it.
+    let promise_source = promise_path.zip(options.boot_clock);
+    let Started { slots, file_id, previous_boot, promise, is_proven } =
+        match votes_file::open(&path)? {
+            Some(votes) => {
+                let proof = promise_source.and_then(|(path, clock)| promise::read(path, clock));
+                start_existing(votes, &path, proof, exited_cleanly, options)?
             }
-            let proven_promise = proof.and_then(|proof| {
-                proof.promise_for(existing.file_id, existing.slot.boot, existing.slot.sequence)
-            });
-            let mut slots = Slots::new(existing.file, existing.index, existing.slot);
-            let is_proven = proven_promise.is_some();
-            record_start(
-                &mut slots,
-                &existing.raw_slot,
-                boot,
-                exited_cleanly,
-                is_proven,
-                options.unix_seconds,
-            )
-            .map_err(io_error("write", &path))?;
-            (slots, existing.file_id, proven_promise)
-        }
-        None => {
-            let (slots, file_id) = create(data_dir, &path, boot, options)?;
-            (slots, file_id, None)
-        }
-    };
-    let newest = slots.newest().clone();
-    let promise = proven_promise.unwrap_or(fallback);
-    let promise_file = promise_file.map(|(path, boot_clock)| {
-        let proof =
-            Proof { boot_clock, file_id, nonce: boot.nonce, sequence: newest.sequence, promise };
-        PromiseFile::create(path, proof)
-    });
-    let may_release = proven_promise.is_some();
-    let restored = Restored { store: newest.store_id, record: newest.record, promise, may_release };
+            None => start_new(data_dir, &path, options)?,
+        };
+
+    let Slot { boot, sequence, store_id, record, unclean_starts, .. } = slots.newest().clone();
+    let mut promise_file = None;
+    if let Some((path, boot_clock)) = promise_source {
+        let proof = Proof { boot_clock, file_id, nonce: boot.nonce, sequence, promise };
+        promise_file = Some(PromiseFile::create(path, proof));
+    }
+    let restored = Restored { store: store_id, record, promise, may_release: is_proven };
     let location = StoreLocation { path, file: file_id };
     let store = Store { slots, promise: promise_file, location, _lock: lock };
-    Ok(OpenedStore { store, boot, previous_boot, restored, unclean_starts: newest.unclean_starts })
+    Ok(OpenedStore { store, boot, previous_boot, restored, unclean_starts })
 }
 
-/// Reads the stored voter set without locking or changing anything. It is empty if there is none
-/// yet.
-///
-/// # Errors
-/// The store is unreadable, damaged, from a later release or owned by another node. [`open`] would
-/// fail too.
-pub fn stored_voters(data_dir: &Path, node: NodeId) -> Result<VoterSet, StoreError> {
-    let path = data_dir.join("votes");
-    let mut content = Vec::new();
-    let read = File::open(&path)
-        .and_then(|file| file.take(slot::FILE_LEN as u64).read_to_end(&mut content));
-    match read {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(io_error("read", &path)(error));
-        }
-        _ if content.is_empty() => return Ok(VoterSet::default()),
-        _ => {}
-    }
-    let mut slot = match slot::newest(&content) {
-        Err(version) => return Err(StoreError::NewerFormat { path, version }),
-        Ok(None) => return Err(StoreError::Damaged { path }),
-        Ok(Some((_, slot))) => slot,
-    };
-    slot.fill_legacy_fields(owner(node), 0);
-    if slot.owner != owner(node) {
-        return Err(StoreError::WrongNode { path, node });
-    }
-    Ok(slot.record.map(|record| VoterSet::clone(&record.voters)).unwrap_or_default())
-}
-
-/// An open `votes` file and its newest slot.
-struct VotesFile {
-    file: File,
+/// A `votes` file in which this process start has been recorded.
+struct Started {
+    slots: Slots<File>,
     file_id: FileId,
-    index: u64,
-    slot: Slot,
-    /// The raw bytes of that slot.
-    raw_slot: Vec<u8>,
+    previous_boot: Option<Boot>,
+    /// What the previous process may have promised.
+    promise: RestoredPromise,
+    /// Whether a matching promise file proves that the store is current.
+    is_proven: bool,
 }
 
-fn read_slots(path: &Path) -> Result<Option<VotesFile>, StoreError> {
-    let mut file = match OpenOptions::new().read(true).write(true).open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io_error("open", path)(error)),
+/// Creates a store whose first slot records this process start.
+fn start_new(data_dir: &Path, path: &Path, options: &StoreOptions) -> Result<Started, StoreError> {
+    let slot = Slot {
+        version: slot::OLDEST_VERSION,
+        sequence: 1,
+        boot: next_boot(0, options),
+        record: None,
+        owner: owner(options.node),
+        unclean_starts: UncleanStarts::default(),
+        store_id: options.new_store_id,
     };
-    // Lock this file too, in case the lock file was removed.
-    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-        return Err(StoreError::Locked { path: path.to_path_buf(), holder: None });
+    let (slots, file_id) = votes_file::create(data_dir, path, slot)?;
+    // This node may have made a promise with a store that it has since lost.
+    let promise = RestoredPromise::Unknown { last_possible: options.now };
+    Ok(Started { slots, file_id, previous_boot: None, promise, is_proven: false })
+}
+
+/// Checks an existing store against the promise file's `proof`, and records this process start.
+fn start_existing(
+    votes: VotesFile,
+    path: &Path,
+    mut proof: Option<Proof>,
+    exited_cleanly: bool,
+    options: &StoreOptions,
+) -> Result<Started, StoreError> {
+    let VotesFile { file, file_id, index, mut slot, raw_slot } = votes;
+    if !slot.belongs_to(owner(options.node)) {
+        return Err(StoreError::WrongNode { path: path.to_path_buf(), node: options.node });
     }
-    let file_id = file_id_of(&file, path)?;
-    let mut content = Vec::new();
-    Read::by_ref(&mut file)
-        .take(slot::FILE_LEN as u64)
-        .read_to_end(&mut content)
-        .map_err(io_error("read", path))?;
-    if content.is_empty() {
-        return Ok(None);
+    let mut assumed_promise = RestoredPromise::Unknown { last_possible: options.now };
+    if slot.is_from_first_release() {
+        slot.owner = owner(options.node);
+        slot.store_id = options.new_store_id;
+        // That release's promise file has a different layout, and its promises are void.
+        proof = None;
+        assumed_promise = RestoredPromise::Exact(None);
     }
-    match slot::newest(&content) {
-        Err(version) => Err(StoreError::NewerFormat { path: path.to_path_buf(), version }),
-        Ok(None) => Err(StoreError::Damaged { path: path.to_path_buf() }),
-        Ok(Some((index, slot))) => {
-            let mut raw_slot = content.split_off(if index == 0 { 0 } else { slot::STRIDE });
-            raw_slot.truncate(slot::STRIDE);
-            Ok(Some(VotesFile { file, file_id, index, slot, raw_slot }))
-        }
+    // This machine has written a newer slot, whose vote the store has forgotten.
+    if proof.is_some_and(|proof| proof.sequence > slot.sequence) {
+        return Err(StoreError::Outdated { path: path.to_path_buf() });
     }
+    let proven_promise =
+        proof.and_then(|proof| proof.promise_for(file_id, slot.boot, slot.sequence));
+    let is_proven = proven_promise.is_some();
+    let promise = proven_promise.unwrap_or(assumed_promise);
+
+    let previous_boot = slot.boot;
+    let boot = next_boot(previous_boot.sequence, options);
+    let mut slots = Slots::new(file, index, slot);
+    record_start(&mut slots, &raw_slot, boot, exited_cleanly, is_proven, options.unix_seconds)
+        .map_err(io_error("write", path))?;
+    Ok(Started { slots, file_id, previous_boot: Some(previous_boot), promise, is_proven })
+}
+
+/// Returns this process's boot ID, whose sequence rises even if the wall clock has gone back.
+fn next_boot(previous_sequence: u64, options: &StoreOptions) -> Boot {
+    let sequence = options.unix_seconds.max(previous_sequence.saturating_add(1));
+    Boot { sequence, nonce: options.nonce }
 }
 
 /// Records this process start in an existing store. Unless a matching promise file proves that the
@@ -360,37 +330,19 @@ fn record_start(
     })
 }
 
-/// Creates `votes` under a temporary name and renames it, so that it always has a valid slot.
-fn create(
-    data_dir: &Path,
-    path: &Path,
-    boot: Boot,
-    options: &StoreOptions,
-) -> Result<(Slots<File>, FileId), StoreError> {
-    let temp_path = data_dir.join("votes.new");
-    let file = create_file(&temp_path).map_err(io_error("create", &temp_path))?;
-    // No other process can hold this lock, so a failure means that the file system does not support
-    // locks.
-    let _ = file.try_lock();
-    let file_id = file_id_of(&file, &temp_path)?;
-    let slot = Slot {
-        version: slot::OLDEST_VERSION,
-        sequence: 1,
-        boot,
-        record: None,
-        owner: owner(options.node),
-        unclean_starts: UncleanStarts::default(),
-        store_id: options.new_store_id,
-    };
-    let mut content = vec![0; slot::FILE_LEN];
-    content[..slot::SLOT_LEN].copy_from_slice(&slot::encode(&slot));
-    (&file)
-        .write_all(&content)
-        .and_then(|()| file.sync_all())
-        .and_then(|()| fs::rename(&temp_path, path))
-        .and_then(|()| File::open(data_dir)?.sync_all())
-        .map_err(io_error("write", path))?;
-    Ok((Slots::new(file, 0, slot), file_id))
+/// Reads the stored voter set without locking or changing anything. It is empty if there is none
+/// yet.
+///
+/// # Errors
+/// The store is unreadable, damaged, from a later release or owned by another node. [`open`] would
+/// fail too.
+pub fn stored_voters(data_dir: &Path, node: NodeId) -> Result<VoterSet, StoreError> {
+    let path = data_dir.join("votes");
+    let Some(slot) = votes_file::peek(&path)? else { return Ok(VoterSet::default()) };
+    if !slot.belongs_to(owner(node)) {
+        return Err(StoreError::WrongNode { path, node });
+    }
+    Ok(slot.record.map(|record| VoterSet::clone(&record.voters)).unwrap_or_default())
 }
 
 /// Creates an empty file that can be overwritten on a full disk.
@@ -406,37 +358,9 @@ fn owner(node: NodeId) -> u64 {
     fnv1a(node.as_bytes().iter().copied())
 }
 
-fn file_id_of(file: &File, path: &Path) -> Result<FileId, StoreError> {
-    let metadata = file.metadata().map_err(io_error("read the metadata of", path))?;
-    Ok(FileId { device: metadata.dev(), inode: metadata.ino() })
-}
-
-fn make_private_dir(path: &Path) -> Result<(), StoreError> {
-    let existed = path.exists();
-    let metadata = DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .and_then(|()| fs::metadata(path))
-        .map_err(io_error("create the directory", path))?;
-    let mode = metadata.permissions().mode() & 0o7777;
-    if mode & 0o022 != 0 {
-        return Err(StoreError::NotPrivate { path: path.to_path_buf(), mode });
-    }
-    if let Some(parent) = path.parent().filter(|_| !existed) {
-        // A new directory's entry must be as durable as the files in it. The parent of a
-        // single-component relative path is empty.
-        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        let synced = File::open(parent).and_then(|parent| parent.sync_all());
-        synced.map_err(io_error("sync the directory", parent))?;
-    }
-    Ok(())
-}
-
-/// Records a clean exit. If this fails, the next start merely counts as following a crash.
-pub fn mark_clean(data_dir: &Path) {
-    let lock = OpenOptions::new().write(true).open(data_dir.join("lock"));
-    let _ = lock.and_then(|lock| lock.set_len(0));
+/// Makes the creation or renaming of a directory's entries durable.
+fn sync_dir(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 /// Opens or creates a private file, without following symlinks.
@@ -453,39 +377,6 @@ fn open_for_writing(path: &Path) -> io::Result<File> {
 /// Returns whether `error` means that the disk or the quota is full.
 fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
-/// Acquires the store's lock. Also returns whether the previous process exited cleanly.
-fn lock(data_dir: &Path) -> Result<(File, bool), StoreError> {
-    let path = data_dir.join("lock");
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(&path)
-        .map_err(io_error("open", &path))?;
-    match file.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            let mut text = String::new();
-            let _ = Read::by_ref(&mut file).take(32).read_to_string(&mut text);
-            let holder = text.trim().parse().ok();
-            return Err(StoreError::Locked { path: data_dir.to_path_buf(), holder });
-        }
-        Err(TryLockError::Error(error)) => return Err(io_error("lock", &path)(error)),
-    }
-    let pid_len = file.metadata().map_err(io_error("read the metadata of", &path))?.len();
-    file.set_permissions(Permissions::from_mode(0o600))
-        .and_then(|()| file.set_len(0))
-        .map_err(io_error("write", &path))?;
-    match writeln!(file, "{}", std::process::id()) {
-        // A voter can start on a full disk, since `votes` is preallocated.
-        Err(error) if is_disk_full(&error) => {}
-        written => written.map_err(io_error("write", &path))?,
-    }
-    Ok((file, pid_len == 0))
 }
 
 #[cfg(test)]

@@ -70,9 +70,19 @@ impl Proof {
         boot: Boot,
         sequence: u64,
     ) -> Option<RestoredPromise> {
-        let is_valid =
-            self.file_id == file_id && self.nonce == boot.nonce && self.sequence <= sequence;
-        is_valid.then_some(self.promise)
+        // The store is a copy, and the original may have voted since.
+        if self.file_id != file_id {
+            return None;
+        }
+        // Another process has opened the store since, and may have made a later promise.
+        if self.nonce != boot.nonce {
+            return None;
+        }
+        // The store has lost a write.
+        if self.sequence > sequence {
+            return None;
+        }
+        Some(self.promise)
     }
 }
 

@@ -97,15 +97,15 @@ impl Slot {
         }
     }
 
-    /// Fills in the fields that a slot of the first 0.1.0 release lacks. Returns whether it is such
-    /// a slot.
-    pub(super) const fn fill_legacy_fields(&mut self, owner: u64, store: u64) -> bool {
-        let is_first_release = self.store_id == 0;
-        if is_first_release {
-            self.store_id = store;
-            self.owner = if self.owner == 0 { owner } else { self.owner };
-        }
-        is_first_release
+    /// Returns whether the first 0.1.0 release wrote this slot.
+    pub(super) const fn is_from_first_release(&self) -> bool {
+        self.store_id == 0
+    }
+
+    /// Returns whether the node whose name hashes to `owner` may use this slot.
+    pub(super) const fn belongs_to(&self, owner: u64) -> bool {
+        let has_no_owner = self.is_from_first_release() && self.owner == 0;
+        has_no_owner || self.owner == owner
     }
 }
 
@@ -123,8 +123,7 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
     writer.u64(slot.boot.sequence);
     writer.u64(slot.boot.nonce);
     if let Some(record) = &slot.record {
-        let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
-        writer.u8(HAS_RECORD | flag(record.drained, DRAINED) | flag(record.removed, REMOVED));
+        writer.u8(record_flags(record));
         writer.name(record.voted_for);
         writer.u64(record.term);
         writer.u64(record.nonce);
@@ -145,6 +144,17 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
     }
     writer.write_checksum();
     bytes
+}
+
+const fn record_flags(record: &VoteRecord) -> u8 {
+    let mut flags = HAS_RECORD;
+    if record.drained {
+        flags |= DRAINED;
+    }
+    if record.removed {
+        flags |= REMOVED;
+    }
+    flags
 }
 
 fn write_voters(writer: &mut Writer<'_>, set: &VoterSet) {
@@ -177,9 +187,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<Slot>, u32> {
         Some(newer) if newer > VERSION => return Err(newer),
         _ => return Ok(None),
     };
-    let slot = bytes.get(..SLOT_LEN).filter(|slot| has_valid_checksum(slot));
-    let slot = slot.and_then(|_| read_fields(version, &mut reader));
-    Ok(slot.or_else(|| compat::store::decode(bytes)))
+    if bytes.get(..SLOT_LEN).is_some_and(has_valid_checksum)
+        && let Some(slot) = read_fields(version, &mut reader)
+    {
+        return Ok(Some(slot));
+    }
+    // The first release used another layout under the same version.
+    Ok(compat::store::decode(bytes))
 }
 
 fn read_fields(version: u32, reader: &mut Reader<'_>) -> Option<Slot> {

@@ -15,6 +15,8 @@ use super::*;
 use core::time::Duration;
 use ringrift_proto::node::Write;
 use slot::{FILE_LEN, SLOT_LEN, STRIDE};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use tempfile::TempDir;
 
 const STORE: u64 = 77;

@@ -25,7 +25,7 @@ fn write(data_dir: &Path, file: &str, text: &str) -> io::Result<()> {
     output.write_all(text.as_bytes())?;
     output.sync_all()?;
     fs::rename(temporary, data_dir.join(file))?;
-    File::open(data_dir)?.sync_all()
+    super::sync_dir(data_dir)
 }
 
 /// Writes one file on a thread that starts with the first write, which most nodes never make.
@@ -44,16 +44,21 @@ impl Writer {
 
     /// Queues a write without waiting for it.
     pub fn store(&mut self, text: String) {
-        let queued = match &self.queue {
-            Some(queue) => Ok(queue.clone()),
-            None => self.spawn(),
-        };
-        match queued {
-            Ok(queue) => self.queue = queue.send(text).is_ok().then_some(queue),
-            Err(error) => {
-                warn!(file = self.file, %error, "cannot write a file in the data directory");
-            }
+        if let Err(error) = self.enqueue(text) {
+            warn!(file = self.file, %error, "cannot write a file in the data directory");
         }
+    }
+
+    fn enqueue(&mut self, text: String) -> io::Result<()> {
+        let queue = match self.queue.take() {
+            Some(queue) => queue,
+            None => self.spawn()?,
+        };
+        // If the thread has exited, the next write starts another.
+        if queue.send(text).is_ok() {
+            self.queue = Some(queue);
+        }
+        Ok(())
     }
 
     fn spawn(&self) -> io::Result<Sender<String>> {

@@ -31,6 +31,22 @@ pub struct WriteRequest {
     pub version: u8,
 }
 
+/// The file that a write goes to. A write supersedes all earlier ones of its kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteKind {
+    Record,
+    Promise,
+}
+
+impl WriteRequest {
+    const fn kind(&self) -> WriteKind {
+        match self.write {
+            Write::Record { .. } => WriteKind::Record,
+            Write::Promise(_) => WriteKind::Promise,
+        }
+    }
+}
+
 /// The result of a [`WriteRequest`].
 #[derive(Debug)]
 pub struct WriteResult {
@@ -69,8 +85,7 @@ pub fn spawn(
 ) -> io::Result<(SyncSender<WriteRequest>, mpsc::Receiver<WriteResult>)> {
     let (requests, queue) = sync_channel(QUEUE_CAPACITY);
     let (results, completed) = mpsc::channel(QUEUE_CAPACITY);
-    let run = move || run(&mut disk, &queue, &results);
-    thread::Builder::new().name("store".into()).spawn(run)?;
+    thread::Builder::new().name("store".into()).spawn(move || run(&mut disk, &queue, &results))?;
     Ok((requests, completed))
 }
 
@@ -86,26 +101,32 @@ fn run(disk: &mut impl Disk, queue: &Receiver<WriteRequest>, results: &mpsc::Sen
     }
 }
 
-/// Writes only the newest request of each kind, which supersedes the earlier ones, and returns a
-/// result for every request.
+/// Performs at most one write of each kind, starting with the kind that was requested first.
+/// Returns a result for every request.
 fn write_batch(disk: &mut impl Disk, batch: &[WriteRequest]) -> Vec<WriteResult> {
-    let is_record = |request: &WriteRequest| matches!(request.write, Write::Record { .. });
-    let mut results = Vec::with_capacity(batch.len());
-    let mut kinds: Vec<bool> = batch.iter().map(is_record).collect();
-    kinds.dedup();
-    kinds.truncate(2);
-    for kind in kinds {
-        let of_kind = || batch.iter().filter(|request| is_record(request) == kind);
-        let Some(newest) = of_kind().next_back() else { continue };
-        let started_at = Monotonic::now();
-        let mut error = disk.write(newest.write.clone(), newest.version).err();
-        let mut took = kind.then(|| started_at.elapsed());
-        let succeeded = error.is_none();
-        results.extend(of_kind().map(|request| WriteResult {
-            persisted: Persisted { write_id: request.id, succeeded },
-            took: took.take(),
-            error: error.take(),
-        }));
+    let Some(first) = batch.first() else { return Vec::new() };
+    let (first_kind, other_kind): (Vec<_>, Vec<_>) =
+        batch.iter().partition(|request| request.kind() == first.kind());
+    let mut results = write_newest(disk, &first_kind);
+    results.extend(write_newest(disk, &other_kind));
+    results
+}
+
+/// Writes the newest of `requests`, which are of one kind, and gives all of them its outcome.
+fn write_newest(disk: &mut impl Disk, requests: &[&WriteRequest]) -> Vec<WriteResult> {
+    let Some(newest) = requests.last() else { return Vec::new() };
+    let started_at = Monotonic::now();
+    let mut error = disk.write(newest.write.clone(), newest.version).err();
+    let mut took = match newest.kind() {
+        WriteKind::Record => Some(started_at.elapsed()),
+        // The promise file is not synced, so it says nothing about the disk's speed.
+        WriteKind::Promise => None,
+    };
+    let succeeded = error.is_none();
+    let mut results = Vec::with_capacity(requests.len());
+    for request in requests {
+        let persisted = Persisted { write_id: request.id, succeeded };
+        results.push(WriteResult { persisted, took: took.take(), error: error.take() });
     }
     results
 }

@@ -109,9 +109,8 @@ fn checksum(length: u32, body: &[u8]) -> u32 {
 
 /// Decodes a whole file.
 pub(super) fn decode(file: &[u8], owner: u64) -> Result<Log, LoadError> {
-    let version = take(&mut file.get(MAGIC.len()..).unwrap_or_default()).map(u32::from_le_bytes);
-    if let Some(version) = version.filter(|&version| version > VERSION)
-        && file.starts_with(&preamble(version))
+    if let Some(version) = decode_version(file)
+        && version > VERSION
     {
         return Err(LoadError::Newer { version });
     }
@@ -133,6 +132,13 @@ pub(super) fn decode(file: &[u8], owner: u64) -> Result<Log, LoadError> {
     Ok(log)
 }
 
+/// Returns the format version, if the magic and the checksum around it are valid.
+fn decode_version(file: &[u8]) -> Option<u32> {
+    let mut rest = file.get(MAGIC.len()..)?;
+    let version = u32::from_le_bytes(take(&mut rest)?);
+    file.starts_with(&preamble(version)).then_some(version)
+}
+
 fn decode_header(file: &[u8]) -> Option<(u64, usize, usize)> {
     let mut rest = file.strip_prefix(&preamble(VERSION)[..])?;
     let owner = take_u64(&mut rest)?;
@@ -140,12 +146,14 @@ fn decode_header(file: &[u8]) -> Option<(u64, usize, usize)> {
     let end = usize::try_from(take_u64(&mut rest)?).ok()?;
     // A file is renamed into place only after its first record is synced, so `last_record_start` is
     // always past the start of the log.
-    let is_valid = LOG_START < last_record_start && last_record_start <= end;
-    (is_valid && file.starts_with(&header(owner, last_record_start, end))).then_some((
-        owner,
-        last_record_start,
-        end,
-    ))
+    if last_record_start <= LOG_START || last_record_start > end {
+        return None;
+    }
+    // Encoding the header again verifies its checksum.
+    if !file.starts_with(&header(owner, last_record_start, end)) {
+        return None;
+    }
+    Some((owner, last_record_start, end))
 }
 
 /// Returns whether any sector, clipped to `start..end`, is all zeros or past the end of the file.

@@ -18,11 +18,11 @@ use ringrift_proto::locks::StoredTable;
 use ringrift_wire::{Change, NodeId, ReplicaHealth};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
-use super::{StoreError, create_file, owner};
+use super::{FileId, StoreError, create_file, owner, sync_dir};
 use format::{LOG_START, LoadError, Log};
 pub use worker::spawn;
 
@@ -136,6 +136,7 @@ impl TableFile {
         if log.end + record.len() > log.compact_at {
             match self.compact(state) {
                 Ok(()) => return Ok(()),
+                // The rename has happened, so the next start would not find the old log.
                 Err(error) if !log.is_at(&self.path) => return Err(error),
                 // The disk is probably full: use the reserve, and try again later.
                 Err(_) => log.compact_at = log.capacity.min(log.end + log.capacity / 16),
@@ -150,21 +151,30 @@ impl TableFile {
         let end = LOG_START + record.len();
         let capacity = (4 * end).next_multiple_of(MIN_CAPACITY);
         let temp_path = self.path.with_extension("new");
-        let create = || {
-            let file = create_file(&temp_path)?;
-            // Real zeros rather than `fallocate`, whose unwritten extents make each sync update the
-            // file's metadata.
-            write_zeros(&file, 0, capacity)?;
-            file.write_all_at(&format::header(self.owner, end, end), 0)?;
-            file.write_all_at(&record, LOG_START as u64)?;
-            file.sync_all()?;
-            fs::rename(&temp_path, &self.path)?;
-            File::open(self.path.parent().unwrap_or(&self.path))?.sync_all()?;
-            Ok(file)
+        let file = match self.replace(&temp_path, &record, capacity) {
+            Ok(file) => file,
+            Err(error) => {
+                let _ = fs::remove_file(&temp_path);
+                return Err(error);
+            }
         };
-        let file = create().inspect_err(|_: &io::Error| drop(fs::remove_file(&temp_path)))?;
         self.log = Some(OpenLog { file, end, capacity, compact_at: capacity / 2 });
         Ok(())
+    }
+
+    /// Writes a log with one record at `temp_path`, and renames it into place.
+    fn replace(&self, temp_path: &Path, record: &[u8], capacity: usize) -> io::Result<File> {
+        let end = LOG_START + record.len();
+        let file = create_file(temp_path)?;
+        // Real zeros rather than `fallocate`, whose unwritten extents make each sync update the
+        // file's metadata.
+        write_zeros(&file, 0, capacity)?;
+        file.write_all_at(&format::header(self.owner, end, end), 0)?;
+        file.write_all_at(record, LOG_START as u64)?;
+        file.sync_all()?;
+        fs::rename(temp_path, &self.path)?;
+        sync_dir(self.path.parent().unwrap_or(&self.path))?;
+        Ok(file)
     }
 }
 
@@ -185,10 +195,9 @@ impl OpenLog {
 
     /// Returns whether the next start will find this file at `path`.
     fn is_at(&self, path: &Path) -> bool {
-        let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-        let (open, at_path) =
-            (self.file.metadata().map(identity), fs::metadata(path).map(identity));
-        matches!((open, at_path), (Ok(open), Ok(at_path)) if open == at_path)
+        let Ok(open) = self.file.metadata() else { return false };
+        let Ok(at_path) = fs::metadata(path) else { return false };
+        FileId::of(&open) == FileId::of(&at_path)
     }
 
     fn append(&mut self, owner: u64, record: &[u8]) -> io::Result<()> {

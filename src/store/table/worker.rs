@@ -32,7 +32,8 @@ pub fn spawn(
     let (results, completed) = mpsc::channel(1);
     let mut worker = Worker { file, on_error, is_failing: false };
     // Write on the calling thread, so that the start is recorded before the node can vote.
-    let unrecorded = (!worker.write(&loaded, Some(&[]))).then_some(loaded);
+    let succeeded = worker.write(&loaded, Some(&[]));
+    let unrecorded = if succeeded { None } else { Some(loaded) };
     thread::Builder::new()
         .name("lock-table".into())
         .spawn(move || worker.run(unrecorded, &queue, &results))?;
@@ -57,12 +58,17 @@ impl<F: Fn(Option<String>)> Worker<F> {
             match queue.recv_timeout(timeout) {
                 Ok(TableWrite { state, changes }) => {
                     unrecorded = None;
-                    if results.blocking_send(self.write(&state, changes.as_deref())).is_err() {
+                    let succeeded = self.write(&state, changes.as_deref());
+                    if results.blocking_send(succeeded).is_err() {
                         return;
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    unrecorded = unrecorded.filter(|state| !self.write(state, None));
+                    let Some(state) = &unrecorded else { continue };
+                    let succeeded = self.write(state, None);
+                    if succeeded {
+                        unrecorded = None;
+                    }
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -71,7 +77,9 @@ impl<F: Fn(Option<String>)> Worker<F> {
 
     /// Returns whether the write succeeded.
     fn write(&mut self, state: &StoredTable, changes: Option<&[Change]>) -> bool {
-        let result = self.file.write(state, changes.filter(|_| !self.is_failing));
+        // After a failure, the file's state is unknown, so only a snapshot can follow.
+        let changes = if self.is_failing { None } else { changes };
+        let result = self.file.write(state, changes);
         let path = self.file.path.display();
         match &result {
             Err(error) if !self.is_failing => {
