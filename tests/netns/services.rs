@@ -297,6 +297,22 @@ fn service_that_a_check_has_started_keeps_running() {
 }
 
 #[test]
+fn leftovers_of_only_sixteen_checks_keep_running() {
+    let mut fixture = Fixture::new(IP);
+    let check = "--health=sleep 600 & echo $! >>$HOST.pids; echo >>$HOST.runs";
+    fixture.start(0, &[LONG_TTL, check, "--health-interval=200ms"]);
+    let file = fixture.file(0, "pids");
+    let running = || {
+        let pids = fs::read_to_string(&file).unwrap_or_default();
+        pids.lines().filter(|pid| PathBuf::from(format!("/proc/{pid}/exe")).exists()).count()
+    };
+    fixture.wait("the limit", || running() >= 16);
+    fixture.wait_for_checks(0, 4);
+    fixture.wait("further leftovers to be killed", || running() == 16);
+    assert_eq!(fixture.lock(0).log().matches("leaving processes behind").count(), 1);
+}
+
+#[test]
 fn checks_leave_no_zombies_if_lock_is_pid_1() {
     needs(&["unshare"]);
     let mut fixture = Fixture::new(IP);
