@@ -16,14 +16,21 @@ const HEADER: &str = "\
 # `ringrift-p2p check --print` shows the effective configuration.
 ";
 
-/// Generates the file for the node that bootstraps a cluster.
+/// Generates the file for the node that bootstraps a cluster, which may have a name.
 #[must_use]
-pub fn for_bootstrap_node(name: NodeId, address: SocketAddr, key_file: &Path) -> String {
+pub fn for_bootstrap_node(
+    name: NodeId,
+    address: SocketAddr,
+    key_file: &Path,
+    cluster: Option<&str>,
+) -> String {
+    let cluster =
+        cluster.map(|name| format!("cluster: {}\n", inline(&json!(name)))).unwrap_or_default();
     let name = inline(&json!(name.as_str()));
     let address = host(address);
     let key_file = inline(&json!(key_file));
     format!(
-        "{HEADER}voters: [{name}]\nhosts:\n  {name}: {address}\nelection: {{failback: false, voter_count: 3}}\n\
+        "{HEADER}{cluster}voters: [{name}]\nhosts:\n  {name}: {address}\nelection: {{failback: false, voter_count: 3}}\n\
          gossip: {{key_file: {key_file}}}\nhttp: {{readers: [private], admin_group: {ADMIN_GROUP}}}\n"
     )
 }
@@ -171,7 +178,8 @@ mod tests {
     #[test]
     fn joining_file_only_adds_hosts() {
         let keys = Path::new("/etc/ringrift/keys");
-        let bootstrap_file = for_bootstrap_node(id("a"), host_address(1), keys);
+        let bootstrap_file =
+            for_bootstrap_node(id("a"), host_address(1), keys, Some("ringrift-1f"));
         let loaded = parse(&bootstrap_file).unwrap();
         assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
         let known_nodes = BTreeMap::from([(id("a"), host_address(1)), (id("b"), host_address(2))]);

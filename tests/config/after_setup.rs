@@ -9,7 +9,8 @@ use crate::{address, election_order, host, id, valid};
 const KEYS: &str = "/etc/ringrift/keys";
 
 fn edited(lines: &str) -> LoadedConfig {
-    let file = generate::for_bootstrap_node(id("a"), ([10, 0, 0, 1], 8770).into(), Path::new(KEYS));
+    let file =
+        generate::for_bootstrap_node(id("a"), ([10, 0, 0, 1], 8770).into(), Path::new(KEYS), None);
     valid(&format!("{file}{lines}\n"))
 }
 

@@ -66,7 +66,7 @@ fn keepalived_pair_is_migrated_and_restored() {
         server.run(&format!("cat >/etc/keepalived/keepalived.conf <<'EOF'\n{config}EOF"));
         server.run(&format!("{START_NGINX}{enable}"));
     }
-    a.run("/tmp/dist/ringrift-p2p setup");
+    a.run("/tmp/dist/ringrift-p2p setup --new-cluster");
     let join =
         format!("/tmp/dist/ringrift-p2p setup --join {}", a.run("ringrift-p2p invite --quiet"));
     b.run(&join);

@@ -81,7 +81,7 @@ impl Pair {
             machine.run(PREPARE);
         }
         let [a, b] = &machines;
-        let setup_output = a.run("/tmp/dist/ringrift-p2p setup");
+        let setup_output = a.run("/tmp/dist/ringrift-p2p setup --new-cluster");
         let join = setup_output.lines().find_map(|line| line.split_once("setup --join"));
         b.run(&format!("/tmp/dist/ringrift-p2p setup --join{}", join.unwrap().1));
         for machine in &machines {

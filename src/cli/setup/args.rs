@@ -13,6 +13,12 @@ pub struct SetupArgs {
     /// to standard input, or set RINGRIFT_JOIN_TOKEN instead.
     #[arg(long, value_name = "TOKEN")]
     pub join: Option<String>,
+    /// Found a cluster without first listening for an existing one
+    ///
+    /// By default, `setup` listens for 5 seconds, and exits with status 75 if a cluster is
+    /// contacting this machine. This option does not remove a machine from its present cluster.
+    #[arg(long, conflicts_with_all = ["join", "replace", "remove"])]
+    pub new_cluster: bool,
     /// Name of this machine in the cluster
     ///
     /// Default: the host name, up to the first dot.

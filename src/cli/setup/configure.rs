@@ -11,7 +11,7 @@ use super::args::SetupArgs;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
 use super::plan::{Plan, marker_step};
 use super::steps::{DesiredFile, Manifest, Step};
-use super::{join, machine, proxy};
+use super::{join, machine, proxy, rebuild};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
@@ -62,13 +62,22 @@ pub(super) fn plan(
                     machine::address(args.address, None)?
                 }
             };
-            machine::reserve_ports(address)?;
+            let (socket, _) = machine::reserve_ports(address)?;
             plan.steps.push(bootstrap_step(layout, name)?);
-            let text =
-                for_bootstrap_node(name, SocketAddr::new(address, DEFAULT_PORT), &layout.key_file);
-            // Reuse an existing key file: an operator or an interrupted run wrote it for this
-            // cluster.
-            let keys = fs::read_to_string(&layout.key_file).or_else(|_| keygen::run())?;
+            rebuild::check_for_gossip(socket, args, layout)?;
+            // A fresh key separates this cluster from all others, but an existing one may be in use.
+            let (keys, cluster) = match fs::read_to_string(&layout.key_file) {
+                Ok(keys) => (keys, Some(rebuild::unique_cluster_name()?)),
+                Err(_) => (keygen::run()?, None),
+            };
+            if let Some(cluster) = &cluster {
+                plan.notes += &format!(
+                    "The gossip key already existed, so this cluster has a unique name. Machines that \
+                     join inherit it;\na configuration file of your own needs `cluster: {cluster}`.\n"
+                );
+            }
+            let endpoint = SocketAddr::new(address, DEFAULT_PORT);
+            let text = for_bootstrap_node(name, endpoint, &layout.key_file, cluster.as_deref());
             (LocalNode { proxy: args.proxy.clone(), ..LocalNode::new(name, address) }, text, keys)
         }
     };
@@ -76,6 +85,9 @@ pub(super) fn plan(
         Failure::refused(format!("this release cannot parse the cluster's configuration: {error}"))
     })?;
     let config = loaded.config;
+    if let Some(token) = token {
+        rebuild::check_leftover_data(name, &config, &keys, token, args, layout)?;
+    }
     local.witness = args.witness == Some(true);
     check_programs(&config, local.witness)?;
     plan.set_address(&mut local, &config);

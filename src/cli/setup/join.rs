@@ -3,14 +3,14 @@
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use hyper::{Method, StatusCode};
-use ringrift_client::api::ErrorResponse;
+use ringrift_client::api::{ErrorResponse, StatusResponse};
 use ringrift_wire::NodeId;
 use std::io::{self, Write as _};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
 
-use super::super::client::{HttpError, NodeUrl, failure, parse, request};
+use super::super::client::{HttpError, NodeUrl, block_on, failure, parse, request};
 use super::super::exit::Failure;
 use super::super::terminal::ScopedThread;
 use super::args::SetupArgs;
@@ -19,6 +19,7 @@ use super::{machine, proxy};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{DEFAULT_PORT, is_private};
+use crate::peer::endpoint::Endpoint;
 use crate::peer::invitation::{
     self, Invitation, JoinOptions, JoinRequest, JoinResponse, PendingJoin,
 };
@@ -76,6 +77,21 @@ pub(super) fn request_admission(
         LocalNode { seeds: response.seeds.clone(), proxy: request.proxy.clone(), ..local },
         response,
     ))
+}
+
+/// Returns the status of the first node in the token that responds. `keys` is the text of a key file.
+pub(super) fn fetch_status(
+    token: &Invitation,
+    keys: &str,
+    proxy: Option<&str>,
+) -> Option<StatusResponse> {
+    let key = invitation::parse_keys(keys).into_iter().next();
+    let proxy = proxy.map(proxy::parse).transpose().ok()?;
+    let endpoints = Endpoint::parse_all(&token.nodes, proxy.as_ref()).ok()?;
+    endpoints.into_iter().find_map(|endpoint| {
+        let body = block_on(endpoint.with_key(key.clone()).status()).ok()?.ok()?;
+        serde_json::from_slice(&body).ok()
+    })
 }
 
 /// Tries each node in the token until one responds.

@@ -12,6 +12,7 @@
 //! | `install` | plans the binary, the units and the user |
 //! | `environment_file` | reads and amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
+//! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
 //! | `service` | controls the systemd service, and reads its errors |
@@ -28,6 +29,7 @@ mod layout;
 mod machine;
 mod plan;
 mod proxy;
+mod rebuild;
 mod reconfigure;
 mod remove;
 pub(super) mod replace;
@@ -66,6 +68,11 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
     }
     let args = &SetupArgs { proxy: proxy::choose(args.proxy.as_deref())?, ..args.clone() };
     let token = invite::read_token(args.join.as_deref())?;
+    if args.new_cluster && token.is_some() {
+        return Err(Failure::usage(
+            "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
+        ));
+    }
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
     let is_new = !layout.config.exists();
     let mut plan = if is_new {

@@ -16,7 +16,7 @@ use super::configure::{bootstrap_step, check_programs, local_files};
 use super::layout::Layout;
 use super::plan::Plan;
 use super::steps::{DesiredFile, Manifest};
-use super::{join, machine, service};
+use super::{join, machine, rebuild, service};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::{IdentityError, identify};
 use crate::config::local::LocalNode;
@@ -170,7 +170,7 @@ impl ExistingMachine<'_> {
         if (new_name.is_some() || local.address != old_address) && self.can_start_over() {
             let address = SocketAddr::new(local.address, DEFAULT_PORT);
             let text = match new_name {
-                Some(new) => for_bootstrap_node(new, address, &layout.key_file),
+                Some(new) => self.config_for_new_cluster(new, address)?,
                 None => config::generate::with_address(
                     &fs::read_to_string(&layout.config)?,
                     name,
@@ -196,6 +196,16 @@ impl ExistingMachine<'_> {
         plan.steps.extend(local_files(layout, self.manifest, local, &config)?);
         plan.steps.extend(rewrite);
         Ok(plan)
+    }
+
+    /// Returns the configuration with which this machine starts over under another name.
+    fn config_for_new_cluster(&self, name: NodeId, address: SocketAddr) -> Result<String, Failure> {
+        // The files may come from a backup. If the port is taken, the node is running without peers.
+        if let Ok((socket, _)) = machine::reserve_ports(address.ip()) {
+            rebuild::check_for_gossip(socket, self.args, self.layout)?;
+        }
+        let cluster = rebuild::unique_cluster_name()?;
+        Ok(for_bootstrap_node(name, address, &self.layout.key_file, Some(&cluster)))
     }
 
     fn possible_clone_error(&self) -> Failure {
@@ -299,17 +309,16 @@ impl ExistingMachine<'_> {
     fn check_cluster(&self, token: &Invitation) -> Result<(), Failure> {
         let Self { config, name, layout, .. } = self;
         let keys = config.gossip.key_file.as_deref().and_then(|file| fs::read_to_string(file).ok());
-        let keys = keys.map(|text| parse_keys(&text)).unwrap_or_default();
-        if token.secret.expiry_minute(&keys, SystemTime::now()).is_some() {
-            return Ok(());
-        }
-        let configured = config.hosts.values().map(|host| host.address.to_string());
-        let peers = self.running.iter().flat_map(|node| node.all_peers.values());
-        let members: Vec<String> = configured.chain(peers.map(|peer| peer.host.clone())).collect();
-        let mut inviters = token.nodes.iter().filter_map(|node| NodeUrl::from_arg(node).ok());
-        if inviters
-            .any(|url| members.iter().any(|host| host == url.host().trim_matches(['[', ']'])))
-        {
+        let keys = keys.unwrap_or_default();
+        if token.secret.expiry_minute(&parse_keys(&keys), SystemTime::now()).is_some() {
+            // Clusters that share a key differ in their names.
+            if self.knows_inviter(token)
+                || join::fetch_status(token, &keys, self.args.proxy.as_deref())
+                    .is_none_or(|inviter| inviter.cluster == config.cluster)
+            {
+                return Ok(());
+            }
+        } else if self.knows_inviter(token) {
             return Err(refuse(&format!(
                 "this token is mistyped or has expired. {name} is already in that machine's cluster"
             )));
@@ -322,8 +331,17 @@ impl ExistingMachine<'_> {
             "{name} belongs to another cluster, configured in {} ({state}). To leave that cluster, \
              run {} and repeat this command",
             layout.config.display(),
-            layout.setup_hint("--remove")
+            layout.setup_hint("--remove --purge")
         )))
+    }
+
+    /// Returns whether the token names a member of this machine's cluster.
+    fn knows_inviter(&self, token: &Invitation) -> bool {
+        let configured = self.config.hosts.values().map(|host| host.address.to_string());
+        let peers = self.running.iter().flat_map(|node| node.all_peers.values());
+        let members: Vec<String> = configured.chain(peers.map(|peer| peer.host.clone())).collect();
+        let mut inviters = token.nodes.iter().filter_map(|node| NodeUrl::from_arg(node).ok());
+        inviters.any(|url| members.iter().any(|host| host == url.host().trim_matches(['[', ']'])))
     }
 }
 

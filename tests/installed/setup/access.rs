@@ -19,7 +19,7 @@ fn token_stays_off_the_command_line_and_admin_needs_the_group() {
     needs(&["groupadd", "setpriv", "usermod"]);
     let (_hub, nets) = bridged_hosts(2);
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
-    let _node_a = a.start(&a.run_ok("./ringrift-p2p setup"));
+    let _node_a = a.start(&a.run_ok("./ringrift-p2p setup --new-cluster"));
     a.wait_leader("a");
 
     let token = a.run_ok("ringrift-p2p invite --quiet --ttl 5m");
@@ -64,7 +64,7 @@ fn user_config_overrides_system_config() {
     needs(&["setpriv"]);
     let (_hub, nets) = bridged_hosts(1);
     let a = Machine::new("a", &nets[0]);
-    a.run_ok("./ringrift-p2p setup");
+    a.run_ok("./ringrift-p2p setup --new-cluster");
     a.run_ok("rm -f /etc/ringrift/node-id");
     let staging = "voters: [a]\nhosts: {a: {address: 127.0.0.1, port: 9770}}\n";
     fs::create_dir(a.shared_path("config")).unwrap();
@@ -85,7 +85,7 @@ fn booted_service_identifies_users_from_its_sandbox() {
     let (binaries, (_hub, nets)) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
     fs::copy(PROGRAM, binaries.path().join("ringrift-p2p")).unwrap();
     let a = recipes::machine::Machine::boot("a", &nets[0], binaries.path());
-    a.run("/tmp/dist/ringrift-p2p setup");
+    a.run("/tmp/dist/ringrift-p2p setup --new-cluster");
     a.run("systemctl reload ringrift-p2p; ringrift-p2p reload-keys");
     a.run("cd /; runuser -u ringrift-p2p -- ringrift-p2p resume");
     let resume = format!("cd /; {AS_NOBODY} ringrift-p2p resume");
@@ -102,7 +102,7 @@ fn check_warns_about_a_world_readable_token() {
     require_tools();
     let (_hub, nets) = bridged_hosts(1);
     let a = Machine::new("a", &nets[0]);
-    a.run_ok("./ringrift-p2p setup");
+    a.run_ok("./ringrift-p2p setup --new-cluster");
     a.run_ok("echo RINGRIFT_CLUSTER_AUTH_TOKEN=made-up >/etc/default/ringrift-p2p");
     for (mode, is_exposed) in [("644", true), ("600", false)] {
         a.run_ok(&format!("chmod {mode} /etc/default/ringrift-p2p"));

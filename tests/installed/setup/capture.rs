@@ -60,7 +60,7 @@ fn traffic_between_machines_reveals_nothing() {
     let mut key = String::new();
     let traffic = capture(&hub, || {
         send_canary(CANARIES[0]);
-        let mut nodes = vec![a.set_up("")];
+        let mut nodes = vec![a.set_up("--new-cluster")];
         let settings = OpenOptions::new().append(true).create(true).open(a.shared_path("settings"));
         writeln!(settings.unwrap(), "forward: {{16379: 6379}}").unwrap();
         a.run_ok(&format!("sed -i '$r /mnt/settings' {CONFIG}"));

@@ -18,7 +18,7 @@ fn two_servers_and_a_witness_share_one_file() {
     let (_hub, nets) = bridged_hosts(3);
     let [a, b, w] = [0, 1, 2].map(|index| Machine::new(["a", "b", "w"][index], &nets[index]));
     a.assert_refused("./ringrift-p2p setup --witness", "--witness needs a cluster to join");
-    let mut node_a = a.set_up("");
+    let mut node_a = a.set_up("--new-cluster");
     a.assert_refused("./ringrift-p2p setup --witness", "no other voter can lead");
     // Only the servers have this program.
     for server in [&a, &b] {
@@ -76,7 +76,7 @@ fn every_machine_is_checked_for_its_programs_and_starts_without_them() {
     require_tools();
     let (_hub, nets) = bridged_hosts(3);
     let [a, b, w] = [0, 1, 2].map(|index| Machine::new(["a", "b", "w"][index], &nets[index]));
-    let mut node_a = a.set_up("");
+    let mut node_a = a.set_up("--new-cluster");
     let mut node_b = b.set_up(&a.join_option());
     let _node_w = w.set_up(&format!("{} --witness", a.join_option()));
     a.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
@@ -118,7 +118,7 @@ fn host_settings_keep_the_addresses_of_joined_machines() {
     let machines =
         [0, 1, 2, 3].map(|index| Machine::new(["a", "b", "c", "d"][index], &nets[index]));
     let [a, b, c, d] = &machines;
-    let mut nodes = vec![a.set_up("")];
+    let mut nodes = vec![a.set_up("--new-cluster")];
     nodes.extend([b, c].map(|machine| machine.set_up(&a.join_option())));
     a.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
     nodes.push(d.set_up(&a.join_option()));
@@ -159,7 +159,7 @@ fn replaced_bootstrap_node_stays_removed() {
     let (_hub, nets) = bridged_hosts(4);
     let [a, b, c, d] =
         [0, 1, 2, 3].map(|index| Machine::new(["old", "b", "c", "old"][index], &nets[index]));
-    let mut node_a = a.set_up("");
+    let mut node_a = a.set_up("--new-cluster");
     let [mut node_b, _node_c] = [&b, &c].map(|machine| machine.set_up(&a.join_option()));
     b.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
     stop(&mut node_a);
@@ -212,7 +212,7 @@ fn fourth_machine_is_standby_with_custom_http_port() {
     let (_hub, nets) = bridged_hosts(4);
     let [a, b, c, d] =
         [0, 1, 2, 3].map(|index| Machine::new(["a", "b", "c", "d"][index], &nets[index]));
-    let _node_a = a.set_up("");
+    let _node_a = a.set_up("--new-cluster");
     let _voters = [&b, &c].map(|machine| machine.set_up(&a.join_option()));
     a.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
     let mut node_d = d.set_up(&a.join_option());

@@ -37,7 +37,7 @@ fn three_machines_behind_one_to_one_nat_form_a_cluster() {
          }",
     );
     let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
-    let mut node_a = a.set_up("--address 203.0.113.1");
+    let mut node_a = a.set_up("--new-cluster --address 203.0.113.1");
     let _node_b = b.set_up(&format!("{} --address 203.0.113.2", a.join_option()));
     // `c` does not know its public address, and learns it from the inviting node.
     let _node_c = c.set_up(&b.join_option());
@@ -62,7 +62,7 @@ fn ipv6_only_machines_use_their_permanent_addresses() {
     }
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
     b.wait_output("ip -6 addr show temporary -tentative", "2001:db8:");
-    let _node_a = a.set_up("");
+    let _node_a = a.set_up("--new-cluster");
     assert!(a.join_option().starts_with("--join [2001:db8::5]/"));
     let _node_b = b.set_up(&a.join_option());
     assert!(b.join_option().starts_with("--join [2001:db8::7]/"));
@@ -78,7 +78,8 @@ fn hardened_machine_is_set_up_and_purged() {
     a.run_ok("mount --bind -o ro /usr /usr");
     let written_files = || a.run_ok("find /mnt/up/upper -type f -newer /mnt/pid");
     let before = written_files();
-    let setup = a.run_ok("sh -c 'umask 077; ./ringrift-p2p setup --address 10.99.0.9'");
+    let setup =
+        a.run_ok("sh -c 'umask 077; ./ringrift-p2p setup --new-cluster --address 10.99.0.9'");
     assert!(setup.contains("/opt/bin/ringrift-p2p run") && !setup.contains("NAT"), "{setup}");
     assert_eq!(a.run_ok("stat -c %a /etc/ringrift /opt/bin"), "755\n755\n");
     let mut node = a.start(&setup);
@@ -109,7 +110,7 @@ fn options_are_corrected_addresses_change_and_a_clone_joins() {
         net.ip("route add default via 10.0.2.2");
     }
     let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["vagrant", "b", "c"][index], &nets[index]));
-    let mut node_a = a.set_up("");
+    let mut node_a = a.set_up("--new-cluster");
     b.assert_refused(
         &format!("./ringrift-p2p setup {}", a.join_option()),
         "this machine's own address",

@@ -11,7 +11,7 @@ fn admission_follows_a_rotation_to_a_new_key_file() {
     require_tools();
     let (_hub, nets) = bridged_hosts(2);
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
-    let _node_a = a.set_up("");
+    let _node_a = a.set_up("--new-cluster");
     let old_token = a.join_option();
     let join = |option: &str| format!("./ringrift-p2p setup {option}");
     a.run_ok("ringrift-p2p keygen >new");

@@ -89,7 +89,7 @@ fn failed_join_reports_cause_and_changes_nothing() {
     require_tools();
     let (_hub, nets) = bridged_hosts(2);
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
-    let setup_output = a.run_ok("./ringrift-p2p setup");
+    let setup_output = a.run_ok("./ringrift-p2p setup --new-cluster");
     let join_line = join_command(&setup_output);
     b.assert_refused(&join_line, "cannot reach 10.99.0.1:8770");
     let _node_a = a.start(&setup_output);
@@ -116,7 +116,7 @@ fn failed_join_reports_cause_and_changes_nothing() {
     nets[1].nft("delete table inet wall");
 
     // `b` is set up as a cluster of its own before it tries to join.
-    let standalone_output = b.run_ok("./ringrift-p2p setup");
+    let standalone_output = b.run_ok("./ringrift-p2p setup --new-cluster");
     let mut node = b.start(&standalone_output);
     b.wait_leader("b");
     b.assert_refused(&join_line, "b belongs to another cluster");
@@ -151,7 +151,7 @@ fn join_during_key_rotation_does_not_reveal_new_key() {
     require_tools();
     let (_hub, nets) = bridged_hosts(2);
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
-    let setup_output = a.run_ok("./ringrift-p2p setup");
+    let setup_output = a.run_ok("./ringrift-p2p setup --new-cluster");
     let old_join_line = join_command(&setup_output);
     let _node_a = a.start(&setup_output);
     a.wait_leader("a");
