@@ -6,6 +6,11 @@ use ringrift_wire::NodeId;
 use crate::state::Snapshot;
 use ringrift_proto::node::format_list;
 
+/// Must precede any advice to match keys or cluster names, which would let the empty cluster of a
+/// rebuilt machine take over.
+pub(crate) const REBUILD_REMEDY: &str = "If `setup` has founded a new cluster on a rebuilt machine, \
+    run `sudo ringrift-p2p setup --remove --purge` there, and rejoin with `setup --join TOKEN`";
+
 /// Returns how to run an admin command. With an admin group, as after `setup`, it takes `sudo`.
 pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
     let sudo = if context.info.config.http.admin_group.is_some() { "sudo " } else { "" };

@@ -26,7 +26,9 @@ use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::advice::{admin_command, command, keepalived_hint, rescue, sentence, unreachable_remedy};
+use self::advice::{
+    REBUILD_REMEDY, admin_command, command, keepalived_hint, rescue, sentence, unreachable_remedy,
+};
 use crate::config::FileState;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
@@ -120,7 +122,7 @@ kinds! {
     VoteNotCounted = "vote_not_counted" Warning: "a voter is reachable, but cannot vote or does not acknowledge the leader",
     VotersUnconnected = "voters_unconnected" Warning:
         "two voters cannot reach each other, although others reach both",
-    OtherCluster = "other_cluster" Warning: "a node belongs to another cluster, or still has that cluster's voter set",
+    OtherCluster = "other_cluster" Warning: "a node belongs to another cluster or still has its voter set, or another cluster keeps contacting this node",
     VoterSetsDiffer = "voter_sets_differ" Warning: "a voter missed the latest change to the voter set",
     LeadersDiffer = "leaders_differ" Warning: "voters have reported different leaders for more than ten seconds",
     OldLeaders = "old_leaders" Warning:
@@ -347,6 +349,9 @@ impl<'a> Problems<'a> {
         if view.quorum_ok && !missing.is_empty() && status.bootstrap.is_none() {
             let text = self.describe_silence(&missing) + self.bare_quorum_warning();
             let mut fix = unreachable_remedy(self.context, &missing);
+            if !self.context.info.installation.is_demo {
+                fix += &format!(". {REBUILD_REMEDY}");
+            }
             let standby = status.standbys.iter().find(|&&id| view.is_reachable(id));
             if let Some((dead_voter, standby)) = missing.first().zip(standby) {
                 let replace =
@@ -644,6 +649,7 @@ impl<'a> Problems<'a> {
         self.check_key_mismatch();
         self.check_version_mismatch();
         self.check_cluster_mismatch();
+        self.check_foreign_gossip();
     }
 
     fn check_local_node(&mut self) {

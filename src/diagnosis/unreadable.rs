@@ -1,15 +1,16 @@
 //! Reports peers whose datagrams arrive but cannot be decoded, because of a different key, cluster
 //! name or release.
 
+use core::net::IpAddr;
 use ringrift_proto::node::format_list;
 use ringrift_proto::node::status::MemberStatus;
 use ringrift_wire::{DecodeError, NodeId};
-use std::time::Duration;
 
-use super::{Kind, Problems};
+use super::advice::REBUILD_REMEDY;
+use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 
-/// How long a peer counts as unreadable after its last datagram.
-const UNREADABLE_TTL: Duration = Duration::from_secs(30);
+/// The maximum number of foreign senders that are listed.
+const MAX_SENDERS: usize = 5;
 
 impl Problems<'_> {
     /// Returns the members whose datagrams cannot be decoded, each with its error.
@@ -18,8 +19,7 @@ impl Problems<'_> {
         let unreadable = context.info.unreadable.load();
         let recent_error = |id: NodeId| {
             let ip = context.gossip_address(id)?.ip().to_canonical();
-            let (error, failed_at) = unreadable.get(&ip)?;
-            (view.now.since(*failed_at) < UNREADABLE_TTL).then_some(*error)
+            unreadable.get(&ip).filter(|peer| peer.is_recent(view.now)).map(|peer| peer.error)
         };
         let failures = view
             .status
@@ -73,8 +73,43 @@ impl Problems<'_> {
         let text = format!(
             "Gossip from {peers} belongs to a different cluster; this node is in `{own_cluster}`"
         );
-        let fix = "Give all nodes the same configuration file: `cluster` must match";
-        self.add(Kind::OtherCluster, text + self.bare_quorum_warning(), fix.to_owned());
+        let fix = format!(
+            "{REBUILD_REMEDY}. Otherwise give all nodes the same configuration file: `cluster` must match"
+        );
+        self.add(Kind::OtherCluster, text + self.bare_quorum_warning(), fix);
+    }
+
+    /// Reports hosts that are not members, but keep sending gossip, as a cluster does to the address
+    /// of a member that it has lost.
+    pub(super) fn check_foreign_gossip(&mut self) {
+        let unreadable = self.context.info.unreadable.load();
+        let senders: Vec<String> = unreadable
+            .iter()
+            .filter(|(_, peer)| peer.is_recent(self.context.view.now))
+            .filter(|(_, peer)| peer.last_at.since(peer.first_at) >= PERSISTENCE_THRESHOLD)
+            .filter(|(ip, _)| !self.is_member_address(**ip))
+            .take(MAX_SENDERS)
+            .map(|(ip, _)| ip.to_string())
+            .collect();
+        if senders.is_empty() {
+            return;
+        }
+        let text = format!(
+            "Gossip of another cluster keeps arriving from {}. If both clusters run the same work, it runs twice",
+            senders.join(", ")
+        );
+        let fix = format!(
+            "{REBUILD_REMEDY}. Otherwise run `ringrift-p2p status` on the sender, which is \
+             misconfigured or still lists a former node at this address"
+        );
+        self.add(Kind::OtherCluster, text, fix);
+    }
+
+    fn is_member_address(&self, ip: IpAddr) -> bool {
+        let members = self.context.view.status.members.iter();
+        members
+            .filter_map(|member| self.context.gossip_address(member.id))
+            .any(|address| address.ip().to_canonical() == ip)
     }
 
     pub(super) fn check_key_mismatch(&mut self) {
@@ -93,27 +128,83 @@ impl Problems<'_> {
         let (text, fix) = match error {
             DecodeError::Sealed => (
                 format!("Gossip from {peers} is encrypted, but this node has no key"),
-                "Set gossip.key_file on this node as on the others, and restart it".to_owned(),
+                "set gossip.key_file on this node as on the others, and restart it".to_owned(),
             ),
             DecodeError::Plaintext => (
                 format!("Gossip from {peers} is not encrypted, but this node requires encryption"),
                 format!(
-                    "Set gossip.key_file on {peers} as on this node, and restart ringrift-p2p there"
+                    "set gossip.key_file on {peers} as on this node, and restart ringrift-p2p there"
                 ),
             ),
             _ if is_own_key_wrong => (
                 format!("This node's gossip key differs from the key on {peers}"),
                 format!(
-                    "Copy {file} from another node to this one, and run `ringrift-p2p reload-keys`"
+                    "copy {file} from another node to this one, and run `ringrift-p2p reload-keys`"
                 ),
             ),
             _ => (
                 format!("Gossip from {peers} is encrypted with a different key"),
                 format!(
-                    "Copy {file} from this node to {peers}, and run `ringrift-p2p reload-keys` there"
+                    "copy {file} from this node to {peers}, and run `ringrift-p2p reload-keys` there"
                 ),
             ),
         };
+        let fix = format!("{REBUILD_REMEDY}. Otherwise {fix}");
         self.add(Kind::OtherKey, text + self.bare_quorum_warning(), fix);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+    use ringrift_client::api::Problem;
+    use ringrift_proto::membership::Health;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::diagnosis::problems;
+    use crate::http::fixtures::{context_at, info};
+    use crate::state::UnreadablePeer;
+    use crate::telemetry::fixtures::{self, NOW};
+
+    /// Returns the mismatches after a dead member or a stranger has sent undecodable gossip for
+    /// `length` seconds, and then been silent for `silence` seconds.
+    fn mismatches(is_member: bool, error: DecodeError, length: u64, silence: u64) -> Vec<Problem> {
+        let (mut status, info) = (fixtures::leader(), info());
+        let member = status.members.iter_mut().find(|member| member.id != status.node).unwrap();
+        member.health = Health::Dead;
+        let id = member.id;
+        let last_at = NOW + Duration::from_secs(length);
+        let context = context_at(&status, &info, last_at + Duration::from_secs(silence));
+        let ip = if is_member {
+            context.gossip_address(id).unwrap().ip()
+        } else {
+            [192, 0, 2, 9].into()
+        };
+        let peer = UnreadablePeer { error, first_at: NOW, last_at };
+        info.unreadable.store(Arc::new([(ip, peer)].into()));
+        problems(&context)
+            .into_iter()
+            .filter(|problem| problem.code.starts_with("other_"))
+            .collect()
+    }
+
+    #[test]
+    fn foreign_gossip_is_reported_only_while_it_persists() {
+        for (length, silence, expected) in [(0, 20, 0), (9, 0, 0), (10, 0, 1), (10, 30, 0)] {
+            let problems = mismatches(false, DecodeError::Seal, length, silence);
+            assert_eq!(problems.len(), expected, "{length} s, {silence} s ago");
+        }
+    }
+
+    #[test]
+    fn each_mismatch_is_one_problem_that_first_advises_a_purge() {
+        for error in [DecodeError::Seal, DecodeError::Cluster] {
+            for is_member in [true, false] {
+                let problems = mismatches(is_member, error, 60, 0);
+                assert_eq!(problems.len(), 1, "{problems:?}");
+                assert!(problems[0].fix.as_ref().unwrap().starts_with(REBUILD_REMEDY));
+            }
+        }
     }
 }

@@ -12,5 +12,7 @@ pub mod summary;
 
 pub(crate) use host_metrics::{HostMetrics, HostUsage};
 pub use installation::{DEMO_VARIABLE, Installation};
-pub use node_info::{ActiveKeys, ForwardLimit, NodeInfo, UnreadablePeers, plaintext_warning};
+pub use node_info::{
+    ActiveKeys, ForwardLimit, NodeInfo, UnreadablePeer, UnreadablePeers, plaintext_warning,
+};
 pub(crate) use snapshot::Snapshot;

@@ -94,9 +94,27 @@ impl ForwardLimit {
     }
 }
 
-/// The hosts whose gossip cannot be decoded, for example because of a different key, with the error
-/// and when it last occurred.
-pub type UnreadablePeers = BTreeMap<IpAddr, (DecodeError, Instant)>;
+/// The hosts whose gossip cannot be decoded, for example because of a different key.
+pub type UnreadablePeers = BTreeMap<IpAddr, UnreadablePeer>;
+
+/// A series of datagrams from one host that cannot be decoded.
+#[derive(Clone, Copy, Debug)]
+pub struct UnreadablePeer {
+    /// The error of the latest datagram.
+    pub error: DecodeError,
+    pub first_at: Instant,
+    pub last_at: Instant,
+}
+
+impl UnreadablePeer {
+    /// The silence that ends a series.
+    const TTL: Duration = Duration::from_secs(30);
+
+    #[must_use]
+    pub fn is_recent(&self, now: Instant) -> bool {
+        now.since(self.last_at) < Self::TTL
+    }
+}
 
 /// Returns a warning if the node still accepts plaintext gossip.
 #[must_use]

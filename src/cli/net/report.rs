@@ -12,6 +12,7 @@ use crate::cli::client::read_advice;
 use crate::cli::terminal::{Painter, Style, table_lines, with_header};
 use crate::cli::text::{or_dash, sanitize, wrap};
 use crate::config::{Config, is_tailscale};
+use crate::diagnosis::advice::REBUILD_REMEDY;
 use crate::net::tailscale::{Tailscale, outage_advice};
 use crate::telemetry::tailscale::Outage;
 
@@ -234,7 +235,8 @@ impl Report<'_> {
         if let Some(other) = finding.cluster.as_ref().filter(|other| *other != cluster) {
             let other = sanitize(other.as_str());
             add(format!(
-                "belongs to cluster {other}, not {cluster}: use the same file on both machines"
+                "belongs to cluster {other}, not {cluster}. {REBUILD_REMEDY}. Otherwise use the \
+                 same file on both machines"
             ));
         }
         // Only compare with checks, because a running cluster may have changed its voters.

@@ -9,7 +9,7 @@ use core::time::Duration;
 use ringrift_wire::{DecodeError, Kind};
 use std::sync::Arc;
 
-use crate::state::{NodeInfo, UnreadablePeers};
+use crate::state::{NodeInfo, UnreadablePeer, UnreadablePeers};
 use ringrift_proto::time::Instant;
 
 /// The minimum interval between updates.
@@ -43,9 +43,13 @@ impl UnreadableTracker {
         if is_mismatch && now >= self.next_update {
             self.next_update = now + MIN_INTERVAL;
             let mut peers = UnreadablePeers::clone(&info.unreadable.load());
-            peers.insert(from.ip().to_canonical(), (error, now));
+            let ip = from.ip().to_canonical();
+            let ongoing = peers.get(&ip).filter(|peer| peer.is_recent(now));
+            let first_at = ongoing.map_or(now, |peer| peer.first_at);
+            peers.insert(ip, UnreadablePeer { error, first_at, last_at: now });
             if peers.len() > MAX_PEERS
-                && let Some(oldest) = peers.iter().min_by_key(|(_, (_, at))| *at).map(|(ip, _)| *ip)
+                && let Some(oldest) =
+                    peers.iter().min_by_key(|(_, peer)| peer.last_at).map(|(ip, _)| *ip)
             {
                 peers.remove(&oldest);
             }
@@ -58,7 +62,8 @@ impl UnreadableTracker {
     pub(super) fn on_decoded(&self, info: &NodeInfo, kind: Kind, from: SocketAddr) {
         let ip = from.ip().to_canonical();
         let peers = info.unreadable.load();
-        if !kind.is_gossip() && matches!(peers.get(&ip), Some((DecodeError::Version(_), _))) {
+        let error = peers.get(&ip).map(|peer| peer.error);
+        if !kind.is_gossip() && matches!(error, Some(DecodeError::Version(_))) {
             let mut peers = UnreadablePeers::clone(&peers);
             peers.remove(&ip);
             info.unreadable.store(Arc::new(peers));
