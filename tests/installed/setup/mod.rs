@@ -8,6 +8,7 @@ mod cluster;
 mod hosts;
 mod keys;
 mod machine;
+mod rebuild;
 
 use core::time::Duration;
 use ringrift_p2p::internals::peer::invitation::{Invitation, Secret, parse_keys, unix_minute};
