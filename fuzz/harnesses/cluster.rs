@@ -1,10 +1,10 @@
 //! Checks that three voters without a gossip key can still elect a leader after an attack.
 //!
 //! The input drives an attacker who sees all traffic and can forge any message with any voter's
-//! name and address. The cluster may be leaderless for as long as the attack lasts. Meanwhile,
-//! processes crash, disks are lost and an operator changes the voters. Then the attack stops and
-//! several leaders are killed in turn. Each time, a new leader must be elected within
-//! [`ELECTION_BOUND`], whatever state the forged datagrams left behind.
+//! name and address. The cluster may be leaderless for as long as the attack lasts, and forged votes
+//! may give it two leaders. Meanwhile, processes crash, disks are lost and an operator changes the
+//! voters. Then the attack stops and several leaders are killed in turn. Each time, a new leader
+//! must be elected within [`ELECTION_BOUND`], whatever state the forged datagrams left behind.
 //!
 //! Two cases are out of scope: an attacker who forges the voter set, which only a key can prevent,
 //! and a voter set in which no quorum has its disks. A removal can produce such a set, because the

@@ -43,7 +43,6 @@ fn voter_behind_nat_keeps_vote_after_rebinding() {
         assert!(took.is_some(), "moved {moved}");
         net.run(LEASE * 3);
         assert_eq!(net.leaders().len(), 1);
-        assert!(net.split_brain.is_empty());
     }
 }
 

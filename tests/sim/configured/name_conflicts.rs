@@ -34,7 +34,6 @@ fn duplicate_voter_is_rejected_and_never_counted() {
             );
             net.run(LEASE * 5);
             assert_eq!(net.leaders(), [leader], "{name}, copy {copy}");
-            assert!(net.split_brain.is_empty());
             for other in (0..5).filter(|&other| other != voter) {
                 let conflict = |event: &Event| {
                     matches!(event, Event::Member(membership::Event::NameInConflict { member, .. })
@@ -94,7 +93,6 @@ fn duplicate_has_no_vote_while_original_is_paused() {
     let duplicate = net.start("v3", addr("10.0.8.8:8770"), Some(disk));
     net.run(SECOND * 60);
     assert!(net.leaders().is_empty(), "the duplicate must not complete a quorum");
-    assert!(net.split_brain.is_empty());
     // The original resumes. It is at the configured address, so it keeps the name.
     net.processes[2].stopped = false;
     let elected = net.run_until(SECOND * 20, |net| net.leaders().len() == 1);
@@ -102,7 +100,6 @@ fn duplicate_has_no_vote_while_original_is_paused() {
     net.run(SECOND * 20);
     assert_eq!(name_taken_by(&net, duplicate), Some(addr("10.0.0.3:8770")));
     assert_eq!(name_taken_by(&net, 2), None);
-    assert!(net.split_brain.is_empty());
 }
 
 #[test]
@@ -207,7 +204,6 @@ fn duplicate_never_causes_two_leaders_under_faults() {
             }
             net.run(SECOND * (1 + rng.below(9) as u32));
             rounds_with_leader += net.leaders().len();
-            assert_eq!(net.split_brain, [], "seed {seed}");
         }
     }
     let runs = runs as usize;
@@ -229,7 +225,6 @@ fn partitioned_copy_with_key_elects_no_second_leader() {
     let disk = net.processes[1].disk.clone();
     net.start("v2", addr("10.0.0.9:8770"), Some(disk));
     net.run(SECOND * 60);
-    assert!(net.split_brain.is_empty());
     assert_eq!(net.leaders(), [leader]);
 }
 
@@ -262,7 +257,6 @@ fn admitted_copy_invalidates_original() {
     net.run(SECOND * 5);
     partition(&mut net, &[1, 2, 9], &[3, 4, 5]);
     net.run(SECOND * 60);
-    assert!(net.split_brain.is_empty());
     assert_eq!(net.leaders(), [leader]);
 }
 

@@ -1,5 +1,5 @@
 //! An in-memory network of nodes in virtual time. Datagrams take one to three milliseconds, and
-//! writes complete immediately.
+//! writes complete immediately. A test fails as soon as two nodes lead.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -67,8 +67,7 @@ pub(crate) struct Net {
     /// The addresses to which a pre-vote or vote request was sent.
     pub(crate) vote_requests: BTreeSet<SocketAddr>,
     boots: u64,
-    /// The instants at which two nodes were leader.
-    pub(crate) split_brain: Vec<Instant>,
+    seed: u64,
 }
 
 impl Net {
@@ -83,7 +82,7 @@ impl Net {
             cut: BTreeSet::new(),
             vote_requests: BTreeSet::new(),
             boots: 0,
-            split_brain: Vec::new(),
+            seed,
         }
     }
 
@@ -191,9 +190,13 @@ impl Net {
                 Output::StopWork { .. } | Output::Reply { .. } => {}
             }
         }
-        if self.leaders().len() > 1 {
-            self.split_brain.push(self.now);
-        }
+        let leaders = self.leaders();
+        assert!(
+            leaders.len() <= 1,
+            "processes {leaders:?} all lead at {} with seed {}",
+            self.now,
+            self.seed
+        );
     }
 
     fn send(&mut self, index: usize, to: SocketAddr, message: Message) {

@@ -94,7 +94,7 @@ impl Cluster {
         cluster
     }
 
-    /// Advances time by `duration`. Suspended hosts do not run.
+    /// Advances time by `duration`. Suspended hosts do not run. Panics if two nodes lead.
     fn run(&mut self, duration: Duration) {
         for _ in 0..duration.as_millis() / STEP.as_millis() {
             let mut sent = Vec::new();
@@ -127,6 +127,8 @@ impl Cluster {
                     host.engine.on_datagrams(&mut vec![(from, envelope)]);
                 }
             }
+            let leaders = self.leaders();
+            assert!(leaders.len() <= 1, "several leaders: {leaders:?}");
         }
     }
 
