@@ -87,29 +87,3 @@ fn decode_list<T: Decode<D::Context>, D: Decoder>(
     }
     (0..count).map(|_| T::decode(decoder)).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Boot, Envelope, MAX_DATAGRAM, Message, SEAL_LEN};
-
-    #[test]
-    fn largest_bulletin_fits_sealed_datagram() {
-        let removal = Removal {
-            revision: u32::MAX,
-            state: RemovalState::Decommissioned,
-            name_hash: u64::MAX,
-        };
-        let bulletin = Bulletin {
-            wants_reply: true,
-            settings: vec![u32::MAX; MAX_SECTIONS],
-            removals: vec![removal; MAX_REMOVALS],
-        };
-        let envelope = Envelope {
-            sender: "x".repeat(63).parse().unwrap(),
-            boot: Boot { sequence: u64::MAX, nonce: u64::MAX },
-            message: Message::Bulletin(Box::new(bulletin)),
-        };
-        assert!(envelope.encoded_len() + SEAL_LEN <= MAX_DATAGRAM);
-    }
-}

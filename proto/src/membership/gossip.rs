@@ -32,7 +32,8 @@ const MAX_IMMEDIATE: u32 = 24;
 
 /// Bytes available for updates in a datagram: 1,200 minus the largest header, encryption overhead,
 /// beacon and fixed fields of any message that carries updates.
-pub(super) const UPDATES_BUDGET: usize = 900;
+/// It leaves no room for a voter's notice in the largest ack, which the node trims.
+pub(crate) const UPDATES_BUDGET: usize = 900;
 /// Size of the largest update: two node IDs, an IPv6 address, a sequence and an incarnation.
 pub(super) const MAX_UPDATE_SIZE: usize = update_size(63, 63);
 
