@@ -25,7 +25,6 @@ use crate::encoding::{
 };
 use crate::envelope::{HEADER_LEN, read_header, write_header};
 use crate::kind::Kind;
-use crate::seal::SEAL_LEN;
 use crate::update::MAX_UPDATES;
 use crate::{
     Boot, DecodeError, EncodeError, Envelope, MAX_DATAGRAM, Message, NodeId, OLDEST_VERSION,
@@ -108,18 +107,6 @@ impl Envelope {
 }
 
 impl Message {
-    /// Returns how many bytes of updates can still be added to this message while leaving space for
-    /// encryption. An update takes [`Update::encoded_len`] bytes.
-    ///
-    /// Returns 0 if the message already carries [`MAX_UPDATES`] updates.
-    #[must_use]
-    pub fn remaining_capacity(&self, sender: NodeId, boot: Boot) -> usize {
-        if self.updates().len() >= MAX_UPDATES {
-            return 0;
-        }
-        (MAX_DATAGRAM - SEAL_LEN).saturating_sub(datagram_len(VERSION, sender, boot, self))
-    }
-
     /// Returns the updates that this message carries.
     #[must_use]
     pub fn updates(&self) -> &[Update] {

@@ -97,7 +97,7 @@
 //!
 //! The cipher is XChaCha20-Poly1305. The associated data is the header with its checksum set to 0,
 //! and the nonce is the boot nonce, the counter and eight zero bytes.
-//! [`Message::remaining_capacity`] reserves space for the additional [`SEAL_LEN`] bytes.
+//! The additional [`SEAL_LEN`] bytes count towards [`MAX_DATAGRAM`].
 
 mod bulletin;
 mod candidate;

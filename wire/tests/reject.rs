@@ -293,32 +293,18 @@ fn decodes_largest_datagram() {
 }
 
 #[test]
-fn remaining_capacity_bounds_updates() {
-    let mut buffer = [0; MAX_DATAGRAM];
-    let mut fill = |added: Update| {
-        let mut envelope = gossip(vec![]);
-        let add = |envelope: &mut Envelope| {
-            let Message::Gossip(gossip) = &mut envelope.message else { unreachable!() };
-            gossip.updates.push(added);
-        };
-        while added.encoded_len()
-            <= envelope.message.remaining_capacity(envelope.sender, envelope.boot)
-        {
-            add(&mut envelope);
-            let length = encode(&envelope, CLUSTER, &mut buffer).unwrap();
-            assert_eq!(decode(&buffer[..length], CLUSTER).as_ref(), Ok(&envelope));
-        }
-        let full = envelope.clone();
-        add(&mut envelope);
-        (full, encode(&envelope, CLUSTER, &mut buffer))
-    };
-    let (full, one_more) = fill(update(&"m".repeat(40), "10.0.0.1:8770"));
-    assert_eq!((full.message.updates().len(), full.encoded_len()), (22, 1_171));
-    assert_eq!(one_more, Err(EncodeError::TooLong));
-
-    let (full, one_more) = fill(update("m", "10.0.0.1:8770"));
-    assert_eq!(full.message.updates().len(), MAX_UPDATES);
-    assert_eq!(one_more, Err(EncodeError::TooManyUpdates(MAX_UPDATES + 1)));
+fn rejects_updates_that_do_not_fit() {
+    let long_name = "m".repeat(40);
+    for (name, limit, error) in [
+        (long_name.as_str(), 22, EncodeError::TooLong),
+        ("m", MAX_UPDATES, EncodeError::TooManyUpdates(MAX_UPDATES + 1)),
+    ] {
+        let update = update(name, "10.0.0.1:8770");
+        let full = gossip(vec![update; limit]);
+        assert_eq!(decode(&encoded(&full), CLUSTER), Ok(full));
+        let overfull = gossip(vec![update; limit + 1]);
+        assert_eq!(encode(&overfull, CLUSTER, &mut [0; MAX_DATAGRAM]), Err(error));
+    }
 }
 
 #[test]

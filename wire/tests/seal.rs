@@ -6,8 +6,8 @@ mod samples;
 
 use proptest::prelude::*;
 use ringrift_wire::{
-    BlobKind, DecodeError, EncodeError, Key, MAX_DATAGRAM, Message, SEAL_LEN, decode, encode,
-    is_sealed, open, peek_nonce_and_counter, seal,
+    BlobKind, DecodeError, EncodeError, Key, MAX_DATAGRAM, SEAL_LEN, decode, encode, is_sealed,
+    open, peek_nonce_and_counter, seal,
 };
 use samples::{CLUSTER, samples};
 
@@ -140,12 +140,6 @@ fn seal_enforces_length_limits() {
         Err(EncodeError::TooLong),
         "shorter than a header"
     );
-    for (name, envelope) in samples() {
-        if matches!(envelope.message, Message::Ping(_) | Message::Gossip(_)) {
-            let capacity = envelope.message.remaining_capacity(envelope.sender, envelope.boot);
-            assert!(envelope.encoded_len() + capacity <= max_len || capacity == 0, "{name}");
-        }
-    }
 }
 
 #[test]
