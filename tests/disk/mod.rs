@@ -10,7 +10,6 @@ mod mounted;
 mod mounts;
 mod removed;
 mod tampered;
-mod tracer;
 
 use crate::support::cluster::{Cluster, Timing, on_disk};
 use crate::support::{NAMES, wait_for};

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::tracer::Tracer;
 use super::{ALL, STEADY, log_of, wait_leader_moved, wait_store_failed, wait_store_recovered};
 use crate::support::cluster::{Cluster, Timing, on_disk};
 use crate::support::harness::needs;
+use crate::support::tracer::Tracer;
 use crate::support::wait_for;
 
 /// The strace action that delays a system call by 1,000 s.

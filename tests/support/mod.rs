@@ -22,8 +22,10 @@ pub mod legacy;
 pub mod net;
 pub mod probe;
 pub mod process;
+pub mod releases;
 pub mod scratch;
 pub mod skipped;
+pub mod tracer;
 pub mod watch;
 
 use core::time::Duration;

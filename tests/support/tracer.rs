@@ -4,7 +4,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::cluster::Cluster;
+use super::cluster::Cluster;
 
 /// Tampers with a node's `fdatasync` calls until it is dropped.
 pub struct Tracer {

@@ -1,0 +1,20 @@
+//! Finds the binaries of earlier releases, which `tests/upgrade/releases` builds.
+
+use std::env;
+use std::path::PathBuf;
+
+use super::harness::skip_for_lack_of;
+
+/// Returns the binary of an earlier release. Skips the test if it has not been built.
+pub fn released_binary(release: &str) -> PathBuf {
+    let cache = || {
+        let home = || env::home_dir().map(|home| home.join(".cache"));
+        let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home);
+        cache.map(|cache| cache.join("ringrift-p2p/releases"))
+    };
+    let directory = env::var_os("RINGRIFT_RELEASES").map(PathBuf::from).or_else(cache);
+    let program = directory.map(|directory| directory.join(release)).filter(|path| path.exists());
+    program.unwrap_or_else(|| {
+        skip_for_lack_of("the binaries of earlier releases: run tests/upgrade/releases")
+    })
+}
