@@ -17,10 +17,10 @@ run() {
   return $status
 }
 
-# Runs a test command. Fails if a test was skipped because a prerequisite is missing.
+# Runs a test command. Fails if a test or a benchmark was skipped because a prerequisite is missing.
 run_tests() {
   run "$@" 2>&1 | tee "$steps_dir/tests.log"
-  if grep 'ignored (needs ' "$steps_dir/tests.log"; then
+  if grep -e 'ignored (needs ' -e '^not run: needs ' "$steps_dir/tests.log"; then
     say 'these tests were skipped because of missing prerequisites'
     exit 1
   fi

@@ -130,6 +130,18 @@ impl Lab {
         Self::on_links_in("/dev/shm", None, voters)
     }
 
+    /// Starts two servers and then a witness [in memory](Self::in_memory), with the binary `program`.
+    pub fn start_with_witness(program: String) -> Self {
+        let mut lab = Self::in_memory(3).expect("the lab should have network namespaces");
+        (lab.supervised, lab.program) = (true, program);
+        // As after `setup`, only faults change the leader.
+        lab.reconfigure("hosts:\n", "election: {failback: false}\nhosts:\n");
+        let entry = format!("  {}:\n", ALL[2]);
+        lab.reconfigure(&entry, &format!("{entry}    priority: never\n"));
+        (0..lab.len()).for_each(|host| lab.start(host));
+        lab
+    }
+
     fn on_links_in(parent: &str, timing: Option<Timing>, voters: usize) -> Option<Self> {
         let bridge = Net::try_new(&[]).ok()?;
         bridge.ip("link add hub type bridge");
@@ -328,6 +340,12 @@ impl Lab {
     pub fn link(&self, node: usize, up: bool) {
         let bridge = self.bridge.as_ref().expect("the hosts have links");
         bridge.ip(&format!("link set far{} {}", node + 1, if up { "up" } else { "down" }));
+    }
+
+    /// Passes the packets for `node` through a queueing discipline at the bridge.
+    pub fn shape(&self, node: usize, qdisc: &str) {
+        let bridge = self.bridge.as_ref().expect("the hosts have links");
+        bridge.tc(&format!("qdisc add dev far{} root {qdisc}", node + 1));
     }
 
     /// Detaches `node` from the bridge. Its packets are lost, but it keeps its carrier.

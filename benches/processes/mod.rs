@@ -15,6 +15,7 @@ mod gossip;
 mod history;
 mod http_load;
 mod idle;
+mod interruptions;
 mod keepalived;
 mod lab;
 mod load;
@@ -53,6 +54,7 @@ pub fn main(name: &str) {
         "failover" => failover::run,
         "transfer" => transfer::run,
         "idle" => idle::run,
+        "interruptions" => interruptions::run,
         "load" => load::run,
         "membership" => membership::run,
         "locks" => locks::run,

@@ -4,10 +4,12 @@
 //! scheduling delays in between are not mistaken for gaps.
 
 use core::ops::Range;
+use core::time::Duration;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::Instant;
 
 use crate::report::Spread;
 
@@ -17,6 +19,19 @@ pub struct Measurement {
     pub seconds: f64,
     /// The window ended first, so `seconds` is a lower bound.
     pub is_truncated: bool,
+}
+
+impl Measurement {
+    /// Sums the parts of `periods` that lie within `window`.
+    pub fn total(periods: &[Range<Instant>], window: &Range<Instant>) -> Self {
+        let mut total = Duration::ZERO;
+        for period in periods {
+            let start = period.start.max(window.start);
+            total += period.end.min(window.end).saturating_duration_since(start);
+        }
+        let is_truncated = periods.iter().any(|period| period.contains(&window.end));
+        Self { seconds: total.as_secs_f64(), is_truncated }
+    }
 }
 
 /// Formats the median and the range of several runs. A `+` marks a lower bound.
@@ -29,6 +44,7 @@ pub fn summarize(runs: impl Iterator<Item = Measurement>) -> String {
     let (min, median, max) = (spread.min(), spread.median(), spread.max());
     match runs.iter().filter(|run| run.is_truncated).count() {
         0 if max == 0.0 => "0".to_owned(),
+        0 if runs.len() == 1 => format!("{median:.digits$}"),
         0 => format!("{median:.digits$} ({min:.digits$}–{max:.digits$})"),
         truncated if truncated == runs.len() => format!("{}+", min.floor()),
         truncated => format!("{median:.digits$} ({min:.digits$}–{max:.digits$}, + in {truncated})"),

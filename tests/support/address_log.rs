@@ -81,17 +81,28 @@ impl AddressLog {
 
     /// Returns the periods in which several servers had `address`. One that continues ends now.
     pub fn overlaps(&self, address: Ipv4Addr) -> Vec<Range<Instant>> {
-        let (mut overlaps, mut holders, mut since) = (Vec::new(), 0, None);
+        self.periods(address, |holders| holders > 1)
+    }
+
+    /// Returns the periods in which no server had `address`, after it was first assigned. One that
+    /// continues ends now.
+    pub fn gaps(&self, address: Ipv4Addr) -> Vec<Range<Instant>> {
+        self.periods(address, |holders| holders == 0)
+    }
+
+    /// Returns the periods in which the number of servers with `address` satisfied `condition`.
+    fn periods(&self, address: Ipv4Addr, condition: fn(i32) -> bool) -> Vec<Range<Instant>> {
+        let (mut periods, mut holders, mut since) = (Vec::new(), 0, None);
         for change in self.changes(address) {
             holders += if change.is_added { 1 } else { -1 };
-            if holders > 1 {
+            if condition(holders) {
                 since.get_or_insert(change.at);
             } else {
-                overlaps.extend(since.take().map(|since| since..change.at));
+                periods.extend(since.take().map(|since| since..change.at));
             }
         }
-        overlaps.extend(since.map(|since| since..Instant::now()));
-        overlaps
+        periods.extend(since.map(|since| since..Instant::now()));
+        periods
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -74,6 +74,12 @@ impl Net {
         self.run("ip", &args.split_whitespace().collect::<Vec<_>>(), "");
     }
 
+    /// Runs `tc` in the namespace.
+    pub fn tc(&self, args: &str) {
+        needs(&["tc"]);
+        self.run("tc", &args.split_whitespace().collect::<Vec<_>>(), "");
+    }
+
     /// Loads nftables rules into the namespace.
     pub fn nft(&self, rules: &str) {
         needs(&["nft"]);

@@ -15,7 +15,12 @@ impl Tracer {
     /// Attaches to `node`. `action` is the action of strace's `inject` option.
     #[track_caller]
     pub fn attach(cluster: &Cluster, node: usize, action: &str) -> Self {
-        let pid = cluster.status(node).number("pid").to_string();
+        Self::attach_to(cluster.status(node).number("pid"), action)
+    }
+
+    /// Like [`Self::attach`], for the node with this process ID.
+    #[track_caller]
+    pub fn attach_to(pid: u64, action: &str) -> Self {
         let inject = format!("inject=fdatasync:{action}");
         let mut command = Command::new("setpriv");
         command.args([
@@ -28,7 +33,7 @@ impl Tracer {
             "-e",
             &inject,
         ]);
-        command.args(["-o", "/dev/null", "-p", &pid]);
+        command.args(["-o", "/dev/null", "-p", &pid.to_string()]);
         let strace = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut strace = strace.spawn().expect("failed to run strace");
         let mut line = String::new();

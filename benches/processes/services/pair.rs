@@ -42,13 +42,7 @@ impl Pair {
     /// Starts everything with the binary `program`, and waits until each address is on its preferred
     /// server.
     pub fn start(program: String) -> Self {
-        let mut lab = Lab::in_memory(3).expect("the lab should have network namespaces");
-        (lab.supervised, lab.program) = (true, program);
-        // As after `setup`, only faults change the leader.
-        lab.reconfigure("hosts:\n", "election: {failback: false}\nhosts:\n");
-        let entry = format!("  {}:\n", ALL[WITNESS]);
-        lab.reconfigure(&entry, &format!("{entry}    priority: never\n"));
-        (0..lab.len()).for_each(|host| lab.start(host));
+        let lab = Lab::start_with_witness(program);
         let lan = Lan::new(SERVERS.map(|server| net(&lab, server)).iter().map(AsRef::as_ref));
         let addresses = AddressLog::start(&lan);
         let (locks, keepalived) = Default::default();

@@ -129,13 +129,7 @@ fn is_resolved(pair: &Pair, server: usize) -> bool {
 
 /// Sums each address's periods within `window`, and returns the smaller total first.
 fn totals(periods: [Vec<Range<Instant>>; 2], window: &Range<Instant>) -> [Measurement; 2] {
-    let within_window = |period: &Range<Instant>| {
-        period.end.min(window.end).saturating_duration_since(period.start.max(window.start))
-    };
-    let mut totals = periods.map(|periods| Measurement {
-        seconds: periods.iter().map(within_window).sum::<Duration>().as_secs_f64(),
-        is_truncated: periods.iter().any(|period| period.contains(&window.end)),
-    });
+    let mut totals = periods.map(|periods| Measurement::total(&periods, window));
     totals.sort_by(|a, b| a.seconds.total_cmp(&b.seconds));
     totals
 }
