@@ -1,5 +1,6 @@
 //! `setup` on a first machine that has been reinstalled while its cluster keeps running.
 
+use core::time::Duration;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
@@ -48,7 +49,7 @@ fn cluster_survives_a_rebuild(binary: &Path) {
     b.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
     assert!(b.run_ok(JOB).contains("has-run"));
     let hold = b.command("ringrift-p2p lock --ttl 5m db -- sh -c 'touch held; exec sleep 600'");
-    let holder = Process::start(hold, &b.shared_path(""), "holder");
+    let mut holder = Process::start(hold, &b.shared_path(""), "holder");
     wait_for("the lock", || b.shared_path("held").exists().then_some(()));
 
     stop(&mut node_a);
@@ -90,6 +91,7 @@ fn cluster_survives_a_rebuild(binary: &Path) {
     a.wait_leader(&leader);
     b.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
     assert_undisturbed(&a);
+    assert!(holder.wait_timeout(Duration::ZERO).is_none(), "{}", holder.log());
 }
 
 #[test]
