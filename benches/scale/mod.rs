@@ -422,7 +422,7 @@ impl Cluster {
                 Output::Event(Event::MemberDied { member: subject, .. }) => {
                     self.deaths.push((member, index_of(subject), self.now));
                 }
-                Output::Event(_) | Output::RoundTrip { .. } => {}
+                Output::Event(_) | Output::Lost { .. } | Output::RoundTrip { .. } => {}
             }
         }
         let due = self.members[member].as_ref().and_then(Membership::poll_timeout);

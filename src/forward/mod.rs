@@ -47,7 +47,7 @@ use crate::http::Shared;
 use crate::net::ports::{self, BindError};
 use crate::peer::Incoming;
 use crate::state::ForwardLimit;
-use ringrift_proto::node::status::{Health, MemberStatus};
+use ringrift_proto::node::status::MemberStatus;
 use ringrift_proto::time::Instant;
 
 /// The interval between checks of the leader and the lease while nothing is copied, and between
@@ -205,15 +205,15 @@ impl Forwarder {
         }
     }
 
-    /// Returns whether a node has been dead or gone for longer than [`DEAD_GRACE`].
+    /// Returns whether a node has been lost for longer than [`DEAD_GRACE`].
     fn is_lost(&self, node: NodeId) -> bool {
-        self.shared.status.load().member(node).is_some_and(|member| {
-            // A member that is responding again may still count as dead, until it refutes that or
-            // stops flapping.
-            let silent_since = member.last_heard.unwrap_or(Instant::ZERO).max(member.since);
-            matches!(member.health, Health::Dead | Health::Left)
-                && (self.shared.now)().since(silent_since) >= DEAD_GRACE
-        })
+        let status = self.shared.status.load();
+        let Some(member) = status.member(node) else { return false };
+        let Some(lost_since) = member.lost_since else { return false };
+        // A member that is responding again may still count as dead, until it refutes that or stops
+        // flapping.
+        let silent_since = member.last_heard.unwrap_or(Instant::ZERO).max(lost_since);
+        (self.shared.now)().since(silent_since) >= DEAD_GRACE
     }
 
     /// Records for `status` that the connection limit was reached, and logs it unless it was also

@@ -9,6 +9,7 @@ use super::context::{RequestContext, millis, name, names};
 use crate::compat::http::orchestrator;
 use crate::diagnosis::members::{address_refused, conflict};
 use ringrift_proto::node::status::{MemberStatus, VoterStatus};
+use ringrift_proto::tailscale::is_tailscale;
 
 /// Builds the `self` object.
 pub(super) fn self_summary(context: &RequestContext<'_>) -> NodeSummary {
@@ -38,10 +39,17 @@ fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
         gpu_name: gpu.unwrap_or_default(),
         tailscale_ip: configured.and_then(|host| host.tailscale_ip.clone()),
         is_voter: view.voter(id).is_some(),
-        status: alive_or_dead(view.is_reachable(id)),
+        status: alive_or_dead(
+            view.is_reachable(id) || view.status.member(id).is_some_and(is_alive_on_tailscale),
+        ),
         old: orchestrator::node_fields(context, id),
         ..NodeSummary::default()
     }
+}
+
+/// Returns whether a member counts as alive even if it is unresponsive, as it is in a path change.
+fn is_alive_on_tailscale(member: &MemberStatus) -> bool {
+    member.health.is_reachable() && member.address.is_some_and(|address| is_tailscale(address.ip()))
 }
 
 fn alive_or_dead(reachable: bool) -> String {

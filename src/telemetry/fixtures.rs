@@ -61,6 +61,7 @@ fn mark_alive(member: MemberStatus) -> MemberStatus {
     MemberStatus {
         health: Health::Alive,
         since: ago(100),
+        lost_since: None,
         is_unresponsive: false,
         sequence: Some(1_765_000_000),
         nonce: Some(42),

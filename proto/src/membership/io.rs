@@ -149,6 +149,10 @@ pub enum Output {
         message: Message,
     },
     Event(Event),
+    /// A suspect now counts as [lost](super::Member::lost_since).
+    Lost {
+        member: NodeId,
+    },
     /// A member acknowledged a ping from this node.
     RoundTrip {
         member: NodeId,

@@ -10,6 +10,7 @@ use super::addresses::Addresses;
 use super::precedence::Claim;
 use super::probe_stats::ProbeStats;
 use super::{Sender, Trust};
+use crate::tailscale::is_tailscale;
 use crate::time::Instant;
 
 /// A member's state as this node sees it.
@@ -51,6 +52,11 @@ pub struct Member {
     /// When the member's last datagram arrived.
     pub last_heard: Option<Instant>,
     pub probes: ProbeStats,
+    /// Since when nothing should wait for the member: it has died or left, or it would have been
+    /// declared dead if it were not reached over Tailscale.
+    pub lost_since: Option<Instant>,
+    /// The last process whose supervisor has reported a crash.
+    pub(super) crashed: Option<Boot>,
     /// The first accuser of a suspect, or the node that declared a dead member dead.
     pub(super) by: Option<NodeId>,
     pub(super) addrs: Addresses,
@@ -74,6 +80,8 @@ impl Member {
             incarnation: 0,
             last_heard: None,
             probes: ProbeStats::default(),
+            lost_since: None,
+            crashed: None,
             by: None,
             addrs,
             sequence_since: now,
@@ -86,6 +94,12 @@ impl Member {
     #[must_use]
     pub const fn address(&self) -> Option<SocketAddr> {
         self.addrs.in_use()
+    }
+
+    /// Returns whether a silence of several seconds may be routine for this member.
+    pub(super) fn may_be_changing_path(&self) -> bool {
+        let has_crashed = self.crashed.is_some_and(|boot| self.is_boot(boot));
+        !has_crashed && self.address().is_some_and(|address| is_tailscale(address.ip()))
     }
 
     /// Returns the node that declared the member dead, if it is dead.
@@ -189,6 +203,11 @@ impl Member {
 
     pub(super) fn set_health(&mut self, now: Instant, health: Health, by: Option<NodeId>) {
         if self.health != health {
+            self.lost_since = match health {
+                Health::Dead => self.lost_since.or(Some(now)),
+                Health::Left => Some(now),
+                Health::Unknown | Health::Alive | Health::Suspect => None,
+            };
             self.health = health;
             self.since = now;
         }

@@ -38,6 +38,8 @@ pub struct MemberStatus {
     pub health: Health,
     /// When the member entered its current state.
     pub since: Instant,
+    /// See [`Member::lost_since`](super::Member::lost_since).
+    pub lost_since: Option<Instant>,
     /// Whether the member has been silent long enough to be reported as missing, although it may
     /// not have been declared dead yet.
     pub is_unresponsive: bool,

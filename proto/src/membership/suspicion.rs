@@ -38,6 +38,9 @@
 //!     Otherwise the fault may be in this node or the network, and [`UNCORROBORATED_INTERVALS`]
 //!     intervals of silence are required. A node that receives nothing is therefore declared dead
 //!     before it accuses anyone.
+//! 11. A suspect that is reached over Tailscale dies no sooner than [`TAILSCALE_SILENCE`], unless
+//!     `peer_timeout` is shorter. It counts as [lost](Member::lost_since) from the floor on, so
+//!     that nothing waits longer for it than on a LAN.
 
 use core::time::Duration;
 use ringrift_wire::NodeId;
@@ -80,6 +83,9 @@ const SLOWDOWN_FACTOR: u32 = 3;
 const PINGS_PER_INDIRECT_PROBE: u32 = 16;
 /// Maximum number of accusers recorded per suspicion. More would not change the timeout.
 const MAX_ACCUSERS: usize = 8;
+/// The shortest suspicion of a member that is reached over Tailscale, which drops traffic for up to
+/// 6.5 s when a path changes, and while its daemon restarts.
+const TAILSCALE_SILENCE: Duration = Duration::from_secs(10);
 /// Number of accusers that reduces the timeout to the floor.
 const ENOUGH_ACCUSERS: usize = 3;
 
@@ -216,6 +222,8 @@ pub(super) struct Step {
 pub(super) enum Decision {
     /// No other node has declared the suspect dead, so this node must probe it.
     Probe,
+    /// The suspect counts as lost, but not yet as dead (invariant 11).
+    Lost,
     Dead {
         by: NodeId,
     },
@@ -476,8 +484,16 @@ impl Suspicions {
         // (invariant 3).
         let silent_since = suspicion.started.max(member.last_heard.unwrap_or(Instant::ZERO));
         let latest = silent_since + cx.params.peer_timeout;
-        let dead_at =
-            suspicion.deadline(bounds).unwrap_or(Instant::NEVER).max(earliest).min(latest);
+        let mut dead_at = suspicion.deadline(bounds).unwrap_or(Instant::NEVER).max(earliest);
+        if member.may_be_changing_path() {
+            // This needs no evidence of its own, because in a large cluster few nodes have any.
+            let lost_at = suspicion.started + bounds.floor;
+            if member.lost_since.is_none() && lost_at < latest {
+                return Some((lost_at, Decision::Lost));
+            }
+            dead_at = dead_at.max(suspicion.started + TAILSCALE_SILENCE);
+        }
+        let dead_at = dead_at.min(latest);
         let probe_at = suspicion.started.max(suspicion.probed_at) + bounds.ceiling;
         Some(if probe.is_none() && probe_at < dead_at {
             (probe_at, Decision::Probe)

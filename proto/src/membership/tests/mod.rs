@@ -5,9 +5,11 @@
 //! | `single_node` | one node with scripted datagrams, including forged and delayed ones |
 //! | `cluster` | joins, crashes, restarts, leaves and traffic on a simulated network |
 //! | `gray_failures` | partial and intermittent failures |
+//! | `tailscale` | the longer suspicion of members that are reached over Tailscale |
 //! | `network` | the simulated network |
 
 mod cluster;
 mod gray_failures;
 pub(super) mod network;
 pub(super) mod single_node;
+mod tailscale;

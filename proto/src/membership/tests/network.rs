@@ -80,6 +80,7 @@ pub(crate) struct Network {
     rng: Rng,
     params: Params,
     voters: usize,
+    address_of: fn(usize) -> SocketAddr,
     hosts: Vec<Host>,
     queue: BTreeMap<(Instant, u64), (usize, Datagram)>,
     /// Orders the datagrams in `queue` that arrive at the same time.
@@ -104,7 +105,19 @@ impl Network {
     /// Creates `count` hosts that are all in each other's configuration. The first `voters` are
     /// voters.
     pub(crate) fn new(count: usize, voters: usize, params: Params, seed: u64) -> Self {
+        Self::with_addresses(count, voters, params, seed, address)
+    }
+
+    /// Like [`Self::new`]. The last two bytes of each address must be those of [`address`].
+    pub(crate) fn with_addresses(
+        count: usize,
+        voters: usize,
+        params: Params,
+        seed: u64,
+        address_of: fn(usize) -> SocketAddr,
+    ) -> Self {
         let mut network = Self {
+            address_of,
             now: Instant::ZERO + SECOND * 100,
             rng: Rng::new(seed),
             params,
@@ -143,13 +156,13 @@ impl Network {
     fn boot(&mut self, index: usize, seeds: &[usize]) {
         let seeds = seeds.iter().map(|&seed| Seed {
             id: name(seed),
-            address: Some(address(seed)),
+            address: Some((self.address_of)(seed)),
             voter: seed < self.voters,
         });
         let me = LocalNode {
             id: name(index),
             boot: self.hosts[index].boot,
-            address: address(index),
+            address: (self.address_of)(index),
             incarnation: 0,
             voter: index < self.voters,
         };
@@ -310,7 +323,7 @@ impl Network {
             };
             match output {
                 Output::Event(event) => host.events.push((self.now, event)),
-                Output::RoundTrip { .. } => {}
+                Output::Lost { .. } | Output::RoundTrip { .. } => {}
                 Output::Send { to, message, .. } => self.transmit(index, to, message),
             }
         }
@@ -333,8 +346,10 @@ impl Network {
         self.next_sequence += 1;
         let arrives_at = self.now + self.delay + self.rng.duration_below(self.delay);
         let boot = self.hosts[from].boot;
-        self.queue
-            .insert((arrives_at, self.next_sequence), (to, (address(from), from, boot, message)));
+        self.queue.insert(
+            (arrives_at, self.next_sequence),
+            (to, ((self.address_of)(from), from, boot, message)),
+        );
     }
 
     /// Cuts every link between the two sides.
