@@ -169,6 +169,16 @@ tests:
       - expr: 'ALERTS{alertname="RingriftLeaseThin",alertstate="firing"}'
         eval_time: 3m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftLeaseThin",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+  - name: RingriftLeaseThin is quiet in a Tailscale path change
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_leader_lease_seconds{job="ringrift",instance="a"}', values: '9 9 3 9x20'}
+      - {series: 'ringrift_p2p_lease_length_seconds{job="ringrift",instance="a"}', values: '10x20'}
+      - {series: 'ringrift_p2p_lease_covers_tailscale{job="ringrift",instance="a"}', values: '1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLeaseThin",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
   - name: RingriftLeaseThin is quiet on followers
     interval: 15s
     input_series:

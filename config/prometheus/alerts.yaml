@@ -96,7 +96,10 @@ groups:
           runbook: docs/runbook.md#a-node-is-down
       - alert: RingriftLeaseThin
         # Two of four renewals were missed. A lease that is renewed in time stays above one half.
-        expr: min by (job) (min_over_time(ringrift:lease_left:ratio[5m])) < 0.4
+        # The long lease for Tailscale is exempt, because a routine path change is meant to use most of it.
+        expr: >-
+          min by (job) (min_over_time(ringrift:lease_left:ratio[5m])) < 0.4
+          unless on (job) ringrift_p2p_lease_covers_tailscale == 1
         labels: {severity: warning}
         annotations:
           summary: The leader's lease nearly expired

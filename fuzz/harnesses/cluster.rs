@@ -171,6 +171,7 @@ impl Cluster {
                 heartbeat_interval: LEASE / 5,
                 lease: LeaseRange::fixed(LEASE),
                 lease_memory: LeaseMemory::Long,
+                long_lease_on_tailscale: false,
                 max_lease: LEASE,
                 election_timeout: LEASE / 2,
                 clock_drift_ppm: 10_000,

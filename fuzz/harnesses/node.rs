@@ -159,6 +159,7 @@ fn params(bytes: &mut Bytes<'_>) -> Params {
             heartbeat_interval: HEARTBEAT,
             lease: LeaseRange::fixed(LEASE),
             lease_memory: LeaseMemory::Long,
+            long_lease_on_tailscale: false,
             max_lease: LEASE,
             election_timeout: Duration::from_millis(500),
             clock_drift_ppm: DRIFT_PPM,

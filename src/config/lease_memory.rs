@@ -34,6 +34,15 @@ impl Config {
             (LeaseMemory::Short, "the leader has no work")
         }
     }
+
+    /// Returns whether the file asks for a leader that survives Tailscale's routine outages.
+    pub(super) fn wants_long_lease_on_tailscale(&self) -> bool {
+        if self.explicit_keys.lease_memory {
+            self.election.lease_memory == LeaseMemory::Long
+        } else {
+            self.explicit_keys.peer_timeout
+        }
+    }
 }
 
 impl ToValue for LeaseMemory {
@@ -88,6 +97,14 @@ mod tests {
         assert_eq!(config("").lease_memory(true).0, Long);
         assert_eq!(config("election: {lease_memory: short}").lease_memory(true).0, Short);
         assert!(parse("voters: [a]\nelection: {lease_memory: 1m}").is_err());
+    }
+
+    #[test]
+    fn only_an_explicit_setting_asks_for_the_long_lease() {
+        let settings = CASES.map(|(settings, _)| settings).into_iter();
+        let asking: Vec<_> =
+            settings.filter(|text| config(text).wants_long_lease_on_tailscale()).collect();
+        assert_eq!(asking, ["election: {lease_memory: LONG}", "election: {peer_timeout: 60}"]);
     }
 
     #[test]

@@ -54,6 +54,7 @@ pub fn node_params(
             heartbeat_interval: election.heartbeat_interval,
             lease: config.lease_range(has_work),
             lease_memory: config.lease_memory(has_work).0,
+            long_lease_on_tailscale: config.wants_long_lease_on_tailscale(),
             max_lease: config.max_lease(),
             election_timeout: election.election_timeout,
             clock_drift_ppm: election.clock_drift_ppm,
@@ -177,7 +178,8 @@ pub fn derived_params(config: &Config) -> DerivedParams {
     let range = config.lease_range(has_work);
     let grace = if has_work && !range.is_fixed() { hooks.grace } else { Duration::ZERO };
     let mut addresses = config.voters.iter().filter_map(|id| config.hosts.get(id)?.address.ip());
-    let expects_outages = has_work && voters > 1 && addresses.any(is_tailscale);
+    let wants_long_lease = has_work || config.wants_long_lease_on_tailscale();
+    let expects_outages = wants_long_lease && voters > 1 && addresses.any(is_tailscale);
     let min = if expects_outages { range.max } else { range.min };
     let max = match election.lease_memory {
         LeaseMemory::Short => range.conservative(election.heartbeat_interval).min.max(min),

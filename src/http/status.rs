@@ -190,7 +190,7 @@ fn lease_reason(context: &RequestContext<'_>) -> Option<String> {
         }
         LeaseCause::RoundTrips => "the round-trip times to the other voters".to_owned(),
         LeaseCause::Tailscale => {
-            "Tailscale, whose path changes and restarts would otherwise stop the leader's work"
+            "Tailscale, whose path changes and restarts would otherwise depose the leader"
                 .to_owned()
         }
     })

@@ -121,6 +121,7 @@ impl World {
                     max: lease,
                 },
                 lease_memory: options.lease_memory,
+                long_lease_on_tailscale: false,
                 max_lease: lease,
                 election_timeout: duration(options.election_timeout),
                 clock_drift_ppm: options.drift_ppm,

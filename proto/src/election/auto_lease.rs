@@ -18,9 +18,10 @@
 //! 5. High round-trip times also lengthen the lease, because long-distance links are rarely steady.
 //! 6. A short lease spans five heartbeats. A long one uses the configured heartbeat interval. With
 //!    a short memory, only distance slows the heartbeats down.
-//! 7. A leader with work whose voters have Tailscale addresses always requests [`LeaseRange::max`],
-//!    because Tailscale drops traffic for several seconds in normal operation. Restarted voters
-//!    already assume that bound, so this is safe in a cluster with older releases.
+//! 7. If the voters have Tailscale addresses, a leader that has work or is configured to do so
+//!    always requests [`LeaseRange::max`], because Tailscale drops traffic for several seconds in
+//!    normal operation. Restarted voters already assume that bound, so this is safe in a cluster
+//!    with older releases.
 //!
 //! `proto/tests/auto_lease.rs` simulates these rules over several months.
 
@@ -120,7 +121,7 @@ pub enum LeaseCause {
     Gap(Gap),
     /// Round-trip times to the other voters are high.
     RoundTrips,
-    /// The leader has work, and reaches other voters over Tailscale.
+    /// The leader must survive the routine outages of Tailscale (rule 7).
     Tailscale,
 }
 

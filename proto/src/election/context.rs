@@ -164,9 +164,10 @@ impl Context {
 
     pub(super) fn with_work_grace(&self, lease: Duration) -> Duration {
         let work_grace = self.work_grace_in_lease();
-        // Measuring Tailscale's outages first would restart leader work once or twice, so assume
-        // them from the start.
-        let expects_outages = !work_grace.is_zero() && self.is_over_tailscale();
+        // Measuring Tailscale's outages first would cost several elections, and again after every
+        // restart, so assume them from the start.
+        let wants_long_lease = !work_grace.is_zero() || self.params.long_lease_on_tailscale;
+        let expects_outages = wants_long_lease && self.is_over_tailscale();
         let lease = if expects_outages { self.params.lease.max } else { lease };
         (lease + work_grace).min(self.params.max_lease)
     }
@@ -181,7 +182,9 @@ impl Context {
     /// leader work.
     pub(super) fn lease_cause(&self, lease: Duration) -> Option<LeaseCause> {
         let range = self.params.lease;
-        if !range.is_fixed() && lease > range.max && self.is_over_tailscale() {
+        let is_long =
+            lease > range.max || (lease == range.max && self.params.long_lease_on_tailscale);
+        if !range.is_fixed() && is_long && self.is_over_tailscale() {
             return Some(LeaseCause::Tailscale);
         }
         self.auto_lease.cause_of(lease.saturating_sub(self.work_grace_in_lease()))

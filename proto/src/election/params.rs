@@ -40,6 +40,9 @@ pub struct Params {
     pub lease: LeaseRange,
     /// With a short memory, default TTLs do not follow the stalls that the lease adapts to.
     pub lease_memory: LeaseMemory,
+    /// Whether even a leader without work requests the longest lease if it reaches other voters over
+    /// Tailscale.
+    pub long_lease_on_tailscale: bool,
     /// The longest lease that any leader may request. Must be the same on every node, because a
     /// forgotten promise is assumed to be this long.
     pub max_lease: Duration,

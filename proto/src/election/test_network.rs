@@ -76,6 +76,7 @@ pub(crate) fn params(heartbeat_interval: Duration, lease: Duration, voters: &[&s
         heartbeat_interval,
         lease: LeaseRange::fixed(lease),
         lease_memory: LeaseMemory::Long,
+        long_lease_on_tailscale: false,
         max_lease: lease,
         election_timeout: Duration::from_secs(1),
         clock_drift_ppm: 10_000,

@@ -553,7 +553,8 @@ fn with_work_grace(params: &mut Params) {
 }
 
 #[test]
-fn max_lease_requires_both_work_and_tailscale() {
+fn max_lease_requires_tailscale_and_either_work_or_a_setting() {
+    let with_setting = |params: &mut Params| params.long_lease_on_tailscale = true;
     let lease = |address, configure: fn(&mut Params)| {
         let net = cluster_at(address, configure);
         let statuses = net.nodes.values().map(|node| node.status(net.now));
@@ -565,7 +566,9 @@ fn max_lease_requires_both_work_and_tailscale() {
     for address in ["100.64.0.1:8770", "[fd7a:115c:a1e0::1]:8770"] {
         assert_eq!(lease(address, with_work_grace), [(11_000, Some(LeaseCause::Tailscale))]);
         assert_eq!(lease(address, |_| {}), [(700, None)]);
+        assert_eq!(lease(address, with_setting), [(10_000, Some(LeaseCause::Tailscale))]);
     }
+    assert_eq!(lease("10.0.0.1:8770", with_setting), [(700, None)]);
     assert_eq!(lease("10.0.0.1:8770", with_work_grace), [(3_800, None)]);
     let fixed = |params: &mut Params| {
         with_work_grace(params);

@@ -11,6 +11,7 @@ use ringrift_wire::NodeId;
 use super::instruments::{AtomicValue, IntoSamples, Sample, SampleValue, samples_by_label};
 use super::{Metrics, jobs, process, services};
 use crate::telemetry::view::{Partition, View};
+use ringrift_proto::election::auto_lease::LeaseCause;
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{Health, MemberStatus};
 
@@ -165,6 +166,9 @@ families! {
         "Time remaining on this node's leader lease; 0 if it is not the leader.";
     GAUGE ringrift_p2p_lease_length_seconds = |s| s.status.election.lease_length,
         "Length of the leader lease.";
+    GAUGE ringrift_p2p_lease_covers_tailscale =
+        |s| s.status.election.lease_cause == Some(LeaseCause::Tailscale),
+        "1 if the lease is long in order to survive Tailscale's path changes and restarts.";
     GAUGE ringrift_p2p_lease_worst_gap_seconds =
         |s| s.status.election.worst_gap.map_or(Duration::ZERO, |gap| gap.length),
         "Longest pause between a leader and a voter within `election.lease_memory`, which \
