@@ -649,3 +649,15 @@ fn old_node_refuses_a_service_and_old_leader_grants_it() {
     fixture.set_healthy(2, true);
     fixture.wait_for_owner(2);
 }
+
+#[test]
+fn ttl_that_cannot_outlast_the_lease_draws_a_warning() {
+    let mut fixture = Fixture::on(Network::new(3), Timing { lease_ms: 5_000, ..TIMING }, IP);
+    fixture.cluster.start_all();
+    fixture.cluster.wait_settled();
+    fixture.start(0, &["--ttl=8s"]);
+    fixture.wait_for_owner(0);
+    fixture.start(1, &["--ttl=6s"]);
+    fixture.wait_for_log(1, "cannot outlast the leader's lease");
+    assert!(!fixture.lock(0).log().contains("cannot outlast"));
+}

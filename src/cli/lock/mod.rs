@@ -12,6 +12,7 @@ mod notify;
 mod options;
 mod relay;
 mod run;
+mod short_ttl;
 
 use clap::Args;
 use core::time::Duration;

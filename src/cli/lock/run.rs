@@ -21,6 +21,7 @@ use super::history::{self, format_node_and_time};
 use super::hold;
 use super::notify::Notifier;
 use super::relay::{self, Launch, RELAYED, Standby};
+use super::short_ttl;
 use crate::config::token;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::telemetry::logs::{self, Format};
@@ -72,6 +73,7 @@ pub(super) fn run(
         tokio::select! {
             result = work => result,
             never = candidate.watch_addresses() => match never {},
+            never = short_ttl::warn(config) => match never {},
         }
     })?
 }
