@@ -10,6 +10,8 @@
 //! 3. *Disturbed*: like *Fresh*, but without restarts, on the cluster that has just been through
 //!    the short outages.
 //!
+//! A second part, `routine`, covers membership and alerts beside Serf; see [`routine`].
+//!
 //! Needs root and `tests/tailnet/build`. `BENCH_RUNS` sets the number of failovers, by default 8.
 
 #[expect(dead_code, reason = "other benches use the rest")]
@@ -17,6 +19,8 @@ mod report;
 #[expect(dead_code, reason = "the tests use the rest")]
 #[path = "../tests/tailnet/rig.rs"]
 mod rig;
+#[path = "tailscale/routine.rs"]
+mod routine;
 #[expect(dead_code, reason = "the tests use the rest")]
 #[path = "../tests/support/mod.rs"]
 mod support;
@@ -207,6 +211,15 @@ fn measure(contender: Contender, runs: usize) -> Results {
 }
 
 fn run() {
+    if CONTENDERS.iter().any(|(name, _)| is_selected(name)) {
+        run_failover();
+    }
+    if is_selected("routine") {
+        routine::run();
+    }
+}
+
+fn run_failover() {
     support::harness::needs(&["etcd"]);
     let runs = setting("BENCH_RUNS", 8);
     let changes = format!("leader changes in {OUTAGES} short outages");
