@@ -24,8 +24,8 @@ const MINIMUM_PERIOD: Duration = Duration::from_secs(2);
 /// The same for the steady round trip. Even an overloaded machine responds promptly now and then.
 const STEADY_PERIOD: Duration = Duration::from_secs(300);
 
-/// A round trip that has risen above this is congestion rather than a longer route, however long
-/// it lasts.
+/// The steady round trip rises no further than this. A longer route is indistinguishable from lasting
+/// congestion, which must not raise the TTL of a virtual IP above 6 s.
 const MAX_REROUTED: Duration = Duration::from_millis(200);
 
 /// The shortest round trips of the last two periods that had a sample.
@@ -114,8 +114,8 @@ impl ProbeStats {
         self.minimum.map(RecentMinimum::get)
     }
 
-    /// Returns the shortest round trip of the last five to ten minutes without congestion, which
-    /// reflects distance rather than load. Returns `None` until there are enough samples.
+    /// Returns the shortest round trip of the last five to ten minutes, which reflects distance
+    /// rather than load. Returns `None` until there are enough samples.
     #[must_use]
     pub fn steady_round_trip(&self) -> Option<Duration> {
         self.steady_minimum.filter(|_| self.samples >= MIN_SAMPLES).map(RecentMinimum::get)
@@ -185,9 +185,8 @@ impl ProbeStats {
         let first = RecentMinimum { previous: rtt, current: rtt, current_since: now };
         self.minimum.get_or_insert(first).add(now, rtt, MINIMUM_PERIOD);
         let steady = self.steady_minimum.get_or_insert(first);
-        if rtt <= steady.get().max(MAX_REROUTED) {
-            steady.add(now, rtt, STEADY_PERIOD);
-        }
+        let limit = steady.get().max(MAX_REROUTED);
+        steady.add(now, rtt.min(limit), STEADY_PERIOD);
         self.samples = self.samples.saturating_add(1);
         match &mut self.round_trip {
             Some(estimate) => estimate.add(rtt),
@@ -225,7 +224,7 @@ mod tests {
             assert!(steady.is_none_or(|rtt_ms| rtt_ms == 1), "{steady:?} at {second} s");
         }
         assert_eq!((1_000..1_600).map(|second| add(second, 80)).last(), Some(Some(80)));
-        assert_eq!((1_600..4_000).map(|second| add(second, 700)).last(), Some(Some(80)));
+        assert_eq!((1_600..4_000).map(|second| add(second, 700)).last(), Some(Some(200)));
     }
 
     #[test]
