@@ -61,11 +61,6 @@ impl StallLog {
         self.0.retain(|stall| stall.lock != Some(lock) || stall.length > tolerance);
     }
 
-    /// Returns how many stalls of a service have ended since `start`.
-    pub(crate) fn count_since(&self, lock: LockName, start: Instant) -> usize {
-        self.0.iter().filter(|stall| stall.lock == Some(lock) && stall.ended_at >= start).count()
-    }
-
     pub(crate) fn recent(&self, now: Instant) -> impl Iterator<Item = Stall> {
         self.0.iter().copied().filter(move |stall| now.since(stall.ended_at) < STALL_MEMORY)
     }

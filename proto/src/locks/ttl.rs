@@ -43,7 +43,7 @@ const ADDRESS_FAILOVER_MARGIN: Duration = Duration::from_millis(500);
 const ADDRESS_TTL_STEP_MS: u32 = 500;
 
 /// Congestion does not raise the TTL of a virtual IP beyond this, which limits the failover time.
-const MAX_CONGESTED_TTL: Duration = Duration::from_secs(6);
+pub(super) const MAX_CONGESTED_TTL: Duration = Duration::from_secs(6);
 
 /// The delay to the quorum, beyond its distance, from which a short bound allows for congestion.
 const CONGESTION_THRESHOLD: Duration = Duration::from_millis(200);

@@ -271,3 +271,12 @@ fn third_lapse_within_a_minute_is_reported() {
     trial.downtime_within(60 * SECOND);
     assert!(!is_reported_as_lapsing(&trial));
 }
+
+#[test]
+fn ttl_that_congestion_has_raised_does_not_erase_stalls() {
+    let mut trial = Trial::with_default_address(HOLDER);
+    trial.cluster.world.pause(HOLDER, 2_500 * MS);
+    trial.downtime_within(5 * SECOND);
+    trial.congest(&[HOLDER], SECOND, RAMP);
+    assert_eq!(status(&trial.cluster.world, HOLDER).stalls.len(), 1);
+}
