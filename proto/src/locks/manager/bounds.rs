@@ -1,11 +1,17 @@
 //! Raises and lowers the *bound* of a grant: how long the next leader must wait for its holder.
 //!
 //! Renewals are not written to the table, so the recorded bound must cover every deadline that a
-//! holder is given (rules 7 and 13 to 15). After the grant, it changes in three ways:
+//! holder is given (rules 7 and 13 to 15). Apart from the merge of a late table, it changes in
+//! three ways:
 //!
 //! - It is raised as soon as a request of the holder needs more: see [`raise`].
 //! - It is lowered when the holder's requests need less: see [`lower`].
 //! - It is lowered while the holder is silent and another client waits: see [`lower_to_remainder`].
+//!   Such a write is a *checkpoint*.
+//!
+//! A bound of a few seconds is *anchored*: it counts from the [anchor], which is when the leader sent
+//! the latest request that a majority has acknowledged. That is unrelated to [`Grant::is_short`],
+//! which marks the grants that a 0.2.0 leader would wait for.
 
 use core::time::Duration;
 use ringrift_wire::{Change, Grant, LockName, LockOp, TableFlags, Ttl};
@@ -103,7 +109,7 @@ impl LockManager {
         }
     }
 
-    /// Counts the short bounds of inherited grants from `last_anchor`, which no earlier leader's
+    /// Counts the anchored bounds of inherited grants from `last_anchor`, which no earlier leader's
     /// anchor exceeds (rule 14). Call this before the first request or tick.
     pub fn backdate(&mut self, last_anchor: Instant, table: &Table) {
         for (lock, grant) in table.grants() {
@@ -193,7 +199,7 @@ fn lower(
 /// Lowers the bound of a grant to its remaining time, if that gains enough.
 fn lower_to_remainder(cx: LeaderContext, replica: &mut Replica, lock: LockName, lease: &mut Lease) {
     let Some(grant) = replica.table().grant(lock) else { return };
-    // A short bound runs on through an election anyway.
+    // An anchored bound runs on through an election anyway.
     if anchor::is_anchored(grant.bound_ms) {
         return;
     }
@@ -204,9 +210,10 @@ fn lower_to_remainder(cx: LeaderContext, replica: &mut Replica, lock: LockName, 
     if needs_full_bound(replica.table(), lock, &grant) {
         return;
     }
-    // Count from the anchor, as the next leader does once the bound is short, and round up.
+    // Count from the anchor, as the next leader does once the bound is anchored, and round up.
     let bound_ms = millis(cx.anchor.until(lease.expires)).saturating_add(1);
     let gain = from_millis(grant.bound_ms.saturating_sub(bound_ms));
+    // Only a silent holder has used up this much of its bound.
     if gain + CHECKPOINT_INTERVAL < CHECKPOINT_GAIN {
         return;
     }

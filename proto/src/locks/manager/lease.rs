@@ -70,7 +70,7 @@ impl Lease {
     }
 
     /// Returns the lowest bound that the next leader might recover, given the latest recorded one.
-    /// That holds once `index` is committed.
+    /// That holds once [`Lease::index`] is committed, which covers the raises that responses wait for.
     pub(super) fn safe_bound_ms(&self, cx: LeaderContext, recorded_ms: u32) -> u32 {
         let pending = self.raises.iter().filter(|raise| raise.index > cx.commit_index);
         pending.map(|raise| raise.previous_ms).fold(recorded_ms, u32::min)
