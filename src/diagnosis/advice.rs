@@ -9,7 +9,8 @@ use ringrift_proto::node::format_list;
 /// Must precede any advice to match keys or cluster names, which would let the empty cluster of a
 /// rebuilt machine take over.
 pub(crate) const REBUILD_REMEDY: &str = "If `setup` has founded a new cluster on a rebuilt machine, \
-    run `sudo ringrift-p2p setup --remove --purge` there, and rejoin with `setup --join TOKEN`";
+    run `sudo ringrift-p2p setup --remove --purge` there, which deletes its data and /etc/ringrift, \
+    and rejoin with `setup --join TOKEN`";
 
 /// Returns how to run an admin command. With an admin group, as after `setup`, it takes `sudo`.
 pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {

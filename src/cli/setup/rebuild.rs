@@ -105,8 +105,14 @@ pub(super) fn check_leftover_data(
         return Ok(());
     }
     // The only voter of a cluster may rejoin through an observer, and then needs its data.
-    let status = fetch_status(token, keys, args.proxy.as_deref());
-    if status.is_none_or(|status| status.voter_node_ids == [name.as_str()]) {
+    let Some(status) = fetch_status(token, keys, args.proxy.as_deref()) else {
+        return Err(Failure::refused(format!(
+            "cannot tell whether the data in {} belongs to the cluster, because the inviting node \
+             did not report its voters. Repeat this command. Nothing has changed",
+            directory.display()
+        )));
+    };
+    if status.voter_node_ids == [name.as_str()] {
         return Ok(());
     }
     Err(Failure::refused(format!(
