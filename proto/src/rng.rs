@@ -6,8 +6,6 @@
 
 use core::time::Duration;
 
-use crate::time::nanos_u64;
-
 /// A deterministic generator. The sequence for a given seed never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Rng(u64);
@@ -35,7 +33,7 @@ impl Rng {
 
     /// Returns a duration from zero up to, but not including, `bound`.
     pub fn duration_below(&mut self, bound: Duration) -> Duration {
-        Duration::from_nanos(self.below(nanos_u64(bound)))
+        Duration::from_nanos(self.below(u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX)))
     }
 
     /// Shuffles a slice with the Fisher-Yates algorithm.

@@ -106,6 +106,8 @@ mod waiters;
 
 use core::time::Duration;
 
+use crate::time::{millis_u32 as millis, millis_u64};
+
 pub use interruptions::MIN_USABLE_GRANT;
 pub use io::{
     CandidateStatus, CommitStall, LeaderContext, LockEvent, LockStatus, LockTableStatus, Requester,
@@ -174,18 +176,9 @@ pub const MAX_PENDING: usize = MAX_LOCKS + MAX_WAITERS;
 /// The exclusive upper bound on attempt IDs, so that JSON clients can represent them exactly.
 pub const MAX_ATTEMPT: u64 = 1 << 53;
 
-/// Converts a duration to whole milliseconds, saturating.
-fn millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
 /// Converts an instant to signed milliseconds, so that subtracting a long wait cannot underflow.
 const fn clock_ms(now: crate::time::Instant) -> i64 {
     (now.as_nanos() / 1_000_000).cast_signed()
-}
-
-fn millis_u64(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn from_millis(ms: impl Into<u64>) -> Duration {
