@@ -118,11 +118,7 @@ fn silent_holder_has_a_waiter() {
 #[test]
 fn silent_holder_has_a_waiter_while_acknowledgements_are_slow() {
     let system = Cluster { first_ttl: LONG_TTL, has_waiter: true, ..Cluster::of(3) };
-    let prefix = [
-        &[SlowHeartbeat(B, 1_500); 3][..],
-        &[SlowHeartbeat(B, 6_000), SlowHeartbeat(B, 3_000), Resign(B | C)],
-    ]
-    .concat();
+    let prefix = [&[SlowHeartbeat(B, 1_500); 9][..], &[Resign(B | C)]].concat();
     check("slow checkpoint", system, &prefix, &[Mutation::CheckpointsFromPresent]);
 }
 

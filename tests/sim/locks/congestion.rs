@@ -172,6 +172,8 @@ fn default_address_stays_up_under_congestion() {
 fn heavy_and_lasting_congestion_raises_the_ttl_to_six_seconds() {
     let mut trial = Trial::with_default_address(FOLLOWER);
     trial.congest(&[LEADER], 2 * SECOND, 3 * RAMP);
+    // The TTL follows the end of the ramp by three round trips.
+    trial.downtime_within(6 * SECOND);
     assert_eq!(trial.downtime_within(700 * SECOND), 0);
     assert_eq!(trial.held().ttl, duration(6 * SECOND));
 }

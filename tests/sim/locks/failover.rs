@@ -172,7 +172,8 @@ fn lose_leading_holder(mutation: Mutation, prepare: impl FnOnce(&mut Cluster)) -
 #[test]
 fn ttl_starts_over_after_an_older_leader() {
     assert!(lose_leading_holder(Mutation::None, |_| {}) <= ADDRESS_TAKEOVER);
-    assert!(lose_leading_holder(Mutation::OlderFirstHost, |_| {}) > 4 * SECOND);
+    // The lease less one heartbeat interval, and then the bound that 0.4.0 records.
+    assert!(lose_leading_holder(Mutation::OlderFirstHost, |_| {}) >= (560 + 3_400) * MS);
 }
 
 #[test]

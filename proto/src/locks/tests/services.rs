@@ -260,11 +260,20 @@ fn fluctuating_ttl_does_not_starve_the_holder() {
     leader.report("a", Candidate { addresses, ..Candidate::default() }, WAIT);
     let token = leader.replica.table().grant(leader.lock).unwrap().token;
     leader.auto_commit = false;
-    let mut first_rise = None;
     for lease in [3, 2, 3] {
         leader.cx.lease = SECOND * lease;
         leader.advance(SECOND * 2);
-        assert_eq!(leader.send("a", 1, renew(token)), []);
+        let result = leader.call("a", 1, renew(token));
+        assert!(matches!(result, LockResult::Granted { valid_ms: 3_540, .. }), "{result:?}");
+    }
+
+    // A client that asks for a longer TTL does wait, but only for the first rise.
+    let mut first_rise = None;
+    for ms in [9_000, 8_000, 9_000] {
+        leader.advance(SECOND * 2);
+        let ttl = Some(Ttl::Fixed { ms });
+        let renewal = LockOp::Renew { token, ttl, worked_ms: 0, yields: false, report: None };
+        assert_eq!(leader.send("a", 1, renewal), []);
         first_rise.get_or_insert(leader.replica.version().index);
     }
     leader.cx.commit_index = first_rise.unwrap();
