@@ -99,6 +99,7 @@ pub(crate) fn describe(message: &Message) -> Option<String> {
         | Message::ServiceRequest(_)
         | Message::LockResponse(_)
         | Message::TableSync(_)
+        | Message::MemberLabels(_)
         | Message::Bulletin(_) => Some(format!("{message:?}")),
     }
 }

@@ -10,8 +10,8 @@
 //!    these all differ in length, and the encoder writes the shortest.
 //! 2. An encoded envelope decodes to the same envelope under the same cluster tag.
 //! 3. A message that does not fit in a datagram is an error. It is never truncated.
-//! 4. Decoding allocates at most [`MAX_UPDATES`] updates or one batch of table changes, and only
-//!    after the checksum has been verified.
+//! 4. Decoding allocates at most [`MAX_UPDATES`] updates, one batch of table changes or one node's
+//!    labels, and only after the checksum has been verified.
 
 use bincode::de::read::{Reader, SliceReader};
 use bincode::de::{Decoder, DecoderImpl};
@@ -21,7 +21,7 @@ use bincode::{Decode, Encode, error};
 use core::net::SocketAddr;
 
 use crate::encoding::{
-    BAD_BULLETIN, BAD_FLAG, BAD_NAME, BAD_VOTERS, CONFIG, TOO_MANY_UPDATES, measure,
+    BAD_BULLETIN, BAD_FLAG, BAD_LABELS, BAD_NAME, BAD_VOTERS, CONFIG, TOO_MANY_UPDATES, measure,
 };
 use crate::envelope::{HEADER_LEN, read_header, write_header};
 use crate::kind::Kind;
@@ -140,6 +140,7 @@ impl Message {
             | Self::ServiceRequest(_)
             | Self::LockResponse(_)
             | Self::TableSync(_)
+            | Self::MemberLabels(_)
             | Self::Bulletin(_) => &[],
         }
     }
@@ -201,7 +202,7 @@ fn classify(error: error::DecodeError) -> DecodeError {
         error::DecodeError::Other(BAD_NAME) => DecodeError::Name,
         error::DecodeError::Other(TOO_MANY_UPDATES) => DecodeError::TooManyUpdates,
         error::DecodeError::InvalidIntegerType { .. } => DecodeError::Number,
-        error::DecodeError::Other(BAD_FLAG | BAD_VOTERS | BAD_BULLETIN)
+        error::DecodeError::Other(BAD_FLAG | BAD_VOTERS | BAD_BULLETIN | BAD_LABELS)
         | error::DecodeError::UnexpectedVariant { .. }
         | error::DecodeError::InvalidBooleanValue(_) => DecodeError::Choice,
         // The payload ended early. bincode's other errors concern types that no message uses.

@@ -19,6 +19,7 @@ pub(crate) const CONFIG: Config = config::standard().with_limit::<LIMIT>();
 
 // Custom bincode errors can only carry a string. The codec maps these back to its own errors.
 pub(crate) const BAD_BULLETIN: &str = "bad bulletin";
+pub(crate) const BAD_LABELS: &str = "bad labels";
 pub(crate) const BAD_NAME: &str = "bad node name";
 pub(crate) const TOO_MANY_UPDATES: &str = "too many updates";
 pub(crate) const BAD_FLAG: &str = "bad piggyback flag";

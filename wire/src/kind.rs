@@ -137,6 +137,7 @@ kinds! {
      28 Bulletin        "bulletin"          Membership OneWay
      29 JobRequest      "job_request"       Locks      OneWay
      30 ServiceRequest  "service_request"   Locks      OneWay
+     31 MemberLabels    "member_labels"     Membership OneWay
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `message`, `update`, `voter_set`, `priority`, `bulletin` | the messages and their fields |
+//! | `message`, `update`, `voter_set`, `priority`, `bulletin`, `labels` | the messages and their fields |
 //! | `lock`, `lock_table`, `compat` | lock requests, replication of the lock table, and the lock messages of 0.2.0 |
 //! | `kind` | the wire code of each message kind |
 //! | `id` | node names and process identities |
@@ -56,6 +56,7 @@
 //! | enum | the zero-based index of the variant as a `u32`, then its fields |
 //! | [`NodeId`] | its length in one byte, then its bytes |
 //! | [`VoterSet`] | its ID, cluster, target size and `next`; the number of voters in one byte, at most [`MAX_VOTERS`]; then the voters, sorted by name |
+//! | [`Labels`] | their number in one byte; then each key and its value, sorted by key, as a `u16` length followed by UTF-8 |
 //! | `SocketAddr` | 0 and four bytes of IPv4, or 1 and sixteen bytes of IPv6; then the port as a `u16`. IPv6 scope and flow label are not carried |
 //!
 //! The most frequent messages are packed more tightly. The digest in [`Ping`] and [`Ack`] is four
@@ -108,6 +109,7 @@ mod envelope;
 mod error;
 mod id;
 mod kind;
+mod labels;
 mod lock;
 mod lock_table;
 mod message;
@@ -126,6 +128,7 @@ pub use envelope::{Envelope, OLDEST_VERSION, UPGRADE_NOTICE, VERSION, cluster_ta
 pub use error::{DecodeError, EncodeError};
 pub use id::{Boot, NodeId, NodeIdError};
 pub use kind::Kind;
+pub use labels::{LabelError, Labels, MAX_LABEL_BYTES, MAX_LABELS, MemberLabels};
 pub use lock::{
     BadLockName, Caller, Invocation, JobRequest, LAST_RANK, LOCK_REVISION, Limit, LockName, LockOp,
     LockRequest, LockResponse, LockResult, Outcome, Report, Run, Ttl, UserName,

@@ -12,8 +12,8 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::{
-    Boot, Bulletin, JobRequest, LockClaim, LockReply, LockRequest, LockResponse, NodeId, Priority,
-    ServiceRequest, TableSync, Updates, VoterNotice, VoterSet, VoterSetId,
+    Boot, Bulletin, JobRequest, LockClaim, LockReply, LockRequest, LockResponse, MemberLabels,
+    NodeId, Priority, ServiceRequest, TableSync, Updates, VoterNotice, VoterSet, VoterSetId,
 };
 
 /// A message from one node to another.
@@ -80,6 +80,8 @@ pub enum Message {
     JobRequest(Box<JobRequest>),
     /// A [`LockRequest`] for a service, with the health of its sender.
     ServiceRequest(Box<ServiceRequest>),
+    /// The response to a [`Message::label_request`].
+    MemberLabels(MemberLabels),
 }
 
 /// SWIM's ping [SWIM §3.1].
@@ -139,6 +141,8 @@ pub struct Nack {
 }
 
 /// Reports that the target of a ping-req has responded to the relay.
+///
+/// A [`Message::label_request`] has the same encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct RelayedAck {
     /// The ID of the ping-req.

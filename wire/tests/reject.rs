@@ -98,7 +98,7 @@ fn each_defect_has_its_own_error() {
         ("a space in a name", with_payload(b"\x03a b\x01\x01"), DecodeError::Name),
         ("a truncated name", with_payload(b"\x05ab"), DecodeError::Truncated),
         ("kind 0", with_body(0, &[]), DecodeError::UnknownKind(0)),
-        ("kind 31", with_body(31, &[]), DecodeError::UnknownKind(31)),
+        ("kind 32", with_body(32, &[]), DecodeError::UnknownKind(32)),
         ("kind 255", with_body(255, &[0; 40]), DecodeError::UnknownKind(255)),
         ("a truncated ping", with_body(1, &[7, 0, 0, 0, 0]), DecodeError::Truncated),
         ("missing updates", ping(&[1]), DecodeError::Truncated),

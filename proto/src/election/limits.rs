@@ -80,6 +80,7 @@ pub(crate) const fn set_and_term(message: &Message) -> (Option<VoterSetId>, Opti
         | Message::ServiceRequest(_)
         | Message::LockResponse(_)
         | Message::TableSync(_)
+        | Message::MemberLabels(_)
         | Message::Bulletin(_) => (None, None),
     }
 }

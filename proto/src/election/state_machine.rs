@@ -274,6 +274,7 @@ impl Election {
             | Message::ServiceRequest(_)
             | Message::LockResponse(_)
             | Message::TableSync(_)
+            | Message::MemberLabels(_)
             | Message::Bulletin(_) => {}
         }
         true

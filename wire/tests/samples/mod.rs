@@ -9,8 +9,8 @@ use ringrift_wire::{
     VoterSetId, VoterSetReply, VoterSetRequest,
 };
 use ringrift_wire::{
-    Addresses, Bulletin, Caller, Candidate, Health, JobRequest, Reason, Removal, RemovalState,
-    ServiceRequest,
+    Addresses, Bulletin, Caller, Candidate, Health, JobRequest, Labels, MemberLabels, Reason,
+    Removal, RemovalState, ServiceRequest,
 };
 use ringrift_wire::{
     Batch, Change, Entry, Grant, Invocation, JobKey, LockOp, LockRequest, LockResponse, LockResult,
@@ -282,6 +282,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
         .chain(lock_messages())
         .chain([("bulletin", bulletin())])
         .chain(lock_revisions())
+        .chain(label_messages(boot))
         .map(|(name, message)| (name, Envelope { sender, boot, message }))
         .collect()
 }
@@ -455,4 +456,14 @@ fn bulletin() -> Message {
         settings: vec![0, 0x1234_5678],
         removals: vec![removal],
     }))
+}
+
+fn label_messages(boot: Boot) -> [(&'static str, Message); 2] {
+    let member = id("cpu2");
+    let labels = Labels::new([("gpu", "h100"), ("site", "Zürich"), ("spot", "")])
+        .expect("the labels are valid");
+    [
+        ("label_request", Message::label_request(member)),
+        ("member_labels", Message::MemberLabels(MemberLabels { member, boot, labels })),
+    ]
 }

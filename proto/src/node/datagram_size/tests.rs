@@ -173,6 +173,11 @@ fn largest(kind: Kind) -> Message {
         })),
         Kind::TableSync => Message::TableSync(wire::TableSync::Transfer(transfer())),
         Kind::Bulletin => Message::Bulletin(Box::new(bulletin())),
+        Kind::MemberLabels => Message::MemberLabels(wire::MemberLabels {
+            member: name(),
+            boot: BOOT,
+            labels: labels(),
+        }),
     }
 }
 
@@ -306,4 +311,11 @@ fn bulletin() -> wire::Bulletin {
         settings: vec![u32::MAX; wire::MAX_SECTIONS],
         removals: vec![removal; wire::MAX_REMOVALS],
     }
+}
+
+fn labels() -> wire::Labels {
+    let keys = ('a'..='z').take(wire::MAX_LABELS);
+    let long_value = "x".repeat(wire::MAX_LABEL_BYTES - wire::MAX_LABELS);
+    let values = [long_value.as_str()].into_iter().chain(core::iter::repeat(""));
+    wire::Labels::new(keys.zip(values)).unwrap()
 }
