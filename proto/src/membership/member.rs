@@ -175,7 +175,7 @@ impl Member {
         self.sequence.max(self.superseded)
     }
 
-    pub(super) fn is_boot(&self, boot: Boot) -> bool {
+    pub(crate) fn is_boot(&self, boot: Boot) -> bool {
         self.sequence == Some(boot.sequence) && self.nonce.is_none_or(|nonce| nonce == boot.nonce)
     }
 

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod diagnostics;
+mod labels;
 mod name_conflicts;
 mod net;
 mod observers;

@@ -66,6 +66,10 @@ pub(crate) struct Net {
     pub(crate) cut: BTreeSet<(SocketAddr, SocketAddr)>,
     /// The addresses to which a pre-vote or vote request was sent.
     pub(crate) vote_requests: BTreeSet<SocketAddr>,
+    /// Number of label requests and responses sent.
+    pub(crate) label_messages: usize,
+    /// The share of those that is lost, in percent.
+    pub(crate) label_loss: u64,
     boots: u64,
     seed: u64,
 }
@@ -81,6 +85,8 @@ impl Net {
             next_sequence: 0,
             cut: BTreeSet::new(),
             vote_requests: BTreeSet::new(),
+            label_messages: 0,
+            label_loss: 0,
             boots: 0,
             seed,
         }
@@ -205,6 +211,12 @@ impl Net {
         self.next_sequence += 1;
         if matches!(message, Message::PreVote(_) | Message::VoteRequest(_)) {
             self.vote_requests.insert(to);
+        }
+        if matches!(message, Message::MemberLabels(_)) || message.as_label_request().is_some() {
+            self.label_messages += 1;
+            if self.rng.below(100) < self.label_loss {
+                return;
+            }
         }
         if self.cut.contains(&(address, to)) {
             return;
