@@ -31,10 +31,20 @@ fn replay(target: &str, mut harness: impl FnMut(&[u8])) {
     }
 }
 
+/// Generates random inputs in which a third of the bytes select this kind of message.
+fn inputs_rich_in(kind: u8) -> impl Iterator<Item = Vec<u8>> {
+    let mut rng = ringrift_proto::rng::Rng::new(1);
+    let byte = move |word: u64| if word.is_multiple_of(3) { kind } else { word.to_le_bytes()[7] };
+    (0..100).map(move |_| (0..2_000).map(|_| byte(rng.next_u64())).collect())
+}
+
 #[test]
 fn node_corpus() {
     let mut reached = BTreeSet::new();
     replay("node", |bytes| reached.extend(harnesses::node::node_upholds_invariants(bytes)));
+    for input in inputs_rich_in(harnesses::messages::LABEL_KIND) {
+        reached.extend(harnesses::node::node_upholds_invariants(&input));
+    }
     assert!(
         reached.iter().eq(&harnesses::node::COVERAGE_POINTS),
         "the corpus reached only {reached:?}"
@@ -48,13 +58,14 @@ fn cluster_corpus() {
 
 #[test]
 fn forged_lock_messages_do_not_block_elections() {
-    let selects_lock_message = harnesses::messages::EXTENDED_KINDS + 1;
-    let mut rng = ringrift_proto::rng::Rng::new(1);
-    for _ in 0..100 {
-        let byte = |word: u64| {
-            if word.is_multiple_of(3) { selects_lock_message } else { word.to_le_bytes()[7] }
-        };
-        let input: Vec<u8> = (0..2_000).map(|_| byte(rng.next_u64())).collect();
+    for input in inputs_rich_in(harnesses::messages::EXTENDED_KINDS + 1) {
+        harnesses::cluster::cluster_recovers_from_attack(&input);
+    }
+}
+
+#[test]
+fn forged_label_messages_do_not_block_elections() {
+    for input in inputs_rich_in(harnesses::messages::LABEL_KIND) {
         harnesses::cluster::cluster_recovers_from_attack(&input);
     }
 }

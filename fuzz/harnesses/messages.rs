@@ -3,11 +3,11 @@
 
 use core::net::{Ipv4Addr, SocketAddr};
 use ringrift_wire::{
-    Ack, Beacon, Boot, Conflict, Eligibility, Gossip, Heartbeat, HeartbeatReply, MemberState,
-    Message, Nack, NodeId, Ping, PingReq, PreVote, PreVoteReply, PreVoteResult, Priority, Pull,
-    Reachability, Refusal, RelayedAck, Release, StepDown, TimeoutNow, TransferRejection,
-    TransferReply, TransferRequest, Update, Verdict, VoteReply, VoteRequest, Voter, VoterSet,
-    VoterSetId, VoterSetReply, VoterSetRequest,
+    Ack, Beacon, Boot, Conflict, Eligibility, Gossip, Heartbeat, HeartbeatReply, Labels,
+    MAX_LABELS, MemberLabels, MemberState, Message, Nack, NodeId, Ping, PingReq, PreVote,
+    PreVoteReply, PreVoteResult, Priority, Pull, Reachability, Refusal, RelayedAck, Release,
+    StepDown, TimeoutNow, TransferRejection, TransferReply, TransferRequest, Update, Verdict,
+    VoteReply, VoteRequest, Voter, VoterSet, VoterSetId, VoterSetReply, VoterSetRequest,
 };
 use std::sync::Arc;
 
@@ -20,6 +20,8 @@ pub(crate) const SENDERS: [&str; 8] = ["b", "c", "d", "e", "o1", "o2", "x", "a"]
 /// Byte values from this one up select messages and commands that were added after the initial
 /// corpus, so that existing inputs keep their meaning.
 pub(crate) const EXTENDED_KINDS: u8 = 248;
+/// The byte value that selects a request for labels or a response.
+pub(crate) const LABEL_KIND: u8 = EXTENDED_KINDS - 4;
 
 pub(crate) fn id(name: &str) -> NodeId {
     name.parse().unwrap()
@@ -230,12 +232,27 @@ impl Forger {
         (0..count).map(update).collect()
     }
 
+    fn member_labels(&self, bytes: &mut Bytes<'_>, member: NodeId) -> Message {
+        let keys = ('a'..='z').take(bytes.below(MAX_LABELS + 1));
+        let value = "x".repeat(bytes.below(32));
+        let labels = Labels::new(keys.map(|key| (key, &value))).unwrap();
+        Message::MemberLabels(MemberLabels { member, boot: self.boot(bytes), labels })
+    }
+
     /// Draws an arbitrary message.
     pub(crate) fn message(&self, bytes: &mut Bytes<'_>) -> Message {
         let kind = bytes.byte();
         let set = self.set(bytes.byte());
         let detail = bytes.byte();
         let short_id = u32::from(detail);
+        if kind == LABEL_KIND {
+            let member = Self::name(bytes);
+            return if bytes.bool() {
+                Message::label_request(member)
+            } else {
+                self.member_labels(bytes, member)
+            };
+        }
         if kind >= EXTENDED_KINDS {
             return match kind - EXTENDED_KINDS {
                 1 | 2 => {
@@ -366,6 +383,9 @@ impl Forger {
         bytes: &mut Bytes<'_>,
         request_message: &Message,
     ) -> Option<Message> {
+        if let Some(member) = request_message.as_label_request() {
+            return Some(self.member_labels(bytes, member));
+        }
         let choice = bytes.byte();
         let (grants, store) = (choice & 3 != 3, self.store(choice));
         let verdict =

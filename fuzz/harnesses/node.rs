@@ -231,13 +231,14 @@ fn restored(bytes: &mut Bytes<'_>, voters: &Arc<VoterSet>, now: Instant) -> Rest
 }
 
 /// The situations that the corpus must reach, in sorted order.
-pub(crate) const COVERAGE_POINTS: [&str; 12] = [
+pub(crate) const COVERAGE_POINTS: [&str; 13] = [
     "abstained",
     "acknowledged",
     "asked to stop its work",
     "bootstrapped a cluster",
     "changed the voters",
     "handed over",
+    "learned labels",
     "learned of other voters",
     "led",
     "lost leadership",
@@ -261,7 +262,9 @@ pub(crate) fn node_upholds_invariants(input: &[u8]) -> BTreeSet<&'static str> {
         }
         oracle.step(&mut bytes);
     }
-    let _ = oracle.node.status(oracle.now);
+    if !oracle.node.status(oracle.now).labels.is_empty() {
+        oracle.reached.insert("learned labels");
+    }
     // Whatever the node has received, its deadlines must keep advancing.
     let end = oracle.now + Duration::from_secs(3);
     for _ in 0..4_000 {
@@ -644,7 +647,9 @@ impl Oracle {
     }
 
     fn on_persist(&mut self, number: u64, write: Write) {
-        if let Write::Record { record, .. } = &write {
+        if let Write::Record { record, store } = &write {
+            // A node that rescues the cluster without being a voter takes a new store ID.
+            self.store = *store;
             self.check_voters(record);
             let old = &self.written;
             assert!(record.term >= old.term, "the term falls from {} to {}", old.term, record.term);
