@@ -47,6 +47,7 @@ Exit status:
 Environment:
   RINGRIFT_CONFIG              Configuration file
   RINGRIFT_NODE_ID             Name of this node
+  RINGRIFT_LABELS              Labels of this node, such as `gpu=h100,zone=a`
   RINGRIFT_CLUSTER_AUTH_TOKEN  Admin token that commands send to a node
   RINGRIFT_LOG                 Log filter, such as `debug` or
                                `info,ringrift_proto::election=debug`"

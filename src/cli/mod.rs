@@ -19,6 +19,7 @@ mod invite;
 mod jobs;
 mod join;
 mod keygen;
+mod labels;
 mod lock;
 mod locks;
 mod man;

@@ -5,6 +5,7 @@ use core::net::IpAddr;
 use ringrift_wire::{NodeId, VoterSet};
 
 use crate::config::local_addrs::machine_has;
+use crate::config::member_options::MemberOptions;
 use crate::config::programs::why_denied;
 use crate::config::{self, Bind, Config, Env, Host, is_private, is_tailscale, token};
 use crate::driver::key_reload::read_keyring;
@@ -25,6 +26,7 @@ pub(super) fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> 
                 .to_owned(),
         );
     }
+    errors.extend(MemberOptions::load(config.path.as_deref()).err().map(|error| error.to_string()));
     errors.extend(read_keyring(&config.gossip).err().map(|error| error.to_string()));
     errors.extend(token::find(env).err().map(|error| error.to_string()));
     errors.extend(token::find_read_token(env).err());

@@ -41,6 +41,8 @@ pub struct Env {
     /// The contents of `/etc/ringrift/node-id`, or the read error. `None` if the file does not
     /// exist.
     pub node_file: Option<Result<String, String>>,
+    /// `RINGRIFT_LABELS`.
+    pub labels: Option<String>,
     /// Whether `RINGRIFT_P2P_VOTERS` is set.
     pub has_voters_variable: bool,
     /// Whether the user is root.
@@ -92,6 +94,7 @@ impl Env {
             config: path("RINGRIFT_CONFIG"),
             node: text("RINGRIFT_NODE_ID"),
             node_file: read_node_file(Path::new(NODE_FILE)),
+            labels: text("RINGRIFT_LABELS"),
             has_voters_variable: variable("RINGRIFT_P2P_VOTERS").is_some(),
             is_root: rustix::process::geteuid().is_root(),
             home: absolute("HOME"),

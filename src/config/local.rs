@@ -6,6 +6,7 @@
 use core::net::{IpAddr, SocketAddr};
 use ringrift_proto::node;
 use ringrift_wire::NodeId;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,6 +17,7 @@ use super::error::ConfigErrors;
 use super::local_addrs::machine_has;
 use super::{Address, Bind, Config, Host, HostPriority, is_tailscale, local_addrs, text};
 
+const FILE_NAME: &str = "node.json";
 const MAX_BYTES: u64 = 64 << 10;
 
 /// The contents of `node.json`.
@@ -71,6 +73,27 @@ pub fn machine_id() -> Option<String> {
     Some(text.trim().to_owned()).filter(|id| id.len() == 32)
 }
 
+/// Reads a per-machine JSON file next to `config`. A configuration with a non-default file name has
+/// none, since it may describe a second cluster.
+pub(super) fn load_beside<T: DeserializeOwned>(
+    config: &Path,
+    name: &str,
+) -> Result<Option<T>, ConfigErrors> {
+    if !config.ends_with("distributed_hosts.yaml") {
+        return Ok(None);
+    }
+    let path = config.with_file_name(name);
+    let parsed = match text::read(&path, MAX_BYTES) {
+        Ok(text) => serde_json::from_str(&text).map_err(|error| error.to_string()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => Err(error.to_string()),
+    };
+    parsed.map(Some).map_err(|error| {
+        let remedy = "delete it, and run `setup` again with this machine's options";
+        ConfigErrors::single(Some(path), format!("cannot be read: {error}"), remedy)
+    })
+}
+
 impl LocalNode {
     /// Creates the settings of a node at `address`, with defaults for the rest.
     #[must_use]
@@ -91,28 +114,15 @@ impl LocalNode {
     /// Returns the path of the `node.json` next to the file `config`.
     #[must_use]
     pub fn path(config: &Path) -> PathBuf {
-        config.with_file_name("node.json")
+        config.with_file_name(FILE_NAME)
     }
 
-    /// Reads the `node.json` that belongs to `config`. A configuration with a non-default file name
-    /// has none, since it may describe a second cluster.
+    /// Reads the `node.json` that belongs to `config`.
     ///
     /// # Errors
     /// The file exists and cannot be read or parsed.
     pub fn load(config: &Path) -> Result<Option<Self>, ConfigErrors> {
-        if !config.ends_with("distributed_hosts.yaml") {
-            return Ok(None);
-        }
-        let path = Self::path(config);
-        let parsed = match text::read(&path, MAX_BYTES) {
-            Ok(text) => serde_json::from_str(&text).map_err(|error| error.to_string()),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => Err(error.to_string()),
-        };
-        parsed.map(Some).map_err(|error| {
-            let remedy = "delete it, and run `setup` again with this machine's options";
-            ConfigErrors::single(Some(path), format!("cannot be read: {error}"), remedy)
-        })
+        load_beside(config, FILE_NAME)
     }
 
     #[must_use]

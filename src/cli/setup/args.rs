@@ -45,6 +45,12 @@ pub struct SetupArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     pub witness: Option<bool>,
+    /// Label to publish to the other members, such as gpu=h100 (repeatable)
+    ///
+    /// The labels replace all saved ones, and --label '' removes them. Default: the comma-separated
+    /// labels in RINGRIFT_LABELS, then the saved ones.
+    #[arg(long, value_name = "KEY=VALUE", conflicts_with = "remove")]
+    pub label: Vec<String>,
     /// Print the steps without executing them
     #[arg(long)]
     pub dry_run: bool,

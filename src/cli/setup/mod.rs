@@ -12,6 +12,7 @@
 //! | `install` | plans the binary, the units and the user |
 //! | `environment_file` | reads and amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
+//! | `member_options` | validates and saves the options in `member.json` |
 //! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
@@ -27,6 +28,7 @@ mod install;
 mod join;
 mod layout;
 mod machine;
+mod member_options;
 mod plan;
 mod proxy;
 mod rebuild;
@@ -73,6 +75,7 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
             "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
         ));
     }
+    let member = member_options::resolve(args, &layout)?;
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
     let is_new = !layout.config.exists();
     let mut plan = if is_new {
@@ -80,6 +83,10 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
     } else {
         reconfigure::plan(args, &layout, &manifest, token.as_ref())?
     };
+    if let Some(step) = member_options::step(&member, &layout, &manifest)? {
+        // This goes first, so that an interrupted run cannot leave a node without its options.
+        plan.steps.insert(0, step);
+    }
     let needs_restart = !plan.steps.is_empty();
     steps.append(&mut plan.steps);
     steps.extend(service::start(&layout, !steps.is_empty()));

@@ -1,0 +1,59 @@
+//! Reads this node's labels from `--label` or the environment.
+
+use ringrift_wire::Labels;
+
+use super::exit::Failure;
+use crate::config::Env;
+use crate::config::scalar::strip_quotes;
+
+/// Returns the labels given with `--label`, or else those in `RINGRIFT_LABELS`, or else `None`.
+///
+/// # Errors
+/// Exit status 64 if a label is invalid.
+pub(super) fn given(flags: &[String], env: &Env) -> Result<Option<Labels>, Failure> {
+    let (origin, parsed) = if !flags.is_empty() {
+        ("--label", parse(flags.iter().map(String::as_str)))
+    } else if let Some(list) = &env.labels {
+        ("RINGRIFT_LABELS", parse(strip_quotes(list).split(',').map(str::trim)))
+    } else {
+        return Ok(None);
+    };
+    parsed.map(Some).map_err(|error| Failure::usage(format!("{origin}: {error}")))
+}
+
+/// Parses assignments, skipping empty ones so that `--label ''` means no labels.
+fn parse<'a>(assignments: impl Iterator<Item = &'a str>) -> Result<Labels, String> {
+    let mut pairs = Vec::new();
+    for text in assignments.filter(|text| !text.is_empty()) {
+        pairs
+            .push(text.split_once('=').ok_or_else(|| format!("expected KEY=VALUE, got {text:?}"))?);
+    }
+    Labels::new(pairs).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(flags: &[&str], variable: Option<&str>) -> Result<Option<Labels>, Failure> {
+        let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
+        given(&flags, &Env { labels: variable.map(str::to_owned), ..Env::default() })
+    }
+
+    #[test]
+    fn flags_replace_the_variable() {
+        let variable = Some("\"a=1, b=x y\"\r");
+        assert_eq!(read(&[], None), Ok(None));
+        assert_eq!(read(&[], variable), Ok(Labels::new([("a", "1"), ("b", "x y")]).ok()));
+        assert_eq!(read(&["c=1,d=2"], variable), Ok(Labels::new([("c", "1,d=2")]).ok()));
+        assert_eq!(read(&[""], variable), Ok(Some(Labels::default())));
+    }
+
+    #[test]
+    fn error_names_the_source_and_the_label() {
+        let error = read(&["gpu"], None).unwrap_err().message;
+        assert!(error.starts_with("--label") && error.contains("gpu"), "{error}");
+        let error = read(&[], Some("a=1,gpu-type=x")).unwrap_err().message;
+        assert!(error.starts_with("RINGRIFT_LABELS") && error.contains("gpu-type"), "{error}");
+    }
+}
