@@ -2,16 +2,20 @@
 
 use core::net::SocketAddr;
 use ringrift_client::api::{
-    Accusation, LinkInfo, MemberInfo, MembersResponse, ProbeCounts, RefutationInfo, SuspicionInfo,
-    VoterReachability,
+    Accusation, ExtendedMemberInfo, ExtendedMembersResponse, LinkInfo, MemberInfo, ProbeCounts,
+    RefutationInfo, SuspicionInfo, VoterReachability,
 };
 
 use super::context::{RequestContext, millis, name, names};
 use crate::diagnosis::members::{address_refused, conflict};
+use crate::state::member_filter::MemberFilter;
 use ringrift_proto::node::status::{Health, LinkQuality, MemberStatus, ReachabilityRow};
 
 /// Builds the response. This node is listed first.
-pub(super) fn response(context: &RequestContext<'_>) -> MembersResponse {
+pub(super) fn response(
+    context: &RequestContext<'_>,
+    filter: &MemberFilter,
+) -> ExtendedMembersResponse {
     let status = context.view.status;
     let local_member = MemberInfo {
         node_id: context.node_id(),
@@ -24,17 +28,25 @@ pub(super) fn response(context: &RequestContext<'_>) -> MembersResponse {
         last_seen_seconds: Some(0.0),
         ..MemberInfo::default()
     };
-    let others = status.members.iter().map(|member| member_info(context, member));
+    let others = status.members.iter().map(|member| (member.id, member_info(context, member)));
     let rows = status
         .reachability
         .iter()
         .map(|row| (row.reporter.to_string(), reachability(context, row)));
-    MembersResponse {
-        node_id: context.node_id(),
-        local_health: status.local_health,
-        members: core::iter::once(local_member).chain(others).collect(),
-        voter_reachability: rows.collect(),
+    let mut response = ExtendedMembersResponse::default();
+    response.node_id = context.node_id();
+    response.local_health = status.local_health;
+    response.voter_reachability = rows.collect();
+    for (id, info) in core::iter::once((status.node, local_member)).chain(others) {
+        let labels = status.labels_of(id);
+        if filter.matches(&info.state, labels) {
+            let mut member = ExtendedMemberInfo::default();
+            member.base = info;
+            member.labels = labels.clone();
+            response.members.push(member);
+        }
     }
+    response
 }
 
 fn member_info(context: &RequestContext<'_>, member: &MemberStatus) -> MemberInfo {

@@ -28,7 +28,8 @@ pub(super) fn self_summary(context: &RequestContext<'_>) -> NodeSummary {
 fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
     let view = &context.view;
     let configured = context.info.config.hosts.get(&id);
-    let gpu = configured.and_then(|host| host.gpu.clone());
+    let gpu_label = view.status.labels_of(id).get("gpu").filter(|name| !name.is_empty());
+    let gpu = configured.and_then(|host| host.gpu.as_ref()).or(gpu_label).cloned();
     NodeSummary {
         node_id: id.to_string(),
         host: context.host_of(id),

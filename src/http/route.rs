@@ -16,6 +16,7 @@ use crate::compat::http::{fields, orchestrator};
 use crate::diagnosis;
 use crate::peer::{COMMAND_PATH, invitation};
 use crate::state::NodeInfo;
+use crate::state::member_filter::MemberFilter;
 use crate::telemetry::{Metrics, metrics};
 use ringrift_proto::node::Command;
 
@@ -72,6 +73,10 @@ pub(super) struct PageRequest<'a> {
 }
 
 impl PageRequest<'_> {
+    fn member_filter(&self) -> Result<MemberFilter, String> {
+        MemberFilter::from_query(self.parts.uri.query().unwrap_or_default())
+    }
+
     fn caller_has(&self, level: Access) -> bool {
         self.caller.granted(self.context.info, self.context.view.status) >= level
     }
@@ -108,10 +113,10 @@ const ROUTES: [(&str, Access, Route); 31] = [
         Read,
         expensive(|request| fields::election_status(&election::response(request.context))),
     ),
-    ("/members", Read, expensive(|request| fields::members(&members::response(request.context)))),
+    ("/members", Read, expensive(members_page)),
     ("/voters", Read, expensive(|request| json(&voters::response(request.context)))),
     ("/summary", Read, Route::Summary),
-    ("/sd", Read, expensive(|request| json(&discovery::response(request.context)))),
+    ("/sd", Read, expensive(discovery_page)),
     ("/metrics", Read, expensive(render_metrics)),
     ("/metrics/prometheus", Read, expensive(render_metrics)),
     (
@@ -295,6 +300,20 @@ fn status_page(request: &PageRequest<'_>) -> HttpResponse {
         Some(_) => return HttpResponse::bad_request("`alive_only` must be true or false"),
     };
     status::page(request.context, alive_only, request.caller.is_local_user())
+}
+
+fn members_page(request: &PageRequest<'_>) -> HttpResponse {
+    match request.member_filter() {
+        Ok(filter) => fields::members(&members::response(request.context, &filter)),
+        Err(error) => HttpResponse::bad_request(error),
+    }
+}
+
+fn discovery_page(request: &PageRequest<'_>) -> HttpResponse {
+    match request.member_filter() {
+        Ok(filter) => json(&discovery::response(request.context, &filter)),
+        Err(error) => HttpResponse::bad_request(error),
+    }
 }
 
 fn render_metrics(request: &PageRequest<'_>) -> HttpResponse {

@@ -3,6 +3,7 @@
 //! Set `PICTURES=DIRECTORY` to save screenshots in both themes and at several widths.
 
 mod browser;
+mod labels;
 mod large_cluster;
 mod services;
 

@@ -1,6 +1,7 @@
 //! `GET /members`: the membership table and the reachability between voters.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 use super::ByName;
 
@@ -15,6 +16,32 @@ pub struct MembersResponse {
     pub members: Vec<MemberInfo>,
     /// The reachability of the other voters, from each voter that has reported it.
     pub voter_reachability: ByName<VoterReachability>,
+}
+
+/// The response to `GET /members`: a [`MembersResponse`] with the fields added after 0.5.0.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedMembersResponse {
+    /// The responding node.
+    pub node_id: String,
+    /// Lifeguard's local health score, where 0 is healthy.
+    pub local_health: u32,
+    /// The members that match the request's filter, starting with this node if it does.
+    pub members: Vec<ExtendedMemberInfo>,
+    /// The reachability of the other voters, from each voter that has reported it.
+    pub voter_reachability: ByName<VoterReachability>,
+}
+
+/// A [`MemberInfo`] with the fields added after 0.5.0.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedMemberInfo {
+    /// The fields that every release sends.
+    #[serde(flatten)]
+    pub base: MemberInfo,
+    /// The labels that the member has given itself. They are untrusted text.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A cluster member.

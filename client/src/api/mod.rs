@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `GET /status` | [`StatusResponse`] |
 //! | `GET /election/status` | [`ElectionStatusResponse`] |
-//! | `GET /members` | [`MembersResponse`] |
+//! | `GET /members` | [`ExtendedMembersResponse`], which extends [`MembersResponse`] |
 //! | `GET /health`, `GET /ready`, `GET /leader` | [`HealthResponse`], [`ReadyResponse`], [`LeaderResponse`] |
 //! | `GET /sd` | a list of [`TargetGroup`] |
 //! | `GET /events` | [`StateEvent`] for the `state` and `reset` events; for the others, see `docs/events.md` |
@@ -60,8 +60,8 @@ pub use locks::{
     ServiceInfo,
 };
 pub use members::{
-    Accusation, LinkInfo, MemberInfo, MembersResponse, ProbeCounts, RefutationInfo, SuspicionInfo,
-    VoterReachability,
+    Accusation, ExtendedMemberInfo, ExtendedMembersResponse, LinkInfo, MemberInfo, MembersResponse,
+    ProbeCounts, RefutationInfo, SuspicionInfo, VoterReachability,
 };
 pub use old::{
     OldClusterStatus, OldGossipMetrics, OldHealthFields, OldNodeFields, OldPeer, OldStatusFields,

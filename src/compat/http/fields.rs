@@ -7,8 +7,8 @@
 
 use hyper::StatusCode;
 use ringrift_client::api::{
-    ByName, ElectionStatusResponse, GossipKeys, MembersResponse, PreemptionInfo, RankedVoter,
-    Reasons, StatusResponse, VoterReachability,
+    ByName, ElectionStatusResponse, ExtendedMembersResponse, GossipKeys, PreemptionInfo,
+    RankedVoter, Reasons, StatusResponse, VoterReachability,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -72,7 +72,7 @@ impl<'a> LegacyGossipKeys<'a> {
 #[derive(Serialize)]
 struct LegacyMembers<'a> {
     #[serde(flatten)]
-    current: &'a MembersResponse,
+    current: &'a ExtendedMembersResponse,
     voters_hear: &'a ByName<VoterReachability>,
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn gossip_keys(current: &GossipKeys) -> HttpResponse {
 }
 
 /// Returns the response to `GET /members`.
-pub(crate) fn members(current: &MembersResponse) -> HttpResponse {
+pub(crate) fn members(current: &ExtendedMembersResponse) -> HttpResponse {
     let body = LegacyMembers { current, voters_hear: &current.voter_reachability };
     HttpResponse::json(StatusCode::OK, &body)
 }

@@ -258,7 +258,7 @@ fn members_schema() {
         incarnation int, address str|null, via =udp|=tcp|null, rtt_ms float|null, packet_loss_rate float,
         last_seen_seconds float|null, suspected_by [id], suspicion {{}}|null,
         declared_dead_by str|null, last_refutation {{}}|null, held_off bool, held_off_seconds_left float|null, probes {{}}|null,
-        conflict str|null, address_refused str|null"
+        conflict str|null, address_refused str|null, labels {{}}"
     );
     for status in fixtures::all() {
         let body = json(&get(&status, "/members"));

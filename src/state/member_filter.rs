@@ -1,0 +1,128 @@
+//! Selects members by label and state, for the HTTP API and the `members` command.
+
+use core::str::FromStr;
+use percent_encoding::percent_decode_str;
+use ringrift_proto::membership::Health;
+use ringrift_wire::Labels;
+use std::collections::BTreeMap;
+
+/// Matches the members that have all of `labels` and are in any of `states`. An empty list matches
+/// every member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemberFilter {
+    pub(crate) labels: Vec<LabelSelector>,
+    pub(crate) states: Vec<StateSelector>,
+}
+
+impl MemberFilter {
+    /// Reads the `label` and `state` parameters of a URL query, and ignores any others.
+    pub(crate) fn from_query(query: &str) -> Result<Self, String> {
+        let mut filter = Self::default();
+        for parameter in query.split('&') {
+            match parameter.split_once('=').unwrap_or((parameter, "")) {
+                ("label", value) => filter.labels.push(decode(value)?.parse()?),
+                ("state", value) => filter.states.push(decode(value)?.parse()?),
+                _ => {}
+            }
+        }
+        Ok(filter)
+    }
+
+    pub(crate) fn matches(&self, state: &str, labels: &BTreeMap<String, String>) -> bool {
+        self.labels.iter().all(|selector| selector.matches(labels))
+            && (self.states.is_empty()
+                || self.states.iter().any(|selector| selector.matches(state)))
+    }
+}
+
+/// Decodes a query value, in which `+` stands for a space.
+fn decode(value: &str) -> Result<String, String> {
+    match percent_decode_str(&value.replace('+', " ")).decode_utf8() {
+        Ok(text) => Ok(text.into_owned()),
+        Err(_) => Err(format!("{value:?} is not percent-encoded UTF-8")),
+    }
+}
+
+/// `KEY=VALUE`, or `KEY` for any value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LabelSelector {
+    key: String,
+    value: Option<String>,
+}
+
+impl LabelSelector {
+    fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
+        let Some(actual) = labels.get(&self.key) else { return false };
+        self.value.as_ref().is_none_or(|value| value == actual)
+    }
+}
+
+impl FromStr for LabelSelector {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (key, value) = match text.split_once('=') {
+            Some((key, value)) => (key, Some(value.to_owned())),
+            None => (text, None),
+        };
+        Labels::check_key(key).map_err(|error| error.to_string())?;
+        Ok(Self { key: key.to_owned(), value })
+    }
+}
+
+/// The name of a member state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateSelector(Health);
+
+impl StateSelector {
+    /// Also matches suspects, because most suspicions are refuted.
+    pub(crate) const ALIVE: Self = Self(Health::Alive);
+
+    pub(crate) fn matches(self, state: &str) -> bool {
+        state == self.0.into_str() || (self == Self::ALIVE && state == Health::Suspect.into_str())
+    }
+}
+
+impl FromStr for StateSelector {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let states = [Health::Alive, Health::Suspect, Health::Dead, Health::Left, Health::Unknown];
+        let state = states.into_iter().find(|state| state.into_str() == text);
+        state.map(Self).ok_or_else(|| {
+            format!("invalid state {text:?}: expected alive, suspect, dead, left or unknown")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_selects_by_label_and_state() {
+        let labels = Labels::new([("gpu", "RTX 4090"), ("tags", "a=b&c+é")]).unwrap();
+        for (query, state, expected) in [
+            ("", "dead", true),
+            ("other=1&label=gpu", "dead", true),
+            ("label=gpu=RTX+4090&label=tags%3Da%3Db%26c%2B%C3%A9", "alive", true),
+            ("label=gpu=RTX", "alive", false),
+            ("label=gpu=", "alive", false),
+            ("label=gpu&label=role", "alive", false),
+            ("state=alive", "suspect", true),
+            ("state=suspect", "alive", false),
+            ("label=gpu&state=alive", "left", false),
+            ("state=dead&state=left", "left", true),
+        ] {
+            let filter = MemberFilter::from_query(query).unwrap();
+            assert_eq!(filter.matches(state, labels.as_map()), expected, "{query}, {state}");
+        }
+    }
+
+    #[test]
+    fn invalid_query_is_rejected() {
+        for query in ["label", "label=", "label=a-b", "label=a=%ff", "state=", "state=up"] {
+            assert!(MemberFilter::from_query(query).is_err(), "{query}");
+        }
+    }
+}
