@@ -21,6 +21,7 @@ mod gossip_streams;
 mod health;
 mod hooks;
 mod http_guide;
+mod labels;
 mod leadership_checker;
 mod lock_api;
 mod lock_command;

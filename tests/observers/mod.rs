@@ -63,7 +63,7 @@ fn observer_joins_through_proxy() {
     for (scheme, protocol) in [("socks5", "socks"), ("http", "connect")] {
         let proxy_url = format!("{scheme}://{}@127.0.0.1:1055", proxy::LOGIN);
         let name = format!("by-{protocol}");
-        let arguments = ["--join", proxy::NAME, "--proxy", &proxy_url];
+        let arguments = ["--join", proxy::NAME, "--proxy", &proxy_url, "--label", "udp=no"];
         let mut process = start_observer(&cluster, &observer_net, &name, &arguments);
         wait_for("the observer to find the leader", || {
             let report = observer_status(&observer_net)?;
@@ -83,7 +83,11 @@ fn observer_joins_through_proxy() {
             };
             (0..5)
                 .map(observer_seen_by)
-                .all(|member| member.is_some_and(|member| member["via"] == "tcp"))
+                .all(|member| {
+                    member.is_some_and(|member| {
+                        member["via"] == "tcp" && member["labels"]["udp"] == "no"
+                    })
+                })
                 .then_some(())
         });
         assert!(!process.log().contains("pass"), "{}", process.log());
@@ -112,6 +116,7 @@ fn refused_observer_reports_remedy() {
         &["--join", "a", "--proxy", "socks4://a:1"],
         &["--join", "a", "--config", "b"],
         &["--key-file", "a"],
+        &["--join", "a", "--label", "gpu-type=h100"],
     ] {
         let (code, log) = run_to_exit("stranger", arguments);
         assert_eq!(code, Some(64), "{arguments:?}: {log}");

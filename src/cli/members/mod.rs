@@ -1,13 +1,18 @@
 //! `members`: shows a node's membership table.
 
+mod list;
+
 use clap::Args;
 use core::fmt::{self, Write as _};
-use ringrift_client::api::{ElectionStatusResponse, MemberInfo, MembersResponse};
+use ringrift_client::api::{ElectionStatusResponse, ExtendedMembersResponse, MemberInfo};
+use std::collections::BTreeMap;
 
+use self::list::MemberList;
 use super::exit::Failure;
 use super::target::ShowArgs;
-use super::terminal::{Painter, Style, table, with_header};
+use super::terminal::{Painter, Style, table, table_lines, with_header};
 use super::text::{millis, or_dash, seconds, wrap};
+use crate::state::member_filter::{LabelSelector, MemberFilter, StateSelector};
 use ringrift_proto::node::status::NORMAL_LOSS;
 
 /// The arguments of `members`.
@@ -19,6 +24,16 @@ pub struct MembersArgs {
     /// Also show which voters can reach each other, as reported by each voter
     #[arg(long, conflicts_with = "json")]
     pub reachability: bool,
+    /// List only members with this label; a key alone matches any value (repeatable)
+    ///
+    /// If several labels are given, all of them must match.
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    pub label: Vec<LabelSelector>,
+    /// List only members in this state: alive, suspect, dead, left or unknown (repeatable)
+    ///
+    /// `alive` includes suspects. If several states are given, any of them may match.
+    #[arg(long, value_name = "STATE")]
+    pub state: Vec<StateSelector>,
 }
 
 /// Fetches the membership table and returns the text to print.
@@ -27,16 +42,22 @@ pub struct MembersArgs {
 /// Exit status 64 for an invalid URL, and 69 if the node is unreachable or its response is invalid.
 pub fn run(args: &MembersArgs) -> Result<String, Failure> {
     let node = args.show.node.target().find()?;
-    let (json, members) = node.read::<MembersResponse>("/members")?;
+    let filter = MemberFilter { labels: args.label.clone(), states: args.state.clone() };
+    if args.show.json && filter != MemberFilter::default() {
+        return Ok(MemberList::fetch(&node)?.filtered(&filter).into_json());
+    }
+    let (json, mut members) = node.read::<ExtendedMembersResponse>("/members")?;
     if args.show.json {
         return Ok(json);
     }
+    members.members.retain(|member| filter.matches(&member.base.state, &member.labels));
     // This only supplies the roles, so the table is still printed if the request fails.
     let election = node.read::<ElectionStatusResponse>("/election/status").ok();
     let election = election.map(|(_, election)| election);
     let mut out = String::new();
     let painter = args.show.color.painter();
     render(&mut out, &members, election.as_ref(), painter)?;
+    label_table(&mut out, &members, painter)?;
     if args.reachability {
         reachability(&mut out, &members, painter)?;
     }
@@ -45,12 +66,13 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
 
 fn render(
     out: &mut String,
-    members: &MembersResponse,
+    members: &ExtendedMembersResponse,
     election: Option<&ElectionStatusResponse>,
     painter: Painter,
 ) -> fmt::Result {
     let header = ["NODE", "ROLE", "STATE", "RTT", "LOSS", "LAST SEEN", "ADDRESS", "NOTE"];
     let rows = members.members.iter().map(|member| {
+        let member = &member.base;
         let rank = election.and_then(|election| {
             election.priority.iter().find(|voter| voter.node_id == member.node_id)
         });
@@ -80,6 +102,34 @@ fn render(
     })
 }
 
+/// Writes the labels of the members that have any. They would not fit in the main table.
+fn label_table(
+    out: &mut String,
+    members: &ExtendedMembersResponse,
+    painter: Painter,
+) -> fmt::Result {
+    let labeled = members.members.iter().filter(|member| !member.labels.is_empty());
+    let rows: Vec<[String; 2]> = labeled
+        .map(|member| [member.base.node_id.clone(), format_labels(&member.labels)])
+        .collect();
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let lines = table_lines(&with_header(["NODE", "LABELS"], rows), painter, |_, _| None);
+    writeln!(out, "\n{}", lines.join("\n"))
+}
+
+/// Formats labels as `KEY=VALUE` words. A value is quoted and escaped if it could pass for several
+/// labels, or has invisible characters.
+fn format_labels(labels: &BTreeMap<String, String>) -> String {
+    let mut words = Vec::new();
+    for (key, value) in labels {
+        let is_plain = !value.contains(' ') && value.escape_debug().eq(value.chars());
+        words.push(if is_plain { format!("{key}={value}") } else { format!("{key}={value:?}") });
+    }
+    words.join(" ")
+}
+
 /// Describes anything unusual about a member.
 fn note(member: &MemberInfo, ineligible: Option<String>) -> String {
     let suspicion = member.suspicion.as_ref().map(|suspicion| {
@@ -104,7 +154,11 @@ fn note(member: &MemberInfo, ineligible: Option<String>) -> String {
 }
 
 /// Writes the reachability matrix, with a row for each reporting voter and a column for each peer.
-fn reachability(out: &mut String, members: &MembersResponse, painter: Painter) -> fmt::Result {
+fn reachability(
+    out: &mut String,
+    members: &ExtendedMembersResponse,
+    painter: Painter,
+) -> fmt::Result {
     let rows = &members.voter_reachability;
     // Include voters that have not reported.
     let mut names: Vec<&String> =

@@ -1,0 +1,54 @@
+//! A node's member list, filtered by the client.
+//!
+//! Nodes of 0.5.0 and earlier ignore the filter in a query, and would return every member.
+
+use ringrift_client::api::ExtendedMemberInfo;
+use serde::Deserialize as _;
+use serde_json::{Map, Value};
+
+use super::super::client::NodeUrl;
+use super::super::exit::Failure;
+use crate::state::member_filter::MemberFilter;
+
+/// The response to `GET /members`. It keeps the JSON, so that printing it loses no fields.
+#[derive(Clone, Debug)]
+pub(super) struct MemberList {
+    body: Map<String, Value>,
+    pub(super) members: Vec<Member>,
+}
+
+/// One member, both parsed and as JSON.
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) info: ExtendedMemberInfo,
+    pub(super) json: Value,
+}
+
+impl MemberList {
+    pub(super) fn fetch(node: &NodeUrl) -> Result<Self, Failure> {
+        let (_, body) = node.read("/members")?;
+        Self::parse(body).map_err(|error| {
+            Failure::unavailable(format!("invalid member list from {}: {error}", node.authority()))
+        })
+    }
+
+    pub(super) fn parse(mut body: Map<String, Value>) -> serde_json::Result<Self> {
+        let entries = body.get_mut("members").map(Value::take).unwrap_or_default();
+        let mut members = Vec::new();
+        for json in Vec::<Value>::deserialize(entries)? {
+            members.push(Member { info: ExtendedMemberInfo::deserialize(&json)?, json });
+        }
+        Ok(Self { body, members })
+    }
+
+    pub(super) fn filtered(mut self, filter: &MemberFilter) -> Self {
+        self.members.retain(|member| filter.matches(&member.info.base.state, &member.info.labels));
+        self
+    }
+
+    pub(super) fn into_json(mut self) -> String {
+        let members = self.members.into_iter().map(|member| member.json).collect();
+        self.body.insert("members".to_owned(), members);
+        format!("{}\n", Value::Object(self.body))
+    }
+}

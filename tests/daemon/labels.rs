@@ -1,0 +1,57 @@
+//! Labels in the API and in `members`.
+
+use serde_json::{Value, json};
+
+use crate::support::cluster::{Cluster, Timing, on_loopback};
+use crate::support::{NAMES, wait_for};
+
+fn get(cluster: &Cluster, path: &str) -> Option<Value> {
+    serde_json::from_str(&cluster.request(0, "GET", path)?.body).ok()
+}
+
+fn members(cluster: &Cluster, options: &[&str]) -> String {
+    let output = cluster.cli(0, &["members"]).args(options).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    let members = list["members"].as_array().unwrap();
+    members.iter().map(|member| member["node_id"].as_str().unwrap()).collect()
+}
+
+#[test]
+fn labels_are_listed_and_filtered() {
+    let mut cluster = on_loopback(Timing::STEADY);
+    cluster.start(0);
+    let mut command = cluster.command(1);
+    command.env("RINGRIFT_LABELS", "gpu=a100,role=worker");
+    cluster.start_with(1, command);
+    let mut command = cluster.command(4);
+    command.args(["--label", "gpu=h100", "--label", "note=a b\u{202e}"]);
+    cluster.start_with(4, command);
+    let list = wait_for("the labels", || {
+        get(&cluster, "/members?label=gpu&state=alive").filter(|list| names(list).len() == 2)
+    });
+    assert_eq!(list["members"][1]["labels"], json!({ "gpu": "a100", "role": "worker" }));
+
+    let printed = members(&cluster, &["--json", "--label", "gpu=h100"]);
+    assert_eq!(names(&serde_json::from_str(&printed).unwrap()), [NAMES[4]]);
+    let table = members(&cluster, &["--label", "note"]);
+    assert!(
+        table.contains(r#"gpu=h100 note="a b\u{202e}""#) && !table.contains(NAMES[1]),
+        "{table}"
+    );
+
+    let labels = json!({
+        "node": NAMES[1], "__meta_ringrift_label_gpu": "a100", "__meta_ringrift_label_role": "worker",
+    });
+    let targets = json!([{ "targets": [cluster.http(1)], "labels": labels }]);
+    assert_eq!(get(&cluster, "/sd?label=role=worker"), Some(targets));
+    assert_eq!(cluster.request(0, "GET", "/members?state=up").unwrap().status, 400);
+
+    let peers = &get(&cluster, "/status?alive_only=false").unwrap()["peers"];
+    assert_eq!(peers[NAMES[4]]["has_gpu"], true);
+    assert_eq!(peers[NAMES[4]]["gpu_name"], "h100");
+    assert_eq!(peers[NAMES[1]]["gpu_name"], "yes, one", "the file takes precedence");
+}
