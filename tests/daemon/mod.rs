@@ -26,6 +26,7 @@ mod leadership_checker;
 mod lock_api;
 mod lock_command;
 mod locks;
+mod members_watch;
 mod operations_guide;
 mod problems;
 mod restarts;

@@ -1,6 +1,8 @@
 //! `members`: shows a node's membership table.
 
 mod list;
+mod view;
+mod watch;
 
 use clap::Args;
 use core::fmt::{self, Write as _};
@@ -9,7 +11,7 @@ use std::collections::BTreeMap;
 
 use self::list::MemberList;
 use super::exit::Failure;
-use super::target::ShowArgs;
+use super::target::{ShowArgs, TargetArgs};
 use super::terminal::{Painter, Style, table, table_lines, with_header};
 use super::text::{millis, or_dash, seconds, wrap};
 use crate::state::member_filter::{LabelSelector, MemberFilter, StateSelector};
@@ -34,15 +36,49 @@ pub struct MembersArgs {
     /// `alive` includes suspects. If several states are given, any of them may match.
     #[arg(long, value_name = "STATE")]
     pub state: Vec<StateSelector>,
+    /// Run COMMAND now and whenever the list changes, with the list as JSON on its standard input
+    ///
+    /// A change is a difference in the members' names, addresses, labels or liveness; suspicion is
+    /// not one. Runs never overlap, and a failed run is retried after 1s, doubling up to 30s. After
+    /// the node restarts, members and labels are kept for 15s while it learns them again.
+    #[arg(long, requires = "command", conflicts_with = "reachability")]
+    pub watch: bool,
+    /// With --watch, the command and its arguments, after `--`
+    #[arg(last = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
 }
 
-/// Fetches the membership table and returns the text to print.
+impl MembersArgs {
+    /// Returns the node to query. Without `--watch`, `members -- NODE` names it, as it does in the
+    /// other commands.
+    fn target(&self) -> Result<TargetArgs, Failure> {
+        let target = self.show.node.target();
+        if self.watch || self.command.is_empty() {
+            return Ok(target);
+        }
+        match self.command.as_slice() {
+            [name] if target.node.is_none() && target.url.is_none() => {
+                Ok(TargetArgs { node: Some(name.clone()), ..target })
+            }
+            _ => Err(Failure::usage("a command after `--` needs --watch")),
+        }
+    }
+}
+
+/// Fetches the membership table and returns the text to print. With `--watch`, it returns only on
+/// an error.
 ///
 /// # Errors
 /// Exit status 64 for an invalid URL, and 69 if the node is unreachable or its response is invalid.
 pub fn run(args: &MembersArgs) -> Result<String, Failure> {
-    let node = args.show.node.target().find()?;
+    let node = args.target()?.find()?;
     let filter = MemberFilter { labels: args.label.clone(), states: args.state.clone() };
+    if args.watch
+        && let [program, arguments @ ..] = args.command.as_slice()
+    {
+        let Err(failure) = watch::run(&node, &filter, program, arguments);
+        return Err(failure);
+    }
     if args.show.json && filter != MemberFilter::default() {
         return Ok(MemberList::fetch(&node)?.filtered(&filter).into_json());
     }
