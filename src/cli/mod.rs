@@ -25,6 +25,7 @@ mod locks;
 mod man;
 mod members;
 mod net;
+mod non_voting;
 mod operator;
 mod preflight;
 pub(crate) mod run;

@@ -18,6 +18,8 @@ const FILE_NAME: &str = "member.json";
 pub struct MemberOptions {
     #[serde(with = "labels")]
     pub labels: Labels,
+    /// The node is never promoted to a voter automatically.
+    pub non_voting: bool,
 }
 
 impl MemberOptions {

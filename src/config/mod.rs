@@ -15,7 +15,7 @@
 //! | `error.rs`, `diagnostics.rs` | errors and warnings with their positions |
 //! | `file.rs`, `watch.rs` | locating the file and the data directory, and detecting changes |
 //! | `identity.rs`, `local.rs`, `local_addrs.rs` | the local node's name, `node.json` and IP addresses |
-//! | `member_options.rs` | `member.json`, which holds the local node's labels |
+//! | `member_options.rs` | `member.json`: the local node's labels, and whether it is non-voting |
 //! | `token.rs`, `trust.rs`, `programs.rs` | API tokens, and checks that hooks are trusted and executable |
 //! | `params.rs`, `settings.rs` | protocol parameters, and digests for comparing configurations between nodes |
 //! | `yaml.rs`, `serialize.rs`, `generate.rs`, `loopback.rs` | serialization, the files that `setup` generates, and single-machine clusters |

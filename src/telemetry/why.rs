@@ -33,6 +33,9 @@ impl View<'_> {
                 status.node
             );
         }
+        if status.non_voting {
+            return "this node is non-voting (`--non-voting`), and only voters can lead".to_owned();
+        }
         let Some(local_voter) = status.voters.iter().find(|voter| voter.is_self) else {
             return "this node is not a voter, and only voters can lead; `ringrift-p2p voters` lists \
                     the voters and their standbys"

@@ -7,6 +7,7 @@ mod locks;
 mod services;
 mod table;
 mod witness;
+mod workers;
 
 use core::time::Duration;
 use rustix::process::Signal;

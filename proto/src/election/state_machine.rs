@@ -70,6 +70,8 @@ pub struct Election {
     /// The latest released term whose successor this voter has given a head start.
     head_start_term: Option<u64>,
     drain: Option<PendingDrain>,
+    /// Whether this node declines to become a voter automatically.
+    is_non_voting: bool,
     forwarded: Option<ForwardedElection>,
     discovery: Discovery,
 }
@@ -162,6 +164,7 @@ impl Election {
             successor: None,
             head_start_term: None,
             drain: None,
+            is_non_voting: false,
             forwarded: None,
             discovery: Discovery::new(now),
         };
@@ -502,8 +505,29 @@ impl Election {
         matches!(&self.role, Role::Candidate(campaign) if campaign.is_past_initial_wait())
     }
 
+    pub(crate) const fn set_non_voting(&mut self, is_non_voting: bool) {
+        self.is_non_voting = is_non_voting;
+    }
+
+    /// Returns whether this node declines to become a voter automatically. That ends if an operator
+    /// makes it one.
+    pub(crate) fn is_non_voting(&self) -> bool {
+        self.is_non_voting && !self.cx.is_voter()
+    }
+
+    /// Returns the priority to report in acks and heartbeat replies. A non-voting node claims to be
+    /// drained, which also keeps leaders of earlier releases from promoting it. Its lock requests
+    /// do not, so it queues like any other node.
+    fn advertised_priority(&self, now: Instant) -> Priority {
+        let mut priority = self.cx.own_priority(now);
+        if self.is_non_voting() {
+            priority.eligibility = Eligibility::Drained;
+        }
+        priority
+    }
+
     /// Returns the notice (a summary of election state) that this node advertises to the nodes that
-    /// ping it. A non-voter has one only while it is drained or removed, so that it is not promoted.
+    /// ping it. A non-voter has one only if it must not be promoted.
     #[must_use]
     pub fn notice(&self, now: Instant) -> Option<VoterNotice> {
         let seconds_until =
@@ -514,7 +538,8 @@ impl Election {
             let successor = next.map(|next| (next.id, next.at.map(seconds_until)));
             LeaderNotice { tenure_ms: u64::try_from(for_ms).unwrap_or(u64::MAX), successor }
         });
-        let notice = VoterNotice { leadership: leads, ..self.cx.own_notice(now) };
+        let priority = self.advertised_priority(now);
+        let notice = VoterNotice { leadership: leads, priority, ..self.cx.own_notice(now) };
         (self.cx.is_voter() || notice.priority.eligibility == Eligibility::Drained)
             .then_some(notice)
     }
@@ -1148,8 +1173,8 @@ impl Election {
     }
 
     fn acknowledge(&mut self, now: Instant, from: NodeId, nonce: u64, heartbeat: &Heartbeat) {
+        let priority = self.advertised_priority(now);
         let cx = &mut self.cx;
-        let priority = cx.own_priority(now);
         let was_candidate = cx.safety.is_candidate();
         let result = cx.safety.acknowledge(now, from, nonce, heartbeat, priority);
         cx.flush_safety_outputs();

@@ -24,6 +24,7 @@
 //! 7. A node that an operator has removed or drained becomes a voter only on an operator's command.
 //!    The node stores this itself, and reports it when it is probed or invited. Since it may have
 //!    been down when it was removed, the cluster records that too: see [`super::removals`].
+//!    A non-voting node reports itself in the same way.
 //! 8. A cluster below its target size adds available nodes immediately. From an odd size it grows
 //!    only if it can reach the next odd size, because two voters are less available than one.
 //!

@@ -19,6 +19,7 @@ use super::target::local;
 use super::terminal::print;
 use super::text::{describe_lease_memory, line};
 use crate::config::identity::IdentityError;
+use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
 use crate::net::bind_addr;
 use crate::system::unit_file;
@@ -214,7 +215,9 @@ impl Cluster {
             Some(host) => host.standby && !never_leads(config, me),
             None => config.standbys.allow_unlisted,
         };
-        is_standby || self.voters.contains(&me)
+        let is_non_voting =
+            MemberOptions::load(config.path.as_deref()).is_ok_and(|options| options.non_voting);
+        (is_standby && !is_non_voting) || self.voters.contains(&me)
     }
 
     /// Returns whether a missing program on `me` is an error rather than a warning. That includes

@@ -45,6 +45,13 @@ pub struct SetupArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     pub witness: Option<bool>,
+    /// Never become a voter automatically, as suits a short-lived machine
+    ///
+    /// The node still holds locks and runs jobs. The option is refused on a voter or a witness. Use
+    /// --non-voting=false to make the node a standby.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", conflicts_with = "remove")]
+    pub non_voting: Option<bool>,
     /// Label to publish to the other members, such as gpu=h100 (repeatable)
     ///
     /// The labels replace all saved ones, and --label '' removes them. Default: the comma-separated

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use super::super::exit::Failure;
-use super::super::keygen;
+use super::super::{keygen, non_voting};
 use super::args::SetupArgs;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
 use super::plan::{Plan, marker_step};
@@ -16,11 +16,13 @@ use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
 use crate::config::local_addrs::machine_has;
+use crate::config::member_options::MemberOptions;
 use crate::config::{self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER};
 use crate::peer::invitation::Invitation;
 
 pub(super) fn plan(
     args: &SetupArgs,
+    member: &MemberOptions,
     layout: &Layout,
     manifest: &Manifest,
     token: Option<&Invitation>,
@@ -36,6 +38,15 @@ pub(super) fn plan(
                 replaces: args.replace,
             };
             let (local, response) = join::request_admission(token, &request, args, layout)?;
+            // A rebuilt machine may have the name of a voter.
+            if member.non_voting
+                && let Some(inviter) =
+                    join::fetch_status(token, &response.keys, args.proxy.as_deref())
+                && inviter.voters.contains_key(name.as_str())
+            {
+                let conflict = non_voting::voter_conflict(name);
+                return Err(Failure::refused(format!("{conflict}. Nothing has changed")));
+            }
             if response.has_other_keys {
                 plan.notes += &format!(
                     "Warning: a key rotation is in progress, and this machine has received only the \
@@ -47,8 +58,14 @@ pub(super) fn plan(
             }
             (local, response.config, response.keys)
         }
-        None if args.replace.is_some() || args.witness == Some(true) => {
-            let option = if args.replace.is_some() { "--replace" } else { "--witness" };
+        None if args.replace.is_some() || args.witness == Some(true) || member.non_voting => {
+            let option = if args.replace.is_some() {
+                "--replace"
+            } else if member.non_voting {
+                "--non-voting"
+            } else {
+                "--witness"
+            };
             return Err(Failure::usage(format!(
                 "{option} needs a cluster to join: add `--join TOKEN`. Nothing has changed"
             )));
@@ -89,7 +106,7 @@ pub(super) fn plan(
         rebuild::check_leftover_data(name, &config, &keys, token, args, layout)?;
     }
     local.witness = args.witness == Some(true);
-    check_programs(&config, local.witness)?;
+    check_programs(&config, local.witness || member.non_voting)?;
     plan.set_address(&mut local, &config);
     plan.schedule_replacement(args.replace, layout, &config);
     let owner = layout.is_service().then_some(SERVICE_USER);
@@ -108,8 +125,8 @@ pub(super) fn plan(
 }
 
 /// Fails if a hook or health check that this machine would run as a voter is missing.
-pub(super) fn check_programs(config: &Config, is_witness: bool) -> Result<(), Failure> {
-    match config.broken_programs().first().filter(|_| !is_witness) {
+pub(super) fn check_programs(config: &Config, never_leads: bool) -> Result<(), Failure> {
+    match config.broken_programs().first().filter(|_| !never_leads) {
         Some((key, problem)) => Err(Failure::refused(format!(
             "cannot run the cluster's {key} on this machine: {problem}. Install it, or use \
              `--witness` if this machine should only vote. Nothing has changed"

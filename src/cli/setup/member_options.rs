@@ -2,17 +2,36 @@
 
 use super::super::exit::Failure;
 use super::super::labels;
+use super::super::non_voting::WITNESS_CONFLICT;
 use super::args::SetupArgs;
 use super::layout::Layout;
 use super::steps::{DesiredFile, Manifest, Step};
 use crate::config::Env;
+use crate::config::local::LocalNode;
 use crate::config::member_options::MemberOptions;
 
 /// Returns the saved options with the command line applied to them.
 pub(super) fn resolve(args: &SetupArgs, layout: &Layout) -> Result<MemberOptions, Failure> {
     let saved = MemberOptions::load(Some(&layout.config))?;
     let labels = labels::given(&args.label, &Env::from_process())?.unwrap_or(saved.labels);
-    Ok(MemberOptions { labels })
+    let non_voting = args.non_voting.unwrap_or(saved.non_voting);
+    if non_voting {
+        check_non_voting(args, layout)?;
+    }
+    Ok(MemberOptions { labels, non_voting })
+}
+
+/// Fails if another option would make this machine a voter.
+fn check_non_voting(args: &SetupArgs, layout: &Layout) -> Result<(), Failure> {
+    let was_witness = LocalNode::load(&layout.config)?.is_some_and(|local| local.witness);
+    let conflict = if args.witness.unwrap_or(was_witness) {
+        format!("{WITNESS_CONFLICT}: use --witness=false or --non-voting=false")
+    } else if args.replace.is_some() {
+        "a non-voting machine cannot replace another: use --non-voting=false".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!("{conflict}. Nothing has changed")))
 }
 
 /// Returns the step that saves `options`, or `None` if they are unchanged.

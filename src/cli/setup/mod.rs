@@ -79,13 +79,17 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
     let is_new = !layout.config.exists();
     let mut plan = if is_new {
-        configure::plan(args, &layout, &manifest, token.as_ref())?
+        configure::plan(args, &member, &layout, &manifest, token.as_ref())?
     } else {
-        reconfigure::plan(args, &layout, &manifest, token.as_ref())?
+        reconfigure::plan(args, &member, &layout, &manifest, token.as_ref())?
     };
     if let Some(step) = member_options::step(&member, &layout, &manifest)? {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
+    }
+    if args.non_voting == Some(true) {
+        plan.notes +=
+            &format!("{} is non-voting: it is never promoted automatically.\n", plan.name);
     }
     let needs_restart = !plan.steps.is_empty();
     steps.append(&mut plan.steps);

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use super::super::client::NodeUrl;
 use super::super::exit::Failure;
+use super::super::non_voting;
 use super::super::terminal::print;
 use super::super::text::seconds;
 use super::args::SetupArgs;
@@ -21,6 +22,7 @@ use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::{IdentityError, identify};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
+use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::peer::invitation::{Invitation, parse_keys};
 use crate::store;
@@ -28,6 +30,7 @@ use crate::store;
 /// A machine that has been configured before.
 struct ExistingMachine<'a> {
     args: &'a SetupArgs,
+    member: &'a MemberOptions,
     layout: &'a Layout,
     manifest: &'a Manifest,
     config: Config,
@@ -37,6 +40,7 @@ struct ExistingMachine<'a> {
 
 pub(super) fn plan(
     args: &SetupArgs,
+    member: &MemberOptions,
     layout: &Layout,
     manifest: &Manifest,
     token: Option<&Invitation>,
@@ -54,7 +58,7 @@ pub(super) fn plan(
     let name =
         name.map_err(|error| Failure::usage(format!("{}: {error}", layout.config.display())))?;
     let running = layout.running_node().filter(|node| node.node_id == name.as_str());
-    let existing = ExistingMachine { args, layout, manifest, config, name, running };
+    let existing = ExistingMachine { args, member, layout, manifest, config, name, running };
     if let Some(token) = token {
         existing.check_cluster(token)?;
     }
@@ -98,10 +102,22 @@ impl ExistingMachine<'_> {
         })
     }
 
+    /// Fails if `--non-voting` is given on a voter.
+    fn check_non_voting(&self) -> Result<(), Failure> {
+        let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
+        if self.args.non_voting == Some(true)
+            && non_voting::is_voter(&self.config, self.name, &data_dir)
+        {
+            return Err(refuse(&non_voting::voter_conflict(self.name)));
+        }
+        Ok(())
+    }
+
     /// Plans for a hand-written configuration, which `setup` never edits. Options that would change
     /// the name, address or priority are refused.
     fn plan_unmanaged(&self) -> Result<Plan, Failure> {
         let Self { args, name, .. } = self;
+        self.check_non_voting()?;
         let address = self.config.hosts.get(name).and_then(|host| host.address.ip());
         let key = if args.node.as_deref().is_some_and(|node| node != name.as_str()) {
             "hosts".to_owned()
@@ -156,6 +172,7 @@ impl ExistingMachine<'_> {
             }
             _ => {}
         }
+        self.check_non_voting()?;
 
         let mut plan =
             Plan { replaces: self.node_to_replace()?, ..Plan::new(new_name.unwrap_or(name)) };
@@ -184,7 +201,7 @@ impl ExistingMachine<'_> {
             plan.set_address(&mut local, &config);
         }
         if let Some(witness) = args.witness.filter(|witness| *witness != local.witness) {
-            check_programs(&config, witness)?;
+            check_programs(&config, witness || self.member.non_voting)?;
             if witness && self.is_only_eligible_voter() {
                 return Err(refuse(&format!(
                     "{name} cannot be a witness while no other voter can lead"
@@ -272,6 +289,9 @@ impl ExistingMachine<'_> {
             }
             false => machine_has(old.address),
         } && !old.is_clone();
+        if is_renamed {
+            self.check_non_voting()?;
+        }
         let request = join::Request {
             name,
             address: args.address.or(is_renamed.then_some(old.address)),
@@ -279,7 +299,7 @@ impl ExistingMachine<'_> {
             replaces: args.replace.or(is_renamed.then_some(old.name)),
         };
         let witness = args.witness.unwrap_or(is_renamed && old.witness);
-        check_programs(&self.config, witness)?;
+        check_programs(&self.config, witness || self.member.non_voting)?;
         let mut plan = Plan::new(name);
         if args.dry_run {
             print(&format!("stop {}, and join as {name}\n", old.name))?;

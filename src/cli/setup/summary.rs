@@ -34,6 +34,8 @@ struct ClusterState {
     target_size: usize,
     /// The live nodes, including this one.
     alive: Vec<NodeId>,
+    /// The number of live nodes that are voters or may become voters.
+    potential_voters: usize,
     /// Whether every known node has either responded or been declared dead.
     knows_all_peers: bool,
     /// The voters that never lead.
@@ -142,7 +144,12 @@ fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
         .voters
         .iter()
         .filter(|(_, voter)| voter.ineligible.as_deref() == Some("never_leads"));
+    let potential_voters = alive.clone().filter(|member| {
+        status.voters.contains_key(&member.node_id)
+            || voters.standbys.iter().any(|standby| standby.node_id == member.node_id)
+    });
     Ok(ClusterState {
+        potential_voters: potential_voters.count(),
         witnesses: witnesses.filter_map(|(id, _)| id.parse().ok()).collect(),
         is_standby: voters.standbys.iter().any(|standby| standby.node_id == voters.node_id),
         knows_all_peers,
@@ -161,7 +168,7 @@ impl ClusterState {
         // reported tolerance includes every live voter.
         let has_full_tolerance =
             !all_voters_alive || self.failure_tolerance == (self.voters.len() - 1) / 2;
-        (self.voters.len() >= self.target_size || self.alive.len() < self.target_size)
+        (self.voters.len() >= self.target_size || self.potential_voters < self.target_size)
             && (discovery_timed_out || (self.knows_all_peers && has_full_tolerance))
     }
 }
@@ -192,9 +199,11 @@ fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
     };
     let tolerance = match (voters.len(), alive.len(), failure_tolerance) {
         (1, 1, _) => format!("{leader} is the leader of a single-node cluster."),
-        (1, 2, _) => "Two machines cannot survive a failure: add a third.\n\
+        (1, 2, _) if cluster.potential_voters == 2 => {
+            "Two machines cannot survive a failure: add a third.\n\
             A small one will do if it joins with `--witness`: it then votes, but never leads."
-            .to_owned(),
+                .to_owned()
+        }
         (_, _, 0) => format!("{voter_list}: the cluster cannot survive a failure."),
         (_, _, 1) => format!("{voter_list}: the cluster survives the loss of one machine."),
         (_, _, more) => format!("{voter_list}: the cluster survives the loss of {more} machines."),
@@ -233,6 +242,7 @@ mod tests {
             voters,
             failure_tolerance,
             target_size: 3,
+            potential_voters: alive.len(),
             alive,
             knows_all_peers: true,
             is_standby: joined.is_some_and(|name| !voter_names.contains(&name)),

@@ -9,6 +9,7 @@ mod hosts;
 mod keys;
 mod machine;
 mod rebuild;
+mod workers;
 
 use core::time::Duration;
 use ringrift_p2p::internals::peer::invitation::{Invitation, Secret, parse_keys, unix_minute};

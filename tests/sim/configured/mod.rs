@@ -10,4 +10,5 @@ mod diagnostics;
 mod labels;
 mod name_conflicts;
 mod net;
+mod non_voting;
 mod observers;
