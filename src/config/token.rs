@@ -89,8 +89,10 @@ pub fn is_empty(env: &Env) -> bool {
 }
 
 fn find_even_if_blank(env: &Env) -> Result<Option<Token>, TokenError> {
-    let sources =
-        Sources { value: env.token.clone(), file: env.token_file.clone(), home: env.home.clone() };
+    // `ProtectHome=` hides all of /home from the service, whether or not its user has a directory
+    // there. An unreadable token in a visible home directory is still an error.
+    let home = env.home.clone().filter(|home| home.exists());
+    let sources = Sources { value: env.token.clone(), file: env.token_file.clone(), home };
     Ok(sources.find()?.map(Token))
 }
 
@@ -173,6 +175,16 @@ mod tests {
         ] {
             assert_eq!(find(&env), Ok(Token::new(expected)));
         }
+    }
+
+    #[test]
+    fn hidden_home_is_skipped_but_an_unreadable_token_is_not() {
+        // Permissions do not stop root, so a file in place of a directory blocks each path.
+        let home = tempfile::tempdir().unwrap();
+        let obstacle = home.path().join(".ringrift");
+        fs::write(&obstacle, "").unwrap();
+        assert_eq!(find(&env(None, None, Some(&obstacle.join("user")))), Ok(None));
+        assert!(find(&env(None, None, Some(home.path()))).is_err());
     }
 
     #[test]
