@@ -5,6 +5,7 @@ use core::net::SocketAddr;
 use ringrift_client::api::StatusResponse;
 use ringrift_wire::NodeId;
 use std::fs;
+use std::path::Path;
 use std::time::SystemTime;
 
 use super::super::client::NodeUrl;
@@ -14,7 +15,7 @@ use super::super::terminal::print;
 use super::super::text::seconds;
 use super::args::SetupArgs;
 use super::configure::{bootstrap_step, check_programs, local_files};
-use super::layout::Layout;
+use super::layout::{Layout, NODE_ID_FILE, StartMethod};
 use super::plan::Plan;
 use super::steps::{DesiredFile, Manifest};
 use super::{join, machine, rebuild, service};
@@ -55,6 +56,16 @@ pub(super) fn plan(
         }
         identified => identified,
     };
+    // A supplied configuration need not list this machine.
+    let is_unnamed =
+        matches!(name, Err(IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }));
+    let name = match args.node.as_deref().filter(|_| is_unnamed) {
+        Some(flag) => {
+            let name = machine::name(Some(flag))?;
+            identify(Some(name.as_str()), &Env::default(), &config, machine_has)
+        }
+        None => name,
+    };
     let name =
         name.map_err(|error| Failure::usage(format!("{}: {error}", layout.config.display())))?;
     let running = layout.running_node().filter(|node| node.node_id == name.as_str());
@@ -64,6 +75,7 @@ pub(super) fn plan(
     }
     match existing.saved_node().filter(|_| is_managed) {
         Some(local) => existing.plan_managed(local, token),
+        None if is_unnamed => existing.plan_unnamed(),
         None => existing.plan_unmanaged(),
     }
 }
@@ -142,6 +154,20 @@ impl ExistingMachine<'_> {
             "this machine is configured as {name} by {}: change `{key}` there",
             self.layout.config.display()
         )))
+    }
+
+    /// Like [`Self::plan_unmanaged`], but also saves the name given with `--node`.
+    fn plan_unnamed(&self) -> Result<Plan, Failure> {
+        let name = self.name;
+        let mut plan = self.plan_unmanaged()?;
+        if self.layout.start_method == StartMethod::User {
+            plan.notes +=
+                &format!("Only root can save the name: start the node with `--node {name}`.\n");
+        } else {
+            let file = DesiredFile::new(Path::new(NODE_ID_FILE), format!("{name}\n"), 0o644);
+            plan.steps.extend(file.step(self.manifest)?);
+        }
+        Ok(plan)
     }
 
     /// Plans for a configuration that `setup` wrote.

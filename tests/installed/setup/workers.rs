@@ -51,3 +51,17 @@ fn release_0_5_0_starts_with_the_files_of_a_worker() {
     let _node_b = b.start("./old run");
     b.wait_leader("a");
 }
+
+#[test]
+fn unlisted_machine_joins_with_a_supplied_file() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
+    let _node_a = a.set_up("--new-cluster");
+    a.run_ok("tar -cf files.tar -C /etc ringrift/keys ringrift/distributed_hosts.yaml");
+    fs::copy(a.shared_path("files.tar"), b.shared_path("files.tar")).unwrap();
+    b.run_ok("tar -xf files.tar -C /etc");
+    let _node_b = b.set_up("--node spot-7 --non-voting --label gpu=h100");
+    a.wait_output("ringrift-p2p members --label gpu=h100", "spot-7");
+    b.wait_output("ringrift-p2p status --why", "non-voting");
+}
