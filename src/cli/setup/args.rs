@@ -9,6 +9,8 @@ use ringrift_wire::NodeId;
 pub struct SetupArgs {
     /// Join an existing cluster, with a token printed by `setup` or `invite`
     ///
+    /// If the inviting node is unreachable, `setup` retries for a minute.
+    ///
     /// Other users of this machine can see command lines. To hide the token, pass `-` and write it
     /// to standard input, or set RINGRIFT_JOIN_TOKEN instead.
     #[arg(long, value_name = "TOKEN")]

@@ -9,9 +9,11 @@ use std::io::{self, Write as _};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
+use std::thread::sleep;
+use std::time::Instant;
 
 use super::super::client::{HttpError, NodeUrl, block_on, failure, parse, request};
-use super::super::exit::Failure;
+use super::super::exit::{Exit, Failure};
 use super::super::terminal::ScopedThread;
 use super::args::SetupArgs;
 use super::layout::{Layout, StartMethod};
@@ -19,6 +21,7 @@ use super::{machine, proxy};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{DEFAULT_PORT, is_private};
+use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
 use crate::peer::invitation::{
     self, Invitation, JoinOptions, JoinRequest, JoinResponse, PendingJoin,
@@ -26,6 +29,11 @@ use crate::peer::invitation::{
 use crate::system::entropy;
 
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long to wait for an inviting node, which may be booting at the same time.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 const ADDRESS_HINT: &str = "If the inviting machine has another address that this one can reach, \
     run `setup --address IP` there for a new token";
@@ -71,7 +79,8 @@ pub(super) fn request_admission(
         greeting: format!("{:016x}", entropy::random_u64()?),
         options: Some(options),
     };
-    let response = send(token, &join_request, request.proxy.as_deref())?;
+    let timeout = if args.dry_run { Duration::ZERO } else { JOIN_TIMEOUT };
+    let response = send(token, &join_request, request.proxy.as_deref(), timeout)?;
     let local = LocalNode::new(request.name, response.address.unwrap_or(address));
     Ok((
         LocalNode { seeds: response.seeds.clone(), proxy: request.proxy.clone(), ..local },
@@ -94,19 +103,42 @@ pub(super) fn fetch_status(
     })
 }
 
-/// Tries each node in the token until one responds.
+/// Sends the request, and retries for up to `timeout` while no node is available.
 fn send(
     token: &Invitation,
     join_request: &JoinRequest,
     proxy: Option<&str>,
+    timeout: Duration,
 ) -> Result<JoinResponse, Failure> {
     let proxy = proxy.map(proxy::parse).transpose()?.map(Arc::new);
     let (_udp, listener) = machine::reserve_ports(join_request.address.ip())?;
     let _greeter = greet(listener, join_request.greeting.clone())?;
+    let deadline = Instant::now() + timeout;
+    let mut has_warned = false;
+    loop {
+        match send_once(token, join_request, proxy.as_ref()) {
+            Err(error) if error.exit == Exit::Unavailable && Instant::now() < deadline => {
+                if !has_warned {
+                    eprintln!("warning: {error}. Retrying for up to {} s.", timeout.as_secs());
+                    has_warned = true;
+                }
+                sleep(RETRY_INTERVAL);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Tries each node in the token until one responds.
+fn send_once(
+    token: &Invitation,
+    join_request: &JoinRequest,
+    proxy: Option<&Arc<Proxy>>,
+) -> Result<JoinResponse, Failure> {
     let handshake = PendingJoin::new(token.secret, join_request, entropy::random_u64)?;
     let mut last_error = None;
     for node in &token.nodes {
-        let url = NodeUrl::from_arg(node)?.through(proxy.clone());
+        let url = NodeUrl::from_arg(node)?.through(proxy.cloned());
         let addr = url.authority();
         let ip = url.host().trim_matches(['[', ']']).parse::<IpAddr>().ok();
         if ip.is_some_and(machine_has) && addr.ends_with(&format!(":{DEFAULT_PORT}")) {

@@ -93,7 +93,7 @@ fn failed_join_reports_cause_and_changes_nothing() {
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
     let setup_output = a.run_ok("./ringrift-p2p setup --new-cluster");
     let join_line = join_command(&setup_output);
-    b.assert_refused(&join_line, "cannot reach 10.99.0.1:8770");
+    b.assert_refused(&format!("{join_line} --dry-run"), "cannot reach 10.99.0.1:8770");
     let _node_a = a.start(&setup_output);
     a.wait_leader("a");
 

@@ -4,7 +4,9 @@ use std::fs;
 
 use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
-use super::require_tools;
+use super::{join_command, require_tools};
+use crate::support::process::Process;
+use crate::support::wait_for;
 use crate::upgrade::binaries::released_binary;
 
 #[test]
@@ -64,4 +66,16 @@ fn unlisted_machine_joins_with_a_supplied_file() {
     let _node_b = b.set_up("--node spot-7 --non-voting --label gpu=h100");
     a.wait_output("ringrift-p2p members --label gpu=h100", "spot-7");
     b.wait_output("ringrift-p2p status --why", "non-voting");
+}
+
+#[test]
+fn join_waits_for_the_inviting_node() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
+    let output = a.run_ok("./ringrift-p2p setup --new-cluster");
+    let mut join = Process::start(b.command(&join_command(&output)), &b.shared_path(""), "join");
+    wait_for("the first attempt", || join.log().contains("cannot reach").then_some(()));
+    let _node_a = a.start(&output);
+    assert!(join.wait().success(), "{}", join.log());
 }
