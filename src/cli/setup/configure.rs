@@ -17,8 +17,13 @@ use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
 use crate::config::local_addrs::machine_has;
 use crate::config::member_options::MemberOptions;
-use crate::config::{self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER};
+use crate::config::{
+    self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER, is_tailscale,
+};
 use crate::peer::invitation::Invitation;
+
+const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the leader through Tailscale's \
+    path changes; replacing a lost leader then takes about 10 s.\n";
 
 pub(super) fn plan(
     args: &SetupArgs,
@@ -92,6 +97,9 @@ pub(super) fn plan(
                     "The gossip key already existed, so this cluster has a unique name. Machines that \
                      join inherit it;\na configuration file of your own needs `cluster: {cluster}`.\n"
                 );
+            }
+            if is_tailscale(address) {
+                plan.notes += TAILSCALE_NOTE;
             }
             let endpoint = SocketAddr::new(address, DEFAULT_PORT);
             let text = for_bootstrap_node(name, endpoint, &layout.key_file, cluster.as_deref());
