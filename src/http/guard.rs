@@ -6,9 +6,9 @@
 //! A browser on this machine is a loopback peer too, and any page can make it send a POST. Whatever
 //! its source, a request therefore gets 403 unless it meets these conditions:
 //! - `Host` names this node: `localhost`, a loopback address, the connection's local address, the
-//!   node's name, or its configured host name or address. A page whose domain resolves to this
-//!   machine (DNS rebinding) still sends that domain. Browsers always send `Host`, so a request
-//!   without it is allowed.
+//!   node's name, its MagicDNS name, or its configured host name or address. A page whose domain
+//!   resolves to this machine (DNS rebinding) still sends that domain. Browsers always send `Host`,
+//!   so a request without it is allowed.
 //! - `Origin`, if present, is `http://` followed by exactly the `Host`. `null` counts as
 //!   cross-origin.
 //! - `Sec-Fetch-Site`, if present, is `same-origin` or `none`.
@@ -204,6 +204,7 @@ mod tests {
     use super::*;
     use crate::config::token::Token;
     use crate::http::fixtures::{head, info, post};
+    use crate::telemetry::tailscale::TailscaleHealth;
     use hyper::Method;
 
     const LOOPBACK: &str = "127.0.0.1:4000";
@@ -237,6 +238,18 @@ mod tests {
             assert_eq!(post_status(LOOPBACK, &[("host", host)]), 200, "{host}");
         }
         assert_eq!(post_status(LOOPBACK, &[]), 200);
+    }
+
+    #[test]
+    fn browser_may_use_only_this_nodes_magic_dns_name() {
+        let info = info();
+        let dns_name = Some("a.tail1234.ts.net".to_owned());
+        info.tailscale.store(TailscaleHealth { dns_name, ..Default::default() }.into());
+        for (host, is_admitted) in [("a.tail1234.ts.net:8770", true), ("a.tail9999.ts.net", false)]
+        {
+            let request = head(Method::GET, "/", &[("host", host), ("accept-language", "en")]);
+            assert_eq!(admit_get(&request, &info).is_ok(), is_admitted, "{host}");
+        }
     }
 
     #[test]

@@ -187,6 +187,11 @@ impl Tailscale {
         self.has_interface == Some(false)
     }
 
+    /// Returns this machine's fully qualified MagicDNS name.
+    fn dns_name(&self) -> Option<String> {
+        self.machines.first().map(|machine| machine.name.clone()).filter(|name| !name.is_empty())
+    }
+
     /// Resolves a name as MagicDNS does: a fully qualified name, or its first label within this
     /// tailnet. Finds nothing unless Tailscale is running, since no machine can be reached then.
     #[must_use]

@@ -176,9 +176,11 @@ impl NodeInfo {
             || matches!(configured, Some(Address::Ip(own)) if own.to_canonical() == address)
     }
 
-    /// Returns whether `name` is this node's name or its configured host name.
+    /// Returns whether `name` is this node's name, its configured host name or its MagicDNS name.
     pub(crate) fn is_own_name(&self, name: &str) -> bool {
+        let tailscale = self.tailscale.load();
         self.is_name_of(self.node, name)
+            || tailscale.dns_name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name))
     }
 
     /// Returns whether `name` is the node name or host name of any configured node.

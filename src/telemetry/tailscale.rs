@@ -16,6 +16,8 @@ pub struct TailscaleHealth {
     pub key_expires: Option<SystemTime>,
     /// The voters that are reachable only through a DERP relay.
     pub relayed: Vec<NodeId>,
+    /// This machine's fully qualified MagicDNS name.
+    pub dns_name: Option<String>,
 }
 
 impl TailscaleHealth {

@@ -117,6 +117,7 @@ impl Monitor {
             self.relayed_since.iter().filter(|(_, since)| now - *since >= RELAY_GRACE);
         self.health = TailscaleHealth {
             outage,
+            dns_name: tailscale.as_ref().map_or(self.health.dns_name.take(), Tailscale::dns_name),
             key_expires: tailscale.map_or(self.health.key_expires, |status| status.key_expires),
             relayed: long_relayed.map(|(id, _)| *id).collect(),
         };
@@ -143,6 +144,16 @@ mod tests {
         assert_eq!(relayed(10, vec![b, c]), [c.0]);
         assert_eq!(relayed(20, vec![b]), []);
         assert_eq!(relayed(30, vec![b, c]), []);
+    }
+
+    #[test]
+    fn own_name_outlasts_a_failed_query() {
+        let mut monitor = Monitor::default();
+        let tailscale = parse(recorded::RUNNING).unwrap();
+        for result in [Ok(tailscale.clone()), Err(QueryError::NoResponse)] {
+            let name = monitor.observe(Instant::now(), result, &Peers::default()).dns_name.unwrap();
+            assert_eq!(tailscale.look_up(&name), tailscale.addresses);
+        }
     }
 
     #[test]
