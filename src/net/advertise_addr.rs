@@ -16,6 +16,7 @@ use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::sync::mpsc;
 use std::thread;
+use tracing::info;
 
 use super::resolver::BlockingResolver;
 use super::tailscale::{self, QueryError};
@@ -81,13 +82,20 @@ pub fn find(
     let resolve = move || {
         let resolver = BlockingResolver::default();
         let resolved = own_name.map(|name| resolver.look_up(&name, port)).unwrap_or_default();
+        let chosen = choose(&resolved, is_local, || source_addr_towards(&others, &resolver));
         // The receiver is gone if the lookup timed out.
-        let _ =
-            sender.send(choose(&resolved, is_local, || source_addr_towards(&others, &resolver)));
+        let _ = sender.send((chosen, resolved.iter().any(IpAddr::is_loopback)));
     };
     let thread = thread::Builder::new().name("own-address".to_owned()).spawn(resolve);
     let chosen = thread.ok().and_then(|_| result.recv_timeout(RESOLVE_TIMEOUT).ok());
-    let (ip, is_resolved) = chosen.unwrap_or((Ipv4Addr::UNSPECIFIED.into(), false));
+    let ((ip, is_resolved), is_loopback_name) =
+        chosen.unwrap_or(((Ipv4Addr::UNSPECIFIED.into(), false), false));
+    // Debian maps the machine's own name to 127.0.1.1, which says nothing about how the other nodes
+    // resolve it.
+    if is_loopback_name && !is_resolved {
+        info!(name, advertised = %ip, "this node's host name resolves to a loopback address");
+        return (SocketAddr::new(ip, port), None);
+    }
     let warning = name.filter(|_| !is_resolved).map(|name| {
         format!(
             "this node's host name {name} does not resolve to an address that other nodes can reach; \
@@ -262,6 +270,15 @@ mod tests {
         let (own, warning) = find(&config, "a".parse().unwrap(), None, None);
         assert!(own.ip().is_unspecified());
         assert!(warning.is_some_and(|text| text.contains("nowhere.invalid")));
+    }
+
+    #[test]
+    fn own_name_on_loopback_draws_no_warning() {
+        let config =
+            config::parse("voters: [a]\nhosts:\n  a: {address: localhost}\n").unwrap().config;
+        let (own, warning) = find(&config, "a".parse().unwrap(), None, None);
+        assert!(!own.ip().is_loopback());
+        assert_eq!(warning, None);
     }
 
     #[test]
