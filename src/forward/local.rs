@@ -84,7 +84,25 @@ impl Forwarder {
             }
             Ok(self.connect_local_service(service.port).await?.into())
         };
-        timeout(CONNECT_TIMEOUT, connect).await?
+        tokio::select! {
+            biased;
+            result = timeout(CONNECT_TIMEOUT, connect) => result?,
+            next = self.wait_for_successor(service, node) => {
+                Err(io::Error::other(format!("{next} has taken over")))
+            }
+        }
+    }
+
+    /// Waits until a node other than `node` hosts the service, and returns it.
+    async fn wait_for_successor(&self, service: Service, node: NodeId) -> NodeId {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if let Ok(host) = self.locate(service).await
+                && host != node
+            {
+                return host;
+            }
+        }
     }
 
     async fn relay_to(&self, node: NodeId, service: Service, client: TcpStream, channel: Channel) {
