@@ -170,6 +170,7 @@ fn candidate(bytes: &mut Bytes<'_>) -> Candidate {
         failed_recently: bytes.bool(),
         preference: bytes.bool().then(|| bytes.below(3) as u8),
         has_program: bytes.bool(),
+        marks: ringrift_wire::Marks { short_ttl: bytes.bool(), claim_failing: false },
         addresses: Addresses::new(&addresses[..bytes.below(2)]).unwrap_or_default(),
     }
 }

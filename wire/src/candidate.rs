@@ -1,7 +1,7 @@
 //! What a client of a service reports about itself with each lock request.
 //!
-//! A *service* is a lock with virtual IPs, a health check or preferred machines. Its clients are
-//! *candidates*.
+//! A *service* is a lock with virtual IPs, a health check, a claim or preferred machines. Its
+//! clients are *candidates*.
 
 use bincode::de::Decoder;
 use bincode::de::read::Reader as _;
@@ -28,7 +28,7 @@ pub struct ServiceRequest {
 }
 
 /// The options and the condition of a candidate when it sent a request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Candidate {
     pub health: Health,
     /// Why the candidate is not healthy.
@@ -41,8 +41,58 @@ pub struct Candidate {
     /// The position of its machine among the preferred ones, if the service has a preference.
     pub preference: Option<u8>,
     pub has_program: bool,
+    pub marks: Marks,
     pub addresses: Addresses,
 }
+
+/// The flags of a [`Candidate`] that require revision 3 if they are set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Marks {
+    /// The candidate asks for the default TTL of a virtual IP, although it may have none.
+    pub short_ttl: bool,
+    /// The command that points an outside resource at the holder fails on this machine.
+    pub claim_failing: bool,
+}
+
+// The marks share the byte that earlier revisions decode as the boolean `has_program`.
+const HAS_PROGRAM: u8 = 1;
+const SHORT_TTL: u8 = 1 << 1;
+const CLAIM_FAILING: u8 = 1 << 2;
+
+impl Encode for Candidate {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let flags = (u8::from(self.has_program) * HAS_PROGRAM)
+            | (u8::from(self.marks.short_ttl) * SHORT_TTL)
+            | (u8::from(self.marks.claim_failing) * CLAIM_FAILING);
+        let Self { health, reason, healthy_ms, failed_recently, preference, addresses, .. } = *self;
+        (health, reason, healthy_ms, failed_recently, preference, flags, addresses).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Candidate {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (health, reason, healthy_ms, failed_recently, preference) = Decode::decode(decoder)?;
+        let flags = u8::decode(decoder)?;
+        if flags & !(HAS_PROGRAM | SHORT_TTL | CLAIM_FAILING) != 0 {
+            return Err(DecodeError::Other("unknown candidate flags"));
+        }
+        Ok(Self {
+            health,
+            reason,
+            healthy_ms,
+            failed_recently,
+            preference,
+            has_program: flags & HAS_PROGRAM != 0,
+            marks: Marks {
+                short_ttl: flags & SHORT_TTL != 0,
+                claim_failing: flags & CLAIM_FAILING != 0,
+            },
+            addresses: Addresses::decode(decoder)?,
+        })
+    }
+}
+
+bincode::impl_borrow_decode!(Candidate);
 
 /// Whether a candidate can provide the service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]

@@ -121,7 +121,7 @@ mod update;
 mod voter_set;
 
 pub use bulletin::{Bulletin, MAX_REMOVALS, MAX_SECTIONS, Removal, RemovalState};
-pub use candidate::{Addresses, Candidate, Health, MAX_ADDRESSES, Reason, ServiceRequest};
+pub use candidate::{Addresses, Candidate, Health, MAX_ADDRESSES, Marks, Reason, ServiceRequest};
 pub use codec::{decode, encode, encode_as};
 pub use compat::{LegacyLockOp, LockClaim, LockReply, LockState};
 pub use envelope::{Envelope, OLDEST_VERSION, UPGRADE_NOTICE, VERSION, cluster_tag};

@@ -39,6 +39,12 @@ pub struct ServiceReport {
     pub prefer: Vec<String>,
     /// Whether the holder runs a program. With addresses and no program, the default TTL is short.
     pub has_program: bool,
+    /// Asks for that short default TTL without addresses. It has no effect with a program.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub short_ttl: bool,
+    /// The client fails to point an outside resource at its machine. This only raises a problem.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub claim_failing: bool,
     /// The client's health.
     pub health: Health,
     /// Why the client is not healthy. The whole cluster can read the first 160 bytes.

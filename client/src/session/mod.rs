@@ -20,7 +20,7 @@ use std::io;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::api::{ExtendedLockRequest, ExtendedLockResponse, RefusalResponse};
+use crate::api::{ExtendedLockRequest, ExtendedLockResponse, Health, RefusalResponse};
 use crate::attempt::Attempt;
 use crate::connection::{Connection, Error};
 use crate::leadership::boot_clock;
@@ -245,6 +245,25 @@ impl Session {
     /// holder.
     pub fn report_unreachable(&mut self, addresses: watch::Receiver<Vec<IpAddr>>) {
         self.reporter.follow_unreachable(addresses);
+    }
+
+    /// Asks for the default TTL of a virtual IP, even if the service has none.
+    pub const fn request_short_ttl(&mut self) {
+        self.reporter.short_ttl = true;
+    }
+
+    /// Reports with each request whether this machine's claim is failing.
+    pub fn report_claim(&mut self, is_failing: watch::Receiver<bool>) {
+        self.reporter.claim_failing = Some(is_failing);
+    }
+
+    /// Makes the release report that the program has failed, even if the lock is not a service.
+    pub fn report_failure(&mut self, reason: String) {
+        self.config
+            .service
+            .get_or_insert_with(|| Service { has_program: true, ..Service::default() });
+        let condition = Condition { health: Health::Failing, reason: Some(reason) };
+        self.report(watch::channel(condition).1);
     }
 
     /// Returns the configuration.

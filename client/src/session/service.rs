@@ -40,6 +40,8 @@ pub(super) struct Reporter {
     reported: Health,
     healthy_since: Option<Duration>,
     unreachable: Option<watch::Receiver<Vec<IpAddr>>>,
+    pub(super) short_ttl: bool,
+    pub(super) claim_failing: Option<watch::Receiver<bool>>,
 }
 
 impl Reporter {
@@ -71,6 +73,8 @@ impl Reporter {
             addresses: service.addresses.clone(),
             prefer: service.prefer.clone(),
             has_program: service.has_program,
+            short_ttl: self.short_ttl,
+            claim_failing: self.claim_failing.as_ref().is_some_and(|failing| *failing.borrow()),
             health,
             reason,
             healthy_seconds: self.healthy_since.map_or(0.0, |since| elapsed(since).as_secs_f64()),

@@ -6,7 +6,7 @@
 use core::time::Duration;
 use ringrift_wire::{
     Caller, Candidate, JobRequest, LAST_RANK, LegacyLockOp, LockName, LockOp, LockRequest,
-    LockResult, LockState, Message, NodeId, ServiceRequest,
+    LockResult, LockState, Marks, Message, NodeId, ServiceRequest,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -479,6 +479,9 @@ impl PendingRequest {
                 // Clear the marks that the leader could not decode.
                 if revision < 2 || (revision < 3 && candidate.addresses.are_lapsing()) {
                     candidate.addresses = candidate.addresses.with_unreachable(&[]);
+                }
+                if revision < 3 {
+                    candidate.marks = Marks::default();
                 }
                 Message::ServiceRequest(Box::new(ServiceRequest { candidate, request }))
             }

@@ -1,7 +1,7 @@
 //! Chooses the duration of a grant.
 
 use core::time::Duration;
-use ringrift_wire::{Grant, Ttl};
+use ringrift_wire::{Candidate, Grant, Ttl};
 
 use super::anchor::{MAX_ANCHORED_MS, is_anchored};
 use super::io::{LeaderContext, LockStatus, Requester};
@@ -92,11 +92,9 @@ impl GrantDuration {
         renewal_time: Duration,
     ) -> Self {
         let round_trip = holder.round_trip.max(cx.round_trip);
-        let is_only_address = (holder.candidate.as_ref())
-            .is_some_and(|candidate| !candidate.has_program && !candidate.addresses.is_empty());
         match ttl {
             Ttl::Fixed { ms } => Self::of(cx, from_millis(ms)),
-            Ttl::Auto { .. } if is_only_address => {
+            Ttl::Auto { .. } if holder.candidate.as_ref().is_some_and(gets_address_ttl) => {
                 let (mut ttl, mut cause) = address_ttl(cx.lease, round_trip, drift_ppm);
                 // Renewals are sent one at a time, and a grant counts from when it was requested.
                 // So it is two round trips old when the next one arrives.
@@ -124,6 +122,11 @@ impl GrantDuration {
         };
         Self { length, required: length, bound_ms: bound_for(cx, longest), is_short, cause: None }
     }
+}
+
+/// Returns whether a candidate's default TTL is that of a virtual IP.
+fn gets_address_ttl(candidate: &Candidate) -> bool {
+    !candidate.has_program && (candidate.marks.short_ttl || !candidate.addresses.is_empty())
 }
 
 /// Returns the bound that allows renewals for the whole of `ttl`. A short one counts from the

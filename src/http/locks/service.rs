@@ -3,7 +3,7 @@
 use ringrift_client::api::{self, ExtendedLockRequest, ServiceReport};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::time::millis_u32;
-use ringrift_wire::{Addresses, Candidate, Health, LockOp, MAX_ADDRESSES, NodeId, Reason};
+use ringrift_wire::{Addresses, Candidate, Health, LockOp, MAX_ADDRESSES, Marks, NodeId, Reason};
 
 use super::request::{concerns_job, parse_seconds};
 use crate::http::response::HttpResponse;
@@ -53,6 +53,7 @@ fn candidate(service: &ServiceReport, me: NodeId) -> Result<Candidate, String> {
         preference: (!service.prefer.is_empty())
             .then(|| position.map_or(UNLISTED, |(position, _)| position)),
         has_program: service.has_program,
+        marks: Marks { short_ttl: service.short_ttl, claim_failing: service.claim_failing },
         addresses: addresses.with_unreachable(&service.unreachable),
     })
 }

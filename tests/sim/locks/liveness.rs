@@ -267,6 +267,32 @@ fn address_survives_one_failure(trial: &mut Trial) -> Result<(), String> {
     Err(format!("the address expired after losing {role}: {:.1?} left", client.min_time_left))
 }
 
+/// A service without an address survives the loss of the leader, and reaches its standby within a
+/// short TTL of losing its holder.
+fn addressless_service_fails_over(trial: &mut Trial) -> Result<(), String> {
+    let mut candidate = Candidate::default();
+    candidate.marks.short_ttl = true;
+    let [holder, standby] = [0, 1].map(|index| {
+        let client = trial.cluster.request(trial.observer(index), LOCK, trial.default_ttl());
+        trial.cluster.workload.clients[client].candidate = Some(candidate);
+        trial.cluster.run_for(trial.few_seconds());
+        client
+    });
+    trial.cluster.power_off([trial.cluster.leader()]);
+    trial.cluster.run_for(60 * SECOND);
+    if trial.cluster.client(holder).token().is_none() {
+        return Err("the service moved after losing the leader".to_owned());
+    }
+    let lease = status(&trial.cluster.world, trial.cluster.leader()).election.lease_length;
+    // The TTL covers the lease and ten round trips, plus drift and a renewal interval.
+    let limit = (lease.as_nanos() as Nanos + 10 * trial.rtt) * 11 / 10 + trial.few_seconds();
+    trial.cluster.power_off([trial.observer(0)]);
+    if trial.run_until(limit, |workload, _| workload.clients[standby].token().is_some()) {
+        return Ok(());
+    }
+    Err(format!("the standby has no lock after {:.1?}", duration(limit)))
+}
+
 /// A free lock reaches a live, connected waiter within a few seconds. Each dead waiter ahead of it
 /// adds at most 15 s, counted from its grant or from the latest election.
 fn free_lock_reaches_live_waiter(trial: &mut Trial) -> Result<(), String> {
@@ -509,6 +535,11 @@ fn default_holder_survives_one_failure() {
 #[test]
 fn default_address_survives_one_failure() {
     assert_holds(address_survives_one_failure);
+}
+
+#[test]
+fn service_without_an_address_fails_over() {
+    assert_holds(addressless_service_fails_over);
 }
 
 #[test]

@@ -413,6 +413,7 @@ fn lock_revisions() -> [(&'static str, Message); 14] {
             failed_recently: false,
             preference: Some(1),
             has_program: true,
+            marks: ringrift_wire::Marks::default(),
             addresses: Addresses::new(&addresses).expect("few enough addresses"),
         },
         request: request(LockOp::Release { report: None }),

@@ -290,6 +290,7 @@ fn candidate() -> wire::Candidate {
         failed_recently: true,
         preference: Some(u8::MAX),
         has_program: true,
+        marks: wire::Marks { short_ttl: true, claim_failing: true },
         addresses: wire::Addresses::new(&[ADDRESS.ip(); wire::MAX_ADDRESSES]).unwrap(),
     }
 }
