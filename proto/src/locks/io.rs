@@ -172,6 +172,8 @@ pub struct LockTableStatus {
     pub jobs: Jobs,
     /// Sorted by name.
     pub services: Vec<ServiceStatus>,
+    /// The locks whose program keeps failing on every machine that runs it.
+    pub crash_loops: Vec<LockName>,
     /// No lock is granted before this, because a 0.2.0 leader may have left grants that are not
     /// recorded.
     pub settling_until: Option<Instant>,

@@ -350,6 +350,7 @@ impl Leader {
             table: Some(LockTableStatus {
                 jobs: table.jobs().clone(),
                 services: manager.services(cx.now, table),
+                crash_loops: manager.crash_loops(cx.now, table),
                 settling_until: manager.settling_until(table),
                 quarantined_until: manager.quarantined_until(table),
                 quarantine_cause: self.replication.quarantine_cause(),

@@ -20,6 +20,7 @@
 //! | `anchor` | lets a TTL run on through an election |
 //! | `congestion` | measures the delays that TTLs and bounds allow for |
 //! | `placement` | the order of waiters, and when a holder yields to one |
+//! | `tenures` | how the programs of recent holders have fared |
 //! | `requests` | the client's node: retransmits requests until a leader responds |
 //! | `interruptions` | the client's node: notices when late renewals interrupt a virtual IP |
 //! | `compat` | nodes of earlier releases |
@@ -101,6 +102,7 @@ mod requests;
 mod rescue;
 mod service;
 mod table;
+mod tenures;
 mod ttl;
 mod waiters;
 

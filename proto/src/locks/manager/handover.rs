@@ -1,12 +1,12 @@
 //! Asks a holder to hand its lock to a waiter, provided that the waiter could be granted it.
 
-use ringrift_wire::{LockName, LockResult, NodeId};
+use ringrift_wire::{Health, LockName, LockResult, NodeId};
 
-use super::LockManager;
 use super::lease::append_no_op;
+use super::{LockManager, requesters_grant};
 use crate::locks::io::LeaderContext;
 use crate::locks::placement;
-use crate::locks::placement::Standing;
+use crate::locks::placement::{Fitness, Standing};
 use crate::locks::replica::Replica;
 use crate::locks::table::Table;
 use crate::locks::waiters::Request;
@@ -21,6 +21,9 @@ impl LockManager {
         request: &Request,
     ) -> bool {
         let is_blocked = self.handover_obstacle(cx, replica.table()).is_some();
+        if !is_blocked {
+            self.arrange_return(cx, request);
+        }
         let Some(lease) = self.leases.get_mut(&request.lock) else { return false };
         let waiters = self.waiters.acquirers(request.lock);
         if !placement::should_yield(cx.now, request, lease.has_passed, lease.successor, waiters) {
@@ -37,6 +40,51 @@ impl LockManager {
         // only once a change has been committed for the purpose.
         let trial_index = lease.ensure_trial_write(cx, replica);
         trial_index <= cx.commit_index
+    }
+
+    /// If the holder's program has failed to start, and every waiter has failed recently too, names
+    /// one on which the program has worked as the successor.
+    fn arrange_return(&mut self, cx: LeaderContext, holder: &Request) {
+        if !reports_failed_program(holder) {
+            return;
+        }
+        let lock = holder.lock;
+        let Some(lease) = self.leases.get_mut(&lock) else { return };
+        let mut waiters = self.waiters.acquirers(lock);
+        if placement::should_yield(
+            cx.now,
+            holder,
+            lease.has_passed,
+            lease.successor,
+            waiters.clone(),
+        ) {
+            return;
+        }
+        let proven = waiters.find(|waiter| {
+            waiter.from.node != holder.from.node
+                && Standing::of(waiter).fitness == Fitness::default()
+                && self.tenures.may_return(cx.now, lock, waiter.from.node)
+        });
+        if let Some(waiter) = proven {
+            lease.successor = Some(waiter.from.node);
+            self.tenures.record_return(cx.now, lock);
+        }
+    }
+
+    /// Records how the holder's program has fared, if `release` ends its tenure.
+    pub(super) fn record_tenure(&mut self, cx: LeaderContext, table: &Table, release: &Request) {
+        if release.from.candidate.is_none() || requesters_grant(table, release).is_none() {
+            return;
+        }
+        let Some(lease) = self.leases.get(&release.lock) else { return };
+        let has_failed = reports_failed_program(release);
+        self.tenures.record_end(
+            cx.now,
+            release.lock,
+            release.from.node,
+            lease.has_passed,
+            has_failed,
+        );
     }
 
     /// Asks the holder to hand the lock to the node `to`, provided that the node is reachable
@@ -70,4 +118,9 @@ impl LockManager {
         self.grant_obstacle(cx, table)
             .or_else(|| cx.is_stalled.then_some(LockResult::CommitsStalled))
     }
+}
+
+fn reports_failed_program(request: &Request) -> bool {
+    let Some(candidate) = &request.from.candidate else { return false };
+    candidate.has_program && candidate.health == Health::Failing
 }

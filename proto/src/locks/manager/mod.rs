@@ -35,6 +35,7 @@ use super::io::{LeaderContext, LockEvent, Requester, Response};
 use super::jobs::JobTracker;
 use super::replica::Replica;
 use super::table::Table;
+use super::tenures::Tenures;
 use super::ttl::GrantDuration;
 use super::waiters::{Request, RequestKey, Waiters};
 use super::{MAX_PENDING, MAX_TTL, SETTLING, from_millis, jobs};
@@ -54,6 +55,7 @@ pub struct LockManager {
     leases: BTreeMap<LockName, Lease>,
     /// The latest request of each holder of a service, and the duration that it was given.
     service_holders: BTreeMap<LockName, (Request, GrantDuration)>,
+    tenures: Tenures,
     waiters: Waiters,
     jobs: JobTracker,
     /// The latest term in which tokens were issued, and the number issued in that term.
@@ -94,6 +96,7 @@ impl LockManager {
             quarantined_until: since + MAX_TTL,
             leases,
             service_holders: BTreeMap::new(),
+            tenures: Tenures::default(),
             waiters: Waiters::default(),
             jobs: JobTracker::default(),
             tokens_issued: (first_term, 0),
@@ -166,6 +169,7 @@ impl LockManager {
                     push_bounded(&mut self.unmatched_releases, MAX_PENDING, request);
                 }
                 self.waiters.end_attempt(&request);
+                self.record_tenure(cx, table, &request);
                 successor = self.leases.get(&lock).and_then(|lease| lease.successor);
                 self.release(cx, replica, &request, report)
             }

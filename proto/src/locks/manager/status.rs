@@ -58,6 +58,18 @@ impl LockManager {
         locks.into_iter().map(|lock| self.service(now, table, lock)).collect()
     }
 
+    /// Returns the locks whose program keeps failing on every machine that runs it, sorted by name.
+    #[must_use]
+    pub fn crash_loops(&self, now: Instant, table: &Table) -> Vec<LockName> {
+        let mut failing = self.tenures.failing_nodes(now);
+        failing.retain(|&lock, nodes| {
+            let holder = table.grant(lock).map(|grant| grant.node);
+            let waiters = self.waiters.acquirers(lock).map(|waiter| waiter.from.node);
+            waiters.chain(holder).all(|node| nodes.contains(&node))
+        });
+        failing.into_keys().collect()
+    }
+
     fn service(&self, now: Instant, table: &Table, lock: LockName) -> ServiceStatus {
         let holder = table.grant(lock).map(|grant| grant.node);
         let mut service =

@@ -280,3 +280,75 @@ fn fluctuating_ttl_does_not_starve_the_holder() {
     let responses = leader.advance(Duration::ZERO);
     assert!(matches!(responses[..], [(_, LockResult::Granted { .. }), ..]), "{responses:?}");
 }
+
+fn program(health: Health) -> Candidate {
+    Candidate { has_program: true, failed_recently: health == Health::Unchecked, ..with(health) }
+}
+
+impl Leader {
+    /// Has `node` acquire the free lock with `health`, and release it because its program failed.
+    fn crash(&mut self, node: &str, attempt: u64, health: Health) {
+        self.candidate = Some(program(health));
+        self.call(node, attempt, WAIT);
+        self.candidate = Some(program(Health::Failing));
+        self.send(node, attempt, release(None));
+    }
+}
+
+#[test]
+fn lock_returns_only_to_a_machine_that_worked() {
+    for (health, expected) in [(Health::Passing, true), (Health::Unchecked, false)] {
+        let mut leader = Leader::new();
+        leader.crash("c", 9, health);
+        for node in ["a", "b", "c"] {
+            leader.report(node, program(Health::Unchecked), WAIT);
+        }
+        assert!(!leader.yields(program(Health::Unchecked), false), "a is still starting");
+        assert_eq!(leader.yields(program(Health::Failing), false), expected);
+        assert_eq!(leader.hand_over().as_deref(), Some(if expected { "c" } else { "b" }));
+    }
+}
+
+#[test]
+fn lock_returns_once_in_ten_minutes() {
+    let mut leader = Leader::new();
+    leader.crash("b", 9, Health::Passing);
+    leader.crash("c", 9, Health::Passing);
+    for node in ["a", "b", "c"] {
+        leader.report(node, program(Health::Unchecked), WAIT);
+    }
+    assert!(leader.yields(program(Health::Failing), false));
+    assert_eq!(leader.hand_over().as_deref(), Some("b"));
+    let token = leader.replica.table().grant(leader.lock).unwrap().token;
+    let result = leader.report("b", program(Health::Failing), renew(token));
+    assert!(matches!(result, LockResult::Granted { yields: false, .. }), "{result:?}");
+}
+
+#[test]
+fn crash_loop_needs_three_recent_failures_on_every_machine() {
+    let mut leader = Leader::new();
+    let count = |leader: &Leader, delay| {
+        leader.manager.crash_loops(leader.cx.now + delay, leader.replica.table()).len()
+    };
+    for attempt in 1..=3 {
+        assert_eq!(count(&leader, SECOND), 0);
+        leader.crash("a", attempt, Health::Unchecked);
+    }
+    assert_eq!([count(&leader, SECOND), count(&leader, SECOND * 300)], [1, 0]);
+    leader.report("b", program(Health::Unchecked), WAIT);
+    assert_eq!(count(&leader, SECOND), 0);
+}
+
+#[test]
+fn short_ttl_without_an_address_must_be_requested() {
+    for (short_ttl, expected_ms) in [(true, 3_400), (false, 15_000)] {
+        let mut leader = Leader::new();
+        leader.manager = LockManager::new(leader.cx.now, 1, 10_000, &leader.replica);
+        leader.cx.lease = Duration::from_millis(700);
+        leader.advance(Duration::ZERO);
+        let mut candidate = Candidate::default();
+        candidate.marks.short_ttl = short_ttl;
+        leader.report("a", candidate, WAIT);
+        assert_eq!(leader.service().ttl, Some(Duration::from_millis(expected_ms)));
+    }
+}

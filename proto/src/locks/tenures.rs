@@ -1,0 +1,85 @@
+//! Remembers how the programs of recent holders have fared. A *tenure* is the time for which one
+//! client holds a lock.
+//!
+//! A new leader starts without this record. It assumes that an inherited holder has passed its
+//! check, so that holder yields anyway if it fails, and a program that keeps failing soon shows again.
+
+use core::time::Duration;
+use ringrift_wire::{LockName, NodeId};
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{FAILURE_MEMORY, MAX_LOCKS};
+use crate::latest::push_bounded;
+use crate::time::Instant;
+
+/// A program keeps failing on a machine if it has failed this often within [`CRASH_WINDOW`].
+const CRASH_COUNT: usize = 3;
+const CRASH_WINDOW: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Tenures {
+    records: BTreeMap<(LockName, NodeId), Record>,
+    /// When each lock last returned to a machine because its program had worked there.
+    returns: BTreeMap<LockName, Instant>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Record {
+    ended_at: Instant,
+    has_passed: bool,
+    /// The latest failures, oldest first.
+    failures: VecDeque<Instant>,
+}
+
+impl Record {
+    fn keeps_failing(&self, now: Instant) -> bool {
+        self.failures.iter().filter(|&&at| now.since(at) < CRASH_WINDOW).count() >= CRASH_COUNT
+    }
+}
+
+impl Tenures {
+    /// Records the end of a tenure. A program may have passed its check first, and failed later.
+    pub(super) fn record_end(
+        &mut self,
+        now: Instant,
+        lock: LockName,
+        node: NodeId,
+        has_passed: bool,
+        has_failed: bool,
+    ) {
+        self.records.retain(|_, record| now.since(record.ended_at) < FAILURE_MEMORY);
+        let earlier = self.records.remove(&(lock, node));
+        let mut failures = earlier.map(|record| record.failures).unwrap_or_default();
+        if has_failed {
+            push_bounded(&mut failures, CRASH_COUNT, now);
+        }
+        if !failures.is_empty() && self.records.len() < MAX_LOCKS {
+            self.records.insert((lock, node), Record { ended_at: now, has_passed, failures });
+        }
+    }
+
+    /// Returns whether a holder that has never passed its check should give `lock` back to `node`.
+    /// The rate is limited, so that a program that is slow to start everywhere gets to finish.
+    pub(super) fn may_return(&self, now: Instant, lock: LockName, node: NodeId) -> bool {
+        if self.returns.get(&lock).is_some_and(|&at| now.since(at) < FAILURE_MEMORY) {
+            return false;
+        }
+        self.records.get(&(lock, node)).is_some_and(|record| record.has_passed)
+    }
+
+    pub(super) fn record_return(&mut self, now: Instant, lock: LockName) {
+        self.returns.retain(|_, at| now.since(*at) < FAILURE_MEMORY);
+        self.returns.insert(lock, now);
+    }
+
+    /// Returns the machines on which each lock's program keeps failing.
+    pub(super) fn failing_nodes(&self, now: Instant) -> BTreeMap<LockName, Vec<NodeId>> {
+        let mut failing: BTreeMap<LockName, Vec<NodeId>> = BTreeMap::new();
+        for (&(lock, node), record) in &self.records {
+            if record.keeps_failing(now) {
+                failing.entry(lock).or_default().push(node);
+            }
+        }
+        failing
+    }
+}
