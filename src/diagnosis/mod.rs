@@ -91,6 +91,9 @@ kinds! {
         "a service has had no healthy machine for ten seconds, or is installed but has been stopped everywhere for 30",
     ServiceAddressLapsing = "service_address_lapsing" Critical:
         "late renewals have kept a held virtual IP down for five seconds, or interrupted it three times in a minute",
+    ProgramFailing = "program_failing" Critical:
+        "an installed program has failed three times in five minutes on every machine that runs it",
+    ServiceClaimFailing = "service_claim_failing" Warning: "the `--claim` command of a service fails on a machine",
     ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
     ServiceUnreachable = "service_unreachable" Warning:
         "a machine that waits for a service gets no reply from the holder's virtual IP",

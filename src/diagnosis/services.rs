@@ -8,8 +8,8 @@ use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
 use crate::state::summary::{
-    Affected, LapsingService, ServicesSummary, SharedAddress, StoppedService, TiedPreference,
-    UnreachableAddress,
+    Affected, FailingClaim, LapsingService, ServicesSummary, SharedAddress, StoppedService,
+    TiedPreference, UnreachableAddress,
 };
 
 const CHANGE_OPTIONS: &str =
@@ -25,6 +25,15 @@ impl Problems<'_> {
         }
         self.report_rest(Kind::ServiceDown, &services.down, "Services with no healthy machine");
         self.report_stopped(&services.stopped);
+        for lock in &services.crash_loops.first {
+            self.report_crash_loop(lock);
+        }
+        self.report_rest(Kind::ProgramFailing, &services.crash_loops, "Programs that keep failing");
+        for claim in &services.failing_claims.first {
+            self.report_claim(claim);
+        }
+        let what = "Services whose --claim command fails";
+        self.report_rest(Kind::ServiceClaimFailing, &services.failing_claims, what);
         for lapsing in &services.lapsing.first {
             self.report_lapsing(lapsing);
         }
@@ -102,6 +111,22 @@ impl Problems<'_> {
             let fix = "To list a machine's units: `systemctl list-units --all 'ringrift-lock@*'`";
             self.add(Kind::ServiceDown, text, fix.to_owned());
         }
+    }
+
+    fn report_crash_loop(&mut self, lock: &str) {
+        let text = format!(
+            "The program of {lock} has failed three times in five minutes on every machine that runs it"
+        );
+        let fix = format!("See its log there: `sudo journalctl -u ringrift-lock@{lock}.service`");
+        self.add(Kind::ProgramFailing, text, fix);
+    }
+
+    fn report_claim(&mut self, FailingClaim { lock, node }: &FailingClaim) {
+        let text = format!("The --claim command of the service {lock} has failed on {node}");
+        let fix = format!(
+            "Check the provider, and the credentials on {node}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}.service`"
+        );
+        self.add(Kind::ServiceClaimFailing, text, fix);
     }
 
     fn report_lapsing(&mut self, LapsingService { lock, holder }: &LapsingService) {

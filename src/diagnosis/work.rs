@@ -1,6 +1,7 @@
 //! Reports problems with the work of the whole cluster, from the leader's summary.
 
 use core::time::Duration;
+use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId, UserName};
 
@@ -206,8 +207,10 @@ impl Problems<'_> {
 
     /// Reports the holders that have stopped renewing, with one entry for each machine.
     fn check_holders(&mut self, table: &TableSummary, age: Duration) {
+        // An unreachable holder is listed as silent sooner, but an ordinary failover is no problem.
+        let limit = Some(STALE_AFTER.as_secs_f64());
         let mut silent: Vec<&HeldLock> =
-            table.locks.iter().filter(|held| held.silent_seconds.is_some()).collect();
+            table.locks.iter().filter(|held| held.silent_seconds >= limit).collect();
         let unlisted = table.silent_lock_count.saturating_sub(silent.len());
         silent.sort_by(|a, b| a.holder.cmp(&b.holder));
         for locks in silent.chunk_by(|a, b| a.holder == b.holder) {

@@ -3,13 +3,16 @@
 use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::api::{CandidateInfo, ServiceInfo};
-use ringrift_proto::locks::{CandidateStatus, STALE_AFTER, ServiceStatus, takeover_time};
+use ringrift_proto::locks::{
+    CandidateStatus, LockStatus, STALE_AFTER, ServiceStatus, takeover_time,
+};
 use ringrift_proto::node::Status;
+use ringrift_proto::node::status::Health as MemberHealth;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{Eligibility, Health, LAST_RANK, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::summary::{LapsingService, TiedPreference, UnreachableAddress};
+use super::summary::{FailingClaim, LapsingService, TiedPreference, UnreachableAddress};
 use crate::telemetry::View;
 
 /// The preference of the machines that `--prefer` does not list.
@@ -17,6 +20,19 @@ pub(crate) const UNLISTED: u8 = LAST_RANK - 1;
 
 /// The time that a successor on a LAN needs to commit its grant and to probe for a duplicate address.
 const START_TIME: Duration = Duration::from_millis(150);
+
+/// A holder renews at least once a second, so after this long it has missed a renewal.
+const OVERDUE_AFTER: Duration = Duration::from_secs(2);
+
+/// Returns whether a holder has stopped renewing. That is evident sooner if its node does not
+/// respond to probes either.
+pub(crate) fn is_holder_silent(now: Instant, status: &Status, held: &LockStatus) -> bool {
+    let member = status.member(held.grant.node);
+    let is_unreachable = member
+        .is_some_and(|member| !member.is_reachable() || member.health == MemberHealth::Suspect);
+    let limit = if is_unreachable { OVERDUE_AFTER } else { STALE_AFTER };
+    now.since(held.renewed_at) >= limit
+}
 
 /// Describes every service if this node leads and has recovered the lock table.
 pub(crate) fn describe_all(view: &View<'_>) -> Option<Vec<ServiceInfo>> {
@@ -38,7 +54,7 @@ impl<'a> Service<'a> {
     pub(crate) fn new(now: Instant, status: &'a Status, record: &'a ServiceStatus) -> Self {
         let index = status.locks.binary_search_by_key(&record.lock, |held| held.lock);
         let is_silent =
-            index.is_ok_and(|index| now.since(status.locks[index].renewed_at) >= STALE_AFTER);
+            index.is_ok_and(|index| is_holder_silent(now, status, &status.locks[index]));
         let holder = record.candidates.iter().find(|entry| entry.is_holder && !is_silent);
         Self { status, record, holder }
     }
@@ -119,6 +135,13 @@ impl<'a> Service<'a> {
     pub(crate) fn lapsing(self) -> Option<LapsingService> {
         let holder = self.holder.filter(|holder| holder.candidate.addresses.are_lapsing())?;
         Some(LapsingService { lock: self.record.lock.to_string(), holder: holder.node.to_string() })
+    }
+
+    /// Returns the first machine whose claim is failing.
+    pub(crate) fn failing_claim(self) -> Option<FailingClaim> {
+        let entry =
+            self.record.candidates.iter().find(|entry| entry.candidate.marks.claim_failing)?;
+        Some(FailingClaim { lock: self.record.lock.to_string(), node: entry.node.to_string() })
     }
 
     /// Returns the first address of a working holder for which a waiter gets no reply.

@@ -265,6 +265,10 @@ pub struct ServicesSummary {
     pub tied_preferences: Affected<TiedPreference>,
     /// The installed services that have neither a holder nor a waiter. They are not `listed`.
     pub stopped: Affected<StoppedService>,
+    /// The services with a machine on which `--claim` fails.
+    pub failing_claims: Affected<FailingClaim>,
+    /// The locks whose program keeps failing on every machine. They need not be `listed`.
+    pub crash_loops: Affected<String>,
     /// Why an automatic TTL exceeds the minimum and how to shorten it, in full sentences.
     pub ttl_note: Option<String>,
 }
@@ -275,6 +279,14 @@ pub struct ServicesSummary {
 pub struct Affected<T> {
     pub count: usize,
     pub first: Vec<T>,
+}
+
+/// A machine on which the claim of a service fails.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailingClaim {
+    pub lock: String,
+    pub node: String,
 }
 
 /// A service whose renewals arrive too late to keep its addresses assigned.

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use super::Fetched;
 use super::services::Tracker;
 use super::stopped::StoppedTracker;
+use crate::state::services::is_holder_silent;
 use crate::state::summary::{
     CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, MAX_LISTED_LOCKS, Quarantine,
     ServicesSummary, Summary, SummaryResponse, TableSummary, VirtualIp, VoterSummary,
@@ -159,10 +160,16 @@ impl Compiler {
     ) -> ServicesSummary {
         let others = self.voters.iter().map(|(id, voter)| (*id, &voter.report.enabled_locks[..]));
         let enabled = others.chain([(status.node, own_locks)]);
-        ServicesSummary {
+        let mut summary = ServicesSummary {
             stopped: self.stopped.summarize(now, status, table, enabled),
             ..self.services.summarize(now, status, &table.services, self.leader)
+        };
+        for lock in table.crash_loops.iter().map(ToString::to_string) {
+            if !summary.down.first.contains(&lock) {
+                super::services::add(&mut summary.crash_loops, || lock);
+            }
         }
+        summary
     }
 
     fn summarize_voter(
@@ -205,8 +212,7 @@ fn has_acknowledged(now: Instant, status: &Status, voter: &VoterStatus) -> bool 
 
 fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> TableSummary {
     // A job that a 0.2.0 client has finished keeps its lock without needing it.
-    let is_silent =
-        |held: &LockStatus| now.since(held.renewed_at) >= STALE_AFTER && !held.job_finished;
+    let is_silent = |held: &LockStatus| is_holder_silent(now, status, held) && !held.job_finished;
     let (silent, renewed): (Vec<&LockStatus>, Vec<&LockStatus>) =
         status.locks.iter().filter(|held| now < held.expires).partition(|held| is_silent(held));
     let held_lock = |held: &&LockStatus| HeldLock {
@@ -235,7 +241,10 @@ fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> Ta
             cause: table.quarantine_cause.as_ref().map(ToString::to_string).unwrap_or_default(),
         }),
         lock_count: silent.len() + renewed.len(),
-        silent_lock_count: silent.len(),
+        silent_lock_count: silent
+            .iter()
+            .filter(|held| now.since(held.renewed_at) >= STALE_AFTER)
+            .count(),
         locks: silent.iter().chain(&renewed).take(MAX_LISTED_LOCKS).map(held_lock).collect(),
         failed_job_count: failed.len(),
         failed_jobs: failed_jobs.collect(),
@@ -284,6 +293,31 @@ mod tests {
     /// Returns the index of a working follower.
     fn follower(status: &Status) -> usize {
         status.voters.iter().position(|voter| !voter.is_self && status.can_vote(voter)).unwrap()
+    }
+
+    #[test]
+    fn suspected_holder_is_silent_once_it_has_missed_renewals() {
+        use ringrift_proto::node::status::Health::{Alive, Suspect};
+        let mut status = fixtures::leader();
+        let node = status.voters[follower(&status)].id;
+        let ttl = Ttl::Fixed { ms: 60_000 };
+        let held = LockStatus {
+            lock: "web".parse().unwrap(),
+            grant: Grant { node, attempt: 1, token: 1, ttl, bound_ms: 60_000, is_short: false },
+            ttl: SECOND * 60,
+            since: NOW,
+            renewed_at: NOW,
+            expires: NOW + SECOND * 60,
+            job_finished: false,
+            holder_removed: false,
+            waiting: Vec::new(),
+        };
+        for (health, seconds, expected) in
+            [(Alive, 14, false), (Suspect, 1, false), (Suspect, 2, true)]
+        {
+            status.members.iter_mut().for_each(|member| member.health = health);
+            assert_eq!(is_holder_silent(NOW + SECOND * seconds, &status, &held), expected);
+        }
     }
 
     #[test]

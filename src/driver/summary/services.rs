@@ -96,6 +96,9 @@ impl Tracker {
             ] {
                 is_named |= lasted.is_some() && add(affected, || record.lock.to_string());
             }
+            if let Some(claim) = service.failing_claim() {
+                add(&mut summary.failing_claims, || claim);
+            }
             if let Some(lapsing) = service.lapsing() {
                 add(&mut summary.lapsing, || lapsing);
             }
