@@ -6,7 +6,7 @@ use core::time::Duration;
 use ringrift_wire::LockName;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::{env, fs, io};
 
 use super::unit_file;
 use crate::config::scalar::parse_duration;
@@ -21,6 +21,20 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(20);
 
 /// The first line of the drop-in. The package's `postrm` looks for it too.
 pub(crate) const MARKER: &str = "# Written by `ringrift-p2p lock --install`.\n";
+
+/// Set by `ringrift-lock@.service`. In any other unit, the status text belongs to the command.
+pub(crate) const STATUS_VARIABLE: &str = "RINGRIFT_LOCK_STATUS";
+
+/// Returns the variable `HOME` if this process runs in a lock's unit that lacks it.
+///
+/// systemd sets it only with `User=`. The template cannot have `User=root`, because an instance with
+/// `DynamicUser=` would then run as root.
+pub(crate) fn missing_home() -> Option<(String, String)> {
+    if env::var_os(STATUS_VARIABLE).is_none() || env::var_os("HOME").is_some() {
+        return None;
+    }
+    Some(("HOME".to_owned(), env::home_dir()?.to_str()?.to_owned()))
+}
 
 /// The unit of one lock.
 pub(crate) struct LockUnit {

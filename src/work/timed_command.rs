@@ -18,6 +18,7 @@ use tracing::warn;
 
 use self::sandbox::Sandbox;
 use super::{Job, SELF_EXE, reaper};
+use crate::system::lock_unit::missing_home;
 use crate::telemetry::work::describe_exit;
 use ringrift_proto::time::Instant;
 
@@ -90,8 +91,9 @@ impl TimedCommand {
             |word: &&str| word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
         let program = code.split_whitespace().next().filter(is_path).unwrap_or("sh").to_owned();
         let command = ["/bin/sh", "-c", code].map(str::to_owned).to_vec();
-        let environment =
+        let mut environment: Vec<_> =
             variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        environment.extend(missing_home());
         let job = Job { command, environment, store: None };
         Self::new(job, program, time_limit, keeps_descendants)
     }
@@ -110,6 +112,11 @@ impl TimedCommand {
 
     /// Runs the command. Dropping the future kills it and its descendants.
     pub async fn run(&self) -> Result<(), RunError> {
+        self.run_until(core::future::pending()).await
+    }
+
+    /// Like [`Self::run`], but kills the command and waits for its exit once `cancel` completes.
+    pub async fn run_until(&self, cancel: impl Future<Output = ()>) -> Result<(), RunError> {
         let program = &self.program;
         let timed_out =
             || format!("`{program}` timed out after {} s", self.time_limit.as_secs_f32());
@@ -132,12 +139,21 @@ impl TimedCommand {
         };
         stream.set_nonblocking(true).map_err(failed)?;
         let mut stream = UnixStream::from_std(stream).map_err(failed)?;
-        let Ok(reply) = timeout(self.time_limit, stderr_tail.read_until_exit(&mut stream)).await
-        else {
-            // Closing the stream makes the reaper kill the command and its descendants.
-            drop(stream);
-            self.wait_for_exit(reaper).await;
-            return Err(timed_out().into());
+        let reply = tokio::select! {
+            biased;
+            () = cancel => Err(format!("`{program}` was cancelled")),
+            reply = timeout(self.time_limit, stderr_tail.read_until_exit(&mut stream)) => {
+                reply.map_err(|_| timed_out())
+            }
+        };
+        let reply = match reply {
+            Ok(reply) => reply,
+            Err(reason) => {
+                // Closing the stream makes the reaper kill the command and its descendants.
+                drop(stream);
+                self.wait_for_exit(reaper).await;
+                return Err(reason.into());
+            }
         };
         let permit = self.acquire_permit_to_linger();
         if permit.is_some() {

@@ -13,7 +13,6 @@ mod addresses;
 mod cluster;
 mod diagnosis;
 mod recordings;
-#[expect(dead_code, reason = "benches/tailscale.rs uses the rest")]
 mod rig;
 mod service;
 #[expect(dead_code, reason = "other tests use the rest")]

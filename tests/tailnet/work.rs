@@ -191,3 +191,24 @@ fn soak_with_exec_in_userspace_mode() {
 fn soak_with_locks_only() {
     soak(&[Kernel; 3], false);
 }
+
+#[test]
+#[ignore = "requires Tailscale: run tests/tailnet/build first"]
+fn claim_follows_a_lost_holder() {
+    let mut cluster = Cluster::new(&[Kernel; 3], "election: {lease_memory: short}");
+    let leader = cluster.start_all();
+    let (holder, standby) = (&cluster[(leader + 1) % 3], &cluster[(leader + 2) % 3]);
+    let lock = "ringrift-p2p lock web --health true --claim 'echo $RINGRIFT_NODE_ID >../claimed'";
+    let _holder = holder.spawn("lock", lock);
+    holder.wait_until(&format!("grep -x {} ../claimed", holder.name));
+    let _standby = standby.spawn("lock", lock);
+    standby.wait_until(&format!("ringrift-p2p status | grep 'to {} in'", standby.name));
+
+    holder.set_uplink(false);
+    let lost_at = Instant::now();
+    standby.wait_until(&format!("grep -x {} ../claimed", standby.name));
+    let elapsed = lost_at.elapsed();
+    println!("claimed after {elapsed:.1?}");
+    // Congestion may raise the TTL to 6 s, whereas an ordinary lock takes 15 s.
+    assert!(elapsed.as_secs() < 8, "{elapsed:?}");
+}

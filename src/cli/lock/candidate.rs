@@ -42,6 +42,19 @@ const REACH_JITTER: Duration = Duration::from_secs(1);
 /// The number of unanswered requests in a row after which an address is unreachable.
 const MAX_MISSES: u32 = 4;
 
+/// How `--claim` has fared on this machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum ClaimState {
+    /// The claim has succeeded, or none is due.
+    #[default]
+    Idle,
+    Pending,
+    /// The machine counts as failing for this reason.
+    Failed(String),
+    /// The claim has succeeded, but a repeat has failed for this reason. That moves nothing.
+    RepeatFailed(String),
+}
+
 pub(super) struct Candidate {
     name: String,
     check: Option<ServiceCheck>,
@@ -50,6 +63,8 @@ pub(super) struct Candidate {
     verdict: watch::Sender<Option<Result<(), RunError>>>,
     /// Why the holder's attempt to assign an address has failed.
     assignment_problem: RefCell<Option<String>>,
+    claim: RefCell<ClaimState>,
+    is_claim_failing: watch::Sender<bool>,
     condition: watch::Sender<Condition>,
     /// The addresses for which this machine gets no reply while it waits.
     unreachable: watch::Sender<Vec<IpAddr>>,
@@ -106,6 +121,8 @@ impl Candidate {
             addresses,
             verdict: watch::Sender::new(None),
             assignment_problem: RefCell::default(),
+            claim: RefCell::default(),
+            is_claim_failing: watch::Sender::new(false),
             condition: watch::Sender::new(Condition::default()),
             unreachable: watch::Sender::default(),
             unit: relay::reports_status().then(ServiceManager::from_env).unwrap_or_default(),
@@ -124,6 +141,7 @@ impl Candidate {
     pub(super) fn report_to(&self, session: &mut Session) {
         session.report(self.condition());
         session.report_unreachable(self.unreachable.subscribe());
+        session.report_claim(self.is_claim_failing.subscribe());
     }
 
     pub(super) fn set_holding(&self, token: u64) {
@@ -140,6 +158,17 @@ impl Candidate {
     pub(super) fn set_assignment_problem(&self, problem: Option<String>) {
         self.assignment_problem.replace(problem);
         self.update();
+    }
+
+    pub(super) fn set_claim(&self, state: ClaimState) {
+        let is_failing = matches!(state, ClaimState::Failed(_) | ClaimState::RepeatFailed(_));
+        self.is_claim_failing.send_replace(is_failing);
+        self.claim.replace(state);
+        self.update();
+    }
+
+    pub(super) fn has_failed_claim(&self) -> bool {
+        matches!(*self.claim.borrow(), ClaimState::Failed(_))
     }
 
     /// Forgets a failed assignment after [`RETRY_DELAY`], and then tracks whether the addresses are
@@ -218,6 +247,12 @@ impl Candidate {
             (None, Some(Err(error))) => (Health::Failing, Some(error.reason.clone())),
             (None, Some(Ok(()))) => (Health::Passing, None),
             (None, None) => (Health::Unchecked, None),
+        };
+        let (health, reason) = match self.claim.borrow().clone() {
+            ClaimState::Pending if health.is_healthy() => (Health::Unchecked, None),
+            ClaimState::Failed(reason) if health.is_healthy() => (Health::Failing, Some(reason)),
+            ClaimState::RepeatFailed(reason) if health.is_healthy() => (health, Some(reason)),
+            _ => (health, reason),
         };
         let condition = Condition { health, reason };
         if *self.condition.borrow() == condition {

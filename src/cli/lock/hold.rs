@@ -1,4 +1,4 @@
-//! Holds a lock and its addresses without a command, and waits again whenever the lock moves.
+//! Holds a lock and any addresses without a command, and waits again whenever the lock moves.
 //!
 //! No watchdog is needed. If this process is killed or frozen, the helpers remove the addresses by
 //! the lock's deadline, and the lock expires.
@@ -17,6 +17,7 @@ use tracing::{info, warn};
 use super::super::exit::Failure;
 use super::super::text::sanitize;
 use super::candidate::Candidate;
+use super::claim::Claimer;
 use super::notify::{Cause, Notifier};
 use super::run::{limits, request_failure, termination};
 use crate::config::local_addrs::machine_has;
@@ -38,6 +39,7 @@ pub(super) async fn run(
     wait: Option<Duration>,
     candidate: &Candidate,
     notifier: &Notifier<'_>,
+    claimer: &Claimer<'_>,
     signals: &SignalQueue,
 ) -> Result<Signal, Failure> {
     let name = &config.name;
@@ -45,11 +47,13 @@ pub(super) async fn run(
     let mut limits = limits(wait);
     loop {
         let mut session = Session::new(config.clone())?;
+        session.request_short_ttl();
         candidate.report_to(&mut session);
         let grant = tokio::select! {
             biased;
             signal = termination(signals) => Err(signal),
             grant = acquire(&mut session, limits, candidate) => Ok(grant?),
+            never = claimer.stand_by() => match never {},
         };
         let grant = match grant {
             Ok(grant) => grant,
@@ -62,11 +66,25 @@ pub(super) async fn run(
         info!(lock = %name, token = grant.token, "acquired the lock");
 
         let mut addresses = Addresses::of(config);
-        let end = tokio::select! {
-            biased;
-            signal = termination(signals) => End::Signalled(signal),
-            end = hold(&mut session, grant, &mut addresses, candidate, notifier, &timer) => end,
+        let tenure = async {
+            let held = hold(
+                &mut session,
+                grant.clone(),
+                &mut addresses,
+                candidate,
+                notifier,
+                claimer,
+                &timer,
+            );
+            let end = tokio::select! {
+                biased;
+                signal = termination(signals) => End::Signalled(signal),
+                end = held => end,
+            };
+            addresses.remove();
+            end
         };
+        let end = claimer.claim_during(grant.token, tenure).await;
         match &end {
             End::Signalled(signal) => info!(lock = %name, %signal, "releasing the lock"),
             End::Moved => {
@@ -158,6 +176,7 @@ async fn hold(
     addresses: &mut Addresses,
     candidate: &Candidate,
     notifier: &Notifier<'_>,
+    claimer: &Claimer<'_>,
     timer: &Timer,
 ) -> End {
     let (lock, ips) = (session.config().name.clone(), ips_of(session.config()).to_vec());
@@ -180,7 +199,10 @@ async fn hold(
             candidate.set_assignment_problem(addresses.problem());
             let are_assigned = addresses.are_assigned();
             if are_assigned && !were_assigned {
-                info!(%lock, addresses = ?ips, "assigned the addresses");
+                claimer.set_assigned();
+                if !ips.is_empty() {
+                    info!(%lock, addresses = ?ips, "assigned the addresses");
+                }
             } else if were_assigned && !are_assigned {
                 warn!(%lock, addresses = ?ips, "lost an address");
             }

@@ -158,14 +158,26 @@ fn installed_binary(template: &Path, args: &LockArgs) -> Result<OsString, Failur
     let binary = binary.ok_or_else(|| {
         refuse(&format!("{} has been edited to run another program", template.display()))
     })?;
-    let newest_option = if args.service.notify.is_some() { "--notify=:" } else { "--install" };
-    if command(&[binary, "lock", newest_option, "--help"], "").is_err() {
+    if command(&[binary, "lock", newest_option(args), "--help"], "").is_err() {
         return Err(refuse(&format!(
             "the unit would run {binary}, which is missing or from an earlier release: upgrade \
              this machine first"
         )));
     }
     Ok(binary.into())
+}
+
+/// Returns an option that only the releases that support this command line accept.
+const fn newest_option(args: &LockArgs) -> &'static str {
+    let LockArgs { job, service, .. } = args;
+    let holds_only_lock = job.command.is_empty() && service.addresses.is_empty();
+    if holds_only_lock || service.claim.is_some() || job.kill_mode.is_some() {
+        "--claim=:"
+    } else if service.notify.is_some() {
+        "--notify=:"
+    } else {
+        "--install"
+    }
 }
 
 /// Captures this process's command line without `--install`, and the context that it depends on.
@@ -178,6 +190,7 @@ fn settings(args: &LockArgs, binary: OsString) -> Result<DropIn, Failure> {
     }
     let has_command = !args.job.command.is_empty();
     let has_shell_code = args.service.notify.is_some()
+        || args.service.claim.is_some()
         || args.service.health.as_deref().is_some_and(|check| !check.starts_with("http://"));
     let is_required =
         has_command || args.job.target.config.as_deref().is_some_and(Path::is_relative);

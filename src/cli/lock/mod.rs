@@ -5,6 +5,7 @@
 //! to report the health of a service. Without a command, it holds the lock itself.
 
 mod candidate;
+mod claim;
 mod history;
 mod hold;
 mod install;
@@ -29,6 +30,7 @@ use super::target::TargetArgs;
 use crate::config::programs::locate;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
+use crate::work::watchdog::KillMode;
 
 /// The longest window that the job history can store.
 const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
@@ -51,11 +53,12 @@ startup, as under nohup.
 const LOCK_HELP: &str = concat!(
     "\
 Examples:
-  ringrift-p2p lock train -- ./train.py
-  ringrift-p2p lock --ttl 5m --grace 1m train -- ./train.py
+  ringrift-p2p lock --kill-mode mixed train -- ./train.py
+  ringrift-p2p lock --ttl 5m --grace 1m --kill-mode mixed train -- ./train.py
   ringrift-p2p lock -n backup -- ./backup.sh
   ringrift-p2p lock -w 10m deploy -- make deploy
   sudo ringrift-p2p lock web --address 10.0.0.100 --health http://localhost/ --prefer a,b --install
+  ringrift-p2p lock web --health http://localhost/ --claim ./assign-floating-ip
 
 ",
     command_help!(),
@@ -95,7 +98,7 @@ Exit status: the command's exit status on the machine that runs it, and 0 on the
 /// The arguments of `lock`.
 #[derive(Debug, Args)]
 #[command(after_long_help = LOCK_HELP)]
-#[command(mut_arg("command", |arg| arg.required(false).required_unless_present_any(["addresses", "notify"])))]
+#[command(mut_arg("command", |arg| arg.required(false).required_unless_present_any(["addresses", "health", "claim", "notify"])))]
 pub struct LockArgs {
     /// Exit with status 75 instead of waiting if the lock is held
     #[arg(long, short, visible_alias = "nonblock", conflicts_with = "wait")]
@@ -163,7 +166,7 @@ pub struct JobArgs {
     /// outage of 10s.
     ///
     /// Default: long enough for a leader failover plus --grace, allowing for clock drift and the
-    /// round-trip time. With `lock --address` and no command, it is the shortest that is safe,
+    /// round-trip time. For a service without a command, it is the shortest that is safe,
     /// normally 3.4s.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub ttl: Option<Duration>,
@@ -175,6 +178,12 @@ pub struct JobArgs {
     /// moves the lock.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub grace: Option<Duration>,
+    /// Which processes get SIGTERM when the command must stop (default: control-group)
+    ///
+    /// Use `mixed` for a program that needs its workers in order to save its state. SIGKILL always
+    /// goes to every process.
+    #[arg(long, value_name = "MODE")]
+    pub kill_mode: Option<KillMode>,
     /// The node to request the lock from.
     #[command(flatten)]
     pub target: TargetArgs,
@@ -222,7 +231,7 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
         return install::run(&args);
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
-    run::run(&config, wait, args.job.command, check, args.service.notify.as_deref())
+    run::run(&config, wait, &args.job, check, &args.service)
 }
 
 /// `once`: runs the command on one of the machines that invoke it.
@@ -243,7 +252,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     let run = Job { within, due, force, no_retry, command_digest };
     let config = Config { job: Some(run), ..job.config()? };
     config.validate().map_err(Failure::usage)?;
-    run::run(&config, wait, job.command, None, None)
+    run::run(&config, wait, &job, None, &ServiceArgs::default())
 }
 
 /// Identifies a command line without revealing it to the node.

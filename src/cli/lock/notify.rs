@@ -1,4 +1,4 @@
-//! `lock --notify`: runs a command whenever this machine gains or loses the lock's addresses.
+//! `lock --notify`: runs a command whenever this machine gains or loses the service.
 //!
 //! Notifications are queued, so the holder never waits for one.
 
@@ -158,7 +158,7 @@ impl<'a> Notifier<'a> {
     }
 }
 
-async fn fetch_node_id(node: &str) -> Option<String> {
+pub(super) async fn fetch_node_id(node: &str) -> Option<String> {
     let node = NodeUrl::parse(node).ok()?;
     let (_, body) = get_with_timeout(NODE_REQUEST_TIMEOUT, &node, "/ready").await.ok()?;
     parse::<ReadyResponse>(&body).ok().map(|response| response.node_id)

@@ -1,4 +1,4 @@
-//! The options that make a lock a service: `--address`, `--health`, `--prefer` and `--notify`.
+//! The options that make a lock a service, such as `--address` and `--health`.
 
 use clap::Args;
 use core::net::IpAddr;
@@ -26,7 +26,7 @@ const _: () = assert!(MIN_ADDRESS_TTL.as_millis() > EXPIRY_MARGIN.as_millis() + 
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of a service.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Service options")]
 pub struct ServiceArgs {
     /// Hold this virtual IP together with the lock; can be repeated
@@ -40,7 +40,7 @@ pub struct ServiceArgs {
     /// A URL must respond with a status below 400, and a command must exit with status 0. Three
     /// failures in a row make a machine unhealthy, and two successes make it healthy again. If the
     /// lock runs a command, only the holder is checked, and it has a minute to pass for the first
-    /// time.
+    /// time. Without a command, every machine is checked.
     #[arg(long, value_name = "CHECK")]
     pub health: Option<String>,
     /// Interval between health checks, and the timeout of each (default: 1s)
@@ -53,11 +53,19 @@ pub struct ServiceArgs {
     #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with = "rank")]
     #[arg(value_parser = |name: &str| name.trim().parse::<NodeId>())]
     pub prefer: Vec<NodeId>,
-    /// Run this shell command at startup, and whenever this machine gains or loses the address
+    /// Point a floating IP, a route or a DNS record at the holder with this shell command
+    ///
+    /// It runs once the lock is acquired, with RINGRIFT_LOCK, RINGRIFT_NODE_ID and RINGRIFT_TOKEN,
+    /// and is repeated, so it must be idempotent. After three failures, or 60s without success, the
+    /// lock moves to a healthy machine. It cannot be combined with a command after `--`.
+    #[arg(long, value_name = "COMMAND")]
+    pub claim: Option<String>,
+    /// Run this shell command at startup, and whenever this machine gains or loses the service
     ///
     /// RINGRIFT_STATE is `holding` or `standby`; RINGRIFT_LOCK, RINGRIFT_NODE_ID and RINGRIFT_CAUSE
     /// say which lock, where and why. It is killed after 30s, and never affects failover. It
-    /// requires --address, and cannot be combined with a command after `--`.
+    /// requires --address, --health or --claim, and cannot be combined with a command after `--`.
+    /// To move a floating IP, use --claim.
     #[arg(long, value_name = "COMMAND")]
     pub notify: Option<String>,
 }
@@ -65,20 +73,30 @@ pub struct ServiceArgs {
 impl ServiceArgs {
     /// Returns the service that the options describe, or `None` for a plain lock.
     pub(super) fn service(&self, job: &JobArgs) -> Result<Option<Service>, String> {
-        let Self { addresses, health, prefer, notify, .. } = self;
+        let Self { addresses, health, prefer, claim, notify, .. } = self;
+        if claim.is_some() && !job.command.is_empty() {
+            return Err(
+                "--claim cannot be combined with a command: run the server on every machine"
+                    .to_owned(),
+            );
+        }
+        if claim.as_deref().is_some_and(|code| code.trim().is_empty()) {
+            return Err("--claim is empty: give a shell command".to_owned());
+        }
+        let needs_command = addresses.is_empty() && health.is_none() && claim.is_none();
         let misuse = match notify {
             Some(_) if !job.command.is_empty() => Some(
                 "cannot be combined with a command, which is its own notification: it starts when \
                  this machine gains the lock, and gets SIGTERM when it loses it",
             ),
-            Some(_) if addresses.is_empty() => Some("requires --address"),
+            Some(_) if needs_command => Some("requires --address, --health or --claim"),
             Some(code) if code.trim().is_empty() => Some("is empty: give a shell command"),
             _ => None,
         };
         if let Some(misuse) = misuse {
             return Err(format!("--notify {misuse}"));
         }
-        if addresses.is_empty() && health.is_none() && prefer.is_empty() {
+        if needs_command && prefer.is_empty() {
             return Ok(None);
         }
         if addresses.len() > MAX_ADDRESSES {
@@ -101,6 +119,9 @@ impl ServiceArgs {
         let has_program = !job.command.is_empty();
         if job.grace.is_some() && !has_program {
             return Err("--grace has no effect without a command".to_owned());
+        }
+        if job.kill_mode.is_some() && !has_program {
+            return Err("--kill-mode has no effect without a command".to_owned());
         }
         let prefer = prefer.iter().map(ToString::to_string).collect();
         Ok(Some(Service { addresses: addresses.clone(), prefer, has_program }))

@@ -18,11 +18,12 @@ use super::super::exit::{Exit, Failure};
 use super::candidate::{Candidate, START_PERIOD};
 use crate::config::token;
 use crate::system::json_lines::{LineReader, to_line};
+use crate::system::lock_unit::{STATUS_VARIABLE, missing_home};
 use crate::work::SELF_EXE;
 use crate::work::addresses::{self, ips_of};
 use crate::work::descendants::{self, REAPER, exit_code};
 use crate::work::watchdog::signals::{ReceivedSignal, SignalQueue, read_proc_sigset};
-use crate::work::watchdog::{self, Assignment, Ending, FromWatchdog, ToWatchdog, tree};
+use crate::work::watchdog::{self, Assignment, Ending, FromWatchdog, KillMode, ToWatchdog, tree};
 use ringrift_proto::time::Instant as BootInstant;
 
 /// The signals that are relayed. Job control signals act on `lock` itself, as they do on `flock`.
@@ -48,9 +49,6 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// lifetime, in case the helper is dead too.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Set by `ringrift-lock@.service`. In any other unit, the status text belongs to the command.
-const STATUS_VARIABLE: &str = "RINGRIFT_LOCK_STATUS";
-
 /// Returns whether `lock` reports its status to systemd.
 pub(super) fn reports_status() -> bool {
     std::env::var_os(STATUS_VARIABLE).is_some_and(|value| !value.is_empty())
@@ -63,6 +61,7 @@ pub(super) struct Launch {
     pub(super) standby: Option<Standby>,
     /// See [`Assignment::fails_fast`].
     pub(super) fails_fast: bool,
+    pub(super) kill_mode: KillMode,
 }
 
 /// Runs the command until it has exited and the lock has been released. Also returns the termination
@@ -130,6 +129,7 @@ async fn kill_orphans(inherited: &[Pid]) -> Vec<Pid> {
 fn spawn_watchdog(socket: OwnedFd) -> io::Result<Child> {
     let mut command = Command::new(SELF_EXE);
     command.arg0(REAPER).arg(watchdog::ARGUMENT).env_remove(token::VARIABLE).stdin(socket);
+    command.envs(missing_home());
     if reports_status() {
         // `NOTIFY_SOCKET` stays, because the unit may have `Type=notify` for the command.
         command.env_remove(STATUS_VARIABLE);
@@ -192,13 +192,14 @@ struct Relay {
 impl Relay {
     fn start(
         session: &mut Session,
-        Launch { command, standby, fails_fast }: Launch,
+        Launch { command, standby, fails_fast, kill_mode }: Launch,
         candidate: &Candidate,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
         let Standby { watchdog, stream: mut ours, observer, stdin, inherited } =
             standby.and_then(Standby::refresh).map_or_else(Standby::spawn, Ok)?;
         let condition = candidate.condition();
+        let is_installed = reports_status() && session.config().job.is_none();
         let assignment = Assignment {
             session: session.hand_over(),
             command,
@@ -207,6 +208,8 @@ impl Relay {
             parent: std::process::id(),
             condition: session.config().service.as_ref().map(|_| condition.borrow().clone()),
             fails_fast,
+            kill_mode,
+            reports_failure: is_installed || session.config().service.is_some(),
         };
         // Everything that can fail comes before the assignment, which starts the command.
         let stream = UnixStream::from_std({

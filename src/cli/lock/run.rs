@@ -8,7 +8,6 @@ use ringrift_client::session::{
     AcquireError, Acquired, Config, Grant, Limits, RequestError, Session, Waiting,
 };
 use ringrift_wire::UserName;
-use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 
 use super::super::client::{HttpError, block_on, failure};
@@ -17,11 +16,12 @@ use super::super::operator::refused;
 use super::super::terminal::Progress;
 use super::super::text::sanitize;
 use super::candidate::Candidate;
+use super::claim::Claimer;
 use super::history::{self, format_node_and_time};
 use super::hold;
 use super::notify::Notifier;
 use super::relay::{self, Launch, RELAYED, Standby};
-use super::short_ttl;
+use super::{JobArgs, ServiceArgs, short_ttl};
 use crate::config::token;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::telemetry::logs::{self, Format};
@@ -41,9 +41,9 @@ const LONG_WAIT: Duration = Duration::from_secs(60);
 pub(super) fn run(
     config: &Config,
     wait: Option<Duration>,
-    command: Vec<OsString>,
+    job: &JobArgs,
     check: Option<ServiceCheck>,
-    notify: Option<&str>,
+    service: &ServiceArgs,
 ) -> Result<Exit, Failure> {
     block_on(async {
         let signals = SignalQueue::new(&RELAYED)?;
@@ -51,20 +51,20 @@ pub(super) fn run(
         let _logs = logs.map_err(|error| Failure::usage(error.to_string()))?;
         let candidate = Candidate::start(config, check).await?;
         let work = async {
-            if !command.is_empty() {
+            if !job.command.is_empty() {
                 loop {
-                    if let Some(exit) =
-                        run_command(config, wait, &command, &candidate, &signals).await?
+                    if let Some(exit) = run_command(config, wait, job, &candidate, &signals).await?
                     {
                         return Ok(exit);
                     }
                     candidate.set_waiting();
                 }
             }
-            let notifier = Notifier::new(config, notify);
+            let notifier = Notifier::new(config, service.notify.as_deref());
+            let claimer = Claimer::new(config, service.claim.as_deref(), &candidate);
             let hold = async {
                 tokio::select! {
-                    result = hold::run(config, wait, &candidate, &notifier, &signals) => result,
+                    result = hold::run(config, wait, &candidate, &notifier, &claimer, &signals) => result,
                     never = candidate.watch_health(Duration::ZERO) => match never {},
                 }
             };
@@ -90,7 +90,7 @@ pub(super) fn limits(wait: Option<Duration>) -> Limits {
 async fn run_command(
     config: &Config,
     wait: Option<Duration>,
-    command: &[OsString],
+    job: &JobArgs,
     candidate: &Candidate,
     signals: &SignalQueue,
 ) -> Result<Option<Exit>, Failure> {
@@ -117,7 +117,12 @@ async fn run_command(
     match acquired {
         Ok(Ok(Acquired::Held(Grant { token, .. }))) => {
             candidate.set_holding(token);
-            let launch = Launch { command: command.to_vec(), standby, fails_fast: wait.is_some() };
+            let launch = Launch {
+                command: job.command.clone(),
+                kill_mode: job.kill_mode.unwrap_or_default(),
+                standby,
+                fails_fast: wait.is_some(),
+            };
             let warn = async {
                 history::warnings(config, token).await.iter().for_each(|text| note(text));
             };

@@ -44,6 +44,7 @@ pub(super) async fn warn(config: &Config) -> Infallible {
 /// Returns how long before the end of the TTL the work is interrupted.
 fn stopping_time(config: &Config, ttl: Duration) -> Duration {
     match &config.service {
+        Some(service) if !service.has_program && service.addresses.is_empty() => Duration::ZERO,
         Some(service) if !service.has_program => ADDRESS_MARGIN,
         _ => config.grace.unwrap_or(DEFAULT_GRACE.min(ttl / 4)),
     }

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::supervision::{Action, Event, Supervision};
 use super::warnings::Warnings;
-use super::{Assignment, Ending, Inbox, launch, tree};
+use super::{Assignment, Ending, Inbox, KillMode, launch, tree};
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
 use crate::work::addresses::Addresses;
 use crate::work::descendants::{self, exit_code};
@@ -33,6 +33,7 @@ pub(super) struct Driver<'a> {
     /// The process group of `lock`, in which the command started.
     group: nix::unistd::Pid,
     parent: u32,
+    kill_mode: KillMode,
     /// The processes that have been sent SIGTERM.
     terminated: HashSet<Pid>,
     /// How the command ended, and whether processes survive.
@@ -61,6 +62,7 @@ impl<'a> Driver<'a> {
             command: Some(command),
             group,
             parent: assignment.parent,
+            kill_mode: assignment.kill_mode,
             terminated: HashSet::new(),
             result: None,
         })
@@ -178,10 +180,21 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Returns whether a process gets its SIGTERM only once the command has exited.
+    fn is_spared(&self, pid: Pid) -> bool {
+        self.kill_mode == KillMode::Mixed
+            && self.command.is_some_and(|command| command.as_raw() != pid.as_raw_pid())
+    }
+
     fn terminate(&mut self) {
         let mut targets = processes();
-        targets.retain(|&pid| self.terminated.insert(pid));
-        tree::signal(&targets, rustix::process::Signal::TERM);
+        targets.retain(|pid| !self.terminated.contains(pid));
+        for &pid in &targets {
+            if !self.is_spared(pid) {
+                self.terminated.insert(pid);
+                tree::signal(&[pid], rustix::process::Signal::TERM);
+            }
+        }
         // Resume any suspended process, so that it can act on the SIGTERM.
         targets.retain(|pid| tree::is_stopped(pid.as_raw_pid().cast_unsigned()));
         tree::signal(&targets, rustix::process::Signal::CONT);

@@ -26,7 +26,6 @@ mod warnings;
 
 use core::time::Duration;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use ringrift_client::api::Health;
 use ringrift_client::session::{
     Condition, Grant, Handover, Outcome, RELEASE_TIMEOUT, Report, Session, Status,
 };
@@ -78,6 +77,19 @@ pub struct Assignment {
     pub condition: Option<Condition>,
     /// Whether to give up if an address cannot be assigned, rather than keep trying.
     pub fails_fast: bool,
+    pub kill_mode: KillMode,
+    /// Whether the leader is told if the command fails.
+    pub reports_failure: bool,
+}
+
+/// Which processes of a command get SIGTERM. The names are those of systemd.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+pub enum KillMode {
+    /// The command and all its descendants
+    #[default]
+    ControlGroup,
+    /// Only the command, and its descendants once it has exited
+    Mixed,
 }
 
 /// A message from `lock` to the watchdog.
@@ -222,10 +234,12 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         result = work => result.unwrap_or_else(|ending| (ending, false)),
         never = renewals => never,
     };
-    if let (Some(condition), Some(status)) = (&inbox.condition, ending.failure_status()) {
-        // The release carries this, so that `--prefer` does not keep returning to a crashing command.
-        let reason = Some(format!("the command failed with {}", describe_exit(status)));
-        condition.send_replace(Condition { health: Health::Failing, reason });
+    if assignment.reports_failure
+        && let Some(status) = ending.failure_status()
+    {
+        // The release carries this, so that the leader notices a command that keeps crashing, and
+        // `--prefer` does not keep returning to it.
+        session.report_failure(format!("the command failed with {}", describe_exit(status)));
     }
     let report = ending.report();
     inbox.send(&FromWatchdog::Ended(ending));

@@ -1,5 +1,6 @@
 //! How `lock` and `once` treat their command, against a cluster of one node.
 
+mod cloud;
 mod flock;
 mod once;
 mod service;

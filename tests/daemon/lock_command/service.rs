@@ -9,7 +9,10 @@ use crate::support::wait_for;
 fn invalid_service_options_are_rejected_before_waiting() {
     let machine = Machine::without_node();
     for (arguments, expected) in [
-        ("--health true", "<COMMAND>"),
+        ("", "<COMMAND>"),
+        ("--claim true -- true", "cannot be combined"),
+        ("--claim ''", "is empty"),
+        ("--health true --kill-mode mixed", "without a command"),
         ("--address '10.0.0.100/24 dev eth0'", "interface"),
         ("--address 127.0.0.9", "cannot move"),
         ("--address 10.0.0.100 --address 10.0.0.100/24", "given twice"),
@@ -113,4 +116,19 @@ fn ambiguous_health_url_is_accepted_with_a_warning() {
     let url = format!("http://me:secret@{}/users/@me", server.local_addr().unwrap());
     let (status, _, log) = machine.run(&format!("$P lock web --health {url} -- true"));
     assert!(status == 0 && log.contains("%40") && !log.contains("secret"), "{status}: {log}");
+}
+
+#[test]
+fn installed_program_that_keeps_failing_is_a_problem() {
+    let machine = Machine::new();
+    for _ in 0..3 {
+        assert_eq!(machine.run("RINGRIFT_LOCK_STATUS=1 $P lock train -- false").0, 1);
+    }
+    machine.wait_for_problem("program_failing", true);
+}
+
+#[test]
+fn installed_program_has_a_home() {
+    let script = "env -u HOME RINGRIFT_LOCK_STATUS=1 $P lock tool -- printenv HOME";
+    assert!(Machine::new().run(script).1.starts_with('/'));
 }

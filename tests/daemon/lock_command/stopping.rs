@@ -314,3 +314,15 @@ fn sudo_process_that_outlives_the_lock_is_named() {
     assert!(status == 75 && log.contains(&format!("pid {survivor} (sh)")), "{status} {log}");
     assert!(log.contains("is still running"), "{log}");
 }
+
+#[test]
+fn mixed_kill_mode_spares_workers_until_the_command_exits() {
+    let machine = Machine::new();
+    let worker = format!("trap 'echo worker >>order; exit' TERM; {IDLE}");
+    machine.write("worker", &worker);
+    let trainer = r#"trap "sleep 0.3; echo trainer >>order; exit" TERM; sh worker & wait"#;
+    let lock = machine.hold("lock train --kill-mode mixed", trainer);
+    lock.signal(Signal::TERM);
+    finish(lock);
+    assert_eq!(machine.read("order"), "trainer\nworker\n");
+}

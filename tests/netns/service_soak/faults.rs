@@ -163,7 +163,7 @@ impl Soak {
 
     fn settle(&mut self) {
         let ttls = self.run_until("the services to settle", |soak| soak.machines.settled_ttls());
-        assert_eq!(ttls, [TTL.as_secs_f64(); 3]);
+        assert_eq!(ttls, [TTL.as_secs_f64(); 4]);
         self.history.record_settled();
     }
 

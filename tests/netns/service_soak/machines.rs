@@ -30,8 +30,12 @@ pub const PAIR: [usize; 2] = [0, 1];
 /// A service with a command, because only that has a watchdog. It has no health check.
 pub const WITH_COMMAND: usize = 2;
 
+/// A service without an address, whose claim writes the name of its node to a file.
+const WITH_CLAIM: usize = 3;
+
+/// The services that have an address.
 pub const SERVICES: [usize; 3] = [PAIR[0], PAIR[1], WITH_COMMAND];
-const SERVICE_NAMES: [&str; 3] = ["web", "api", "worker"];
+const SERVICE_NAMES: [&str; 4] = ["web", "api", "worker", "cloud"];
 
 /// `RestartSec=` of the unit that runs `lock`.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -87,7 +91,9 @@ impl Machines {
         let cluster = network.cluster(Timing::AUTO);
         let mut machines = Self {
             candidates: SERVERS
-                .map(|server| SERVICES.map(|service| (server, service)))
+                .map(|server| {
+                    Vec::from_iter((0..SERVICE_NAMES.len()).map(|service| (server, service)))
+                })
                 .concat()
                 .into_iter()
                 .map(candidate)
@@ -172,8 +178,15 @@ impl Machines {
     fn start_lock(&self, server: usize, service: usize) -> Process {
         let name = SERVICE_NAMES[service];
         let mut command = self.command(server);
-        command.args(["lock", name, "--address", &virtual_ip(service).to_string()]);
-        if service == WITH_COMMAND {
+        command.args(["lock", name]);
+        if service != WITH_CLAIM {
+            command.args(["--address", &virtual_ip(service).to_string()]);
+        }
+        if service == WITH_CLAIM {
+            let claim =
+                format!("echo $RINGRIFT_NODE_ID >'{}'", self.dir().join("claimed").display());
+            command.args(["--health", "http://localhost/", "--claim", &claim]);
+        } else if service == WITH_COMMAND {
             command.args(["--ttl", "3400ms", "--", "sleep", "infinity"]);
         } else {
             // One service is checked by a URL, and the other by a command.
@@ -214,7 +227,7 @@ impl Machines {
     }
 
     /// Returns the TTL of each service, if all machines follow one leader and each service has a holder that
-    /// responds and a waiter.
+    /// responds or has made its claim, and a waiter.
     pub fn settled_ttls(&self) -> Option<Vec<f64>> {
         if !self.probes.iter().all(Probe::is_served) {
             return None;
@@ -222,6 +235,10 @@ impl Machines {
         let (leader, _) = self.cluster.agreed(&Vec::from_iter(0..MACHINES))?;
         let response = self.cluster.request(leader, "GET", "/locks")?;
         let table: Value = serde_json::from_str(&response.body).ok()?;
+        let claimed = fs::read_to_string(self.dir().join("claimed")).ok()?;
+        table["locks"].as_array()?.iter().find(|lock| {
+            lock["lock"] == SERVICE_NAMES[WITH_CLAIM] && lock["holder"] == claimed.trim()
+        })?;
         let ttl = |name| {
             let lock = table["locks"].as_array()?.iter().find(|lock| lock["lock"] == name)?;
             lock["waiting"].as_array()?.iter().find(|&waiter| *waiter != lock["holder"])?;

@@ -1,4 +1,4 @@
-//! A soak test of `lock --address`: three services on two servers and a witness, under random faults.
+//! A soak test of `lock`: four services on two servers and a witness, under random faults.
 //!
 //! ```sh
 //! SOAK_SECONDS=3600 SOAK_SEED=7 cargo test --test slow service_soak -- --ignored --nocapture

@@ -180,3 +180,25 @@ fn upgrade_and_roll_back(release: &str) {
         assert_eq!(fixture.addresses.overlaps(address), []);
     }
 }
+
+#[test]
+fn service_without_an_address_has_the_ordinary_ttl_under_0_5_0() {
+    let (old, new) = (released_binary("0339afb"), current_binary());
+    let mut fixture = Fixture::start(&old);
+    let (leader, _) = fixture.cluster.wait_agreed(&NODES);
+    let upgraded = successor(leader);
+    replace(&mut fixture.cluster, upgraded, &new);
+    let _clients = [("old-node", leader), ("old-leader", upgraded)].map(|(name, node)| {
+        let client = fixture.client(&new, node, name, "--health true --claim true");
+        wait_for("the claim", || client.log().contains("claim succeeded").then_some(()));
+        let held = wait_for(name, || fixture.held(name));
+        assert!(held["ttl_seconds"].as_f64() >= Some(15.0), "{held}");
+        client
+    });
+    for node in [successor(upgraded), leader] {
+        replace(&mut fixture.cluster, node, &new);
+    }
+    wait_for("the short TTL", || {
+        fixture.held("old-leader")?["ttl_seconds"].as_f64().filter(|&ttl| ttl < 15.0)
+    });
+}
