@@ -9,8 +9,10 @@
 //! Each fault is injected `BENCH_RUNS` times (default 10) after each [`History`], on new hosts and at
 //! a random moment, and watched for `BENCH_SECONDS` (default 8). `BENCH_JOBS` trials run at a time
 //! (default 8). Arguments select cases by the start of their name, such as `after outages: a server`,
-//! and `BENCH_KEEP` preserves the logs. The argument `overload` selects [`overload`] instead.
+//! and `BENCH_KEEP` preserves the logs. The argument `overload` selects [`overload`] instead,
+//! and `cloud` selects [`cloud`].
 
+mod cloud;
 mod history;
 mod overload;
 mod pair;
@@ -109,6 +111,10 @@ pub fn run() {
 
     if std::env::args().any(|argument| argument == overload::NAME) {
         overload::run(&mut report);
+        return report.finish();
+    }
+    if std::env::args().any(|argument| argument.starts_with(cloud::NAME)) {
+        cloud::run(&mut report);
         return report.finish();
     }
     let faults = HISTORIES.into_iter().flat_map(|(prefix, history)| {
