@@ -716,6 +716,27 @@ tests:
       - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
         eval_time: 8m
         exp_samples: []
+  - name: RingriftServiceClaimFailing fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_claim_failing"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="service_claim_failing"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="c",problem="service_claim_failing"}', values: '0x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 2m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftServiceClaimFailing",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftServiceClaimFailing is quiet if the problem is brief
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_claim_failing"}', values: '1x2 0x20'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
   - name: RingriftServiceAddressLapsing fires once for the cluster, and no other alert does
     interval: 15s
     input_series:

@@ -306,6 +306,14 @@ groups:
           summary: 'A virtual IP of {{ $labels.job }} is down or keeps lapsing, although its lock is held'
           description: The holder's renewals arrive too late. `ringrift-p2p status` names the service and its holder.
           runbook: docs/runbook.md#a-virtual-ip-keeps-lapsing
+      - alert: RingriftServiceClaimFailing
+        expr: max by (job) (ringrift_p2p_problem{problem="service_claim_failing"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The claim of a service of {{ $labels.job }} fails on a machine'
+          description: Its floating IP, route or DNS record may not follow the holder. `ringrift-p2p status` names the service and the machine.
+          runbook: docs/runbook.md#a-claim-fails
       - alert: RingriftServiceNoFailover
         expr: max by (job) (ringrift_p2p_problem{problem="service_no_failover"}) == 1
         for: 5m
