@@ -661,3 +661,18 @@ fn ttl_that_cannot_outlast_the_lease_draws_a_warning() {
     fixture.wait_for_log(1, "cannot outlast the leader's lease");
     assert!(!fixture.lock(0).log().contains("cannot outlast"));
 }
+
+#[test]
+fn failed_claim_hands_over_to_a_machine_that_claims_after_its_assignment() {
+    let claim = "--claim=test ! -e $HOST.down && ip -o address >$HOST.claimed";
+    let mut fixture = Fixture::new(IP);
+    fixture.set_healthy(0, false);
+    fixture.start(0, &[LONG_TTL, claim]);
+    fixture.wait_for_owner(0);
+    fixture.start(1, &[LONG_TTL, claim]);
+    fixture.wait_for_log(1, "claim succeeded");
+    assert!(fixture.lock(0).log().matches("claim failed").count() >= 3);
+    assert!(fs::read_to_string(fixture.file(1, "claimed")).unwrap().contains(&IP.to_string()));
+    let problem = "ringrift_p2p_problem{problem=\"service_claim_failing\"}";
+    fixture.wait("the problem", || (0..3).all(|node| fixture.cluster.metric(node, problem) > 0.0));
+}

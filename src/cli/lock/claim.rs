@@ -180,3 +180,54 @@ impl<'a> Claimer<'a> {
         let _ = timeout(duration, self.wait_for(Stage::Ended)).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ringrift_client::api::Health;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    fn config() -> Config {
+        Config {
+            node: String::new(),
+            admin_token: None,
+            name: "web".to_owned(),
+            ttl: None,
+            grace: None,
+            rank: 0,
+            job: None,
+            service: None,
+        }
+    }
+
+    /// Returns how many seconds `activity` takes to give the candidate this health.
+    async fn seconds_until(
+        candidate: &Candidate,
+        health: Health,
+        activity: impl Future<Output = Infallible>,
+    ) -> u64 {
+        let (start, mut condition) = (Instant::now(), candidate.condition());
+        tokio::select! {
+            _ = condition.wait_for(|condition| condition.health == health) => start.elapsed().as_secs(),
+            never = activity => match never {},
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overdue_claim_fails_with_a_penalty_that_doubles() {
+        let config = config();
+        let candidate = Candidate::start(&config, None).await.unwrap();
+        let claimer = Claimer::new(&config, Some("true"), &candidate);
+        for penalty in [60, 120, 240, 480, 600, 600] {
+            assert_eq!(
+                seconds_until(&candidate, Health::Failing, claimer.fail_when_overdue()).await,
+                60
+            );
+            assert_eq!(
+                seconds_until(&candidate, Health::Unchecked, claimer.stand_by()).await,
+                penalty
+            );
+        }
+    }
+}
