@@ -132,12 +132,14 @@ impl Server {
         Ok(HttpResponse::text(StatusCode::OK, "application/json", response))
     }
 
-    /// Returns the seed nodes for a joining node: the voters, this node and a few other members.
+    /// Returns the seed nodes for a joining node: the voters, this node and a few standbys.
+    /// A seed is never forgotten, so a non-voting worker must not become one.
     fn seeds(&self, name: NodeId, address: SocketAddr) -> BTreeMap<NodeId, SocketAddr> {
         let (status, info) = (self.shared.status.load(), &self.shared.info);
         let reachable = status.members.iter().filter(|member| member.health.is_reachable());
+        let standbys = reachable.filter(|member| status.standbys.contains(&member.id));
         let members =
-            reachable.filter_map(|member| Some((member.id, member.address?))).take(MAX_SEEDS);
+            standbys.filter_map(|member| Some((member.id, member.address?))).take(MAX_SEEDS);
         let voters = status.voter_set.voters().iter().map(|voter| (voter.id, voter.address));
         let seed_nodes = members.chain(voters).chain([(info.node, info.address)]);
         seed_nodes

@@ -42,7 +42,8 @@ fn scraped_nodes(context: &RequestContext<'_>) -> Vec<NodeId> {
 }
 
 fn has_left_for_good(context: &RequestContext<'_>, member: &MemberStatus) -> bool {
-    member.health == Health::Left
+    // A seed that has left is unknown again after this node restarts.
+    matches!(member.health, Health::Left | Health::Unknown)
         && !context.view.status.voter_set.contains(member.id)
         && !context.info.config.hosts.contains_key(&member.id)
 }
