@@ -19,7 +19,8 @@ election:
   peer_timeout: 60 # seconds
   election_timeout: 30 # seconds
   # Because `peer_timeout` is set, a stall lengthens the lease for 10 to 20 days: a leader is rarely deposed, but failover
-  # then takes up to 10 s. With this line, a stall is forgotten within a minute, and failover takes at most about 3 s:
+  # then takes up to 10 s. On Tailscale, the lease is 10 s from the start. With this line, a stall is forgotten within a
+  # minute, and failover takes at most about 3 s:
   # lease_memory: short
 
 # Encrypts the gossip. Create the file with `ringrift-p2p keygen`.
