@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn departed_worker_is_omitted_but_a_dead_one_is_not() {
-        let workers = [("z1", 1, Health::Left), ("z2", 2, Health::Dead)];
+        let workers =
+            [("z1", 1, Health::Left), ("z2", 2, Health::Dead), ("z3", 3, Health::Unknown)];
         assert_eq!(scraped_workers(&workers), [id("z2")]);
     }
 
