@@ -13,6 +13,7 @@ use core::fmt;
 use core::net::IpAddr;
 
 use crate::LockRequest;
+use crate::encoding::BAD_FLAG;
 
 /// The maximum number of virtual IPs of one service.
 pub const MAX_ADDRESSES: usize = 4;
@@ -74,7 +75,7 @@ impl<Context> Decode<Context> for Candidate {
         let (health, reason, healthy_ms, failed_recently, preference) = Decode::decode(decoder)?;
         let flags = u8::decode(decoder)?;
         if flags & !(HAS_PROGRAM | SHORT_TTL | CLAIM_FAILING) != 0 {
-            return Err(DecodeError::Other("unknown candidate flags"));
+            return Err(DecodeError::Other(BAD_FLAG));
         }
         Ok(Self {
             health,

@@ -394,7 +394,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The messages that revisions 1 and 2 of the lock protocol have added.
-fn lock_revisions() -> [(&'static str, Message); 14] {
+fn lock_revisions() -> [(&'static str, Message); 15] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -425,6 +425,9 @@ fn lock_revisions() -> [(&'static str, Message); 14] {
     standby_request.candidate.addresses = marked;
     let mut lapsing_request = service_request;
     lapsing_request.candidate.addresses = service_request.candidate.addresses.marked_lapsing();
+    let mut marked_request = service_request;
+    marked_request.candidate.marks.short_ttl = true;
+    marked_request.candidate.marks.claim_failing = true;
     [
         ("table_revision", Message::TableSync(TableSync::Revision(1))),
         ("job_request", Message::JobRequest(Box::new(job_request))),
@@ -443,6 +446,7 @@ fn lock_revisions() -> [(&'static str, Message); 14] {
         ("lock_commits_stalled", response(LockResult::CommitsStalled)),
         ("lock_drained", response(LockResult::Drained)),
         ("service_request_lapsing", Message::ServiceRequest(Box::new(lapsing_request))),
+        ("service_request_marks", Message::ServiceRequest(Box::new(marked_request))),
     ]
 }
 
