@@ -112,6 +112,8 @@ fn detection_times(machines: &[Machine], agents: &[Process]) -> (f64, f64) {
 
 pub fn run() {
     needs(&["prometheus", "serf"]);
+    let mut report =
+        Report::new("tailscale-routine", &["in 20 routine events", "ringrift-p2p", "Serf"]);
     let contender = Contender::Ringrift { settings: SETTINGS, has_exec: false };
     let mut trial =
         Trial { members: Vec::new(), contender, tailnet: Tailnet::new(&[Mode::Kernel; MACHINES]) };
@@ -143,8 +145,6 @@ pub fn run() {
     let alerts = query(&machines[monitor], fired, "alertname").expect("Prometheus should respond");
     let (our_time, serf_time) = detection_times(machines, &agents);
 
-    let mut report =
-        Report::new("tailscale-routine", &["in 20 routine events", "ringrift-p2p", "Serf"]);
     for (what, ours, serfs) in [
         ("events with a false death", fatal_for_us.to_string(), fatal_for_serf.to_string()),
         ("events with an election", elections.to_string(), String::new()),
