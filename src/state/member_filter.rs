@@ -35,7 +35,7 @@ impl MemberFilter {
     }
 }
 
-/// Decodes a query value, in which `+` stands for a space.
+/// Decodes a query value, in which `+` encodes a space.
 fn decode(value: &str) -> Result<String, String> {
     match percent_decode_str(&value.replace('+', " ")).decode_utf8() {
         Ok(text) => Ok(text.into_owned()),
