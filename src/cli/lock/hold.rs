@@ -33,7 +33,7 @@ enum End {
 }
 
 /// Runs until a termination signal arrives, and returns it. With a limit on the wait, the user has
-/// not asked for a standby, so this also ends when the lock moves or is lost.
+/// not asked to wait again, so this also ends when the lock moves or is lost.
 pub(super) async fn run(
     config: &Config,
     wait: Option<Duration>,

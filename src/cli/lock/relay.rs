@@ -58,7 +58,7 @@ pub(super) fn reports_status() -> bool {
 pub(super) struct Launch {
     pub(super) command: Vec<OsString>,
     /// The processes that were started while waiting for the lock, if any.
-    pub(super) standby: Option<Standby>,
+    pub(super) spare: Option<SpareWatchdog>,
     /// See [`Assignment::fails_fast`].
     pub(super) fails_fast: bool,
     pub(super) kill_mode: KillMode,
@@ -138,7 +138,7 @@ fn spawn_watchdog(socket: OwnedFd) -> io::Result<Child> {
 }
 
 /// A watchdog that has no assignment yet. It exits when this is dropped.
-pub(super) struct Standby {
+pub(super) struct SpareWatchdog {
     watchdog: Child,
     stream: std::os::unix::net::UnixStream,
     observer: SignalObserver,
@@ -149,7 +149,7 @@ pub(super) struct Standby {
     inherited: Vec<Pid>,
 }
 
-impl Standby {
+impl SpareWatchdog {
     pub(super) fn spawn() -> io::Result<Self> {
         let inherited = descendants::children();
         descendants::become_subreaper()?;
@@ -192,12 +192,12 @@ struct Relay {
 impl Relay {
     fn start(
         session: &mut Session,
-        Launch { command, standby, fails_fast, kill_mode }: Launch,
+        Launch { command, spare, fails_fast, kill_mode }: Launch,
         candidate: &Candidate,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
-        let Standby { watchdog, stream: mut ours, observer, stdin, inherited } =
-            standby.and_then(Standby::refresh).map_or_else(Standby::spawn, Ok)?;
+        let SpareWatchdog { watchdog, stream: mut ours, observer, stdin, inherited } =
+            spare.and_then(SpareWatchdog::refresh).map_or_else(SpareWatchdog::spawn, Ok)?;
         let condition = candidate.condition();
         let is_installed = reports_status() && session.config().job.is_none();
         let assignment = Assignment {

@@ -20,7 +20,7 @@ use super::claim::Claimer;
 use super::history::{self, format_node_and_time};
 use super::hold;
 use super::notify::Notifier;
-use super::relay::{self, Launch, RELAYED, Standby};
+use super::relay::{self, Launch, RELAYED, SpareWatchdog};
 use super::{JobArgs, ServiceArgs, short_ttl};
 use crate::config::token;
 use crate::telemetry::log_queue::write_before_exit;
@@ -99,12 +99,12 @@ async fn run_command(
         candidate.report_to(&mut session);
     }
     let mut display = WaitDisplay::new(config);
-    let mut standby = None;
+    let mut spare = None;
     let on_wait = |waiting: &Waiting| {
         display.update(waiting);
         // This shortens the handover. Most waiters for a job never run it.
-        if standby.is_none() && config.job.is_none() {
-            standby = Standby::spawn().ok();
+        if spare.is_none() && config.job.is_none() {
+            spare = SpareWatchdog::spawn().ok();
         }
     };
     let acquired = tokio::select! {
@@ -120,7 +120,7 @@ async fn run_command(
             let launch = Launch {
                 command: job.command.clone(),
                 kill_mode: job.kill_mode.unwrap_or_default(),
-                standby,
+                spare,
                 fails_fast: wait.is_some(),
             };
             let warn = async {
@@ -392,6 +392,6 @@ mod tests {
         assert!(!warns(Some(30), &[(0, Some(86_400)), (59, Some(86_459))]));
         assert!(warns(Some(30), &[(0, Some(86_400)), (60, Some(86_460))]), "yesterday's run hangs");
         assert!(warns(Some(30), &[(0, Some(2)), (60, Some(62)), (125, None)]), "no leader");
-        assert!(!warns(None, &[(0, Some(86_400)), (600, None)]), "a standby waits indefinitely");
+        assert!(!warns(None, &[(0, Some(86_400)), (600, None)]), "a lock waits indefinitely");
     }
 }
