@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::{io, thread};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -29,7 +29,7 @@ use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
 use crate::state::NodeInfo;
 use crate::state::summary::{self, FetchError, LatestSummary, Summary, SummaryResponse, Topic};
-use crate::system::clock::{Clock as _, SystemClock};
+use crate::system::clock::{Clock as _, SystemClock, Timer};
 
 /// How often the thread looks at the status. The leader compiles its summary this often.
 const TICK: Duration = Duration::from_millis(200);
@@ -68,7 +68,11 @@ pub(super) fn spawn(
     peers: Arc<Peers>,
 ) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let updater = Updater { status, info, peers };
+    let timer = {
+        let _guard = runtime.enter();
+        Timer::new()?
+    };
+    let updater = Updater { status, info, peers, timer, ticked: Notify::new() };
     let run = move || runtime.block_on(updater.run());
     thread::Builder::new().name("summary".to_owned()).spawn(run).map(drop)
 }
@@ -77,6 +81,10 @@ struct Updater {
     status: Arc<ArcSwap<Status>>,
     info: Arc<NodeInfo>,
     peers: Arc<Peers>,
+    /// Tokio's own timer would wake the thread twice per [`TICK`], as it cascades through the wheel.
+    timer: Timer,
+    /// Lets all periodic work share one wakeup.
+    ticked: Notify,
 }
 
 impl Updater {
@@ -98,7 +106,7 @@ impl Updater {
                 while self.leader() == leader {
                     let faults = self.info.local_report(&self.status.load()).version(Topic::Faults);
                     self.info.summary.set_version(Topic::Faults, faults);
-                    sleep(TICK).await;
+                    self.tick().await;
                 }
             };
             tokio::select! {
@@ -106,6 +114,14 @@ impl Updater {
                 () = leader_change => {}
             }
         }
+    }
+
+    /// Waits for one [`TICK`], and then wakes the other periodic work.
+    async fn tick(&self) {
+        if self.timer.sleep(TICK).await.is_err() {
+            sleep(TICK).await;
+        }
+        self.ticked.notify_waiters();
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -135,7 +151,7 @@ impl Updater {
             let summary =
                 compiler.compile(now, &status, self.info.local_report(&status), is_assigned);
             self.publish(Ok((summary, now)));
-            sleep(TICK).await;
+            self.ticked.notified().await;
         }
     }
 
@@ -176,7 +192,7 @@ impl Updater {
             // A relay that has lost power does not end the long poll.
             let source_change = async {
                 while choose_source() == source {
-                    sleep(TICK).await;
+                    self.ticked.notified().await;
                 }
             };
             let fetched = tokio::select! {
