@@ -1,7 +1,7 @@
 //! Schedules the status snapshots that the rest of the process reads.
 //!
-//! In a cluster of thousands, a snapshot costs more than a heartbeat. Changes are therefore batched
-//! for a few milliseconds, unless they affect leadership.
+//! In a cluster of thousands, a snapshot costs more than a heartbeat. Snapshots are therefore rate
+//! limited, unless a change affects leadership.
 
 use core::time::Duration;
 use tokio::sync::oneshot;
@@ -10,6 +10,10 @@ use ringrift_proto::time::Instant;
 
 /// The longest delay before a change is published, unless snapshots are expensive.
 pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How many unused intervals may be saved up for a burst of cheap snapshots. A heartbeat and its
+/// replies arrive together, and publishing each at once costs less than waking up again later.
+pub(super) const MAX_SAVED_INTERVALS: u32 = 6;
 
 /// A measured snapshot cost up to this value becomes the estimate immediately. Above it, the
 /// estimate at most doubles per snapshot, which filters out outliers.
@@ -58,7 +62,13 @@ impl PublishSchedule {
         // expires.
         let max_delay = valid_until.map_or(Duration::MAX, |end| finished_at.until(end) / 4);
         self.cost = finished_at.since(started_at).min((self.cost * 2).max(BASE_COST));
-        self.next_due = finished_at + (self.cost * 50).min(max_delay).max(PUBLISH_INTERVAL);
+        let delay = (self.cost * 50).min(max_delay);
+        self.next_due = if delay > PUBLISH_INTERVAL {
+            finished_at + delay
+        } else {
+            let earliest = finished_at - PUBLISH_INTERVAL * MAX_SAVED_INTERVALS;
+            self.next_due.clamp(earliest, finished_at) + PUBLISH_INTERVAL
+        };
         self.is_dirty = false;
         for reader in self.readers.drain(..) {
             let _ = reader.send(());

@@ -1,7 +1,7 @@
 //! Tests of the engine with a scripted node.
 
 use super::publish::BASE_COST;
-use super::publish::PUBLISH_INTERVAL;
+use super::publish::{MAX_SAVED_INTERVALS, PUBLISH_INTERVAL};
 use super::*;
 use crate::system::clock::tests::SteppedClock;
 use crate::telemetry::fixtures;
@@ -153,7 +153,7 @@ pub(super) fn harness(capacity: usize) -> Harness {
 }
 
 impl Harness {
-    fn script(&mut self, outputs: impl IntoIterator<Item = Output>) {
+    pub(super) fn script(&mut self, outputs: impl IntoIterator<Item = Output>) {
         self.engine.node.script.push_back(outputs.into_iter().collect());
     }
 
@@ -308,9 +308,14 @@ fn one_slow_snapshot_does_not_delay_the_next() {
 }
 
 #[test]
-fn other_changes_are_batched() {
+fn other_changes_are_batched_after_a_burst() {
     let mut harness = harness(1);
     harness.engine.tick();
+    for _ in 0..MAX_SAVED_INTERVALS {
+        harness.datagram(ping(0));
+        harness.engine.tick();
+        assert_eq!(harness.engine.next_deadline(), None, "a burst needs no further wakeup");
+    }
     let term = |term| Status { term, ..fixtures::follower() };
     for (number, next) in (1..).zip([term(101), term(102)]) {
         harness.engine.node.next = Some(next);
