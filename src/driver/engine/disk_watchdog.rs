@@ -1,7 +1,7 @@
 //! Detects a failed or hung disk under the vote store.
 //!
 //! A voter writes only when it votes, so a broken disk could go unnoticed until its vote is needed.
-//! The watchdog requests a small write every two seconds ([`DiskProbe`]), and treats a disk that
+//! The watchdog requests a small write periodically ([`DiskProbe`]), and treats a disk that
 //! does not respond within [`STORE_TIMEOUT`] as failed. The node then gives up leadership while
 //! others can still take over.
 //!
@@ -29,6 +29,10 @@ pub const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// up on its own disk, the voters that could succeed it have started a probe of theirs.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The interval on a witness whose disk works. A witness succeeds no leader, and often runs from an
+/// SD card, which frequent writes would wear out.
+const WITNESS_PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
 /// How often the elapsed time of a running probe is updated.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -36,6 +40,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(super) struct DiskWatchdog {
     probe_requests: SyncSender<()>,
+    /// The interval between probes while the disk works.
+    healthy_interval: Duration,
     /// When the next probe starts, if none is running.
     next_probe: Instant,
     is_probing: bool,
@@ -49,9 +55,14 @@ pub(super) struct DiskWatchdog {
 impl DiskWatchdog {
     /// Creates a watchdog that starts a probe by sending to `probe_requests`. The first probe is
     /// due immediately.
-    pub(super) const fn new(probe_requests: SyncSender<()>, now: Instant) -> Self {
+    pub(super) const fn new(
+        probe_requests: SyncSender<()>,
+        is_witness: bool,
+        now: Instant,
+    ) -> Self {
         Self {
             probe_requests,
+            healthy_interval: if is_witness { WITNESS_PROBE_INTERVAL } else { PROBE_INTERVAL },
             next_probe: now,
             is_probing: false,
             waited: Duration::ZERO,
@@ -82,9 +93,17 @@ impl DiskWatchdog {
     }
 
     /// Schedules the next probe after the running one has finished.
-    pub(super) fn on_probe_finished(&mut self, now: Instant) {
+    pub(super) fn on_probe_finished(&mut self, now: Instant, succeeded: bool) {
         self.is_probing = false;
-        self.next_probe = now + PROBE_INTERVAL;
+        // A success does not count if it came after the timeout, or is the first after a failure.
+        let is_healthy = succeeded && self.problem.is_none();
+        self.next_probe = now + if is_healthy { self.healthy_interval } else { PROBE_INTERVAL };
+    }
+
+    /// Brings the next probe forward. Only a probe diagnoses a failed or hung disk, so a witness
+    /// must not wait for its usual interval once a vote depends on the disk.
+    pub(super) fn probe_soon(&mut self, now: Instant) {
+        self.next_probe = self.next_probe.min(now + PROBE_INTERVAL);
     }
 
     /// Records and logs the store's current problem. Returns whether it has changed.

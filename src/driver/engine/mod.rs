@@ -86,7 +86,7 @@ use ringrift_proto::election::Event as ElectionEvent;
 use ringrift_proto::locks::TableWrite;
 use ringrift_proto::membership;
 use ringrift_proto::node::{
-    Command, CrashRelease, Event, Fact, Input, Output, Persisted, Refused, Reply, Status,
+    Command, CrashRelease, Event, Fact, Input, Output, Persisted, Refused, Reply, Status, Write,
 };
 use ringrift_proto::paths::Transport;
 use ringrift_proto::time::Instant;
@@ -227,8 +227,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     }
 
     /// Starts probing the disk. Each message to `start` requests one probe.
-    pub fn watch_disk(&mut self, start: SyncSender<()>) {
-        self.disk_watchdog = Some(DiskWatchdog::new(start, self.clock.now()));
+    pub fn watch_disk(&mut self, start: SyncSender<()>, is_witness: bool) {
+        self.disk_watchdog = Some(DiskWatchdog::new(start, is_witness, self.clock.now()));
     }
 
     /// Returns the transport that datagrams are sent over.
@@ -353,7 +353,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.handles.metrics.writes.observe(took);
         }
         if let Some(watchdog) = &mut self.disk_watchdog {
-            watchdog.on_probe_finished(now);
+            watchdog.on_probe_finished(now, error.is_none());
         }
         self.report_store_problem(error.map(|error| error.to_string()));
     }
@@ -521,6 +521,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     fn execute(&mut self, now: Instant, output: Output) {
         match output {
             Output::Persist { number, write } => {
+                if let (Write::Record { .. }, Some(watchdog)) = (&write, &mut self.disk_watchdog) {
+                    watchdog.probe_soon(now);
+                }
                 let version = self.node.common_version();
                 match self.handles.storage.try_send(WriteRequest { id: number, write, version }) {
                     Ok(()) => self.pending_writes += 1,

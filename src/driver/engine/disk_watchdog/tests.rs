@@ -4,15 +4,33 @@ use super::*;
 use crate::driver::engine::tests::{Harness, harness};
 use crate::store::disk_probe::DiskProbeResult;
 use crate::system::clock::Clock as _;
-use ringrift_proto::node::{Fact, Input};
+use ringrift_proto::election::record::VoteRecord;
+use ringrift_proto::node::{Command, Fact, Input, Output, Write};
 use std::io;
 use std::sync::mpsc::{Receiver, sync_channel};
 
 fn watched_harness() -> (Harness, Receiver<()>) {
     let mut harness = harness(1);
     let (start, probes) = sync_channel(1);
-    harness.engine.watch_disk(start);
+    harness.engine.watch_disk(start, false);
     (harness, probes)
+}
+
+/// Returns a witness whose first probe is running.
+fn probing_witness() -> (Harness, Receiver<()>) {
+    let mut harness = harness(1);
+    let (start, probes) = sync_channel(1);
+    harness.engine.watch_disk(start, true);
+    harness.engine.tick();
+    probes.try_recv().unwrap();
+    (harness, probes)
+}
+
+fn seconds_until_probe(harness: &mut Harness, probes: &Receiver<()>) -> Option<u32> {
+    (1..=120).find(|_| {
+        run_for(harness, Duration::from_secs(1));
+        probes.try_recv().is_ok()
+    })
 }
 
 fn success() -> DiskProbeResult {
@@ -91,4 +109,34 @@ fn suspend_is_not_a_hung_disk() {
     harness.engine.tick();
     harness.engine.on_disk_probed(success());
     assert_eq!(reported_problems(&harness), []);
+}
+
+#[test]
+fn witness_probes_once_a_minute_unless_the_disk_has_failed() {
+    let (mut harness, probes) = probing_witness();
+    for (works, seconds) in [(true, 60), (false, 2), (false, 2), (true, 2), (true, 60)] {
+        let error = (!works).then(|| io::Error::other("read-only file system"));
+        harness.engine.on_disk_probed(DiskProbeResult { took: None, error });
+        assert_eq!(seconds_until_probe(&mut harness, &probes), Some(seconds));
+    }
+}
+
+#[test]
+fn witness_counts_a_late_success_as_a_failure() {
+    let (mut harness, probes) = probing_witness();
+    run_for(&mut harness, STORE_TIMEOUT);
+    harness.engine.on_disk_probed(success());
+    assert_eq!(seconds_until_probe(&mut harness, &probes), Some(2));
+}
+
+#[test]
+fn witness_probes_after_a_vote_but_not_after_a_promise() {
+    let vote = Write::Record { record: VoteRecord::new(Duration::ZERO), store: 1 };
+    for (write, seconds) in [(vote, 2), (Write::Promise(None), 60)] {
+        let (mut harness, probes) = probing_witness();
+        harness.engine.on_disk_probed(success());
+        harness.script([Output::Persist { number: 1, write }]);
+        harness.engine.on_command(Command::Trigger, None);
+        assert_eq!(seconds_until_probe(&mut harness, &probes), Some(seconds));
+    }
 }
