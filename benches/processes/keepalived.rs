@@ -24,7 +24,7 @@ pub struct Router {
 impl Router {
     pub const DEFAULT: Self = Self { id: 100, advert_seconds: 1 };
 
-    const fn virtual_ip(self) -> Ipv4Addr {
+    pub const fn virtual_ip(self) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, self.id)
     }
 

@@ -134,12 +134,16 @@ impl Lab {
     pub fn start_with_witness(program: String) -> Self {
         let mut lab = Self::in_memory(3).expect("the lab should have network namespaces");
         (lab.supervised, lab.program) = (true, program);
-        // As after `setup`, only faults change the leader.
-        lab.reconfigure("hosts:\n", "election: {failback: false}\nhosts:\n");
-        let entry = format!("  {}:\n", ALL[2]);
-        lab.reconfigure(&entry, &format!("{entry}    priority: never\n"));
+        lab.configure_witness();
         (0..lab.len()).for_each(|host| lab.start(host));
         lab
+    }
+
+    /// Makes the third host a witness. As after `setup`, only faults change the leader.
+    pub fn configure_witness(&self) {
+        self.reconfigure("hosts:\n", "election: {failback: false}\nhosts:\n");
+        let entry = format!("  {}:\n", ALL[2]);
+        self.reconfigure(&entry, &format!("{entry}    priority: never\n"));
     }
 
     fn on_links_in(parent: &str, timing: Option<Timing>, voters: usize) -> Option<Self> {

@@ -38,6 +38,7 @@ mod support;
 mod takeover;
 mod timeline;
 mod transfer;
+mod usage;
 mod wrappers;
 mod writer;
 
