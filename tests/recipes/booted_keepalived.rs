@@ -11,7 +11,7 @@ use crate::support::net::Net;
 use crate::support::{WAIT_TIMEOUT, poll_until};
 
 /// Starts nginx now and at boot, serving the host name.
-const START_NGINX: &str = r"
+pub const START_NGINX: &str = r"
 mkdir /etc/systemd/system/nginx.service.d
 printf '[Service]\nLogsDirectory=nginx\n' >/etc/systemd/system/nginx.service.d/logs.conf
 hostname >/var/www/html/index.html

@@ -1,0 +1,113 @@
+//! Follows `docs/cloud.md` and `docs/membership.md` verbatim, under systemd.
+
+use std::fs;
+use tempfile::TempDir;
+
+use super::booted_keepalived::START_NGINX;
+use super::machine::Machine;
+use crate::installed::hosts::bridged_hosts;
+use crate::support::documents::text;
+use crate::support::harness::{needs, needs_root};
+use crate::support::net::Net;
+use crate::support::wait_for;
+
+/// The machines a, b and c, of which only a has been set up.
+struct Site {
+    machines: [Machine; 3],
+    join_token: String,
+    _network: (Net, Vec<Net>),
+    _binary: TempDir,
+}
+
+impl Site {
+    fn boot() -> Self {
+        needs_root();
+        needs(&["curl", "jq", "nsenter", "setpriv", "systemd-analyze", "unshare"]);
+        let binary = tempfile::tempdir().unwrap();
+        fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), binary.path().join("ringrift-p2p")).unwrap();
+        let network = bridged_hosts(3);
+        let machines = [("a", 0), ("b", 1), ("c", 2)]
+            .map(|(name, host)| Machine::boot(name, &network.1[host], binary.path()));
+        machines[0].run("/tmp/dist/ringrift-p2p setup --new-cluster");
+        let join_token = machines[0].run("ringrift-p2p invite --quiet");
+        Self { machines, join_token, _network: network, _binary: binary }
+    }
+
+    fn run_everywhere(&self, script: &str) {
+        for machine in &self.machines {
+            machine.run(script);
+        }
+    }
+}
+
+/// Returns all the shell blocks of a page, so that a new one cannot go untested.
+#[track_caller]
+fn shell_blocks<const N: usize>(page: &str) -> [String; N] {
+    let page = text(page);
+    let blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    blocks.map(ToOwned::to_owned).collect::<Vec<_>>().try_into().unwrap()
+}
+
+#[track_caller]
+fn wait_for_output(machine: &Machine, script: &str, expected: &str) {
+    machine.wait_until(&format!("sleep 0.1; output=$({script}); [ \"$output\" = '{expected}' ]"));
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn cloud_guide_sends_clients_to_the_healthy_holder() {
+    needs(&["nginx"]);
+    let [create, forward, fetch, balancer_check, claim_script, add_claim, stop_server] =
+        shell_blocks("docs/cloud.md");
+    let site = Site::boot();
+    for machine in &site.machines[1..] {
+        machine.run(&format!("/tmp/dist/ringrift-p2p setup --join {}", site.join_token));
+    }
+    for machine in &site.machines {
+        machine.install("provider-cli", "echo \"$*\" >/dev/shm/call");
+        machine.install("assign-floating-ip", &claim_script);
+    }
+    for step in [START_NGINX, &create, &forward, &add_claim] {
+        site.run_everywhere(step);
+    }
+
+    let mut healthy: Vec<&Machine> = site.machines.iter().collect();
+    while healthy.len() > 1 {
+        let find_holder = || healthy.iter().position(|machine| machine.try_run(&balancer_check).0);
+        let holder = healthy.remove(wait_for("a healthy holder", find_holder));
+        let call = format!("floating-ip assign web {}", holder.name);
+        wait_for_output(holder, "cat /dev/shm/call", &call);
+        for machine in &site.machines {
+            wait_for_output(machine, &fetch, holder.name);
+        }
+        healthy[0].assert_fails(&balancer_check, "503");
+        holder.run(&stop_server);
+    }
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn membership_guide_tracks_the_workers() {
+    let [join, list_h100, relabel, script, watch, first_boot] = shell_blocks("docs/membership.md");
+    let site = Site::boot();
+    let [a, b, c] = &site.machines;
+    b.run(&format!("cd /tmp/dist; {}", join.replace("TOKEN", &site.join_token)));
+    wait_for_output(a, &list_h100, "b");
+
+    a.install("update-workers", &script);
+    a.run(&format!("systemd-run --working-directory /usr/local/bin {watch}"));
+    wait_for_output(a, "cat /usr/local/bin/workers", "10.99.0.2");
+
+    let files = a.run("tar -cC /etc/ringrift distributed_hosts.yaml keys | base64");
+    c.run("useradd --system ringrift-p2p; mkdir -p /etc/ringrift");
+    c.run(&format!("echo '{files}' | base64 -d | tar -xC /etc/ringrift"));
+    c.run(&format!("cd /tmp/dist; {first_boot}"));
+    wait_for_output(a, &list_h100, "b\nc");
+
+    b.run(&relabel);
+    wait_for_output(a, &list_h100, "c");
+    assert_eq!(a.run("curl -s localhost:8770/status | jq -r '.voters | keys[]'"), "a");
+
+    b.run("systemctl stop ringrift-p2p");
+    wait_for_output(a, "cat /usr/local/bin/workers", "");
+}
