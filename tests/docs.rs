@@ -236,11 +236,16 @@ fn documented_metrics_exist() {
     // Crate names share the prefix, which also occurs alone in patterns.
     let other =
         ["ringrift_p2p", "ringrift_p2p_", "ringrift_wire", "ringrift_proto", "ringrift_client"];
+    // So do the playbook's variables.
+    let playbook = text("examples/playbook.yml");
     let mut count = 0;
     for document in documents() {
         let text = text(&document);
         let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
         for metric in words.filter(|word| word.starts_with("ringrift_") && !other.contains(word)) {
+            if document == "docs/automation.md" && playbook.contains(metric) {
+                continue;
+            }
             assert!(known.contains(metric), "{document} names {metric}, which does not exist");
             count += 1;
         }

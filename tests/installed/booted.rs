@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
-use super::repo_path;
+use super::{repo_path, run_checked};
 use crate::support::poll_until;
 
 /// The timeout for a whole script. The hang test alone waits 20 seconds for the service manager's
@@ -281,6 +281,12 @@ impl System {
     pub fn power_on(&mut self) {
         self.cgroup.remove_children();
         self.process = self.command.spawn().expect("failed to run bash");
+    }
+
+    /// Returns the PID of systemd, which is the only child of `unshare`.
+    pub fn init_pid(&self) -> u32 {
+        let parent = self.process.id().to_string();
+        run_checked(Command::new("pgrep").args(["--parent", &parent])).trim().parse().unwrap()
     }
 
     /// Reads a file in the shared directory (`/mnt/shared` in the script). Returns an empty string

@@ -128,6 +128,11 @@ impl Machine {
         self.system.power_on();
     }
 
+    /// Returns the PID of the machine's systemd, as the test sees it.
+    pub fn init_pid(&self) -> u32 {
+        self.system.init_pid()
+    }
+
     /// Queues a script, and returns its number.
     fn submit(&self, script: &str) -> u32 {
         let number = self.script_count.get() + 1;

@@ -1,0 +1,244 @@
+//! `docs/automation.md`: its commands and `examples/playbook.yml`, with real Ansible on machines
+//! that run systemd. Only SSH is replaced, by `ssh.sh`.
+//!
+//! The tests without `booted` in their names take minutes, so only the long CI run selects them.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use tempfile::TempDir;
+
+use super::machine::Machine;
+use crate::installed::hosts::{SUBNET_PREFIX, bridged_hosts};
+use crate::support::documents::{file, text};
+use crate::support::harness::{needs, needs_root};
+use crate::support::net::Net;
+
+const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+/// Provides what the guide expects of a machine: a user who may use `sudo`, and a web server.
+const PREPARE: &str = "
+useradd --create-home --gid users admin
+echo 'admin ALL=(ALL) NOPASSWD: ALL' >>/etc/sudoers
+echo 127.0.0.1 localhost $(hostname) >/etc/hosts
+mkdir -p /var/log/nginx
+systemctl start nginx
+";
+
+/// Prints `ran` unless the cluster remembers an earlier run.
+const JOB: &str = "ringrift-p2p once backup --within 1h -- echo ran 2>/dev/null";
+
+/// Returns the code blocks in `language` below a heading of the guide.
+#[track_caller]
+fn blocks(heading: &str, language: &str) -> Vec<String> {
+    let page = text("docs/automation.md").replace("10.0.0.", SUBNET_PREFIX);
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
+    let section = rest.split("\n## ").next().unwrap();
+    let fence = format!("```{language}\n");
+    section.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
+}
+
+#[track_caller]
+fn commands(heading: &str) -> String {
+    blocks(heading, "sh").concat()
+}
+
+/// The operator's machine, and the network of the machines that it manages.
+struct Controller {
+    home: TempDir,
+    hub: Net,
+    nets: Vec<Net>,
+}
+
+impl Controller {
+    fn new() -> Self {
+        needs_root();
+        needs(&["ansible-playbook", "curl", "jq", "nginx", "setpriv", "sudo", "systemd-analyze"]);
+        let (hub, nets) = bridged_hosts(6);
+        let controller = Self { home: tempfile::tempdir().unwrap(), hub, nets };
+        let binaries = controller.binaries();
+        fs::create_dir_all(&binaries).unwrap();
+        fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), binaries.join("ringrift-p2p")).unwrap();
+        let files = blocks("Install a cluster", "ini");
+        controller.write("inventory.ini", &files[0]);
+        controller.write("ansible.cfg", &files[1]);
+        controller.write("playbook.yml", &text("examples/playbook.yml"));
+        controller
+    }
+
+    fn binaries(&self) -> PathBuf {
+        self.home.path().join(".cargo/bin")
+    }
+
+    fn write(&self, name: &str, contents: &str) {
+        fs::write(self.home.path().join(name), contents).unwrap();
+    }
+
+    /// Boots a machine with an empty disk.
+    fn boot(&self, name: &'static str) -> Machine {
+        let index = NAMES.iter().position(|&known| known == name).unwrap();
+        let machine = Machine::boot(name, &self.nets[index], &self.binaries());
+        machine.run(PREPARE);
+        self.write(&format!("{SUBNET_PREFIX}{}", index + 1), &machine.init_pid().to_string());
+        machine
+    }
+
+    /// Runs a script, and returns whether it succeeded and its output.
+    fn try_run(&self, script: &str) -> (bool, String) {
+        let home = self.home.path();
+        let output = Command::new("nsenter")
+            .arg(format!("--net={}", self.hub.path()))
+            .args(["bash", "-ec", &format!("exec 2>&1; PATH=~/.cargo/bin:$PATH\n{script}")])
+            .current_dir(home)
+            .env("HOME", home)
+            .env("LC_ALL", "C.UTF-8")
+            .env("MACHINES", home)
+            .env("ANSIBLE_SSH_EXECUTABLE", file("tests/recipes/ssh.sh"))
+            .env("ANSIBLE_SSH_TRANSFER_METHOD", "piped")
+            .env("ANSIBLE_PIPELINING", "true")
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str) -> String {
+        let (succeeded, output) = self.try_run(script);
+        assert!(succeeded, "{script}\n{output}");
+        output
+    }
+
+    /// Runs the playbook, which must fail with `reason` before it changes anything.
+    #[track_caller]
+    fn assert_refuses(&self, reason: &str) {
+        let (succeeded, output) = self.try_run("ansible-playbook playbook.yml");
+        assert!(
+            !succeeded && output.contains(reason) && !output.contains("changed: ["),
+            "{output}"
+        );
+    }
+}
+
+/// Returns the machines that the recap of a playbook run shows as unchanged.
+fn unchanged(output: &str) -> Vec<&str> {
+    let recaps = output.lines().filter(|line| line.contains(" changed=0 "));
+    recaps.filter_map(|line| line.split(' ').next()).collect()
+}
+
+/// Waits until exactly these machines are the voters, and they report no problem.
+#[track_caller]
+fn wait_healthy(machines: [&Machine; 3]) {
+    let names = machines.map(|machine| machine.name);
+    for machine in machines {
+        machine.wait_until(&format!(
+            "ringrift-p2p status
+             ringrift-p2p voters --json | jq -e '[.voters[].node_id] == {names:?} and .survives == 1'
+             ringrift-p2p status --json | jq -e '.problems == []'
+             ringrift-p2p status | grep '^web .* passing  *to '"
+        ));
+    }
+}
+
+fn node_pid(machine: &Machine) -> String {
+    machine.run("systemctl show -P MainPID ringrift-p2p")
+}
+
+#[test]
+#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+fn playbook_installs_booted_machines_and_reruns_without_changes() {
+    let controller = Controller::new();
+    let [a, b, c] = ["a", "b", "c"].map(|name| controller.boot(name));
+    let script = commands("Install a cluster");
+    let output = controller.run(&script.replace("playbook.yml", "playbook.yml -vvv --diff"));
+    wait_healthy([&a, &b, &c]);
+    assert_eq!(a.run("ringrift-p2p status --json | jq -r .gossip.plaintext"), "deny");
+    let key = a.run("grep -xE '[0-9a-f]{64}' /etc/ringrift/keys");
+    assert!(!output.contains(&key), "the key was logged");
+
+    let pids = [&a, &b, &c].map(node_pid);
+    let output = controller.run(&commands("Apply a change"));
+    assert_eq!(unchanged(&output), ["a", "b", "c"], "{output}");
+    assert_eq!([&a, &b, &c].map(node_pid), pids);
+}
+
+#[test]
+#[ignore = "boots systemd as root, for minutes: cargo test --test slow automation -- --ignored"]
+fn playbook_rebuilds_the_first_machine_and_replaces_all() {
+    let controller = Controller::new();
+    let [a, b, c] = ["a", "b", "c"].map(|name| controller.boot(name));
+    controller.run(&commands("Install a cluster"));
+    assert_eq!(a.run(JOB), "ran");
+
+    drop(a);
+    let a = controller.boot("a");
+    let output = controller.run(&commands("Rebuild a machine"));
+    assert_eq!(unchanged(&output), ["b", "c"], "{output}");
+    wait_healthy([&a, &b, &c]);
+    assert_eq!(a.run(JOB), "");
+
+    // The old machines must not leave the inventory before they are replaced.
+    let [d, e, f] = ["d", "e", "f"].map(|name| controller.boot(name));
+    let inventory = &blocks("Replace all machines", "ini")[0];
+    controller.write("inventory.ini", inventory);
+    controller.run("sed -i '/^a /d' inventory.ini");
+    controller.assert_refuses("Keep a in the inventory");
+    controller.run("sed -i '/^[bc] /d' inventory.ini");
+    controller.assert_refuses("None of these machines knows a leader");
+
+    controller.write("inventory.ini", inventory);
+    controller.run(&commands("Replace all machines"));
+    for mut old in [a, b, c] {
+        old.power_off();
+        d.run("ringrift-p2p leader");
+    }
+    controller.run("sed -i '/^[abc] /d' inventory.ini; ansible-playbook playbook.yml");
+    wait_healthy([&d, &e, &f]);
+    assert_eq!(d.run(JOB), "");
+
+    let invalid_key = "ansible-playbook playbook.yml -e ringrift_gossip_key=invalid";
+    let (succeeded, output) = controller.try_run(invalid_key);
+    assert!(!succeeded && unchanged(&output) == ["d", "e", "f"], "{output}");
+
+    // Trailing bytes make a different build.
+    controller.run("printf upgraded >>.cargo/bin/ringrift-p2p; ansible-playbook playbook.yml");
+    for machine in [&d, &e, &f] {
+        assert_eq!(machine.run(&format!("tail -c 8 /proc/{}/exe", node_pid(machine))), "upgraded");
+    }
+}
+
+#[test]
+#[ignore = "boots systemd as root, for minutes: cargo test --test slow automation -- --ignored"]
+fn setup_replaces_all_machines_and_shutdowns_release_the_lock() {
+    let controller = Controller::new();
+    let [a, b, c] = ["a", "b", "c"].map(|name| controller.boot(name));
+    a.run("/tmp/dist/ringrift-p2p setup --new-cluster");
+    let token = a.run("ringrift-p2p invite --quiet");
+    for machine in [&b, &c] {
+        machine.run(&format!("/tmp/dist/ringrift-p2p setup --join {token}"));
+    }
+    assert_eq!(a.run(JOB), "ran");
+    install_trainer(&a);
+    a.wait_until("test -e /run/training");
+
+    let [d, e, f] = [(a, "d"), (b, "e"), (c, "f")].map(|(mut old, name)| {
+        let new = controller.boot(name);
+        let script = commands("Replace machines without Ansible")
+            .replace("--replace a", &format!("--replace {}", old.name))
+            .replace("TOKEN", &old.run("ringrift-p2p invite --quiet"));
+        new.run(&format!("cd /tmp/dist\n{script}"));
+        install_trainer(&new);
+        old.power_off();
+        new
+    });
+    wait_healthy([&d, &e, &f]);
+    assert_eq!(f.run(JOB), "");
+    // This is long before the end of the TTL.
+    d.wait_until("test -e /run/training");
+}
+
+/// Installs a program whose checkpoint takes longer than the shutdown of a node.
+fn install_trainer(machine: &Machine) {
+    machine.install("train", "trap 'sleep 3; exit' TERM; touch /run/training; sleep 3600 & wait");
+    machine.run(&commands("Spot machines and clean shutdowns"));
+}
