@@ -269,6 +269,31 @@ fn metric_list_is_current() {
     assert_generated("docs/metrics.md", "<!-- generated: metrics -->\n\n", &list);
 }
 
+/// Returns the value of a key in the text of one alert rule.
+fn rule_field<'a>(rule: &'a str, key: &str) -> Option<&'a str> {
+    rule.lines().find_map(|line| line.trim_start().strip_prefix(key)?.strip_prefix(": "))
+}
+
+#[test]
+fn alert_table_matches_the_rules() {
+    let rules = text("config/prometheus/alerts.yaml");
+    let shipped = sorted(rules.split("- alert: ").skip(1).map(|rule| {
+        let name = rule.lines().next().unwrap();
+        let labels = rule_field(rule, "labels").expect(name);
+        let severity = labels.trim_start_matches("{severity: ").trim_end_matches('}');
+        let duration = rule_field(rule, "for").unwrap_or("at once");
+        let runbook = rule_field(rule, "runbook").expect(name);
+        let link = runbook.strip_prefix("docs/").map_or(format!("../{runbook}"), str::to_owned);
+        format!("[`{name}`]({link}) | {severity} | {duration}")
+    }));
+    let table = rows(&text("docs/monitoring.md"), "alert");
+    let documented = sorted(table.iter().map(|row| row[..3].join(" | ")));
+    for row in &shipped {
+        assert!(documented.contains(row), "docs/monitoring.md lacks the row {row}");
+    }
+    assert_eq!(documented, shipped);
+}
+
 #[test]
 fn documented_cargo_targets_exist() {
     let mut count = 0;

@@ -1,6 +1,6 @@
-//! Follows `docs/install.md` from the package to a monitored cluster, on five systemd hosts: three
-//! voters, an observer that joins them, and Debian's Prometheus. Each voter also runs a shadow, as
-//! in `docs/migration.md`.
+//! Follows `docs/install.md` and `docs/monitoring.md` from the package to a monitored cluster, on
+//! five systemd hosts: three voters, an observer that joins them, and Debian's Prometheus. Each
+//! voter also runs a shadow, as in `docs/migration.md`.
 
 use super::booted::{SCRIPT_TIMEOUT, System};
 use super::{documented_commands, read_repo_file};
@@ -81,20 +81,20 @@ pub fn bridged_hosts(hosts: u8) -> (Net, Vec<Net>) {
     (hub, hosts)
 }
 
-/// Returns the YAML block of `docs/install.md` that contains `line`.
-fn yaml_block(line: &str) -> String {
-    let page = read_repo_file("docs/install.md");
-    let mut blocks = page.split("\n```yaml\n").skip(1).filter_map(|rest| rest.split_once("\n```"));
+/// Returns the YAML block of a page that contains `line`.
+fn yaml_block(page: &str, line: &str) -> String {
+    let text = read_repo_file(page);
+    let mut blocks = text.split("\n```yaml\n").skip(1).filter_map(|rest| rest.split_once("\n```"));
     let matching = blocks.find(|(block, _)| block.lines().any(|candidate| candidate == line));
-    let (block, _) = matching.unwrap_or_else(|| panic!("docs/install.md has no {line}"));
+    let (block, _) = matching.unwrap_or_else(|| panic!("{page} has no {line}"));
     block.replace("10.0.0.", SUBNET_PREFIX)
 }
 
 /// Returns commands that insert the documented snippet into `prometheus.yml`, with the observer as
 /// a fourth target.
 fn configure_prometheus() -> String {
-    let lines =
-        yaml_block("rule_files:").replace("99.0.3:8770\"", "99.0.3:8770\", \"10.99.0.4:8770\"");
+    let lines = yaml_block("docs/monitoring.md", "rule_files:")
+        .replace("99.0.3:8770\"", "99.0.3:8770\", \"10.99.0.4:8770\"");
     let (rules, scrape) = lines.split_once("\nscrape_configs:\n").unwrap();
     let rules = rules.split_once('\n').unwrap().1;
     let insert_below = |section: &str, lines: &str| {
@@ -108,7 +108,7 @@ fn configure_prometheus() -> String {
 #[ignore = "requires a package, and root: dist/build && cargo test --test slow -- --ignored hosts"]
 fn installed_hosts_form_monitored_cluster() {
     let (hub, hosts) = bridged_hosts(5);
-    let config = yaml_block("voters: [a, b, c]") + "\nmembership: {open: true}";
+    let config = yaml_block("docs/install.md", "voters: [a, b, c]") + "\nmembership: {open: true}";
     let voter = VOTER.replace(
         "SHADOW\n",
         &documented_commands("docs/migration.md", "Compare before you switch"),

@@ -168,8 +168,9 @@ fn dashboard_queries_are_valid() {
 #[test]
 fn example_rule_fires_for_overdue_and_missing_jobs() {
     let mut promtool = tool("promtool");
-    let page = read_repo_file("docs/metrics.md");
-    let rules = page.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next());
+    let page = read_repo_file("docs/monitoring.md");
+    let (_, section) = page.split_once("## Overdue jobs").unwrap();
+    let rules = section.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next());
     let rules = rules.unwrap();
     assert!(metrics_of(rules).is_subset(&known_metrics()));
     let series = r#"ringrift_p2p_job_last_success_timestamp_seconds{name="backup",user="root"}"#;
@@ -195,7 +196,7 @@ tests:
 #[test]
 fn example_rule_fires_for_a_lock_without_a_holder() {
     let mut promtool = tool("promtool");
-    let page = read_repo_file("docs/metrics.md");
+    let page = read_repo_file("docs/monitoring.md");
     let (_, section) = page.split_once("## Locks without a holder").unwrap();
     let rules = section.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next());
     let rules = rules.unwrap();
