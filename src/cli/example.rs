@@ -14,6 +14,7 @@ macro_rules! examples {
 const EXAMPLES: &[(&str, &str, &str)] = examples![
     "alerts.yaml" "config/prometheus/alerts.yaml" "Prometheus alert rules",
     "dashboard.json" "config/grafana/ringrift.json" "Grafana dashboard",
+    "playbook.yml" "examples/playbook.yml" "Ansible playbook that installs a cluster",
     "leadership.py" "examples/leadership.py" "Python client for leadership and locks",
     "redis.sh" "examples/redis.sh" "Redis recipe: the hooks and the health check",
     "redis.yaml" "examples/redis.yaml" "Redis recipe: the settings to add to the configuration",

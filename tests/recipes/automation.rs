@@ -62,7 +62,6 @@ impl Controller {
         let files = blocks("Install a cluster", "ini");
         controller.write("inventory.ini", &files[0]);
         controller.write("ansible.cfg", &files[1]);
-        controller.write("playbook.yml", &text("examples/playbook.yml"));
         controller
     }
 
@@ -150,7 +149,8 @@ fn playbook_installs_booted_machines_and_reruns_without_changes() {
     let controller = Controller::new();
     let [a, b, c] = ["a", "b", "c"].map(|name| controller.boot(name));
     let script = commands("Install a cluster");
-    let output = controller.run(&script.replace("playbook.yml", "playbook.yml -vvv --diff"));
+    let output =
+        controller.run(&script.replace("ansible-playbook", "ansible-playbook -vvv --diff"));
     wait_healthy([&a, &b, &c]);
     assert_eq!(a.run("ringrift-p2p status --json | jq -r .gossip.plaintext"), "deny");
     let key = a.run("grep -xE '[0-9a-f]{64}' /etc/ringrift/keys");
