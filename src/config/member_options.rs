@@ -64,3 +64,17 @@ mod labels {
             .map_err(de::Error::custom)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frozen_file_of_0_6_0_loads() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.6.0");
+        let options = MemberOptions::load(Some(&directory.join("distributed_hosts.yaml"))).unwrap();
+        assert!(options.non_voting);
+        assert_eq!(options.labels.as_map()["gpu"], "h100");
+        assert_eq!(options.labels.as_map()["role"], "worker");
+    }
+}
