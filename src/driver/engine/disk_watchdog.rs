@@ -81,6 +81,7 @@ impl DiskWatchdog {
         if !self.is_probing {
             if now >= self.next_probe && self.probe_requests.try_send(()).is_ok() {
                 self.is_probing = true;
+                self.next_probe = Instant::NEVER;
                 self.waited = Duration::ZERO;
                 self.last_tick = now;
             }
@@ -97,7 +98,9 @@ impl DiskWatchdog {
         self.is_probing = false;
         // A success does not count if it came after the timeout, or is the first after a failure.
         let is_healthy = succeeded && self.problem.is_none();
-        self.next_probe = now + if is_healthy { self.healthy_interval } else { PROBE_INTERVAL };
+        let interval = if is_healthy { self.healthy_interval } else { PROBE_INTERVAL };
+        // A vote during this probe may have scheduled the next one already.
+        self.next_probe = self.next_probe.min(now + interval);
     }
 
     /// Brings the next probe forward. Only a probe diagnoses a failed or hung disk, so a witness
