@@ -99,8 +99,8 @@ fn membership_guide_tracks_the_workers() {
     wait_for_output(a, "cat /usr/local/bin/workers", "10.99.0.2");
 
     let files = a.run("tar -cC /etc/ringrift distributed_hosts.yaml keys | base64");
-    c.run("useradd --system ringrift-p2p; mkdir -p /etc/ringrift");
-    c.run(&format!("echo '{files}' | base64 -d | tar -xC /etc/ringrift"));
+    c.run("mkdir -p /etc/ringrift");
+    c.run(&format!("echo '{files}' | base64 -d | tar --no-same-owner -xC /etc/ringrift"));
     c.run(&format!("cd /tmp/dist; {first_boot}"));
     wait_for_output(a, &list_h100, "b\nc");
 
