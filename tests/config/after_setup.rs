@@ -57,11 +57,11 @@ fn host_settings_survive_printing_and_joining() {
 
 #[test]
 fn documented_leases_can_be_appended() {
-    let manual = include_str!("../../docs/configuration.md");
-    let (_, section) = manual.split_once("**For faster failover**").expect("find the examples");
+    let manual = include_str!("../../docs/failover.md");
+    let (_, section) = manual.split_once("## Tuning").expect("find the examples");
     let (section, _) = section.split_once("\n## ").expect("find the next section");
     let examples: Vec<&str> =
-        section.split(['`', '\n']).filter(|text| text.starts_with("election")).collect();
+        section.split(['`', '\n']).filter(|text| text.starts_with("election.lease:")).collect();
     assert_eq!(examples.len(), 2, "{section}");
     for example in examples {
         assert!(edited(example).config.election.lease.is_fixed(), "{example}");
