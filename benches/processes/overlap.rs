@@ -92,7 +92,7 @@ type Table = (&'static str, fn(&Outcome) -> Measurement);
 const TABLES: [Table; 3] = [
     ("Seconds with two active writers", |outcome| outcome.overlap),
     ("Seconds without a writer", |outcome| outcome.gap),
-    ("Seconds from the fault until the standby's writer starts", |outcome| outcome.takeover),
+    ("Seconds from the fault until the waiter's writer starts", |outcome| outcome.takeover),
 ];
 
 /// Runs the benchmark.

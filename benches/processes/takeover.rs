@@ -163,7 +163,7 @@ fn measure(contender: Contender) -> Point {
     let outcomes = trial::take_over(contender, holders);
     let takeover = spread(&outcomes);
     println!("{contender:?}: takes over after {:.2?} s", takeover.values());
-    // No holder survives an outage that lasts until its standby has started.
+    // No holder survives an outage that lasts until its waiter has started.
     let (mut survived, mut lost) = (0.0, takeover.min());
     for _ in 0..setting("BENCH_STEPS", 5) {
         let outage = f64::midpoint(survived, lost);

@@ -58,7 +58,7 @@ pub struct Outcome {
     pub overlap: Measurement,
     /// The time without an active writer.
     pub gap: Measurement,
-    /// The time from the fault until the standby's first write.
+    /// The time from the fault until the waiter's first write.
     pub takeover: Measurement,
 }
 
@@ -101,9 +101,9 @@ impl Timeline {
     }
 
     /// Evaluates `window`, which starts with the fault. The timeline must extend beyond its end.
-    pub fn outcome(&self, window: &Range<f64>, standby: usize) -> Outcome {
-        let on_standby = self.0.iter().filter(|((host, _), _)| *host == standby);
-        let starts = on_standby.map(|(_, period)| period.start);
+    pub fn outcome(&self, window: &Range<f64>, waiter: usize) -> Outcome {
+        let on_waiter = self.0.iter().filter(|((host, _), _)| *host == waiter);
+        let starts = on_waiter.map(|(_, period)| period.start);
         let first_write = starts.filter(|start| window.contains(start)).min_by(f64::total_cmp);
         Outcome {
             overlap: self.time_with(window, |writers| writers > 1),

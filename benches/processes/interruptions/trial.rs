@@ -66,7 +66,7 @@ pub fn run(case: &Case, program: &str, length: Duration) -> Outcome {
     let _holders = start_work(&lab, holder);
     wait_for("the address", || (addresses.holders(ADDRESS) == [holder]).then_some(()));
     wait_for("the command", || (!Timeline::read(&writes).is_empty()).then_some(()));
-    let _standbys = start_work(&lab, leader);
+    let _waiters = start_work(&lab, leader);
     sleep(SETTLE_TIME);
     assert_eq!(lab.wait_settled(), leader, "{label}: the leader changed too early");
     assert_eq!(addresses.holders(ADDRESS), [holder], "{label}: the address moved too early");

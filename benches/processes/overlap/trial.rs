@@ -1,6 +1,6 @@
 //! One fault, injected into all tools at the same moment on three new hosts.
 //!
-//! Each tool has a holder on one host and a standby on another. The holder's host leads none of the
+//! Each tool has a holder on one host and a waiter on another. The holder's host leads none of the
 //! clusters, so no tool needs an election to recover.
 
 use core::time::Duration;
@@ -26,7 +26,7 @@ const HOSTS: usize = 3;
 /// The time between two writes, and therefore the resolution of the results.
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Long enough for the standbys to join the queue.
+/// Long enough for the waiters to join the queue.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The longest renewal interval, which is Consul's. The faults of successive runs are spread over
@@ -60,7 +60,7 @@ pub fn run(fault: Fault, tools: &[Tool], run: usize, window: Duration) -> Vec<(T
         let timeline = if tool == Tool::VirtualIp { &addresses.timeline } else { &writers };
         let active = timeline.hosts_at(healthy_at);
         assert_eq!(active, [trial.holder], "{}: active hosts before {fault:?}", tool.label());
-        (tool, timeline.outcome(&window, trial.standby))
+        (tool, timeline.outcome(&window, trial.waiter))
     };
     tools.iter().map(evaluate).collect()
 }
@@ -69,7 +69,7 @@ pub fn run(fault: Fault, tools: &[Tool], run: usize, window: Duration) -> Vec<(T
 struct Trial<'a> {
     lab: &'a Lab,
     holder: usize,
-    standby: usize,
+    waiter: usize,
     etcd: Option<Etcd<'a>>,
     consul: Option<Consul<'a>>,
     wrappers: Vec<(usize, Process)>,
@@ -77,7 +77,7 @@ struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// Starts the other clusters, then the holders, and once those are writing, the standbys.
+    /// Starts the other clusters, then the holders, and once those are writing, the waiters.
     fn start(lab: &'a Lab, tools: &[Tool]) -> Self {
         let etcd = tools.contains(&Tool::EtcdLocal).then(|| Etcd::start(lab));
         let consul = tools.contains(&Tool::Consul).then(|| Consul::start(lab, &[]));
@@ -89,13 +89,13 @@ impl<'a> Trial<'a> {
         }
         let holder = (0..HOSTS).find(|&host| host != leader && Some(host) != consul_leader);
         let holder = holder.expect("expected a host without a leader");
-        let standby = (0..HOSTS).find(|&host| host != leader && host != holder);
-        let standby = standby.expect("expected a third host");
+        let waiter = (0..HOSTS).find(|&host| host != leader && host != holder);
+        let waiter = waiter.expect("expected a third host");
 
         let mut trial = Self {
             lab,
             holder,
-            standby,
+            waiter,
             etcd,
             consul,
             wrappers: Vec::new(),
@@ -106,7 +106,7 @@ impl<'a> Trial<'a> {
             let is_writing = || (!Timeline::read(&trial.file(tool)).is_empty()).then_some(());
             wait_for(&format!("the first write under {}", tool.label()), is_writing);
         }
-        tools.iter().for_each(|&tool| trial.start_tool(tool, standby));
+        tools.iter().for_each(|&tool| trial.start_tool(tool, waiter));
         trial
     }
 

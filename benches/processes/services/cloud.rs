@@ -32,14 +32,14 @@ enum Fault {
     LoseAfterOutages,
     Lose,
     Stop,
-    StopWithBrokenStandby,
+    StopWithBrokenWaiter,
 }
 
 const FAULTS: [(&str, Fault); 4] = [
     ("cloud: after outages, the holder is lost", Fault::LoseAfterOutages),
     ("cloud: the holder is lost", Fault::Lose),
     ("cloud: nginx stops", Fault::Stop),
-    ("cloud: with a broken standby, nginx stops", Fault::StopWithBrokenStandby),
+    ("cloud: with a broken waiter, nginx stops", Fault::StopWithBrokenWaiter),
 ];
 
 const CONTENDERS: [(&str, Route); 5] = [
@@ -73,7 +73,7 @@ fn trial(fault: Fault) -> [Measurement; CONTENDERS.len()] {
     let (mut site, mut rng) = (Site::start(), Rng::new(RandomState::new().hash_one(())));
     match fault {
         Fault::LoseAfterOutages => suffer_outages(&site, &mut rng),
-        Fault::StopWithBrokenStandby => site.stop_nginx(SERVERS[1]),
+        Fault::StopWithBrokenWaiter => site.stop_nginx(SERVERS[1]),
         Fault::Lose | Fault::Stop => {}
     }
     sleep(SETTLE_TIME);
@@ -84,7 +84,7 @@ fn trial(fault: Fault) -> [Measurement; CONTENDERS.len()] {
     let start = Instant::now();
     match fault {
         Fault::Lose | Fault::LoseAfterOutages => site.lose_holder(),
-        Fault::Stop | Fault::StopWithBrokenStandby => site.stop_nginx(HOLDER),
+        Fault::Stop | Fault::StopWithBrokenWaiter => site.stop_nginx(HOLDER),
     }
     // The clients' threads inherit this namespace.
     site.lab.enter(CLIENT);

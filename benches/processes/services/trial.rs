@@ -17,7 +17,7 @@ use crate::processes::support::probe::{self, Probe};
 use crate::processes::support::wait_for;
 use crate::processes::timeline::Measurement;
 
-/// Long enough for the standbys to pass their checks and join the queue.
+/// Long enough for the waiters to pass their checks and join the queue.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// The interval of the health checks and of VRRP's advertisements.

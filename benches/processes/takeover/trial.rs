@@ -21,7 +21,7 @@ const HOSTS: usize = 3;
 /// resolution of overlaps.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Long enough for the standbys to join the queue.
+/// Long enough for the waiters to join the queue.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The time between two readings of the writers' files.
@@ -35,18 +35,18 @@ pub fn take_over(contender: Contender, locks: usize) -> Vec<Outcome> {
     with_trial(contender, locks, |trial| {
         trial.lab.partition(trial.holder);
         let start = now();
-        while !trial.timelines().all(|timeline| timeline.hosts().contains(&trial.standby)) {
+        while !trial.timelines().all(|timeline| timeline.hosts().contains(&trial.waiter)) {
             assert!(now() - start < WAIT_TIMEOUT.as_secs_f64(), "{contender:?}: no takeover");
             sleep(POLL_INTERVAL);
         }
         let window = start..now();
         sleep(POLL_INTERVAL);
-        trial.timelines().map(|timeline| timeline.outcome(&window, trial.standby)).collect()
+        trial.timelines().map(|timeline| timeline.outcome(&window, trial.waiter)).collect()
     })
 }
 
 /// Partitions `locks` holders for `outage` seconds. Returns whether every writer kept running, and
-/// no standby started, for at least `takeover` seconds afterwards.
+/// no waiter started, for at least `takeover` seconds afterwards.
 pub fn survive(contender: Contender, locks: usize, outage: f64, takeover: f64) -> bool {
     with_trial(contender, locks, |trial| {
         trial.lab.partition(trial.holder);
@@ -63,7 +63,7 @@ pub fn survive(contender: Contender, locks: usize, outage: f64, takeover: f64) -
     })
 }
 
-/// Starts the cluster, the holders and their standbys, and then calls `inject`.
+/// Starts the cluster, the holders and their waiters, and then calls `inject`.
 fn with_trial<T>(contender: Contender, locks: usize, inject: impl FnOnce(&Trial) -> T) -> T {
     let mut lab = Lab::in_memory(HOSTS).expect("the lab should have network namespaces");
     let (_etcd, _consul);
@@ -84,9 +84,9 @@ fn with_trial<T>(contender: Contender, locks: usize, inject: impl FnOnce(&Trial)
         }
         Contender::Keepalived { .. } => 0,
     };
-    let (holder, standby) = ((leader + 1) % HOSTS, (leader + 2) % HOSTS);
+    let (holder, waiter) = ((leader + 1) % HOSTS, (leader + 2) % HOSTS);
     let (wrappers, keepalived) = (Vec::new(), Vec::new());
-    let mut trial = Trial { lab: &lab, contender, locks, holder, standby, wrappers, keepalived };
+    let mut trial = Trial { lab: &lab, contender, locks, holder, waiter, wrappers, keepalived };
 
     for lock in 0..locks {
         trial.start_candidate(lock, holder);
@@ -95,7 +95,7 @@ fn with_trial<T>(contender: Contender, locks: usize, inject: impl FnOnce(&Trial)
     wait_for(&format!("the first writes under {contender:?}"), || {
         (0..locks).all(|lock| trial.file(lock).exists()).then_some(())
     });
-    (0..locks).for_each(|lock| trial.start_candidate(lock, standby));
+    (0..locks).for_each(|lock| trial.start_candidate(lock, waiter));
     sleep(SETTLE_TIME.max(contender.renewal_interval()) - POLL_INTERVAL);
     assert!(trial.is_undisturbed(), "{contender:?}: a holder stopped without a fault");
     inject(&trial)
@@ -107,7 +107,7 @@ struct Trial<'a> {
     contender: Contender,
     locks: usize,
     holder: usize,
-    standby: usize,
+    waiter: usize,
     wrappers: Vec<Process>,
     keepalived: Vec<Keepalived>,
 }
