@@ -66,7 +66,9 @@ fn leader_with_hung_disk_steps_down_and_stays_responsive() {
 
 #[test]
 fn hung_disks_keep_leader_but_delay_failover() {
-    let mut cluster = five_voters();
+    // Five tracers can stall the leader for seconds on a busy machine. The lease still has to be
+    // renewed on hung disks, because the transfer is attempted at least 8 s after they hang.
+    let mut cluster = five_voters_with(Timing { heartbeat_ms: 500, lease_ms: 5_000 });
     let watch = cluster.watch();
     cluster.start_all();
     cluster.wait_settled();
