@@ -11,7 +11,7 @@ use crate::time::Instant;
 /// The delay before a failed write is retried, or one heartbeat interval if that is shorter.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a leader with a failed store waits for the other voters to detect a failure of their
-/// own. They check every two seconds, with the same timeout as the leader.
+/// own. Those that may lead check every two seconds, with the same timeout as the leader.
 const DETECTION_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
