@@ -1,7 +1,8 @@
 //! Tests that run real processes, and that every `cargo test` waits for. They mostly wait, so they
 //! share one binary that runs many of them concurrently.
 //!
-//! A test that takes more than about ten seconds belongs in a module of `slow.rs`.
+//! Mark a test that waits for more than ten seconds with `#[test(part = "slow")]`, so that `slow.rs`
+//! runs it instead.
 
 #![cfg(test)]
 
@@ -24,5 +25,5 @@ mod terminal;
 mod work;
 
 fn main() {
-    support::harness::run();
+    support::harness::run_only(|test| test.part.is_none());
 }

@@ -8,7 +8,9 @@
 #[macro_use]
 extern crate ringrift_test;
 
+mod addressing;
 mod clients;
+mod daemon;
 mod disk;
 mod installed;
 mod netns;
@@ -18,6 +20,11 @@ mod recipes;
 mod support;
 mod upgrade;
 
+/// The modules that `processes.rs` has too. It runs their tests, except those that name a part.
+const SHARED_MODULES: [&str; 2] = ["slow::addressing::", "slow::daemon::"];
+
 fn main() {
-    support::harness::run();
+    support::harness::run_only(|test| {
+        test.part.is_some() || !SHARED_MODULES.iter().any(|module| test.name.starts_with(module))
+    });
 }

@@ -6,8 +6,10 @@
 use proc_macro::{TokenStream, TokenTree};
 
 /// Registers a test function. `#[ignore = ".."]` works as it does with the built-in attribute.
+///
+/// `#[test(part = "NAME")]` leaves the test to that part of `.ci/run`.
 #[proc_macro_attribute]
-pub fn test(_: TokenStream, mut function: TokenStream) -> TokenStream {
+pub fn test(arguments: TokenStream, mut function: TokenStream) -> TokenStream {
     let tokens: Vec<TokenTree> = function.clone().into_iter().collect();
     let name = tokens.iter().skip_while(|token| token.to_string() != "fn").nth(1);
     let name = name.expect("#[test] must be applied to a function");
@@ -18,9 +20,18 @@ pub fn test(_: TokenStream, mut function: TokenStream) -> TokenStream {
         ignored.then(|| words.nth(1).expect("a reason is required: #[ignore = \"..\"]"))
     });
     let ignored = reason.map_or("None".to_owned(), |reason| format!("Some({reason})"));
+    let arguments: Vec<String> = arguments.into_iter().map(|word| word.to_string()).collect();
+    let part = match arguments.as_slice() {
+        [] => "None".to_owned(),
+        [key, equals, part] if key == "part" && equals == "=" => format!("Some({part})"),
+        _ => panic!("expected #[test] or #[test(part = \"NAME\")]"),
+    };
     let registration = format!(
         "::inventory::submit!(crate::support::harness::Test {{
-            name: concat!(module_path!(), \"::{name}\"), ignored: {ignored}, function: {name},
+            name: concat!(module_path!(), \"::{name}\"),
+            ignored: {ignored},
+            part: {part},
+            function: {name},
         }});"
     );
     function.extend(registration.parse::<TokenStream>().expect("valid tokens"));

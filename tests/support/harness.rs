@@ -4,6 +4,9 @@
 //! reported as ignored, with the reason. A test that did not run is never reported as passed. The
 //! run ends with a summary of the [`skipped`] tests.
 //!
+//! A test marked `#[test(part = "NAME")]` belongs to that part of `.ci/run`. It is listed as
+//! `[NAME] path`, and is ignored unless the test binary has the same name as the part.
+//!
 //! To use the harness, set `harness = false` in Cargo.toml, and add
 //! `#[macro_use] extern crate ringrift_test;` and `fn main() { support::harness::run(); }` to the
 //! crate root.
@@ -30,18 +33,13 @@ const TESTS_PER_CORE: usize = 5;
 
 /// Modules with tests of 15 s or more. These tests are scheduled in the first half of the run.
 const SLOW_MODULES: &[&str] = &[
-    "::encryption::",
-    "::forged_terms::",
     "::forward::",
     "::gray::",
-    "::http_guide::",
-    "::lock_api::",
     "::machine_churn::",
     "::page::",
     "::recipes::",
     "::rolling::",
     "::tampered::",
-    "::voters::",
 ];
 
 /// The first argument of a child process that runs a single test; see [`run_test_if_requested`].
@@ -53,6 +51,8 @@ pub struct Test {
     pub name: &'static str,
     /// The reason given in `#[ignore]`.
     pub ignored: Option<&'static str>,
+    /// The part of `.ci/run` that runs the test, if the test names one.
+    pub part: Option<&'static str>,
     pub function: fn(),
 }
 
@@ -113,16 +113,30 @@ pub fn run_on_thread(name: &str, function: fn()) -> Result<(), String> {
 }
 
 impl Test {
+    /// Returns why the test runs only on request, if it does.
+    fn reason_to_ignore(&self) -> Option<String> {
+        let other_part = self.part.filter(|&part| part != env!("CARGO_CRATE_NAME"));
+        let reason = other_part.map(|part| format!("part of `.ci/run {part}`"));
+        reason.or(self.ignored.map(str::to_owned))
+    }
+
+    /// Returns whether the test may take so long that it should not be among the last to start.
+    fn is_slow(&self) -> bool {
+        self.part == Some("slow") || SLOW_MODULES.iter().any(|module| self.name.contains(module))
+    }
+
     /// Converts the test to a `libtest_mimic` trial. That crate prints a reason only for trials
     /// that are ignored at run time, so an `#[ignore]` test gets the static flag only when ignored
     /// tests were requested.
     fn trial(&'static self, run_ignored: bool) -> Trial {
         let name = self.name.split_once("::").map_or(self.name, |(_crate, name)| name);
-        let run = move || match self.ignored {
+        let run = move || match self.reason_to_ignore() {
             Some(reason) if !run_ignored => Ok(Completion::ignored_with(reason)),
             _ => run_in_child(self.name),
         };
-        Trial::ignorable_test(name, run).with_ignored_flag(run_ignored && self.ignored.is_some())
+        Trial::ignorable_test(name, run)
+            .with_kind(self.part.unwrap_or_default())
+            .with_ignored_flag(run_ignored && self.reason_to_ignore().is_some())
     }
 }
 
@@ -191,6 +205,11 @@ fn custom_harness_is_enabled() {
 
 /// Runs the tests selected on the command line, and exits.
 pub fn run() -> ! {
+    run_only(|_| true)
+}
+
+/// Like [`run`], but leaves out the tests for which `is_included` returns false.
+pub fn run_only(is_included: fn(&Test) -> bool) -> ! {
     net::exec_if_requested();
     run_test_if_requested();
     net::become_root();
@@ -198,15 +217,15 @@ pub fn run() -> ! {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     arguments.test_threads.get_or_insert(TESTS_PER_CORE * cores);
     let run_ignored = arguments.ignored || arguments.include_ignored;
-    let mut tests: Vec<&Test> = inventory::iter::<Test>().collect();
+    let mut tests: Vec<&Test> =
+        inventory::iter::<Test>().filter(|test| is_included(test)).collect();
     assert!(
         !tests.is_empty(),
         "the crate root is missing `#[macro_use] extern crate ringrift_test;`"
     );
     // Shuffle deterministically, because the tests of one module tend to be busy or idle at the
     // same time. Slow tests start early so that the run does not end waiting for them.
-    let is_slow = |test: &Test| SLOW_MODULES.iter().any(|module| test.name.contains(module));
-    tests.sort_by_key(|test| fnv1a(test.name.bytes()) >> u32::from(is_slow(test)));
+    tests.sort_by_key(|test| fnv1a(test.name.bytes()) >> u32::from(test.is_slow()));
     let trials = tests.into_iter().map(|test| test.trial(run_ignored)).collect();
     let conclusion = libtest_mimic::run(&arguments, trials);
     skipped::report();
