@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 
 use super::{ALL, five_voters};
 use crate::support::cluster::Cluster;
-use crate::support::harness::needs;
+use crate::support::harness::{needs, skip_for_lack_of};
 use crate::support::net::Net;
 use crate::support::process::Process;
 use crate::support::{NAMES, wait_for};
@@ -137,11 +137,14 @@ fn check_haproxy_config(cluster: &Cluster, command: &str) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-fn check_fencing_example(cluster: &Cluster, command: &str) {
-    // The namespace has no network access, and `cargo test` has already built the example.
-    let command = command.replace("cargo run", "CARGO_NET_OFFLINE=true cargo run --profile test");
-    let cargo_dir = Path::new(env!("CARGO")).parent().unwrap().display().to_string();
-    let output = run_shell(cluster.net(0), &format!("PATH={cargo_dir}:$PATH; {command}"));
+/// Runs the example without Cargo, because a compiler would starve the clusters of other tests.
+fn check_fencing_example(cluster: &Cluster, _: &str) {
+    let example = Path::new(env!("CARGO_BIN_EXE_ringrift-p2p")).with_file_name("examples/fencing");
+    if !example.exists() {
+        skip_for_lack_of("the example: cargo build --example fencing");
+    }
+    let output = cluster.net(0).command(example).stdin(Stdio::null()).output();
+    let output = output.expect("failed to run the example");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{stdout}{stderr}");
