@@ -17,14 +17,11 @@ use super::concurrent::run_trials;
 use super::lab::program;
 use super::peers::version_of;
 use super::support::harness::needs;
-use super::support::releases::released_binary;
+use super::support::releases::{PREVIOUS_RELEASE, released_binary};
 use super::timeline::summarize;
 use crate::report::{Report, is_selected, setting};
 use condition::Condition;
 use trial::Outcome;
-
-/// The commit of the latest release, as `tests/upgrade/releases` names it.
-const PREVIOUS_RELEASE: &str = "0339afb";
 
 const CONDITIONS: [Condition; 10] = [
     Condition::RoundTrip(Duration::from_millis(100)),

@@ -329,20 +329,17 @@ impl Drop for System {
     }
 }
 
-#[test]
-#[ignore = "requires the output of dist/build, and root: dist/build && cargo test --test slow -- --ignored booted"]
+#[test(part = "systemd")]
 fn service_lifecycle_under_systemd() {
     eprintln!("{}", System::boot(&[], LIFECYCLE_SCRIPT).wait());
 }
 
-#[test]
-#[ignore = "requires the output of dist/build, and root: dist/build && cargo test --test slow -- --ignored booted"]
+#[test(part = "systemd")]
 fn service_retries_until_network_is_up() {
     eprintln!("{}", System::boot(&[], LATE_NETWORK_SCRIPT).wait());
 }
 
-#[test]
-#[ignore = "requires the output of dist/build, and root: dist/build && cargo test --test slow -- --ignored booted"]
+#[test(part = "systemd")]
 fn virtual_ip_service_holds_address() {
     let script = VIRTUAL_IP_SCRIPT
         .replace("ROOT", super::read_repo_file("examples/run-as-root.conf").trim_end());

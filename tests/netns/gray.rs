@@ -120,7 +120,7 @@ fn sleep_one_interval() {
     thread::sleep(PROBE_INTERVAL);
 }
 
-#[test]
+#[test(part = "real-time")]
 fn lossy_follower_does_not_flap() {
     let mut gray = GrayCluster::start();
     gray.scene.network.set(&Links::full_mesh(VOTERS).lossy_from(gray.faulty, 80));
@@ -128,7 +128,7 @@ fn lossy_follower_does_not_flap() {
     gray.finish(1);
 }
 
-#[test]
+#[test(part = "real-time")]
 fn uniform_loss_causes_no_deaths() {
     let mut gray = GrayCluster::start();
     for percent in [20, 40] {
@@ -138,7 +138,7 @@ fn uniform_loss_causes_no_deaths() {
     gray.finish(0);
 }
 
-#[test]
+#[test(part = "real-time")]
 fn flapping_link_is_damped() {
     let mut gray = GrayCluster::start();
     gray.run(|gray| {
@@ -155,7 +155,7 @@ fn flapping_link_is_damped() {
     );
 }
 
-#[test]
+#[test(part = "real-time")]
 fn mostly_paused_follower_is_damped() {
     let mut gray = GrayCluster::start();
     gray.run(|gray| {

@@ -222,14 +222,12 @@ fn upgrade_while_voter_moves(has_key: bool) {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-#[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+#[test(part = "old-releases")]
 fn voter_moves_during_upgrade() {
     upgrade_while_voter_moves(false);
 }
 
-#[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+#[test(part = "old-releases")]
 fn voter_moves_during_upgrade_with_key() {
     upgrade_while_voter_moves(true);
 }
@@ -263,8 +261,7 @@ fn run_mixed_releases(leader: PathBuf, followers: [PathBuf; 2]) {
     println!("replaced after {took:?}");
 }
 
-#[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+#[test(part = "old-releases")]
 fn mixed_releases_are_stable_and_fail_over() {
     let [old, new] = [released_binary("8902267"), current_binary()];
     thread::scope(|scope| {

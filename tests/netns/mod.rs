@@ -161,7 +161,7 @@ fn partition_with_leader_in_minority() {
     scene.ends_with(next);
 }
 
-#[test]
+#[test(part = "real-time")]
 fn partition_with_leader_in_majority() {
     let scene = Scene::new(5);
     let [b, c, d, e] = scene.others();
@@ -172,7 +172,7 @@ fn partition_with_leader_in_majority() {
     scene.ends_unchanged();
 }
 
-#[test]
+#[test(part = "real-time")]
 fn leader_that_cannot_receive_is_replaced() {
     let scene = Scene::new(5);
     scene.network.set(&Links::full_mesh(5).except(|receiver, _| receiver == scene.leader));
@@ -182,7 +182,7 @@ fn leader_that_cannot_receive_is_replaced() {
     scene.ends_with(next);
 }
 
-#[test]
+#[test(part = "real-time")]
 fn leader_that_cannot_send_is_replaced() {
     let scene = Scene::new(5);
     scene.network.set(&Links::full_mesh(5).except(|_, sender| sender == scene.leader));
@@ -230,7 +230,7 @@ fn leader_link_down_causes_failover() {
     scene.ends_with(next);
 }
 
-#[test]
+#[test(part = "real-time")]
 fn leader_survives_20_percent_loss() {
     let scene = Scene::new(5);
     scene.network.set(&Links::full_mesh(5).lossy(20));

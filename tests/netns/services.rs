@@ -623,7 +623,7 @@ fn unusable_address_is_reported() {
     assert!((0..2).all(|node| fixture.lock(node).wait_timeout(Duration::ZERO).is_none()));
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn old_node_refuses_a_service_and_old_leader_grants_it() {
     let old = released_binary("95b44bc");
     let mut fixture = Fixture::without_nodes(IP);

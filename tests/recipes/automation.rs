@@ -143,8 +143,7 @@ fn node_pid(machine: &Machine) -> String {
     machine.run("systemctl show -P MainPID ringrift-p2p")
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn playbook_installs_booted_machines_and_reruns_without_changes() {
     let controller = Controller::new();
     let [a, b, c] = ["a", "b", "c"].map(|name| controller.boot(name));

@@ -53,8 +53,7 @@ fn wait_for_output(machine: &Machine, script: &str, expected: &str) {
     machine.wait_until(&format!("sleep 0.1; output=$({script}); [ \"$output\" = '{expected}' ]"));
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn cloud_guide_sends_clients_to_the_healthy_holder() {
     needs(&["nginx"]);
     let [create, forward, fetch, balancer_check, claim_script, add_claim, stop_server] =
@@ -85,8 +84,7 @@ fn cloud_guide_sends_clients_to_the_healthy_holder() {
     }
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn membership_guide_tracks_the_workers() {
     let [join, list_h100, relabel, script, watch, first_boot] = shell_blocks("docs/membership.md");
     let site = Site::boot();

@@ -27,8 +27,7 @@ fn binaries() -> TempDir {
     directory
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn command_gets_its_arguments_directory_and_path_unchanged() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
@@ -51,8 +50,7 @@ fn command_gets_its_arguments_directory_and_path_unchanged() {
     assert_eq!(a.run("find /etc/systemd/system/ringrift-lock@app.* -type f -perm /022"), "");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn install_changes_only_its_own_units() {
     const UNITS: &str = "/etc/systemd/system";
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
@@ -123,8 +121,7 @@ fn install_changes_only_its_own_units() {
     a.run(&format!("ls {edit} {UNITS}/ringrift-lock@edited.service.d/x.conf"));
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn service_that_is_stopped_everywhere_is_down_until_it_is_disabled() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(2));
     let [a, b] =
@@ -149,8 +146,7 @@ fn service_that_is_stopped_everywhere_is_down_until_it_is_disabled() {
 }
 
 /// Uses the package's files and maintainer scripts, so that no release build is needed.
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn removing_the_package_stops_installed_units() {
     needs(&["deb-systemd-invoke"]);
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
@@ -215,8 +211,7 @@ fn wait_served_by(client: &Net, expected: [&str; 2], timeout: Duration, observer
     );
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn active_active_pair_survives_a_reboot_of_each_machine() {
     needs(&["haproxy", "nginx"]);
     let (binaries, (client, nets)) = (binaries(), bridged_hosts(3));

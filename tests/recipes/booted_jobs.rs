@@ -38,8 +38,7 @@ fn wait_succeeded(machine: &Machine, job: &str) {
     machine.run(&format!("[ {} = success ]", property("Result")));
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn timer_job_moves_when_its_machine_shuts_down() {
     // Like a job that writes a checkpoint, it exits with status 0 when it is interrupted.
     const JOB: &str = "trap 'exit 0' TERM
@@ -72,8 +71,7 @@ until [ -e /tmp/finish ]; do sleep 0.1; done";
 
 /// `b` invokes every job more than the default window after `a`, as after a random delay or a late
 /// boot.
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn late_machine_skips_jobs_with_the_documented_windows() {
     const TIMERS: [(&str, &str, &str); 3] = [
         ("randomized", "once --within 15m", "RandomizedDelaySec=2s"),
@@ -132,8 +130,7 @@ fn late_machine_skips_jobs_with_the_documented_windows() {
     b.run("grep -q . /var/spool/anacron/cron.daily");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn unprivileged_run_does_not_count_for_root() {
     const COPY_TOKEN: &str = "install -d -o myapp /home/myapp/.ringrift
 sed -n 's/^RINGRIFT_CLUSTER_AUTH_TOKEN=//p' /etc/default/ringrift-p2p >/home/myapp/.ringrift/cluster_auth_token";

@@ -44,8 +44,7 @@ fn assert_holds(client: &Net, holder: &Machine, other: &Machine) {
     other.wait_until("! ip address | grep 10.99.0.100");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn keepalived_pair_is_migrated_and_restored() {
     needs_root();
     needs(&["curl", "keepalived", "nginx", "nsenter", "setpriv", "systemd-analyze", "unshare"]);

@@ -78,8 +78,7 @@ fn assert_dies_with_unit(machine: &Machine, unit: &str) {
     machine.wait_until(&format!("! kill -0 {pid}"));
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn lock_unit_runs_a_program_with_its_user_and_priorities() {
     const UNIT: &str = "ringrift-lock@myapp";
     let pair = boot();
@@ -121,8 +120,7 @@ fn lock_unit_runs_a_program_with_its_user_and_priorities() {
     a.wait_until(&format!("[ $(systemctl show -P ActiveState {UNIT}) = inactive ]"));
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn existing_unit_runs_on_one_machine() {
     const UNIT: &str = "cat >/etc/systemd/system/myapp.service <<'EOF'
 [Service]
@@ -151,8 +149,7 @@ EOF
     assert_dies_with_unit(a, "myapp");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn podman_container_runs_on_one_machine() {
     const UNIT: &str = "ringrift-lock@web";
     needs(&["podman", "runc"]);
@@ -165,8 +162,7 @@ fn podman_container_runs_on_one_machine() {
     a.wait_until(FIND_MYAPP);
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn lock_inside_a_container_runs_on_one_machine() {
     needs(&["podman", "runc"]);
     let pair = boot();
@@ -175,8 +171,7 @@ fn lock_inside_a_container_runs_on_one_machine() {
     assert_moves_and_fails_back(&pair.machines, &recipe, "web", "podman stop web");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn hooks_run_units_on_the_leader_and_stop_them_before_it_resigns() {
     let pair = boot();
     let [a, b] = &pair.machines;
@@ -201,8 +196,7 @@ fn hooks_run_units_on_the_leader_and_stop_them_before_it_resigns() {
     b.wait_until("systemctl is-active worker");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn redis_recipe_keeps_existing_data() {
     needs(&["redis-server"]);
     let pair = Pair::boot();

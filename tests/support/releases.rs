@@ -5,6 +5,9 @@ use std::path::PathBuf;
 
 use super::harness::skip_for_lack_of;
 
+/// The commit of the latest release, 0.6.0. Tests with older ones belong to `.ci/run old-releases`.
+pub const PREVIOUS_RELEASE: &str = "4570303";
+
 /// Returns the binary of an earlier release. Skips the test if it has not been built.
 pub fn released_binary(release: &str) -> PathBuf {
     let cache = || {
@@ -15,6 +18,7 @@ pub fn released_binary(release: &str) -> PathBuf {
     let directory = env::var_os("RINGRIFT_RELEASES").map(PathBuf::from).or_else(cache);
     let program = directory.map(|directory| directory.join(release)).filter(|path| path.exists());
     program.unwrap_or_else(|| {
-        skip_for_lack_of("the binaries of earlier releases: run tests/upgrade/releases")
+        let option = if release.starts_with(PREVIOUS_RELEASE) { "" } else { " --all" };
+        skip_for_lack_of(&format!("an earlier release: run tests/upgrade/releases{option}"))
     })
 }

@@ -4,7 +4,7 @@
 use std::fs;
 use tempfile::TempDir;
 
-use super::binaries::{current_binary, released_binary};
+use super::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::installed::hosts::bridged_hosts;
 use crate::recipes::machine::{BUILD_IMAGE, Machine, PREPARE, recipe_in};
 use crate::support::harness::{needs, needs_root};
@@ -90,27 +90,28 @@ fn services_and_jobs_survive_an_upgrade_from(release: &str) {
     assert!(machine.run("ringrift-p2p check").contains("the admin token is empty"));
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
+fn services_and_jobs_of_the_previous_release_keep_working() {
+    services_and_jobs_survive_an_upgrade_from(PREVIOUS_RELEASE);
+}
+
+#[test(part = "old-releases")]
 fn services_and_jobs_of_0_3_0_keep_working() {
     services_and_jobs_survive_an_upgrade_from("95b44bc");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "old-releases")]
 fn services_and_jobs_of_0_4_0_keep_working() {
     services_and_jobs_survive_an_upgrade_from("b126740");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "old-releases")]
 fn services_and_jobs_of_0_5_0_keep_working() {
     services_and_jobs_survive_an_upgrade_from("0339afb");
 }
 
 /// 0.4.0 printed the same recipe.
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "old-releases")]
 fn units_on_the_leader_of_0_3_0_keep_working() {
     let old = OldMachine::boot("95b44bc");
     old.machine.run(

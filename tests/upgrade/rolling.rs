@@ -21,7 +21,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use super::binaries::{current_binary, next_version_binary, released_binary};
+use super::binaries::{PREVIOUS_RELEASE, current_binary, next_version_binary, released_binary};
 use super::{ALL, LONG_LEASE};
 use crate::support::cluster::{Cluster, on_loopback};
 use crate::support::http::Client;
@@ -168,40 +168,42 @@ fn upgrade_and_roll_back(release: &str, encrypted: bool) {
 }
 
 #[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+fn encrypted_cluster_upgrades_from_the_previous_release_and_rolls_back() {
+    upgrade_and_roll_back(PREVIOUS_RELEASE, true);
+}
+
+#[test(part = "old-releases")]
 fn upgrades_from_8902267_and_rolls_back() {
     upgrade_and_roll_back("8902267", false);
 }
 
-#[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+#[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_8902267_and_rolls_back() {
     upgrade_and_roll_back("8902267", true);
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_2_0_and_rolls_back() {
     upgrade_and_roll_back("2d0261b", true);
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_3_0_and_rolls_back() {
     upgrade_and_roll_back("95b44bc", true);
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_4_0_and_rolls_back() {
     upgrade_and_roll_back("b126740", true);
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_5_0_and_rolls_back() {
     upgrade_and_roll_back("0339afb", true);
 }
 
 /// The documented procedure: install the new binary on each machine in turn, without waiting.
-#[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+#[test(part = "old-releases")]
 fn full_restart_from_31724bf_continues_in_higher_term() {
     let old_binary = released_binary("31724bf");
     let mut cluster = on_loopback(LONG_LEASE);
@@ -229,8 +231,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
 }
 
 /// A rolling upgrade from the first 0.1.0 release is unsupported, and both sides must report it.
-#[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+#[test(part = "old-releases")]
 fn mixed_cluster_with_31724bf_reports_incompatibility() {
     let old_binary = released_binary("31724bf");
     let mut cluster = on_loopback(LONG_LEASE);
@@ -300,7 +301,7 @@ fn stored_version(cluster: &Cluster, node: usize) -> u8 {
 
 /// The next version adds a field to datagrams and to the vote store. Neither is written until every
 /// voter can read it, so any voter can roll back until then.
-#[test]
+#[test(part = "next-version")]
 fn format_upgrade_causes_no_unplanned_election() {
     let next = next_version_binary();
     let mut cluster = on_loopback(LONG_LEASE);
@@ -334,8 +335,7 @@ fn format_upgrade_causes_no_unplanned_election() {
 
 /// The second 0.1.0 release has no locks. While any voter runs it, lock requests are refused with
 /// that reason, so that no grant can be lost.
-#[test]
-#[ignore = "requires the 0.1.0 releases: run tests/upgrade/releases --all first"]
+#[test(part = "old-releases")]
 fn locks_require_support_on_all_voters() {
     let (old_binary, new_binary) = (released_binary("8902267"), current_binary());
     let mut cluster = on_loopback(LONG_LEASE);

@@ -78,8 +78,7 @@ fn user_config_overrides_system_config() {
     assert!(check.contains("/var/tmp/u/.config"), "{check}");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn booted_service_identifies_users_from_its_sandbox() {
     require_tools();
     let (binaries, (_hub, nets)) = (tempfile::tempdir().unwrap(), bridged_hosts(1));

@@ -11,19 +11,24 @@ use crate::upgrade::binaries::released_binary;
 
 const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
 
-/// Creates the contents of `/tmp/dist`: the binary under test, and 0.2.0 as `old`.
+/// Creates the contents of `/tmp/dist`, with the binary under test.
 fn binaries() -> TempDir {
     require_tools();
     let directory = tempfile::tempdir().unwrap();
     fs::copy(PROGRAM, directory.path().join("ringrift-p2p")).unwrap();
-    fs::copy(released_binary("2d0261b"), directory.path().join("old")).unwrap();
     directory
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+/// Like [`binaries`], and adds `release` as `old`.
+fn binaries_with(release: &str) -> TempDir {
+    let directory = binaries();
+    fs::copy(released_binary(release), directory.path().join("old")).unwrap();
+    directory
+}
+
+#[test(part = "old-releases")]
 fn hardened_0_2_0_machine_is_repaired_and_purged() {
-    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
+    let (binaries, (_hub, nets)) = (binaries_with("2d0261b"), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     a.run("echo 'Defaults secure_path = /sbin:/bin:/usr/sbin:/usr/bin' >/etc/sudoers");
     let find_leftovers =
@@ -73,12 +78,9 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
     assert_eq!(a.run(find_leftovers), "");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn purge_stops_the_address_helper_and_can_be_repeated() {
-    require_tools();
-    let (binaries, (_hub, nets)) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
-    fs::copy(PROGRAM, binaries.path().join("ringrift-p2p")).unwrap();
+    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     // Two services of the node's user: a stand-in for the helper, and one unknown to `setup`.
     a.run(
@@ -98,11 +100,9 @@ fn purge_stops_the_address_helper_and_can_be_repeated() {
     assert_eq!(leftovers, "/etc/systemd/system/ringrift-address@.service");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "old-releases")]
 fn upgraded_0_3_0_machine_holds_the_leaders_address_with_one_binary() {
-    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
-    fs::copy(released_binary("95b44bc"), binaries.path().join("old")).unwrap();
+    let (binaries, (_hub, nets)) = (binaries_with("95b44bc"), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     a.run("/tmp/dist/old setup");
     let install = "/tmp/dist/ringrift-p2p lock idle --install -- sleep 600";
@@ -124,10 +124,9 @@ fn upgraded_0_3_0_machine_holds_the_leaders_address_with_one_binary() {
     assert_eq!(a.run("find /etc/systemd /usr/local -name '*ringrift*'"), "");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "old-releases")]
 fn setup_upgrades_what_install_sh_has_installed() {
-    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
+    let (binaries, (_hub, nets)) = (binaries_with("2d0261b"), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     // The files of `install.sh`, with the unit of 0.2.0.
     a.run(
@@ -143,8 +142,7 @@ fn setup_upgrades_what_install_sh_has_installed() {
     a.assert_fails(&format!("{SETUP} --address 10.99.0.9"), "change `hosts.a.address` there");
 }
 
-#[test]
-#[ignore = "boots systemd as root: cargo test --test slow booted -- --ignored"]
+#[test(part = "systemd")]
 fn one_command_replaces_a_leader_renames_a_voter_or_adds_a_clone() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(4));
     let [a, b, c, d] = [0, 1, 2, 3]

@@ -237,7 +237,7 @@ fn fourth_machine_is_standby_with_custom_http_port() {
     d.wait_output("curl -s localhost:9770/status", "would fail to restart");
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn machines_of_0_2_0_upgrade_admit_new_ones_and_roll_back() {
     require_tools();
     let release = released_binary("2d0261b");

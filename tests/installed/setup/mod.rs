@@ -192,8 +192,7 @@ mv after.new after
 sleep infinity
 "#;
 
-#[test]
-#[ignore = "requires root and target/dist: cargo test --test slow -- --ignored setup"]
+#[test(part = "systemd")]
 fn three_booted_machines_run_services() {
     let (hub, nets) = bridged_hosts(3);
     let systems: Vec<System> = ["a", "b", "c"]

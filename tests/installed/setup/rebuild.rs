@@ -10,7 +10,7 @@ use super::machine::{Machine, stop};
 use super::{CONFIG, PROGRAM, require_tools};
 use crate::support::process::Process;
 use crate::support::wait_for;
-use crate::upgrade::binaries::released_binary;
+use crate::upgrade::binaries::{PREVIOUS_RELEASE, released_binary};
 
 const SURVIVES_ONE_FAILURE: &str = "survives 1 more failure";
 
@@ -100,34 +100,46 @@ fn current_peers_keep_their_leader_holder_and_history() {
 }
 
 #[test]
+fn peers_of_the_previous_release_keep_their_leader_holder_and_history() {
+    cluster_survives_a_rebuild(&released_binary(PREVIOUS_RELEASE));
+}
+
+#[test(part = "old-releases")]
 fn peers_of_0_5_0_keep_their_leader_holder_and_history() {
     cluster_survives_a_rebuild(&released_binary("0339afb"));
 }
 
 #[test]
 fn both_kinds_of_join_inherit_the_unique_name() {
-    require_tools();
-    for binary in [PROGRAM.into(), released_binary("0339afb")] {
-        let (_hub, nets) = bridged_hosts(3);
-        let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
-        let key = a.run_ok("./ringrift-p2p keygen");
-        install_key(&a, &key);
-        let _node_a = a.set_up("--new-cluster");
-        let name = status(&a)["cluster"].clone();
-        assert_ne!(name, "ringrift");
-        assert!(a.run_ok("./ringrift-p2p setup --new-cluster").starts_with("Already up to date"));
+    joins_inherit_the_unique_name(Path::new(PROGRAM));
+}
 
-        for machine in [&b, &c] {
-            fs::copy(&binary, machine.shared_path("ringrift-p2p")).unwrap();
-            install_key(machine, &key);
-        }
-        let _node_b = b.set_up(&a.join_option());
-        let run = "./ringrift-p2p run --node c --join 10.99.0.1 --key-file /etc/ringrift/keys";
-        let _node_c = Process::start(c.command(run), &c.shared_path(""), "node");
-        for machine in [&b, &c] {
-            machine.wait_leader("a");
-            assert_eq!(status(machine)["cluster"], name);
-        }
+#[test(part = "old-releases")]
+fn joins_of_0_5_0_inherit_the_unique_name() {
+    joins_inherit_the_unique_name(&released_binary("0339afb"));
+}
+
+fn joins_inherit_the_unique_name(binary: &Path) {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(3);
+    let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
+    let key = a.run_ok("./ringrift-p2p keygen");
+    install_key(&a, &key);
+    let _node_a = a.set_up("--new-cluster");
+    let name = status(&a)["cluster"].clone();
+    assert_ne!(name, "ringrift");
+    assert!(a.run_ok("./ringrift-p2p setup --new-cluster").starts_with("Already up to date"));
+
+    for machine in [&b, &c] {
+        fs::copy(binary, machine.shared_path("ringrift-p2p")).unwrap();
+        install_key(machine, &key);
+    }
+    let _node_b = b.set_up(&a.join_option());
+    let run = "./ringrift-p2p run --node c --join 10.99.0.1 --key-file /etc/ringrift/keys";
+    let _node_c = Process::start(c.command(run), &c.shared_path(""), "node");
+    for machine in [&b, &c] {
+        machine.wait_leader("a");
+        assert_eq!(status(machine)["cluster"], name);
     }
 }
 

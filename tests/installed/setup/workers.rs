@@ -7,7 +7,7 @@ use super::machine::{Machine, stop};
 use super::{join_command, require_tools};
 use crate::support::process::Process;
 use crate::support::wait_for;
-use crate::upgrade::binaries::released_binary;
+use crate::upgrade::binaries::{PREVIOUS_RELEASE, released_binary};
 
 #[test]
 fn non_voting_workers_keep_their_options_and_leave_without_harm() {
@@ -42,9 +42,18 @@ fn non_voting_workers_keep_their_options_and_leave_without_harm() {
 }
 
 #[test]
+fn previous_release_starts_with_the_files_of_a_worker() {
+    roll_back_a_worker(PREVIOUS_RELEASE);
+}
+
+#[test(part = "old-releases")]
 fn release_0_5_0_starts_with_the_files_of_a_worker() {
+    roll_back_a_worker("0339afb");
+}
+
+fn roll_back_a_worker(release: &str) {
     require_tools();
-    let release = released_binary("0339afb");
+    let release = released_binary(release);
     let (_hub, nets) = bridged_hosts(2);
     let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
     let _node_a = a.set_up("--new-cluster");

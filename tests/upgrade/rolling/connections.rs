@@ -9,7 +9,7 @@ use super::{replace, start};
 use crate::support::clients::{self, write};
 use crate::support::cluster::{Cluster, on_loopback};
 use crate::support::{NAMES, wait_for};
-use crate::upgrade::binaries::{current_binary, released_binary};
+use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE};
 
 /// Makes `leader` the leader. Checks that every node can reach the service on its host, and can
@@ -31,8 +31,17 @@ fn assert_all_reach(cluster: &Cluster, leader: usize) {
 }
 
 #[test]
-fn forward_and_commands_work_across_an_upgrade_and_a_rollback() {
-    let (old_binary, new_binary) = (released_binary("2d0261b"), current_binary());
+fn forward_and_commands_work_beside_the_previous_release() {
+    upgrade_and_roll_back(PREVIOUS_RELEASE);
+}
+
+#[test(part = "old-releases")]
+fn forward_and_commands_work_beside_0_2_0() {
+    upgrade_and_roll_back("2d0261b");
+}
+
+fn upgrade_and_roll_back(release: &str) {
+    let (old_binary, new_binary) = (released_binary(release), current_binary());
     let mut cluster = on_loopback(LONG_LEASE);
     cluster.encrypt();
     let text = fs::read_to_string(&cluster.config).unwrap();

@@ -279,7 +279,7 @@ fn ttl_limited_by(cluster: &Cluster, node: usize) -> Option<String> {
     limited_by
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn upgrade_keeps_holders_and_runs_jobs_once() {
     let mut workload = Workload::start(&released_binary(LEGACY_RELEASE));
     for node in [1, 2, 3, 4] {
@@ -295,7 +295,7 @@ fn upgrade_keeps_holders_and_runs_jobs_once() {
 
 /// The documented procedure: roll back one voter, wait for the longest TTL in use, then roll back
 /// the rest.
-#[test]
+#[test(part = "old-releases")]
 fn rollback_keeps_holders_and_runs_jobs_once() {
     let old_binary = released_binary(LEGACY_RELEASE);
     let mut workload = Workload::start(&current_binary());
@@ -322,7 +322,7 @@ fn rollback_keeps_holders_and_runs_jobs_once() {
 }
 
 /// A leader that has just started cannot ask a voter that is down which release it runs.
-#[test]
+#[test(part = "old-releases")]
 fn ttl_stays_limited_if_voters_restart_during_a_rollback() {
     let mut cluster = start_voters(&current_binary(), 0);
     replace(&mut cluster, 4, &released_binary(LEGACY_RELEASE));
@@ -341,7 +341,7 @@ fn ttl_stays_limited_if_voters_restart_during_a_rollback() {
 
 /// A 0.2.0 leader does not know of long grants, so it would grant the held lock again after a few
 /// seconds.
-#[test]
+#[test(part = "old-releases")]
 fn old_voter_is_not_elected_during_a_long_grant() {
     let old_binary = released_binary(LEGACY_RELEASE);
     let mut cluster = start_voters(&current_binary(), 1);

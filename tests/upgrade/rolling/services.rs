@@ -1,5 +1,5 @@
-//! Locks and services during a rolling upgrade from 0.4.0 and a rollback, with the default election
-//! settings and the clients of both releases.
+//! Locks and services during a rolling upgrade and a rollback, with the default election settings
+//! and the clients of both releases.
 
 use core::time::Duration;
 use rustix::process::Signal;
@@ -15,7 +15,7 @@ use crate::support::cluster::{Cluster, Timing};
 use crate::support::lan::{self, Lan};
 use crate::support::process::Process;
 use crate::support::{NAMES, wait_for};
-use crate::upgrade::binaries::{current_binary, released_binary};
+use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::get_json;
 
 const NODES: [usize; 3] = [0, 1, 2];
@@ -142,11 +142,16 @@ const fn successor(node: usize) -> usize {
 }
 
 #[test]
+fn upgrade_from_the_previous_release_and_rollback_keep_every_lock_and_service() {
+    upgrade_and_roll_back(PREVIOUS_RELEASE);
+}
+
+#[test(part = "old-releases")]
 fn upgrade_from_0_4_0_and_rollback_keep_every_lock_and_service() {
     upgrade_and_roll_back("b126740");
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn upgrade_from_0_5_0_and_rollback_keep_every_lock_and_service() {
     upgrade_and_roll_back("0339afb");
 }
@@ -181,7 +186,7 @@ fn upgrade_and_roll_back(release: &str) {
     }
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn service_without_an_address_has_the_ordinary_ttl_under_0_5_0() {
     let (old, new) = (released_binary("0339afb"), current_binary());
     let mut fixture = Fixture::start(&old);

@@ -1,5 +1,4 @@
-//! The lock table during a rolling upgrade from 0.3.0 and a rollback, with the clients of both
-//! releases.
+//! The lock table during a rolling upgrade and a rollback, with the clients of both releases.
 
 use core::time::Duration;
 use rustix::process::Signal;
@@ -11,7 +10,7 @@ use super::{assert_all_decoded, replace, start};
 use crate::support::cluster::{Cluster, on_loopback};
 use crate::support::process::Process;
 use crate::support::wait_for;
-use crate::upgrade::binaries::{current_binary, released_binary};
+use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 
 /// Appends the token to the file named after the lock.
@@ -24,15 +23,15 @@ struct Workload {
     locks: Vec<(String, [Process; 2])>,
     /// The jobs that have run, as `/jobs` first reported them.
     history: Vec<Value>,
-    /// The binaries of 0.3.0 and of this release.
+    /// The binaries of the earlier release and of this one.
     binaries: [PathBuf; 2],
     cluster: Cluster,
 }
 
 impl Workload {
-    /// Starts all voters with 0.3.0. Node 0 leads.
-    fn start() -> Self {
-        let binaries = [released_binary("95b44bc"), current_binary()];
+    /// Starts all voters with `release`. Node 0 leads.
+    fn start(release: &str) -> Self {
+        let binaries = [released_binary(release), current_binary()];
         let mut cluster = on_loopback(LONG_LEASE);
         ALL.into_iter().for_each(|node| start(&mut cluster, node, &binaries[0]));
         cluster.wait_settled();
@@ -136,10 +135,19 @@ fn summarize(response: &Value) -> Vec<Value> {
     summary
 }
 
-/// Each release leads while the other runs on some voters, and reads the files of the other.
 #[test]
-fn upgrade_and_rollback_keep_holders_and_history() {
-    let mut workload = Workload::start();
+fn upgrade_from_the_previous_release_and_rollback_keep_holders_and_history() {
+    upgrade_and_roll_back(PREVIOUS_RELEASE);
+}
+
+#[test(part = "old-releases")]
+fn upgrade_from_0_3_0_and_rollback_keep_holders_and_history() {
+    upgrade_and_roll_back("95b44bc");
+}
+
+/// Each release leads while the other runs on some voters, and reads the files of the other.
+fn upgrade_and_roll_back(release: &str) {
+    let mut workload = Workload::start(release);
     let watch = workload.cluster.watch();
     let [old_binary, new_binary] = workload.binaries.clone();
     workload.check(0);

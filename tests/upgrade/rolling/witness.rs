@@ -10,7 +10,7 @@ use crate::support::{NAMES, wait_for};
 use crate::upgrade::LONG_LEASE;
 use crate::upgrade::binaries::released_binary;
 
-#[test]
+#[test(part = "old-releases")]
 fn witness_explains_why_it_does_not_vote_for_0_2_0() {
     let release = released_binary("2d0261b");
     let mut cluster = on_loopback(LONG_LEASE);

@@ -16,7 +16,7 @@ fn names(cluster: &Cluster, node: usize, path: &str, field: &str) -> Vec<Value> 
     body[field].as_array().unwrap().iter().map(|entry| entry["node_id"].clone()).collect()
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn labels_never_reach_0_5_0_even_after_a_rollback() {
     let release = released_binary("0339afb");
     let mut cluster = on_loopback(LONG_LEASE);
@@ -40,7 +40,7 @@ fn start_worker(cluster: &Cluster, name: &str, options: &[&str]) -> Process {
     Process::start(command, cluster.dir.path(), name)
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn leader_of_0_5_0_passes_over_a_non_voting_node() {
     let release = released_binary("0339afb");
     let mut cluster = on_loopback(LONG_LEASE);

@@ -9,7 +9,7 @@ use crate::support::process::Process;
 use crate::upgrade::binaries::{current_binary, released_binary};
 
 /// Superseding needs both a current `once` and a current node, but not a current leader.
-#[test]
+#[test(part = "old-releases")]
 fn work_with_a_0_3_0_client_node_or_leader() {
     let (old, new) = (released_binary("95b44bc"), current_binary());
     let mut cluster = start_voters(&old, 1);
