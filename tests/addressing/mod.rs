@@ -16,11 +16,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
 
-/// The lease is long enough to survive a busy test machine.
-const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_000 };
-
 /// Every voter.
-const ALL: [usize; 5] = [0, 1, 2, 3, 4];
+const ALL: [usize; 3] = [0, 1, 2];
 
 /// Edits the configuration of a cluster before it starts.
 fn edit_config(cluster: &Cluster, change: impl FnOnce(String) -> String) {
@@ -63,17 +60,16 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-#[test]
+#[test(part = "slow")]
 fn duplicate_name_exits_69_and_names_owner() {
     // The test asserts that leadership never changes, so use a lease that cannot expire under load.
-    let timing = Timing { heartbeat_ms: 500, lease_ms: 60_000 };
-    let mut cluster = on_loopback(timing);
+    let mut cluster = on_loopback(3, Timing::LONG);
     let watch = cluster.watch();
     cluster.start_all();
     cluster.wait_agreed(&ALL);
     cluster.wait_settled();
     let (leader, term) = cluster.wait_agreed(&ALL);
-    let follower = (leader + 1) % 5;
+    let follower = (leader + 1) % ALL.len();
     for (index, voter) in [leader, follower].into_iter().enumerate() {
         for is_copy in [false, true] {
             let store = cluster.dir.path().join(format!("second-{voter}-{is_copy}"));
@@ -93,8 +89,7 @@ fn duplicate_name_exits_69_and_names_owner() {
             );
         }
         let others: Vec<_> = ALL.into_iter().filter(|&other| other != voter).collect();
-        // Each of the two duplicates was rejected by at least two voters, but which voters varies
-        // from run to run, so sum their counters.
+        // Each of the two duplicates was rejected by two voters.
         wait_for("the other voters to count the conflicts", || {
             let conflicts_at =
                 |&other: &usize| cluster.metric(other, "ringrift_p2p_name_conflicts_total");
@@ -108,7 +103,7 @@ fn duplicate_name_exits_69_and_names_owner() {
 
 #[test]
 fn restart_after_kill_is_not_a_conflict() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     cluster.start_all();
     cluster.wait_agreed(&ALL);
     for node in 0..3 {
@@ -124,7 +119,7 @@ fn restart_after_kill_is_not_a_conflict() {
 
 #[test]
 fn unlisted_nodes_join_open_cluster_and_follow_failover() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     edit_config(&cluster, |text| text + "membership:\n  open: true\n");
     cluster.start_all();
     let (leader, _) = cluster.wait_agreed(&ALL);
@@ -147,7 +142,7 @@ fn unlisted_nodes_join_open_cluster_and_follow_failover() {
         all_follow(&cluster, NAMES[leader]).then_some(())
     });
     wait_for("the leader to see all observers", || {
-        (cluster.status(leader).number("alive_peers") == 14).then_some(())
+        (cluster.status(leader).number("alive_peers") == 12).then_some(())
     });
     cluster.kill(leader);
     let survivors: Vec<_> = ALL.into_iter().filter(|&voter| voter != leader).collect();
@@ -160,8 +155,9 @@ fn unlisted_nodes_join_open_cluster_and_follow_failover() {
 
 #[test]
 fn cluster_runs_on_ipv6() {
-    let mut cluster = on_loopback(TIMING);
-    for n in 1..=5 {
+    let mut cluster = on_loopback(3, Timing::STEADY);
+    for node in ALL {
+        let [.., n] = cluster.address(node).octets();
         cluster.net(0).ip(&format!("address add fd77::{n}/128 dev lo nodad"));
     }
     edit_config(&cluster, |text| {
@@ -200,17 +196,15 @@ fn use_host_names(cluster: &Cluster) {
 /// Models a rolling restart in which a machine returns with a new address that is already in DNS.
 #[test]
 fn restarted_voter_is_resolved_again_promptly() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     use_host_names(&cluster);
     cluster.start_all();
     let (leader, _) = cluster.wait_agreed(&ALL);
-    let others: Vec<_> = ALL.into_iter().filter(|&voter| voter != leader).collect();
-    let [moved_voter, fixed_voter, ref killed @ ..] = others[..] else {
-        panic!("expected five voters")
-    };
-    killed.iter().for_each(|&voter| cluster.kill(voter));
+    let [moved_voter, killed_voter] = [1, 2].map(|offset| (leader + offset) % ALL.len());
+    cluster.kill(killed_voter);
     cluster.signal(moved_voter, Signal::TERM);
     cluster.wait_exit(moved_voter);
+    cluster.wait_leaderless(&[leader]);
     let hosts = fs::read_to_string(cluster.net(0).hosts()).unwrap();
     let new_hosts = hosts.lines().map(|line| match line.split_once(' ') {
         Some((_, name)) if name == NAMES[moved_voter] => format!("127.0.9.9 {name}\n"),
@@ -218,47 +212,47 @@ fn restarted_voter_is_resolved_again_promptly() {
     });
     fs::write(cluster.net(0).hosts(), new_hosts.collect::<String>()).unwrap();
     cluster.start(moved_voter);
-    // The quorum needs the moved voter, so the others must resolve its name again early. Waiting
+    // The quorum needs the moved voter, so the remaining one must resolve its name again early. Waiting
     // for the periodic DNS lookup would take most of a minute.
     let elected = poll_until(Duration::from_secs(30), || {
-        let is_leader = |&voter: &usize| {
-            cluster.request(voter, "GET", "/leader").is_some_and(|response| response.status == 200)
-        };
+        let remaining_voter_leads = cluster
+            .request(leader, "GET", "/leader")
+            .is_some_and(|response| response.status == 200);
         let moved_voter_leads = get_json(&cluster, "127.0.9.9", "/status")
             .is_some_and(|status| status["is_leader"] == true);
-        (moved_voter_leads || [leader, fixed_voter].iter().any(is_leader)).then_some(())
+        (moved_voter_leads || remaining_voter_leads).then_some(())
     });
     assert!(elected.is_some(), "{}", cluster.views());
 }
 
 #[test]
 fn host_names_resolve_and_recover_from_bad_record() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     use_host_names(&cluster);
     let correct_hosts = fs::read_to_string(cluster.net(0).hosts()).unwrap();
     // The last voter resolves to the wildcard address, as it might with a bad resolver.
     let wrong_hosts: String = correct_hosts
         .lines()
         .map(|line| {
-            let is_last = line.ends_with(NAMES[4]);
-            if is_last { format!("0.0.0.0 {}\n", NAMES[4]) } else { format!("{line}\n") }
+            let is_last = line.ends_with(NAMES[2]);
+            if is_last { format!("0.0.0.0 {}\n", NAMES[2]) } else { format!("{line}\n") }
         })
         .collect();
     fs::write(cluster.net(0).hosts(), wrong_hosts).unwrap();
-    (0..4).for_each(|node| cluster.start(node));
+    (0..2).for_each(|node| cluster.start(node));
     // Wait until each node has resolved its own name at startup, because the hosts file is briefly
     // empty while it is rewritten below.
-    (0..4).for_each(|node| _ = cluster.status(node));
+    (0..2).for_each(|node| _ = cluster.status(node));
     let detail = wait_for("the reason for a refused address", || {
         let members: Value =
             serde_json::from_str(&cluster.request(0, "GET", "/members")?.body).ok()?;
         let last_voter =
-            members["members"].as_array()?.iter().find(|member| member["node_id"] == NAMES[4])?;
+            members["members"].as_array()?.iter().find(|member| member["node_id"] == NAMES[2])?;
         last_voter["address_refused"].as_str().map(ToOwned::to_owned)
     });
     assert!(detail.contains("0.0.0.0:8770: the wildcard address"), "{detail}");
     fs::write(cluster.net(0).hosts(), correct_hosts).unwrap();
-    cluster.start(4);
+    cluster.start(2);
     cluster.wait_agreed(&ALL);
     cluster.wait_settled();
 }

@@ -22,9 +22,6 @@ use std::process::Command;
 use std::time::Instant;
 use tempfile::TempDir;
 
-/// The lease is long enough to survive a busy test machine.
-const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_000 };
-
 /// Recorded on machine `a` at 100.64.0.1, whose peers are `b` and `c`.
 const RUNNING: &str = include_str!("../../src/net/tailscale/running.json");
 const STOPPED: &str = include_str!("../../src/net/tailscale/stopped.json");
@@ -47,14 +44,11 @@ fn prepend_path(command: &mut Command, dir: &Path) {
 
 #[test]
 fn tailscale_names_resolve_to_bound_address_family() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, Timing::LONG);
     let names = ["a", "b.test.ts.net", "c"];
     let ipv6_address = |node: usize| format!("fd7a:115c:a1e0:ab12:4843:cd96:6240:{}", node + 1);
     let mut text = fs::read_to_string(&cluster.config).unwrap();
     text.truncate(text.find("hosts:").unwrap());
-    for unused in &NAMES[names.len()..] {
-        text = text.replace(&format!("  - {unused}\n"), "");
-    }
     text.push_str("hosts:\n");
     // Every node has an IPv4 and an IPv6 address. It binds the IPv6 one, so it must ignore its
     // peers' IPv4 addresses.

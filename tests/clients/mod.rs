@@ -19,5 +19,5 @@ const ALL: [usize; 5] = [0, 1, 2, 3, 4];
 
 /// Returns five voters, not yet started, with a lease that survives a busy machine.
 fn five_voters() -> Cluster {
-    on_loopback(Timing { heartbeat_ms: 250, lease_ms: 2_000 })
+    on_loopback(5, Timing { heartbeat_ms: 250, lease_ms: 2_000 })
 }

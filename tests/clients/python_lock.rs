@@ -69,7 +69,7 @@ fn assert_fails_with(command: &mut Command, message: &str) {
 }
 
 fn start_five_voters() -> Cluster {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(5, Timing::STEADY);
     cluster.start_all();
     cluster.wait_agreed(&super::ALL);
     cluster

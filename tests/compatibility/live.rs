@@ -24,7 +24,7 @@ const ENUM_LABELS: [&str; 8] =
 
 /// Runs a cluster and returns every item that its nodes expose.
 pub(super) fn items() -> Surface {
-    let mut cluster = on_loopback(STEADY);
+    let mut cluster = on_loopback(5, STEADY);
     let nodes: Vec<usize> = (0..cluster.len()).collect();
     for &node in &nodes {
         let mut command = program(cluster.net(node));

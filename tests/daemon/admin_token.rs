@@ -12,8 +12,8 @@ use std::process::Command;
 use std::sync::mpsc::{self, Sender};
 use std::thread;
 
-use super::{ALL, five};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
+use super::{ALL, three_voters};
+use crate::support::cluster::Cluster;
 use crate::support::harness::{needs_root, skip_for_lack_of};
 use crate::support::journal::Journal;
 use crate::support::net::Net;
@@ -36,10 +36,9 @@ fn run(mut command: Command) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output_text).into_owned())
 }
 
-/// Starts five voters that require the token for admin commands, and waits for a leader.
+/// Starts three voters that require the token for admin commands, and waits for a leader.
 fn start_cluster_with_token() -> (Cluster, PathBuf) {
-    // A lease long enough for a busy machine.
-    let mut cluster = on_loopback(Timing { heartbeat_ms: 1_000, lease_ms: 60_000 });
+    let mut cluster = three_voters();
     let file = token_file(&cluster);
     for node in ALL {
         let mut command = cluster.command(node);
@@ -54,7 +53,7 @@ fn start_cluster_with_token() -> (Cluster, PathBuf) {
 /// `on_lose` when the supervisor runs it.
 #[test]
 fn token_is_withheld_from_children() {
-    let mut cluster = on_loopback(Timing { heartbeat_ms: 1_000, lease_ms: 60_000 });
+    let mut cluster = three_voters();
     let journal = Journal::of(&cluster);
     let dump_environment = r#"cat /proc/$$/environ /proc/$PPID/environ >> "$JOURNAL.seen""#;
     journal.hook(
@@ -127,7 +126,7 @@ fn cli_reads_token_file_and_explains_refusal() {
     let (leader, term) = cluster.wait_agreed(&ALL);
     let subcommands: [&[&str]; 6] = [
         &["step-down"],
-        &["transfer", "--to", NAMES[(leader + 1) % 5]],
+        &["transfer", "--to", NAMES[(leader + 1) % ALL.len()]],
         &["drain"],
         &["resume"],
         &["trigger"],
@@ -159,7 +158,7 @@ fn cli_reads_token_file_and_explains_refusal() {
 
 #[test]
 fn keygen_and_reload_keys_rotate_keys() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     let key_file = cluster.dir.path().join("keys");
     let generate_key = || {
         let mut command = program(cluster.net(0));

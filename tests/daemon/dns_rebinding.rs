@@ -3,14 +3,14 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use super::five;
+use super::three_voters;
 use crate::support::NAMES;
 
 /// A web page can make its own host name resolve to a node. The browser then treats the node as the
 /// page's origin, and would let the page read every response.
 #[test]
 fn browsers_must_use_known_host_name() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     cluster.start(0);
     // The headers that Chromium sends in this case.
     let browser_headers = "Connection: close\r\nUser-Agent: Mozilla/5.0\r\nAccept: */*\r\nReferer: http://evil.example:8770/\r\n\
@@ -37,7 +37,7 @@ fn browsers_must_use_known_host_name() {
         assert_eq!(status_of("/status", "evil.example:8770", &headers), "403", "{headers}");
     }
     let node_address = cluster.http(0).to_string();
-    for host in [node_address.as_str(), "localhost:8770", NAMES[0], NAMES[3], "10.9.8.7"] {
+    for host in [node_address.as_str(), "localhost:8770", NAMES[0], NAMES[2], "10.9.8.7"] {
         assert_eq!(status_of("/status", host, browser_headers), "200", "a browser at {host}");
     }
     for host in ["node-1.internal.example:8770", "health.check"] {

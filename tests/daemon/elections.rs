@@ -4,29 +4,28 @@ use core::time::Duration;
 use rustix::process::Signal;
 use std::time::Instant;
 
-use super::{ALL, five};
+use super::{ALL, three_voters};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::watch::{Claim, Watch};
 use crate::support::{NAMES, wait_for};
 
 /// Starts and watches a new cluster, and returns it with its first leader and term.
-fn bootstrap() -> (Cluster, Watch, (usize, u64)) {
-    let mut cluster = five();
+fn bootstrap(mut cluster: Cluster) -> (Cluster, Watch, (usize, u64)) {
     let watch = cluster.watch();
     cluster.start_all();
-    let elected = cluster.wait_agreed(&ALL);
+    let elected = cluster.wait_agreed(&cluster.running());
     (cluster, watch, elected)
 }
 
 #[test]
 fn bootstrap_elects_one_leader() {
-    let (_cluster, watch, _) = bootstrap();
+    let (_cluster, watch, _) = bootstrap(three_voters());
     watch.check(/* no_early_release */ false);
 }
 
 #[test]
 fn cold_start_with_stores_elects_one_leader() {
-    let (mut cluster, watch, (_, term)) = bootstrap();
+    let (mut cluster, watch, (_, term)) = bootstrap(on_loopback(3, Timing::SHORT));
     for node in ALL {
         cluster.kill(node);
     }
@@ -40,7 +39,7 @@ fn cold_start_with_stores_elects_one_leader() {
 
 #[test]
 fn killed_leader_is_replaced_after_lease_expires() {
-    let (mut cluster, watch, mut leadership) = bootstrap();
+    let (mut cluster, watch, mut leadership) = bootstrap(on_loopback(3, Timing::SHORT));
     for _ in 0..3 {
         let (leader, term) = leadership;
         cluster.kill(leader);
@@ -55,10 +54,7 @@ fn killed_leader_is_replaced_after_lease_expires() {
 
 #[test]
 fn sigterm_transfers_leadership_promptly() {
-    let mut cluster = on_loopback(Timing { heartbeat_ms: 1_000, lease_ms: 60_000 });
-    let watch = cluster.watch();
-    cluster.start_all();
-    let (leader, term) = cluster.wait_agreed(&ALL);
+    let (mut cluster, watch, (leader, term)) = bootstrap(three_voters());
     let signaled_at = Instant::now();
     cluster.signal(leader, Signal::TERM);
     let next = wait_for("another leader", || {
@@ -74,7 +70,7 @@ fn sigterm_transfers_leadership_promptly() {
 
 #[test]
 fn paused_leader_never_resumes_its_term() {
-    let (mut cluster, watch, (leader, term)) = bootstrap();
+    let (mut cluster, watch, (leader, term)) = bootstrap(on_loopback(3, Timing::SHORT));
     let others: Vec<_> = ALL.into_iter().filter(|&node| node != leader).collect();
     cluster.signal(leader, Signal::STOP);
     let stopped_at = Instant::now();
@@ -96,7 +92,7 @@ fn paused_leader_never_resumes_its_term() {
 
 #[test]
 fn minority_reports_missing_voters() {
-    let (mut cluster, watch, (_, term)) = bootstrap();
+    let (mut cluster, watch, (_, term)) = bootstrap(on_loopback(5, Timing::SHORT));
     for node in [0, 1, 2] {
         cluster.kill(node);
     }

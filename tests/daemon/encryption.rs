@@ -5,7 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use super::ALL;
+use super::{ALL, ALL_FIVE, three_voters};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::journal::{Journal, TICKER};
 use crate::support::process::{Process, program};
@@ -16,9 +16,9 @@ fn key(digit: char) -> String {
     digit.to_string().repeat(64)
 }
 
-/// Creates five voters whose configuration names a key file that does not exist yet.
+/// Creates three voters whose configuration names a key file that does not exist yet.
 fn encrypted_cluster(plaintext: &str) -> Cluster {
-    let cluster = on_loopback(Timing::STEADY);
+    let cluster = three_voters();
     enable_encryption(&cluster, plaintext);
     cluster
 }
@@ -114,10 +114,11 @@ fn enabling_encryption_keeps_leader() {
 
 #[test]
 fn wrong_or_missing_key_is_rejected_and_counted() {
-    let mut cluster = encrypted_cluster("deny");
+    let mut cluster = on_loopback(5, Timing::STEADY);
+    enable_encryption(&cluster, "deny");
     write_keys(&cluster, &['1']);
     cluster.start_all();
-    cluster.wait_agreed(&ALL);
+    cluster.wait_agreed(&ALL_FIVE);
     cluster.kill(3);
     cluster.kill(4);
     let initial_leadership = cluster.wait_agreed(&[0, 1, 2]);
@@ -183,7 +184,7 @@ fn log_of(cluster: &Cluster, node: usize) -> String {
 /// Kills the leader's node process, and asserts that its supervisor's crash release reached the
 /// next leader.
 fn assert_crash_release(cluster: &mut Cluster) {
-    let (leader, term) = cluster.wait_agreed(&ALL);
+    let (leader, term) = cluster.wait_agreed(&ALL_FIVE);
     cluster.signal_node(leader, Signal::KILL);
     assert_eq!(cluster.wait_exit(leader), Some(137));
     // The lease outlasts every timeout, so only the release can lead to a new leader.
@@ -197,40 +198,40 @@ fn assert_crash_release(cluster: &mut Cluster) {
     assert!(log_of(cluster, leader).contains("voters released"));
     let command = cluster.supervised_command(leader);
     cluster.start_with(leader, command);
-    assert_eq!(cluster.wait_agreed(&ALL).0, next);
+    assert_eq!(cluster.wait_agreed(&ALL_FIVE).0, next);
 }
 
 /// The crash release is encrypted long before it is sent. It must still be accepted if the peers'
 /// replay windows have since moved past it, or if the key has been rotated.
 #[test]
 fn crash_release_survives_replay_window_and_key_rotation() {
-    // Frequent heartbeats, and a lease that outlasts the test.
+    // Many datagrams per second, and a lease that outlasts the test.
     let timing = Timing { heartbeat_ms: 25, lease_ms: 3_600_000 };
-    let mut cluster = on_loopback(timing);
+    let mut cluster = on_loopback(5, timing);
     enable_encryption(&cluster, "deny");
     write_keys(&cluster, &['1']);
-    for node in ALL {
+    for node in ALL_FIVE {
         let command = cluster.supervised_command(node);
         cluster.start_with(node, command);
     }
     let watch = cluster.watch();
-    let (leader, term) = cluster.wait_agreed(&ALL);
+    let (leader, term) = cluster.wait_agreed(&ALL_FIVE);
     let sent = |cluster: &Cluster| cluster.metric(leader, "ringrift_p2p_datagrams_sent_total");
     let sent_before = sent(&cluster);
     // Overflow the replay window within the term for which the release was prepared.
     wait_for("two thousand datagrams", || (sent(&cluster) > sent_before + 2_000.0).then_some(()));
-    assert_eq!(cluster.wait_agreed(&ALL), (leader, term));
+    assert_eq!(cluster.wait_agreed(&ALL_FIVE), (leader, term));
     assert_crash_release(&mut cluster);
 
     for keys in [&['1', '2'][..], &['2', '1'], &['2']] {
         write_keys(&cluster, keys);
-        for node in ALL {
+        for node in ALL_FIVE {
             let response =
                 cluster.request(node, "POST", "/keys/reload").expect("the node should respond");
             assert_eq!(response.status, 200, "{}", response.body);
         }
     }
-    for node in ALL {
+    for node in ALL_FIVE {
         assert_eq!(key_count_and_policy(&cluster, node).0, 1);
     }
     assert_crash_release(&mut cluster);
@@ -240,7 +241,7 @@ fn crash_release_survives_replay_window_and_key_rotation() {
 #[test]
 fn exec_fails_over_in_encrypted_cluster() {
     let timing = Timing { heartbeat_ms: 1_000, lease_ms: 3_600_000 };
-    let mut cluster = on_loopback(timing);
+    let mut cluster = on_loopback(3, timing);
     let journal = Journal::of(&cluster);
     enable_encryption(&cluster, "deny");
     write_keys(&cluster, &['1']);
@@ -262,14 +263,16 @@ fn exec_fails_over_in_encrypted_cluster() {
 
 #[test]
 fn cluster_command_uses_configured_keys() {
-    let cluster = encrypted_cluster("deny");
+    // `cluster` assigns the first five loopback addresses, which only all five voters have here.
+    let cluster = on_loopback(5, Timing::LONG);
+    enable_encryption(&cluster, "deny");
     write_keys(&cluster, &['1']);
     let mut command = program(cluster.net(0));
     command.arg("cluster").arg("--config").arg(&cluster.config);
     command.arg("--data-dir").arg(cluster.dir.path().join("all"));
     let mut cluster_process = Process::start(command, cluster.dir.path(), "cluster");
-    cluster.wait_agreed(&ALL);
-    for node in ALL {
+    cluster.wait_agreed(&ALL_FIVE);
+    for node in ALL_FIVE {
         assert_eq!(key_count_and_policy(&cluster, node), (1, "deny".to_owned()));
     }
     cluster_process.signal(Signal::TERM);

@@ -13,8 +13,6 @@ use crate::support::journal::Journal;
 use crate::support::process::program;
 use crate::support::{NAMES, wait_for};
 
-const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 1_500 };
-
 /// The escape methods, as the journal names them.
 const ESCAPE_METHODS: [&str; 5] = ["timeout", "setsid", "python", "daemon", "itself"];
 
@@ -30,10 +28,10 @@ subprocess.Popen(["/bin/sh", "-c", sys.argv[1]], start_new_session=True)' "$(tic
 exec /bin/sh -c "$(tick itself)"
 "#;
 
-/// Starts five voters that run [`ESCAPE_SCRIPT`] as leader work.
+/// Starts three voters that run [`ESCAPE_SCRIPT`] as leader work.
 fn start_escaping_cluster(timing: Timing) -> (Cluster, Journal) {
     needs(&["python3"]);
-    let mut cluster = on_loopback(timing);
+    let mut cluster = on_loopback(3, timing);
     let journal = Journal::of(&cluster);
     journal.hook(&cluster, &[], "  grace: 300ms\n");
     ALL.into_iter().for_each(|node| start(&mut cluster, &journal, node));
@@ -123,7 +121,7 @@ fn kill_by_name(cluster: &mut Cluster, node: usize) {
 
 #[test]
 fn killed_on_step_down() {
-    let (cluster, journal) = start_escaping_cluster(TIMING);
+    let (cluster, journal) = start_escaping_cluster(Timing::LONG);
     let mut term = 0;
     for _ in 0..3 {
         term = step_down(&cluster, &journal, term);
@@ -134,7 +132,7 @@ fn killed_on_step_down() {
 
 #[test]
 fn killed_when_node_and_supervisor_die() {
-    let (mut cluster, journal) = start_escaping_cluster(TIMING);
+    let (mut cluster, journal) = start_escaping_cluster(Timing::STEADY);
     let mut term = 0;
     for _ in 0..3 {
         let leader;
@@ -148,7 +146,7 @@ fn killed_when_node_and_supervisor_die() {
 
 #[test]
 fn killed_when_node_and_supervisor_freeze() {
-    let (mut cluster, journal) = start_escaping_cluster(TIMING);
+    let (mut cluster, journal) = start_escaping_cluster(Timing::STEADY);
     let (leader, term) = wait_escaped(&cluster, &journal, 0);
     signal_by_name(&mut cluster, leader, Signal::STOP);
     wait_for("another leader", || {
@@ -163,8 +161,7 @@ fn killed_when_node_and_supervisor_freeze() {
 /// The supervisor releases the voters as soon as all work is dead, and no earlier.
 #[test]
 fn killed_after_crash_despite_frozen_reaper() {
-    let (mut cluster, journal) =
-        start_escaping_cluster(Timing { heartbeat_ms: 1_000, lease_ms: 60_000 });
+    let (mut cluster, journal) = start_escaping_cluster(Timing::LONG);
     let (leader, term) = wait_escaped(&cluster, &journal, 0);
     cluster.wait_settled();
     let reapers = processes_matching(&mut cluster, leader, descendants::REAPER);
@@ -182,15 +179,14 @@ fn killed_after_crash_despite_frozen_reaper() {
 fn count_releases(cluster: &Cluster) -> usize {
     let log = |name| fs::read_to_string(cluster.dir.path().join(format!("{name}.log")));
     let in_log = |name| log(name).expect("read the log").matches("promise released").count();
-    NAMES.into_iter().map(in_log).sum()
+    ALL.into_iter().map(|node| in_log(NAMES[node])).sum()
 }
 
 /// A node that restarts while its previous process's work is still running must not release the
 /// voters' promises to that process, even if it reaches its data directory by another path.
 #[test]
 fn restart_releases_no_voter_while_work_survives() {
-    let long_lease = Timing { heartbeat_ms: 1_000, lease_ms: 60_000 };
-    let (mut cluster, journal) = start_escaping_cluster(long_lease);
+    let (mut cluster, journal) = start_escaping_cluster(Timing::LONG);
     // Test the second leader, because it has a record of being released from its promise to the
     // first.
     let term = step_down(&cluster, &journal, 0);

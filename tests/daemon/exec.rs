@@ -4,17 +4,15 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::path::Path;
 use std::process::Command;
 
-use super::ALL;
+use super::{ALL, ALL_FIVE, three_voters};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::harness::needs_root;
 use crate::support::journal::{Journal, TICKER};
 use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
-const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 1_500 };
-
-/// Creates five voters and their journal, without starting them.
-fn five_voter_cluster() -> (Cluster, Journal) {
-    let cluster = on_loopback(TIMING);
+/// Creates three voters and their journal, without starting them.
+fn journaled_cluster() -> (Cluster, Journal) {
+    let cluster = on_loopback(3, Timing::STEADY);
     let journal = Journal::of(&cluster);
     (cluster, journal)
 }
@@ -50,7 +48,7 @@ fn wait_ticks(journal: &Journal, node: usize) {
 
 #[test]
 fn commands_never_overlap_across_failovers() {
-    let (mut cluster, journal) = five_voter_cluster();
+    let (mut cluster, journal) = journaled_cluster();
     let watch = cluster.watch();
     // The shell ignores SIGTERM, and a child does the work.
     let stubborn_script = format!("trap '' TERM; ({TICKER}) & wait");
@@ -86,7 +84,7 @@ fn commands_never_overlap_across_failovers() {
 
 #[test]
 fn frozen_leaders_command_is_killed_before_failover() {
-    let (mut cluster, journal) = five_voter_cluster();
+    let (mut cluster, journal) = journaled_cluster();
     let watch = cluster.watch();
     start_all(&mut cluster, &journal, TICKER);
     let (leader, term) = cluster.wait_agreed(&ALL);
@@ -103,7 +101,7 @@ fn frozen_leaders_command_is_killed_before_failover() {
 
 #[test]
 fn command_dies_with_node_and_supervisor() {
-    let (mut cluster, journal) = five_voter_cluster();
+    let (mut cluster, journal) = journaled_cluster();
     start_all(&mut cluster, &journal, TICKER);
     let (leader, term) = cluster.wait_agreed(&ALL);
     wait_ticks(&journal, leader);
@@ -121,9 +119,10 @@ fn command_dies_with_node_and_supervisor() {
 
 #[test]
 fn exit_status_is_propagated() {
-    let (mut cluster, journal) = five_voter_cluster();
+    let mut cluster = on_loopback(5, Timing::STEADY);
+    let journal = Journal::of(&cluster);
     let script = "exit 7";
-    for node in ALL {
+    for node in ALL_FIVE {
         let restart = if node % 2 == 0 { "never" } else { "on-failure" };
         let script = if node % 2 == 0 { script } else { "exit 0" };
         let command = exec(&cluster, &journal, node, &["--restart", restart], script);
@@ -146,7 +145,7 @@ fn exit_status_is_propagated() {
 /// transferred.
 #[test]
 fn step_down_waits_for_slow_shutdown() {
-    let mut cluster = on_loopback(Timing { heartbeat_ms: 400, lease_ms: 10_000 });
+    let mut cluster = on_loopback(3, Timing { heartbeat_ms: 400, lease_ms: 10_000 });
     let config = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     let config = config.replace("  lease: 10000ms\n", "  lease: auto\n");
     assert!(config.contains("lease: auto"));
@@ -173,7 +172,7 @@ fn step_down_waits_for_slow_shutdown() {
 
 #[test]
 fn failed_command_restarts_in_same_term() {
-    let (mut cluster, journal) = five_voter_cluster();
+    let (mut cluster, journal) = journaled_cluster();
     let script = r#"echo "tick exec $RINGRIFT_TERM $RINGRIFT_NODE_ID" >> "$JOURNAL"; exit 1"#;
     start_all(&mut cluster, &journal, script);
     wait_for("two starts in one term", || {
@@ -191,7 +190,7 @@ fn documented_code_blocks(language: &str) -> Vec<String> {
 
 #[test]
 fn hooks_guide_examples_work() {
-    let (mut cluster, journal) = five_voter_cluster();
+    let (mut cluster, journal) = journaled_cluster();
     let dir = cluster.dir.path().to_owned();
     let worker = format!("#!/bin/sh\ntest \"$1\" = --all-queues || exit 1\n{TICKER}\n");
     let worker_path = dir.join("worker");
@@ -225,7 +224,7 @@ fn hooks_guide_examples_work() {
 /// terminal closed, the node remained leader with a worker that could not print.
 #[test]
 fn worker_has_no_terminal_and_node_exits_on_hangup() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = three_voters();
     let worker_script = "read x < /dev/tty || echo none > tty; exec sleep 1000";
     let program = env!("CARGO_BIN_EXE_ringrift-p2p");
     let line = format!("{program} exec --node {} -- /bin/sh -c '{worker_script}'", NAMES[0]);
@@ -254,7 +253,7 @@ fn worker_has_no_terminal_and_node_exits_on_hangup() {
 #[test]
 fn command_inherits_neither_priority_nor_oom_score() {
     needs_root();
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = three_voters();
     let script = "nice >limits.new; cat /proc/self/oom_score_adj >>limits.new; mv limits.new limits; exec sleep 1000";
     for node in ALL {
         let mut command = cluster.net(node).command("sh");

@@ -4,8 +4,8 @@ use rustix::process::Signal;
 use std::fs;
 use std::sync::Arc;
 
-use super::five;
-use crate::support::cluster::{Cluster, PORT};
+use super::three_voters;
+use crate::support::cluster::{Cluster, PORT, Timing, on_loopback};
 use crate::support::net::Net;
 use crate::support::process::{Process, program};
 
@@ -19,7 +19,7 @@ fn run_to_exit(cluster: &mut Cluster, node: usize) -> (Option<i32>, String) {
 
 #[test]
 fn sigterm_and_sigint_exit_0_without_quorum() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     for (node, signal) in [(0, Signal::TERM), (1, Signal::INT)] {
         cluster.start(node);
         cluster.wait_until_up(node);
@@ -32,7 +32,7 @@ fn sigterm_and_sigint_exit_0_without_quorum() {
 
 #[test]
 fn sighup_does_not_stop_node() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     cluster.start(0);
     cluster.wait_until_up(0);
     cluster.signal(0, Signal::HUP);
@@ -45,7 +45,7 @@ fn sighup_does_not_stop_node() {
 
 #[test]
 fn port_in_use_exits_69_and_names_owner() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     let net = Arc::clone(cluster.net(0));
     let conflicting_socket =
         net.within(|| std::net::TcpListener::bind(("127.0.0.1", PORT)).expect("bind the address"));
@@ -64,7 +64,7 @@ fn port_in_use_exits_69_and_names_owner() {
 
 #[test]
 fn invalid_config_exits_64_with_all_errors() {
-    let mut cluster = five();
+    let mut cluster = on_loopback(3, Timing::SHORT);
     let valid_config = fs::read_to_string(&cluster.config).expect("read the configuration");
     let invalid_config = valid_config
         .replace("lease: 400ms", "lease: 150ms")
@@ -80,7 +80,7 @@ fn invalid_config_exits_64_with_all_errors() {
 
 #[test]
 fn invalid_arguments_exit_64() {
-    let cluster = five();
+    let cluster = three_voters();
     for args in [["run", "--node", "nobody"], ["run", "--nod", "x"], ["walk", "--node", "x"]] {
         let mut command = program(cluster.net(0));
         command.args(args).current_dir(cluster.dir.path());
@@ -91,7 +91,7 @@ fn invalid_arguments_exit_64() {
 
 #[test]
 fn corrupt_vote_store_exits_74() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     cluster.start(0);
     cluster.wait_until_up(0);
     cluster.kill(0);
@@ -106,7 +106,7 @@ fn corrupt_vote_store_exits_74() {
 
 #[test]
 fn data_dir_that_is_a_file_exits_74() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     let store = cluster.store(0);
     fs::create_dir_all(store.parent().expect("the store has a parent directory"))
         .expect("create the directory");
@@ -117,7 +117,7 @@ fn data_dir_that_is_a_file_exits_74() {
 
 #[test]
 fn locked_vote_store_exits_74_and_names_owner() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     cluster.start(0);
     cluster.wait_until_up(0);
     // Use another host, where the port is free.

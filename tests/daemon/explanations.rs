@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use super::ALL;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
+use super::{ALL, three_voters};
+use crate::support::cluster::Cluster;
 use crate::support::{NAMES, wait_for};
 
 /// Runs a command on `node`, and returns its output on one line.
@@ -26,7 +26,7 @@ fn next_leader(cluster: &Cluster, nodes: &[usize], previous: usize) -> usize {
 
 #[test]
 fn health_failure_is_named_as_the_cause() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     let dir = cluster.dir.path().to_owned();
     let mut text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     text += &format!(
@@ -61,7 +61,7 @@ fn health_failure_is_named_as_the_cause() {
 
 #[test]
 fn followers_show_what_the_leader_announced() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     cluster.start_all();
     cluster.transfer_to(0);
     let wait_everywhere = |cluster: &Cluster, nodes: &[usize], expected: &str| {

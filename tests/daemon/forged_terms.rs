@@ -8,8 +8,8 @@ use ringrift_wire::{
 };
 use std::net::{SocketAddr, UdpSocket};
 
-use super::{ALL, five};
-use crate::support::cluster::{Cluster, PORT};
+use super::ALL;
+use crate::support::cluster::{Cluster, PORT, Timing, on_loopback};
 use crate::support::{NAMES, wait_for};
 
 /// Terms far beyond the current one: near the unsigned limit, near the signed limit, and a
@@ -21,12 +21,12 @@ const REFUSALS: usize = 3;
 
 #[test]
 fn forged_term_does_not_block_elections() {
-    let mut cluster = five();
+    let mut cluster = on_loopback(3, Timing::SHORT);
     let watch = cluster.watch();
     cluster.start_all();
     for (attempt, term) in (1..).zip(FORGED_TERMS) {
         let (leader, _) = cluster.wait_agreed(&ALL);
-        let absent_voter = if leader == 4 { 3 } else { 4 };
+        let absent_voter = if leader == 2 { 1 } else { 2 };
         // While a voter restarts, another user on its machine takes over its port.
         cluster.kill(absent_voter);
         reject_heartbeats(&cluster, absent_voter, attempt, term);

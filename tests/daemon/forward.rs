@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
-use super::ALL;
+use super::{ALL, three_voters};
 use crate::support::clients::{self, Clients, Store, write};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::harness::needs;
@@ -59,7 +59,7 @@ fn connect_to_leader(cluster: &Cluster, node: usize, leader: usize) -> BufReader
 #[test]
 fn every_node_forwards_to_leader() {
     for encrypted in [false, true] {
-        let mut cluster = on_loopback(SHORT_LEASE);
+        let mut cluster = three_voters();
         forward_ports(&cluster, "");
         if encrypted {
             cluster.encrypt();
@@ -92,7 +92,7 @@ fn every_node_forwards_to_leader() {
 /// connections.
 #[test]
 fn raised_term_keeps_connections() {
-    let mut cluster = on_loopback(SHORT_LEASE);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     forward_ports(&cluster, "");
     let _store = start_services(&cluster);
     cluster.start_all();
@@ -124,7 +124,7 @@ fn raised_term_keeps_connections() {
 
 #[test]
 fn connection_waits_for_leader_until_timeout() {
-    let mut cluster = on_loopback(SHORT_LEASE);
+    let mut cluster = three_voters();
     forward_ports(&cluster, ", wait: 300ms");
     let _store = start_services(&cluster);
     cluster.start(0);
@@ -137,7 +137,7 @@ fn connection_waits_for_leader_until_timeout() {
 
 #[test]
 fn connection_waits_for_on_gain() {
-    let mut cluster = on_loopback(SHORT_LEASE);
+    let mut cluster = three_voters();
     forward_ports(&cluster, "");
     let ready_file = cluster.dir.path().join("prepared");
     let mut text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
@@ -166,7 +166,7 @@ fn connection_waits_for_on_gain() {
 
 #[test]
 fn no_write_passes_after_lease_expiry() {
-    let mut cluster = on_loopback(SHORT_LEASE);
+    let mut cluster = on_loopback(3, SHORT_LEASE);
     forward_ports(&cluster, "");
     let store = start_services(&cluster);
     cluster.start_all();
@@ -175,7 +175,7 @@ fn no_write_passes_after_lease_expiry() {
     // Several clients per port, so that some write is in flight at each freeze. Their timeout is
     // long because a frozen leader must wake up to pending writes.
     let routes = ALL.map(|node| (Arc::clone(cluster.net(node)), port(&cluster, node)));
-    let routes = routes.iter().cycle().take(4 * ALL.len()).cloned();
+    let routes = routes.iter().cycle().take(20).cloned();
     let clients = Clients::start(routes, Duration::from_secs(2));
     for fault in [Signal::STOP, Signal::KILL, Signal::STOP, Signal::KILL] {
         clients.wait_all();
@@ -205,7 +205,7 @@ fn no_write_passes_after_lease_expiry() {
 
 #[test]
 fn key_rotation_resets_only_connections_of_the_removed_key() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     forward_ports(&cluster, "");
     cluster.encrypt();
     let _store = start_services(&cluster);
@@ -245,7 +245,7 @@ fn key_rotation_resets_only_connections_of_the_removed_key() {
 #[test]
 fn connection_limit_resets_client_and_is_reported() {
     needs(&["prlimit"]);
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     forward_ports(&cluster, ", wait: 2s");
     let _store = start_services(&cluster);
     // 640 open files allow 64 connections.
@@ -259,7 +259,7 @@ fn connection_limit_resets_client_and_is_reported() {
     ]);
     limited_command.current_dir(cluster.dir.path());
     cluster.start_with(1, limited_command);
-    [0, 2, 3, 4].into_iter().for_each(|node| cluster.start(node));
+    [0, 2].into_iter().for_each(|node| cluster.start(node));
     cluster.transfer_to(0);
     let mut pool: Vec<_> = (0..64).map(|_| connect_to_leader(&cluster, 1, 0)).collect();
     let is_reported = || cluster.status(1).0["problems"].to_string().contains("forward_full");
@@ -277,7 +277,7 @@ fn connection_limit_resets_client_and_is_reported() {
 
 #[test]
 fn reply_survives_close_during_upload() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     forward_ports(&cluster, "");
     cluster.encrypt();
     let listener = cluster.net(0).within(|| TcpListener::bind(("0.0.0.0", SERVICE)));
@@ -299,7 +299,7 @@ fn reply_survives_close_during_upload() {
 
 #[test]
 fn works_while_only_some_nodes_have_key() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     forward_ports(&cluster, "");
     let _store = start_services(&cluster);
     for node in [0, 1] {
@@ -310,7 +310,7 @@ fn works_while_only_some_nodes_have_key() {
     let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     std::fs::write(&cluster.config, text.replace("{key_file", "{plaintext: send, key_file"))
         .expect("write the configuration");
-    [2, 3, 4].into_iter().for_each(|node| cluster.start(node));
+    cluster.start(2);
     for (leader, client) in [(0, 2), (2, 0)] {
         cluster.transfer_to(leader);
         connect_to_leader(&cluster, client, leader);

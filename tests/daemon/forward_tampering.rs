@@ -19,7 +19,7 @@ use crate::support::cluster::{Cluster, KEY, Timing, on_loopback};
 const SECRET: &[u8] = b"AUTH correct-horse";
 
 /// The node whose connections go through the proxy.
-const CLIENT_NODE: usize = 4;
+const CLIENT_NODE: usize = 2;
 
 struct Fixture {
     cluster: Cluster,
@@ -78,7 +78,7 @@ fn read_record(stream: &mut TcpStream) -> Vec<u8> {
 
 impl Fixture {
     fn new() -> Self {
-        let mut cluster = on_loopback(Timing { heartbeat_ms: 250, lease_ms: 8_000 });
+        let mut cluster = on_loopback(3, Timing { heartbeat_ms: 250, lease_ms: 8_000 });
         forward_ports(&cluster, ", wait: 0s");
         cluster.encrypt();
         let bind = |address: SocketAddr| {

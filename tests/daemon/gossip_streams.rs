@@ -6,7 +6,8 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 
-use crate::support::cluster::{Cluster, PORT, Timing, on_loopback};
+use super::three_voters;
+use crate::support::cluster::{Cluster, PORT};
 use crate::support::{WAIT_TIMEOUT, wait_for};
 
 /// Opens four streams to the first node from `source`, and confirms them when the node calls back.
@@ -60,7 +61,7 @@ fn plaintext_frame() -> Vec<u8> {
 
 #[test]
 fn confirmed_stream_without_the_key_is_closed() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     cluster.encrypt();
     cluster.start(0);
     cluster.wait_until_up(0);
@@ -72,7 +73,7 @@ fn confirmed_stream_without_the_key_is_closed() {
 /// Without a key any well-formed datagram is valid, so only the limit closes these streams.
 #[test]
 fn confirmed_streams_of_strangers_are_limited() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     cluster.start(0);
     cluster.wait_until_up(0);
     let open_and_use = |host| {

@@ -14,7 +14,7 @@ fn configure_health_check(cluster: &Cluster, settings: &str) {
 
 #[test]
 fn unhealthy_leader_transfers_unless_no_voter_is_healthy() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let unhealthy_marker = |node: usize| cluster.dir.path().join(format!("sick-{}", NAMES[node]));
     let unhealthy_markers = ALL.map(unhealthy_marker);
     let script = format!("test ! -e {}/sick-$RINGRIFT_NODE_ID", cluster.dir.path().display());
@@ -29,7 +29,7 @@ fn unhealthy_leader_transfers_unless_no_voter_is_healthy() {
         std::fs::write(&unhealthy_markers[leader], "").expect("write the marker file");
         past_leaders.push(leader);
     }
-    let last_leader = past_leaders[4];
+    let last_leader = past_leaders[2];
     wait_for("the leader_unhealthy problem", || {
         let status = cluster.status(past_leaders[0]);
         let problems = status.0["problems"].as_array()?;
@@ -45,7 +45,7 @@ fn unhealthy_leader_transfers_unless_no_voter_is_healthy() {
 
 #[test]
 fn voter_with_pending_check_is_not_preferred() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     // With such a high `fall`, the highest-priority voter's check neither passes nor counts as
     // failed.
     let script = format!("test $RINGRIFT_NODE_ID != {}", NAMES[0]);
@@ -62,7 +62,7 @@ fn voter_with_pending_check_is_not_preferred() {
 
 #[test]
 fn hung_worker_causes_failover() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     // The worker keeps recreating a file, which the check removes. Only the leader has a worker.
     let dir = cluster.dir.path().display().to_string();
     let pulse_file = format!("{dir}/pulse-$RINGRIFT_NODE_ID");
@@ -94,7 +94,7 @@ fn hung_worker_causes_failover() {
 /// group.
 #[test]
 fn hung_check_is_killed_and_failures_are_reported() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let dir = cluster.dir.path().display().to_string();
     let script = format!(
         "case $(cat {dir}/mode) in \

@@ -10,17 +10,14 @@ use crate::support::journal::Journal;
 use crate::support::process::program;
 use crate::support::{NAMES, poll_until, wait_for};
 
-/// A short lease that still leaves time for a hook.
-const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 1_500 };
-
-/// Creates five voters with hooks, without starting them.
+/// Creates three voters with hooks, without starting them.
 fn with_hooks(hooks: &[(&str, &str)], extra: &str) -> (Cluster, Journal) {
-    with_hooks_at(TIMING, hooks, extra)
+    with_hooks_at(Timing::STEADY, hooks, extra)
 }
 
 /// Like [`with_hooks`], with custom timing.
 fn with_hooks_at(timing: Timing, hooks: &[(&str, &str)], extra: &str) -> (Cluster, Journal) {
-    let cluster = on_loopback(timing);
+    let cluster = on_loopback(3, timing);
     let journal = Journal::of(&cluster);
     journal.hook(&cluster, hooks, extra);
     (cluster, journal)
@@ -148,7 +145,7 @@ fn leader_change_hook_runs_on_every_node() {
 fn lose_hook_finishes_before_lease_expires() {
     let hooks = [("on_gain", ":"), ("on_lose", ":")];
     // The hook must finish within a fraction of the lease, even on a busy machine.
-    let timing = Timing { lease_ms: 6_000, ..TIMING };
+    let timing = Timing { lease_ms: 6_000, ..Timing::STEADY };
     let (mut cluster, journal) = with_hooks_at(timing, &hooks, "");
     let watch = cluster.watch();
     start_all(&mut cluster, &journal);
@@ -199,7 +196,7 @@ fn step_down_waits_for_lose_hook() {
     watch.check(/* no_early_release */ false);
 }
 
-#[test]
+#[test(part = "slow")]
 fn step_down_responds_after_long_grace_period() {
     let timing = Timing { heartbeat_ms: 2_000, lease_ms: 60_000 };
     let hooks = [("on_gain", ":"), ("on_lose", "sleep 11")];

@@ -22,7 +22,8 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[test]
 fn labels_are_listed_and_filtered() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    // The configuration gives a GPU only to the first three hosts.
+    let mut cluster = on_loopback(5, Timing::LONG);
     cluster.start(0);
     let mut command = cluster.command(1);
     command.env("RINGRIFT_LABELS", "gpu=a100,role=worker");

@@ -13,15 +13,15 @@ use std::process::{Child, Command, Output, Stdio};
 use std::thread;
 use std::time::Instant;
 
-use super::ALL;
+use super::{ALL, ALL_FIVE};
 use crate::support::clients::{self, write};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::harness::needs;
 use crate::support::process::program;
 use crate::support::{NAMES, wait_for};
 
-/// A lease long enough for a busy machine. Jobs lose their locks if there is no leader for long.
-const STEADY: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_000 };
+/// For tests that lose the leader or a holder. Jobs lose their locks if there is no leader for long.
+const SHORT_LEASE: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_000 };
 
 /// The prologue of every job. It records concurrent holders, and checks the fencing token as a
 /// storage service would.
@@ -29,24 +29,24 @@ const JOB_PROLOGUE: &str = "exec 9>held; flock -n 9 || echo two >>wrong; \
                    [ $(tail -n1 tokens) -lt $RINGRIFT_TOKEN ] || echo $RINGRIFT_TOKEN late >>wrong; \
                    echo $RINGRIFT_TOKEN >>tokens; echo $NAME >>ran; ";
 
-/// Five nodes and a working directory for jobs.
+/// The nodes, and a working directory for jobs.
 struct Fixture {
     cluster: Cluster,
     dir: PathBuf,
 }
 
 impl Fixture {
-    fn started() -> Self {
-        let mut fixture = Self::stopped();
+    fn started(voters: usize, timing: Timing) -> Self {
+        let mut fixture = Self::stopped(voters, timing);
         fixture.cluster.start_all();
-        fixture.cluster.wait_agreed(&ALL);
+        fixture.cluster.wait_agreed(&fixture.cluster.running());
         fixture
     }
 
     /// Creates the fixture without starting any node.
-    fn stopped() -> Self {
+    fn stopped(voters: usize, timing: Timing) -> Self {
         needs(&["flock", "sh"]);
-        let cluster = on_loopback(STEADY);
+        let cluster = on_loopback(voters, timing);
         let dir = cluster.dir.path().join("work");
         let fixture = Self { cluster, dir };
         fixture.lock_dir("");
@@ -129,13 +129,13 @@ fn finish(child: Child) -> (Option<i32>, String) {
 /// still run.
 #[test]
 fn once_waits_for_slow_node() {
-    let mut fixture = Fixture::started();
-    fixture.cluster.signal(4, Signal::STOP);
-    let mut job = fixture.start(4, &["once", "--within", "1s", "nightly"], "true");
+    let mut fixture = Fixture::started(3, Timing::LONG);
+    fixture.cluster.signal(2, Signal::STOP);
+    let mut job = fixture.start(2, &["once", "--within", "1s", "nightly"], "true");
     // Keep the node frozen for longer than the timeout of any other kind of request.
     thread::sleep(Duration::from_secs(3));
     let exit_status = job.try_wait().expect("wait for the child");
-    fixture.cluster.signal(4, Signal::CONT);
+    fixture.cluster.signal(2, Signal::CONT);
     assert!(exit_status.is_none(), "`once` gave up: {exit_status:?}");
     fixture.wait_for_runs(1);
     assert!(job.wait().expect("wait for the child").success());
@@ -143,7 +143,7 @@ fn once_waits_for_slow_node() {
 
 #[test]
 fn one_holder_across_kills_and_freezes() {
-    let mut fixture = Fixture::started();
+    let mut fixture = Fixture::started(3, SHORT_LEASE);
     let first = fixture.start(0, &["lock", "x"], "sleep 600");
     fixture.wait_for_runs(1);
     let busy = fixture.run(1, &["lock", "-n", "x"], "");
@@ -188,7 +188,7 @@ fn one_holder_across_kills_and_freezes() {
     });
     // The job survives the loss of the leader.
     fixture.cluster.kill(leader);
-    let next = (leader + 1) % 5;
+    let next = (leader + 1) % ALL.len();
     let fourth = fixture.start(next, &["lock", "x"], "exit 7");
     // The next leader knows both the holder and the waiter.
     wait_for("the third holder and a waiter", || {
@@ -204,7 +204,7 @@ fn one_holder_across_kills_and_freezes() {
 
 #[test]
 fn once_runs_on_exactly_one_machine() {
-    let fixture = Fixture::started();
+    let fixture = Fixture::started(3, Timing::LONG);
     // A job's leftover processes are killed, and do not cause a rerun.
     let jobs = [("plain", ""), ("child", "sleep 600 &"), ("daemon", "setsid sleep 600 &")];
     let start = |name, job, node| {
@@ -250,18 +250,18 @@ fn in_time_namespace(command: &Command, node: usize) -> Command {
 
 #[test]
 fn fifty_jobs_run_once_each() {
-    let mut fixture = Fixture::stopped();
+    let mut fixture = Fixture::stopped(5, Timing::LONG);
     let probe = Command::new("unshare").args(["--time", "true"]).status();
     let has_time_namespaces = probe.is_ok_and(|status| status.success());
     let with_clock = |command: Command, node| match has_time_namespaces {
         true => in_time_namespace(&command, node),
         false => command,
     };
-    for node in ALL {
+    for node in ALL_FIVE {
         let command = with_clock(fixture.cluster.command(node), node);
         fixture.cluster.start_with(node, command);
     }
-    fixture.cluster.wait_agreed(&ALL);
+    fixture.cluster.wait_agreed(&ALL_FIVE);
     let names: Vec<String> = (0..50).map(|index| format!("job-{index}")).collect();
     let start = |name: &str, node| {
         let mut command = fixture.command(node, &["once", name], "");
@@ -294,7 +294,7 @@ fn fifty_jobs_run_once_each() {
 
 #[test]
 fn once_reruns_after_runner_is_lost() {
-    let mut fixture = Fixture::started();
+    let mut fixture = Fixture::started(3, SHORT_LEASE);
     let job = "[ $(wc -l <ran) = 2 ] || sleep 600";
     let mut children: Vec<(usize, Child)> = ALL
         .iter()
@@ -318,7 +318,7 @@ fn once_reruns_after_runner_is_lost() {
 
 #[test]
 fn lock_moves_on_request_or_drain() {
-    let fixture = Fixture::started();
+    let fixture = Fixture::started(5, Timing::LONG);
     let first = fixture.start(0, &["lock", "x"], "sleep 600");
     fixture.wait_for_runs(1);
     let second = fixture.start(1, &["lock", "x"], "sleep 600");
@@ -362,7 +362,7 @@ const FORWARDED_PORT: u16 = 16_379;
 
 /// Starts a service next to every node, which responds to each line with the node's name.
 fn start_services(cluster: &Cluster) {
-    for node in ALL {
+    for node in ALL_FIVE {
         let address = SocketAddr::new(cluster.address(node).into(), SERVICE_PORT);
         let listener =
             cluster.net(node).within(|| TcpListener::bind(address)).expect("bind the port");
@@ -408,7 +408,7 @@ fn assert_closed(mut client: BufReader<TcpStream>) {
 
 #[test]
 fn forward_follows_lock_holder() {
-    let mut fixture = Fixture::stopped();
+    let mut fixture = Fixture::stopped(5, SHORT_LEASE);
     let text = fs::read_to_string(&fixture.cluster.config).expect("read the configuration");
     let extra = format!("forward: {{{FORWARDED_PORT}: db:{SERVICE_PORT}, wait: 500ms}}\n");
     fs::write(&fixture.cluster.config, text + &extra).expect("write the configuration");
@@ -436,7 +436,7 @@ fn forward_follows_lock_holder() {
     let third = fixture.start(2, &["lock", "db"], "sleep 600");
     signal(&second, Signal::STOP);
     fixture.cluster.signal(1, Signal::STOP);
-    for (node, client) in ALL.into_iter().zip(others) {
+    for (node, client) in ALL_FIVE.into_iter().zip(others) {
         if node != 1 {
             assert_closed(client);
             connect_to_holder(&fixture.cluster, node, 2);
@@ -496,7 +496,7 @@ impl Faults {
 
     /// Injects one fault.
     fn inject(&mut self, fixture: &mut Fixture, locks: &[&str]) {
-        let node = self.pick(&ALL).expect("there should be such a node");
+        let node = self.pick(&ALL_FIVE).expect("there should be such a node");
         let client = self.pick(&fixture.processes(1, "lock"));
         let reaper = self.pick(&fixture.processes(0, "leader-work"));
         let description = match (self.rng.below(12), client, reaper) {
@@ -526,7 +526,7 @@ impl Faults {
             (9, ..) => {
                 let (lock, to) = (
                     self.pick(locks).expect("expected a lock"),
-                    self.pick(&ALL).expect("there should be such a node"),
+                    self.pick(&ALL_FIVE).expect("there should be such a node"),
                 );
                 self.spawn_operator_command(fixture, node, &["locks", "move", lock, NAMES[to]])
             }
@@ -544,9 +544,9 @@ impl Faults {
 }
 
 /// `SOAK_SECONDS` (default 8) sets the duration, and `SOAK_SEED` (default 1) selects the faults.
-#[test]
+#[test(part = "slow")]
 fn one_holder_under_random_faults() {
-    let mut fixture = Fixture::started();
+    let mut fixture = Fixture::started(5, SHORT_LEASE);
     let setting = |name| {
         std::env::var(name).ok().map(|text| text.parse().expect("parse the setting as an integer"))
     };
@@ -555,7 +555,7 @@ fn one_holder_under_random_faults() {
     let mut loops = Vec::new();
     for lock in locks {
         let dir = fixture.lock_dir(lock);
-        for node in ALL {
+        for node in ALL_FIVE {
             // Restart in a loop, as a service manager would.
             let mut command = fixture.cluster.net(node).command("sh");
             let loop_script = "while :; do \"$0\" lock --ttl 3 $LOCK --url $AT -- sh -c \"$JOB\" 2>/dev/null; sleep 0.1; done";

@@ -32,18 +32,18 @@ fn wait_for_run(watcher: &Process, gpus: &str) {
 
 #[test]
 fn command_follows_the_list_through_a_failure_and_a_restart() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let mut command = cluster.cli(0, &["members", "--watch", "--label", "gpu", "--state", "alive"]);
     let fails_once = "if [ -e failed ]; then cat; else touch failed; exit 3; fi";
     command.args(["--", "sh", "-c", fails_once]).current_dir(cluster.dir.path());
     let watcher = Process::start(command, cluster.dir.path(), "watcher");
-    (0..3).for_each(|node| cluster.start(node));
-    start_with_gpu(&mut cluster, 3, "a100");
-    start_with_gpu(&mut cluster, 4, "h100");
+    cluster.start(0);
+    start_with_gpu(&mut cluster, 2, "a100");
+    start_with_gpu(&mut cluster, 1, "h100");
     wait_for_run(&watcher, "a100 h100");
     assert!(watcher.log().contains("exit status: 3"), "{}", watcher.log());
 
-    cluster.signal(3, Signal::TERM);
+    cluster.signal(2, Signal::TERM);
     wait_for_run(&watcher, "h100");
 
     // The restarted node has nobody to learn the remaining worker from.
@@ -55,7 +55,7 @@ fn command_follows_the_list_through_a_failure_and_a_restart() {
 
 #[test]
 fn missing_command_is_a_usage_error() {
-    let cluster = on_loopback(Timing::STEADY);
+    let cluster = on_loopback(3, Timing::STEADY);
     for options in [&["--watch"][..], &["--watch", "--", "/nonexistent"], &["--", "cat"]] {
         let output = cluster.cli(0, &["members"]).args(options).output().unwrap();
         assert_eq!(output.status.code(), Some(64), "{options:?}");

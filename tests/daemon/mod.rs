@@ -39,10 +39,13 @@ mod work_status;
 
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 
-/// Every node.
-const ALL: [usize; 5] = [0, 1, 2, 3, 4];
+/// Every node of the usual cluster.
+const ALL: [usize; 3] = [0, 1, 2];
 
-/// Creates five voters without starting them.
-fn five() -> Cluster {
-    on_loopback(Timing::SHORT)
+/// Every node of a test that needs five voters.
+const ALL_FIVE: [usize; 5] = [0, 1, 2, 3, 4];
+
+/// Creates the usual cluster without starting it: three voters, whose lease outlasts the test.
+fn three_voters() -> Cluster {
+    on_loopback(3, Timing::LONG)
 }

@@ -1,7 +1,6 @@
 //! Runs the commands in `docs/operations.md` that move leadership.
 
-use super::ALL;
-use crate::support::cluster::{Timing, on_loopback};
+use super::{ALL, three_voters};
 use crate::support::process::{Process, program};
 use crate::support::{NAMES, wait_for};
 
@@ -50,7 +49,7 @@ fn normalize(text: &str) -> String {
 
 #[test]
 fn documented_commands_work() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     let watch = cluster.watch();
     cluster.start_all();
     cluster.wait_agreed(&ALL);
@@ -81,7 +80,7 @@ fn documented_commands_work() {
 
 #[test]
 fn observer_forwards_commands_that_move_leadership() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     cluster.encrypt();
     cluster.start_all();
     cluster.wait_agreed(&ALL);

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::process::Command;
 
-use super::ALL;
+use super::{ALL, ALL_FIVE, three_voters};
 use crate::netns::network::Network;
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::process::program;
@@ -35,7 +35,7 @@ fn wait_problem(cluster: &Cluster, node: usize, code: &str) -> String {
 #[test]
 fn shared_secret_enables_command_forwarding() {
     for has_key in [true, false] {
-        let mut cluster = on_loopback(Timing::STEADY);
+        let mut cluster = three_voters();
         if has_key {
             cluster.encrypt();
         }
@@ -69,12 +69,12 @@ fn shared_secret_enables_command_forwarding() {
 
 #[test]
 fn drain_is_reported_and_resumed_cluster_wide() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     cluster.encrypt();
     cluster.start_all();
     cluster.wait_agreed(&ALL);
     cluster.wait_settled();
-    let response = cluster.request(4, "POST", &format!("/election/drain?node={}", NAMES[2]));
+    let response = cluster.request(1, "POST", &format!("/election/drain?node={}", NAMES[2]));
     let response = response.expect("the node should respond");
     assert_eq!(response.status, 200, "{}", response.body);
     for node in ALL {
@@ -92,7 +92,7 @@ fn drain_is_reported_and_resumed_cluster_wide() {
 
 #[test]
 fn isolated_voter_reports_no_quorum() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     cluster.start_all();
     let (leader, _) = cluster.wait_agreed(&ALL);
     let survivor = (leader + 1) % ALL.len();
@@ -104,7 +104,7 @@ fn isolated_voter_reports_no_quorum() {
     // Unresponsive voters stop counting long before they are declared dead.
     let status = cluster.status(survivor);
     assert!(
-        status.number("voters_alive") < 3 && status.0["voter_quorum_ok"] == false,
+        status.number("voters_alive") < 2 && status.0["voter_quorum_ok"] == false,
         "{status:?}"
     );
     wait_for("a reason that names the unresponsive voters", || {
@@ -119,7 +119,7 @@ fn isolated_voter_reports_no_quorum() {
 
 #[test]
 fn crash_loop_is_reported() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     for node in ALL {
         let mut command = program(cluster.net(node));
         command.args(["exec", "--node", NAMES[node], "--", "sh", "-c", "exit 3"]);
@@ -147,7 +147,7 @@ fn crash_loop_is_reported() {
 
 #[test]
 fn missing_command_fails_startup() {
-    let cluster = on_loopback(Timing::STEADY);
+    let cluster = three_voters();
     let mut command = program(cluster.net(0));
     command.args(["exec", "--node", NAMES[0], "--", "./nope"]).current_dir(cluster.dir.path());
     let (code, printed) = run(&cluster, command);
@@ -157,7 +157,7 @@ fn missing_command_fails_startup() {
 
 #[test]
 fn key_mismatch_is_reported_on_both_sides() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     cluster.encrypt();
     let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     let other_dir = cluster.dir.path().join("other");
@@ -173,28 +173,28 @@ fn key_mismatch_is_reported_on_both_sides() {
     std::fs::write(&config, changed).expect("write the configuration");
     for node in ALL {
         let mut command = cluster.command(node);
-        if node == 4 {
+        if node == 2 {
             command.args(["--config", &config.display().to_string()]);
         }
         cluster.start_with(node, command);
     }
     let problem = wait_problem(&cluster, 0, "other_key");
-    assert!(problem.starts_with(&format!("Gossip from {}", NAMES[4])), "{problem}");
+    assert!(problem.starts_with(&format!("Gossip from {}", NAMES[2])), "{problem}");
     // A node that disagrees with several others reports that its own key is wrong.
     wait_for("the node to blame its own key", || {
-        let problem = wait_problem(&cluster, 4, "other_key");
+        let problem = wait_problem(&cluster, 2, "other_key");
         problem.starts_with("This node's gossip key differs from").then_some(())
     });
 }
 
 #[test]
 fn cluster_name_mismatch_is_reported() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(5, Timing::STEADY);
     let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     let config = cluster.dir.path().join("other.yaml");
     std::fs::write(&config, text.replace("cluster: test", "cluster: prod"))
         .expect("write the configuration");
-    for node in ALL {
+    for node in ALL_FIVE {
         let mut command = cluster.command(node);
         if node == 4 {
             command.args(["--config", &config.display().to_string()]);
@@ -228,7 +228,7 @@ fn wait_no_problem(cluster: &Cluster, node: usize, code: &str) {
 
 #[test]
 fn failing_hooks_are_problems_until_they_succeed() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     let fixed_marker = cluster.dir.path().join("fixed");
     let hook = format!("[test, -e, {}]", fixed_marker.display());
     append_to_config(
@@ -252,7 +252,7 @@ fn failing_hooks_are_problems_until_they_succeed() {
 
 #[test]
 fn unusable_key_file_is_reported() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     cluster.encrypt();
     cluster.start(0);
     wait_no_problem(&cluster, 0, "key_file_unusable");
@@ -276,7 +276,7 @@ fn two_voters_report_no_redundancy() {
 /// reported age must not reset.
 #[test]
 fn leader_age_survives_follower_reboot() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     cluster.start_all();
     let (leader, term) = cluster.wait_agreed(&ALL);
     let age = |cluster: &Cluster, node| cluster.status(node).0["leader_for_seconds"].as_f64();

@@ -3,12 +3,13 @@
 use rustix::process::Signal;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::{ALL, five};
+use super::ALL;
+use crate::support::cluster::{Timing, on_loopback};
 use crate::support::wait_for;
 
 #[test]
 fn terms_rise_across_full_restarts() {
-    let mut cluster = five();
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let watch = cluster.watch();
     let mut highest_term = 0;
     for _ in 0..3 {
@@ -27,7 +28,7 @@ fn terms_rise_across_full_restarts() {
 
 #[test]
 fn terms_rise_after_losing_every_disk() {
-    let mut cluster = five();
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let watch = cluster.watch();
     cluster.start_all();
     let (_, term) = cluster.wait_agreed(&ALL);
@@ -47,12 +48,11 @@ fn terms_rise_after_losing_every_disk() {
 
 #[test]
 fn voter_rejoins_after_disk_loss() {
-    let mut cluster = five();
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let watch = cluster.watch();
     cluster.start_all();
     let (leader, term) = cluster.wait_agreed(&ALL);
-    let others: Vec<_> = ALL.into_iter().filter(|&node| node != leader).collect();
-    let (wiped, spare_followers) = (others[0], &others[1..3]);
+    let wiped = (leader + 1) % ALL.len();
     cluster.kill(wiped);
     std::fs::remove_dir_all(cluster.store(wiped)).expect("remove the store");
     cluster.start(wiped);
@@ -63,9 +63,8 @@ fn voter_rejoins_after_disk_loss() {
         current_leader == leader && current_term >= term,
         "the voter's return moved leadership"
     );
-    // With the leader and one more voter gone, the quorum depends on the rejoined voter.
+    // With the leader gone, the quorum depends on the rejoined voter.
     cluster.wait_settled();
-    cluster.kill(spare_followers[0]);
     cluster.kill(leader);
     let (_, later_term) = cluster.wait_agreed(&cluster.running());
     assert!(later_term > current_term);
@@ -74,7 +73,7 @@ fn voter_rejoins_after_disk_loss() {
 
 #[test]
 fn terms_rise_after_graceful_shutdown() {
-    let mut cluster = five();
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let watch = cluster.watch();
     cluster.start_all();
     let (_, term) = cluster.wait_agreed(&ALL);

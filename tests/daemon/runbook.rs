@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::ALL;
+use super::ALL_FIVE;
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::harness::needs;
 use crate::support::net::Net;
@@ -57,7 +57,7 @@ const CONNECTIVITY_HOSTS: [&str; 5] =
 /// Creates five voters without starting them, or skips the test if the commands' tools are missing.
 fn five_voter_cluster() -> Cluster {
     needs(&["curl", "jq", "python3"]);
-    on_loopback(Timing::STEADY)
+    on_loopback(5, Timing::STEADY)
 }
 
 /// Runs a command on the cluster's host, and returns its standard output.
@@ -75,7 +75,7 @@ fn status_queries() {
     let mut cluster = five_voter_cluster();
     cluster.start_all();
     cluster.wait_settled();
-    let (leader, term) = cluster.wait_agreed(&ALL);
+    let (leader, term) = cluster.wait_agreed(&ALL_FIVE);
     assert_eq!(shell(&cluster, CHECK_LEADER), format!("\"{}\"\n", NAMES[leader]));
     assert_eq!(shell(&cluster, CHECK_PEERS), "4\n");
     let voters: serde_json::Value = serde_json::from_str(&shell(&cluster, CHECK_VOTERS))
@@ -107,7 +107,7 @@ fn leader_health_summary() {
     let mut cluster = five_voter_cluster();
     cluster.start_all();
     cluster.wait_settled();
-    let (leader, _) = cluster.wait_agreed(&ALL);
+    let (leader, _) = cluster.wait_agreed(&ALL_FIVE);
     let role = if leader == 0 { "leader" } else { "follower" };
     let summary =
         format!("Leader: {}\nRole: {role}\nAlive peers: 4\nVoters reachable: 5/5\n", NAMES[leader]);
@@ -124,7 +124,7 @@ fn leader_health_summary() {
 fn connectivity_check_by_host_name() {
     let mut cluster = five_voter_cluster();
     cluster.start_all();
-    cluster.wait_agreed(&ALL);
+    cluster.wait_agreed(&ALL_FIVE);
     let printed = shell(&cluster, CONNECTIVITY);
     let mut entries = printed.split_inclusive("OK\n");
     for name in CONNECTIVITY_HOSTS {
@@ -146,7 +146,7 @@ fn all_nodes_report_same_leader() {
     // On a busy machine, the leader may lose its lease while the nodes are being queried.
     let wait_for_claimed_leader = |cluster: &Cluster| {
         wait_for("all nodes to report the same leader", || {
-            let (leader, _) = cluster.agreed(&ALL)?;
+            let (leader, _) = cluster.agreed(&ALL_FIVE)?;
             let line =
                 |last_octet| format!("127.0.0.{last_octet} claims leader: {}\n", NAMES[leader]);
             let printed = shell(cluster, CLAIMED_LEADERS);
@@ -165,7 +165,7 @@ fn all_nodes_report_same_leader() {
 fn no_leader_without_quorum() {
     let mut cluster = five_voter_cluster();
     cluster.start_all();
-    cluster.wait_agreed(&ALL);
+    cluster.wait_agreed(&ALL_FIVE);
     for node in [1, 2, 3] {
         cluster.kill(node);
     }
@@ -185,7 +185,7 @@ fn trigger_moves_leadership() {
     let watch = cluster.watch();
     cluster.start_all();
     cluster.wait_settled();
-    let (leader, term) = cluster.wait_agreed(&ALL);
+    let (leader, term) = cluster.wait_agreed(&ALL_FIVE);
     // On a busy machine no successor may be ready in time, in which case nothing changes.
     let (printed, response) = wait_for("a voter that is ready", || {
         let printed = shell(&cluster, TRIGGER);
@@ -196,7 +196,7 @@ fn trigger_moves_leadership() {
     assert_eq!(response["accepted"], true, "{printed}");
     assert_eq!(response["started"], true, "{printed}");
     assert_eq!(response["node_id"], NAMES[0]);
-    let leadership = cluster.wait_agreed(&ALL);
+    let leadership = cluster.wait_agreed(&ALL_FIVE);
     assert!(
         leadership.0 != leader && leadership.1 > term,
         "{leadership:?} after {leader} in {term}: {printed}"
@@ -214,7 +214,7 @@ fn trigger_moves_leadership() {
 fn metrics_match_grep_pattern() {
     let mut cluster = five_voter_cluster();
     cluster.start_all();
-    let (leader, _) = cluster.wait_agreed(&ALL);
+    let (leader, _) = cluster.wait_agreed(&ALL_FIVE);
     let printed = shell(&cluster, METRICS);
     let metric_value = |name: &str| {
         let sample = printed.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
@@ -227,7 +227,7 @@ fn metrics_match_grep_pattern() {
     let index = sorted.iter().position(|&name| name == NAMES[leader]).expect("expected a voter");
     let index = u32::try_from(index + 1).expect("the number should fit");
     assert_eq!(metric_value("ringrift_p2p_leader_id"), Some(f64::from(index)), "{printed}");
-    for node in ALL {
+    for node in ALL_FIVE {
         let is_leader = f64::from(u8::from(node == leader));
         assert_eq!(cluster.metric(node, "ringrift_p2p_is_leader "), is_leader);
         assert_eq!(cluster.metric(node, "ringrift_is_leader "), is_leader);

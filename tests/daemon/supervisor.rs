@@ -3,17 +3,14 @@
 use rustix::process::Signal;
 use std::time::Instant;
 
-use super::{ALL, five};
+use super::{ALL, ALL_FIVE, three_voters};
 use crate::support::cluster::{Cluster, PORT, Timing, on_loopback};
 use crate::support::{NAMES, wait_for};
 
-/// A lease that outlasts the test.
-const LONG_LEASE: Timing = Timing { heartbeat_ms: 1_000, lease_ms: 60_000 };
-
-/// Starts five supervised voters.
-fn start_supervised_cluster(timing: Timing) -> Cluster {
-    let mut cluster = on_loopback(timing);
-    for node in ALL {
+/// Starts supervised voters.
+fn start_supervised_cluster(voters: usize, timing: Timing) -> Cluster {
+    let mut cluster = on_loopback(voters, timing);
+    for node in 0..voters {
         let command = cluster.supervised_command(node);
         cluster.start_with(node, command);
     }
@@ -30,9 +27,10 @@ fn log_of(cluster: &Cluster, node: usize) -> String {
 /// immediately.
 #[test]
 fn crash_release_speeds_up_failover() {
-    let mut cluster = start_supervised_cluster(LONG_LEASE);
+    // A leader that has restarted abstains for a lease, so three voters would have no quorum.
+    let mut cluster = start_supervised_cluster(5, Timing::LONG);
     let watch = cluster.watch();
-    let (mut leader, mut term) = cluster.wait_agreed(&ALL);
+    let (mut leader, mut term) = cluster.wait_agreed(&ALL_FIVE);
     for _ in 0..5 {
         cluster.signal_node(leader, Signal::KILL);
         let killed_at = Instant::now();
@@ -42,7 +40,10 @@ fn crash_release_speeds_up_failover() {
             "the supervisor must report the node's status"
         );
         let (next, next_term) = cluster.wait_agreed(&cluster.running());
-        assert!(killed_at.elapsed() < LONG_LEASE.lease() / 2, "the failover waited for the lease");
+        assert!(
+            killed_at.elapsed() < Timing::LONG.lease() / 2,
+            "the failover waited for the lease"
+        );
         assert!(next != leader && next_term > term);
         // A voter that has just restarted may not have made a promise yet.
         let is_release = |line: &str| {
@@ -60,7 +61,7 @@ fn crash_release_speeds_up_failover() {
         assert!(log.contains("node killed"), "{log}");
         let command = cluster.supervised_command(leader);
         cluster.start_with(leader, command);
-        (leader, term) = cluster.wait_agreed(&ALL);
+        (leader, term) = cluster.wait_agreed(&ALL_FIVE);
         assert_eq!(leader, next, "a restart must not change the leader");
     }
     watch.check(/* no_early_release */ false);
@@ -68,7 +69,7 @@ fn crash_release_speeds_up_failover() {
 
 #[test]
 fn failover_waits_for_lease_without_supervisor() {
-    let mut cluster = start_supervised_cluster(Timing::SHORT);
+    let mut cluster = start_supervised_cluster(3, Timing::SHORT);
     let watch = cluster.watch();
     let (leader, term) = cluster.wait_agreed(&ALL);
     // Freeze the supervisor first. Killing it would make the node transfer leadership.
@@ -87,7 +88,7 @@ fn failover_waits_for_lease_without_supervisor() {
 
 #[test]
 fn node_transfers_and_exits_when_supervisor_dies() {
-    let mut cluster = start_supervised_cluster(LONG_LEASE);
+    let mut cluster = start_supervised_cluster(3, Timing::LONG);
     let watch = cluster.watch();
     let (leader, term) = cluster.wait_agreed(&ALL);
     let node_pid = cluster.status(leader).number("pid");
@@ -103,9 +104,10 @@ fn node_transfers_and_exits_when_supervisor_dies() {
 
 #[test]
 fn signals_are_relayed_and_may_reach_both() {
-    let mut cluster = start_supervised_cluster(LONG_LEASE);
-    cluster.wait_agreed(&ALL);
-    for node in ALL {
+    // Enough nodes for each signal to reach only the supervisor, and both processes.
+    let mut cluster = start_supervised_cluster(4, Timing::LONG);
+    cluster.wait_agreed(&cluster.running());
+    for node in cluster.running() {
         if node % 2 == 0 {
             cluster.signal_node(node, Signal::TERM);
         }
@@ -116,7 +118,7 @@ fn signals_are_relayed_and_may_reach_both() {
 
 #[test]
 fn startup_failure_is_propagated() {
-    let mut cluster = five();
+    let mut cluster = three_voters();
     let net = std::sync::Arc::clone(cluster.net(0));
     let _conflicting_listener =
         net.within(|| std::net::TcpListener::bind(("127.0.0.1", PORT)).expect("bind the address"));

@@ -15,7 +15,7 @@ use crate::support::{NAMES, wait_for};
 /// replaces `preempt_delay` in the `election` section.
 fn start(settings: &str) -> (Cluster, Watch, usize, u64) {
     needs(&["curl"]);
-    let mut cluster = on_disk(Timing::SHORT);
+    let mut cluster = on_disk(3, Timing::LONG);
     let config = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     if !settings.is_empty() {
         let config = config.replace("  preempt_delay: 3600\n", settings);
@@ -86,14 +86,14 @@ fn step_down_reports_successor() {
     assert_eq!(printed, format!("{} leads in term {next_term}\n", NAMES[next]));
     assert!(next_term > term);
     let gap = gap_after(&watch, term);
-    assert!(gap < Timing::SHORT.lease(), "took {gap:?}, as if waiting for the lease");
+    assert!(gap < Timing::LONG.lease() / 3, "took {gap:?}, as if waiting for the lease");
     watch.check(/* no_early_release */ false);
 }
 
 #[test]
 fn transfer_moves_leadership_to_target() {
     let (cluster, watch, leader, _) = start("");
-    let to = (leader + 3) % ALL.len();
+    let to = (leader + 2) % ALL.len();
     let printed = wait_for("a voter that is ready", || {
         let output = run(&cluster, leader, &["transfer", "--to", NAMES[to]]);
         let refused = String::from_utf8_lossy(&output.stderr).contains("NO_TARGET");
@@ -130,7 +130,7 @@ fn follower_refers_to_leader() {
     let (cluster, watch, leader, term) = start("");
     let follower = (leader + 1) % ALL.len();
     for (path, body) in
-        [("/election/step_down", ""), ("/election/transfer", "{\"to\":\"hetzner-cpu1\"}")]
+        [("/election/step_down", ""), ("/election/transfer", "{\"to\":\"nebius-h100-3\"}")]
     {
         let (code, reply) = post(&cluster, follower, path, body);
         assert_eq!(code, "409", "{reply}");

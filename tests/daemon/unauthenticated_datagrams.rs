@@ -4,10 +4,10 @@ use ringrift_wire::{
     Boot, Envelope, Heartbeat, MAX_DATAGRAM, Message, NodeId, Ping, PingReq, Pull, VoterSetId,
     VoterSetRequest, cluster_tag, decode, encode,
 };
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use super::{ALL, five};
+use super::{ALL, ALL_FIVE, three_voters};
 use crate::support::cluster::{PORT, Timing, on_loopback};
 use crate::support::{NAMES, wait_for};
 
@@ -16,7 +16,7 @@ const ROUNDS: usize = 200;
 
 #[test]
 fn garbage_is_counted_and_ignored() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = three_voters();
     cluster.start_all();
     cluster.wait_settled();
     let before = cluster.wait_agreed(&ALL);
@@ -37,8 +37,7 @@ fn garbage_is_counted_and_ignored() {
                 noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 *byte ^= noise.to_be_bytes()[0];
             }
-            for last_octet in 1..=5 {
-                let address = Ipv4Addr::new(127, 0, 0, last_octet);
+            for address in ALL.map(|node| cluster.address(node)) {
                 for datagram in [&bytes, &other_cluster, &forged] {
                     socket.send_to(datagram, (address, PORT)).expect("send a datagram");
                 }
@@ -85,9 +84,10 @@ fn datagram(cluster: &str, sender: NodeId, boot: Boot, message: Message) -> Vec<
 /// not be much larger than the request.
 #[test]
 fn amplification_to_unverified_address_is_at_most_3x() {
-    let mut cluster = five();
+    // The test waits for background traffic, and a larger cluster makes larger responses.
+    let mut cluster = on_loopback(5, Timing::SHORT);
     cluster.start_all();
-    cluster.wait_agreed(&ALL);
+    cluster.wait_agreed(&ALL_FIVE);
     cluster.wait_settled();
     let [queried, voter, third] =
         [0, 1, 2].map(|node| SocketAddr::from((cluster.address(node), PORT)));

@@ -67,7 +67,7 @@ impl DynamicCluster {
             tempfile::Builder::new().prefix("ringrift-").tempdir().expect("create the directory");
         let cluster = Self { dir, net, nodes: HOSTS.iter().map(|_| None).collect() };
         let mut text = format!("cluster: test\nvoters: [{}]\n{extra}", HOSTS[..voters].join(", "));
-        text += "election:\n  heartbeat_interval: 100ms\n  lease: 400ms\n  peer_timeout: 1s\n";
+        text += "election:\n  heartbeat_interval: 100ms\n  lease: 2500ms\n  peer_timeout: 2500ms\n";
         text += "  election_timeout: 500ms\nhosts:\n";
         for (index, name) in (0..).zip(HOSTS) {
             writeln!(text, "  {name}: {{address: {}}}", address(index).ip())
@@ -226,7 +226,7 @@ fn replace_all_five_voters() {
 
 /// Machines are lost permanently and new ones start under other names, with no operator commands.
 /// Set `VOTERS_DEATHS=50` for a longer run.
-#[test]
+#[test(part = "slow")]
 fn standbys_replace_lost_voters() {
     let deaths =
         std::env::var("VOTERS_DEATHS").map_or(5, |text| text.parse().expect("parse the number"));
@@ -326,7 +326,7 @@ fn output_distinguishes_witnesses_and_standbys() {
 }
 
 /// A new container with an empty volume has a voter's name but none of its votes.
-#[test]
+#[test(part = "slow")]
 fn voter_rejoins_automatically_after_disk_loss() {
     let (mut cluster, watch) = DynamicCluster::running(3, 3, "");
     for node in [1, 2, 0, 1] {
@@ -435,11 +435,12 @@ fn conflicting_voter_lists_are_ignored() {
 
 /// The leader is partitioned with most of its lease remaining. One follower has lost its disk,
 /// including its promise, and the other is configured with a short lease.
-#[test]
+#[test(part = "slow")]
 fn disk_loss_and_mixed_leases_elect_no_second_leader() {
     let mut cluster = DynamicCluster::new(3, "");
     let text = std::fs::read_to_string(cluster.config()).expect("read the configuration");
-    let long_lease_config = text.replace("lease: 400ms", "lease: 8s");
+    let [short_lease_config, long_lease_config] =
+        ["lease: 400ms", "lease: 8s"].map(|lease| text.replace("lease: 2500ms", lease));
     std::fs::write(cluster.config(), &long_lease_config).expect("write the configuration");
     let watch = cluster.watch(0..3);
     (0..3).for_each(|node| cluster.start(node));
@@ -447,7 +448,7 @@ fn disk_loss_and_mixed_leases_elect_no_second_leader() {
     let leader = wait_for("a leader", || cluster.leader());
     let [wiped, short_lease_voter] = [1, 2].map(|next| (leader + next) % 3);
     cluster.kill(short_lease_voter);
-    std::fs::write(cluster.config(), &text).expect("write the configuration");
+    std::fs::write(cluster.config(), &short_lease_config).expect("write the configuration");
     cluster.start(short_lease_voter);
     cluster.wait_voters(&HOSTS[..3]);
     let ip = address(leader).ip();
@@ -542,7 +543,7 @@ fn bootstrap_without_voter_requires_init() {
     cluster.wait_voters(&["a", "b", "c"]);
 }
 
-#[test]
+#[test(part = "slow")]
 fn rescue_recovers_from_quorum_loss() {
     let mut cluster = DynamicCluster::new(3, "");
     (0..4).for_each(|node| cluster.start(node));

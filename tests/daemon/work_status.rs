@@ -133,7 +133,7 @@ impl Fixture {
     }
 }
 
-#[test]
+#[test(part = "slow")]
 fn silent_holder_is_critical_until_it_renews_or_its_lock_is_broken() {
     let mut fixture = Fixture::new();
     fixture.cluster.encrypt();
@@ -165,7 +165,7 @@ fn silent_holder_is_critical_until_it_renews_or_its_lock_is_broken() {
     fixture.wait_healthy();
 }
 
-#[test]
+#[test(part = "slow")]
 fn unwritable_tables_stall_commits() {
     let mut fixture = Fixture::new();
     // A directory in place of the table's temporary file makes every write fail.
@@ -213,7 +213,7 @@ fn install_script(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("set permissions");
 }
 
-#[test]
+#[test(part = "slow")]
 fn voter_without_its_programs_could_not_take_over() {
     let mut fixture = Fixture::new();
     fixture.edit_config(|text| text + "hooks: {on_gain: [promote]}\n");
@@ -274,7 +274,7 @@ fn failed_job_is_a_warning_until_rerun_or_forgotten() {
     }
 }
 
-#[test]
+#[test(part = "slow")]
 fn nearly_full_history_is_a_warning() {
     needs(&["curl"]);
     let mut fixture = Fixture::new();
@@ -298,7 +298,7 @@ fn nearly_full_history_is_a_warning() {
     fixture.wait_healthy();
 }
 
-#[test]
+#[test(part = "slow")]
 fn node_of_another_cluster_does_not_count_as_a_voter() {
     let mut fixture = Fixture::new();
     let [leader, follower, stopped] = fixture.start();
@@ -343,7 +343,7 @@ fn node_of_another_cluster_does_not_count_as_a_voter() {
     }
 }
 
-#[test]
+#[test(part = "slow")]
 fn outdated_summary_is_not_mistaken_for_health() {
     let mut fixture = Fixture::new();
     let [leader, first, second] = fixture.start();
@@ -368,7 +368,7 @@ fn tcp_bytes(fixture: &Fixture, node: usize) -> u64 {
     words.nth(1).and_then(|bytes| bytes.parse().ok()).expect("a byte count")
 }
 
-#[test]
+#[test(part = "slow")]
 fn unchanged_summary_is_confirmed_instead_of_sent() {
     let mut fixture = Fixture::new();
     fixture.cluster.encrypt();
@@ -410,7 +410,7 @@ fn unchanged_summary_is_confirmed_instead_of_sent() {
     assert!(released.is_some(), "a change should not wait for the next confirmation");
 }
 
-#[test]
+#[test(part = "slow")]
 fn busy_locks_and_a_rolling_restart_raise_no_alarm() {
     const ALARMS: [&str; 5] = [
         "holder_silent",

@@ -23,7 +23,7 @@ const STEADY: Timing = Timing { heartbeat_ms: 250, lease_ms: 2_500 };
 
 /// Returns five voters, not yet started.
 fn five_voters() -> Cluster {
-    on_disk(STEADY)
+    on_disk(5, STEADY)
 }
 
 /// Returns the `vote_store` section of a node's status.

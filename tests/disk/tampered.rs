@@ -18,7 +18,7 @@ fn five_voters() -> Cluster {
 
 fn five_voters_with(timing: Timing) -> Cluster {
     needs(&["strace"]);
-    on_disk(timing)
+    on_disk(5, timing)
 }
 
 /// Asserts that a node still serves HTTP and exchanges datagrams.

@@ -38,7 +38,7 @@ fn with_cpu_load<T>(work: impl FnOnce() -> T) -> T {
 #[test]
 fn leader_survives_cpu_contention() {
     let _exclusive = exclusive();
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(5, TIMING);
     cluster.start_all();
     cluster.wait_settled();
     let initial_leadership = cluster.wait_agreed(&ALL);
@@ -59,7 +59,7 @@ fn leader_survives_cpu_contention() {
 #[test]
 #[ignore = "saturates every core for ten minutes"]
 fn default_settings_survive_ten_minutes_of_contention() {
-    let mut cluster = on_loopback(Timing::AUTO);
+    let mut cluster = on_loopback(5, Timing::AUTO);
     if let Ok(nice) = std::env::var("BURN_NICE") {
         configure(&cluster, &format!("scheduling: {{nice: {nice}, lock_memory: true}}\n"));
     }
@@ -108,7 +108,7 @@ fn scheduling_applies_to_node_but_not_work() {
         let file = cluster.dir.path().join("nice");
         fs::read_to_string(file).ok().filter(|text| text.ends_with('\n'))
     };
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(5, TIMING);
     configure(&cluster, "scheduling: {nice: -7, lock_memory: true}\n");
     for node in ALL {
         let mut command = program(cluster.net(node));

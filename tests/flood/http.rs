@@ -43,7 +43,7 @@ fn status_of(mut stream: impl Read) -> Option<u16> {
 
 fn start_cluster() -> (Cluster, (usize, u64)) {
     raise_file_limit();
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(5, TIMING);
     cluster.start_all();
     cluster.wait_settled();
     let initial_leadership = cluster.wait_agreed(&ALL);

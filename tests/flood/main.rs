@@ -32,7 +32,7 @@ fn exclusive() -> File {
 
 /// Creates five voters with encrypted gossip, without starting them.
 fn encrypted_cluster() -> Cluster {
-    let cluster = on_loopback(TIMING);
+    let cluster = on_loopback(5, TIMING);
     cluster.encrypt();
     cluster
 }

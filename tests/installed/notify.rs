@@ -71,7 +71,7 @@ fn cmdline(pid: u64) -> String {
 
 #[test]
 fn node_notifies_ready_watchdog_and_stopping() {
-    let mut cluster = on_loopback(Timing::SHORT);
+    let mut cluster = on_loopback(5, Timing::SHORT);
     let manager = ServiceManager::start(&mut cluster, 0);
     let ready = manager.wait_for("READY=1");
     assert!(
@@ -95,7 +95,7 @@ fn node_notifies_ready_watchdog_and_stopping() {
 
 #[test]
 fn hung_node_misses_watchdog_and_fails_over() {
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     let nodes = [0, 1, 2, 3, 4];
     let managers = nodes.map(|node| ServiceManager::start(&mut cluster, node));
     let watch = cluster.watch();
@@ -117,7 +117,7 @@ fn hung_node_misses_watchdog_and_fails_over() {
 
 #[test]
 fn leader_work_does_not_inherit_notify_socket() {
-    let mut cluster = on_loopback(Timing::SHORT);
+    let mut cluster = on_loopback(5, Timing::SHORT);
     let path = cluster.dir.path().join("notify");
     let _socket = UnixDatagram::bind(&path).unwrap();
     let environment = cluster.dir.path().join("environment");

@@ -47,7 +47,7 @@ fn metrics_of(query: &str) -> BTreeSet<String> {
 #[test]
 fn promtool_flags_only_inherited_names() {
     let mut promtool = tool("promtool");
-    let mut cluster = on_loopback(Timing::SHORT);
+    let mut cluster = on_loopback(5, Timing::SHORT);
     cluster.start_all();
     cluster.wait_agreed(&[0, 1, 2, 3, 4]);
     let page = |path| cluster.request(0, "GET", path).expect("no response").body;

@@ -23,7 +23,7 @@ fn bash_blocks(page: &str) -> Vec<String> {
 #[test]
 fn runbook_commands_work() {
     needs(&["curl", "jq"]);
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(5, Timing::STEADY);
     cluster.start_all();
     cluster.wait_agreed(&[0, 1, 2, 3, 4]);
     cluster.wait_settled();

@@ -192,7 +192,7 @@ impl Prometheus {
 #[ignore = "takes minutes: cargo test --test slow -- --ignored scraped"]
 fn alerts_fire_only_on_faults() {
     needs(&["curl", "prometheus", "strace"]);
-    let mut cluster = on_loopback(COMPRESSED_TIMING);
+    let mut cluster = on_loopback(5, COMPRESSED_TIMING);
     cluster.start_all();
     cluster.wait_agreed(&[0, 1, 2, 3, 4]);
     let mock = MockTarget::start(&cluster);
@@ -305,7 +305,7 @@ fn alerts_fire_only_on_faults() {
 #[ignore = "takes minutes: cargo test --test slow -- --ignored scraped"]
 fn shadows_raise_only_shadow_alerts() {
     needs(&["curl", "nft", "prometheus"]);
-    let mut cluster = on_loopback(COMPRESSED_TIMING);
+    let mut cluster = on_loopback(5, COMPRESSED_TIMING);
     cluster.start_all();
     cluster.wait_agreed(&[0, 1, 2, 3, 4]);
     let (dir, net) = (cluster.dir.path().to_owned(), Arc::clone(cluster.net(0)));

@@ -47,12 +47,12 @@ fn observer_status(net: &Net) -> Option<Value> {
 /// The host accepts no connections, and can only connect through a proxy.
 #[test]
 fn observer_joins_through_proxy() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, TIMING);
     let text = fs::read_to_string(&cluster.config).unwrap();
     fs::write(&cluster.config, text + "membership: {open: true}\n").unwrap();
     let observer_net = Arc::new(Net::new(&[]));
     cluster.start_all();
-    let (leader, _) = cluster.wait_agreed(&[0, 1, 2, 3, 4]);
+    let (leader, _) = cluster.wait_agreed(&[0, 1, 2]);
     let cluster_net = Arc::clone(cluster.net(0));
     let requests = proxy::start(
         &observer_net,
@@ -67,7 +67,7 @@ fn observer_joins_through_proxy() {
         let mut process = start_observer(&cluster, &observer_net, &name, &arguments);
         wait_for("the observer to find the leader", || {
             let report = observer_status(&observer_net)?;
-            let knows_cluster = report["leader_id"] == NAMES[leader] && report["alive_peers"] == 5;
+            let knows_cluster = report["leader_id"] == NAMES[leader] && report["alive_peers"] == 3;
             (knows_cluster && report["role"] == "observer" && report["cluster"] == "test")
                 .then_some(())
         });
@@ -81,7 +81,7 @@ fn observer_joins_through_proxy() {
                     .find(|member| member["node_id"] == *name && member["state"] == "alive")
                     .cloned()
             };
-            (0..5)
+            (0..3)
                 .map(observer_seen_by)
                 .all(|member| {
                     member.is_some_and(|member| {
@@ -99,9 +99,9 @@ fn observer_joins_through_proxy() {
 
 #[test]
 fn refused_observer_reports_remedy() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, TIMING);
     cluster.start_all();
-    cluster.wait_agreed(&[0, 1, 2, 3, 4]);
+    cluster.wait_agreed(&[0, 1, 2]);
     let net = Arc::clone(cluster.net(0));
     let run_to_exit = |name: &str, arguments: &[&str]| {
         let mut process = start_observer(&cluster, &net, name, arguments);
@@ -136,7 +136,7 @@ fn comparison(report: &Value, field: &str) -> Value {
 /// Ordinary voters on the default port stand in for the legacy processes.
 #[test]
 fn shadows_report_differences_and_never_lead() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(5, TIMING);
     cluster.start_all();
     cluster.wait_settled();
     let (leader, _) = cluster.wait_agreed(&[0, 1, 2, 3, 4]);
@@ -206,7 +206,7 @@ fn shadows_report_differences_and_never_lead() {
 /// The legacy Python process has fewer fields in `/status`, and different conventions.
 #[test]
 fn shadow_compares_with_legacy_process() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(5, TIMING);
     let net = Arc::clone(cluster.net(0));
     let legacy_address: SocketAddr = "127.0.0.66:8770".parse().unwrap();
     let legacy = MockOrchestrator::start(&net, legacy_address, NAMES[1]);
@@ -243,7 +243,7 @@ fn shadow_compares_with_legacy_process() {
 /// Several legacy processes each claim leadership, unaware of the others.
 #[test]
 fn shadow_counts_legacy_leaders() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(5, TIMING);
     let net = Arc::clone(cluster.net(0));
     let legacy: Vec<_> = (0..5)
         .map(|node| {

@@ -63,7 +63,7 @@ const LAYOUT_FAULTS: &str = r#"(() => {
 /// browser on their host.
 fn start_cluster(configure: impl Fn(&mut std::process::Command)) -> (Cluster, Browser) {
     needs(&["chromium-headless-shell", "curl"]);
-    let mut cluster = on_loopback(Timing { heartbeat_ms: 500, lease_ms: 4_000 });
+    let mut cluster = on_loopback(5, Timing { heartbeat_ms: 500, lease_ms: 4_000 });
     for node in ALL {
         let mut command = cluster.command(node);
         configure(&mut command);

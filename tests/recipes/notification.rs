@@ -27,7 +27,7 @@ fn receive_message(webhook: &TcpListener) -> String {
 #[test]
 fn only_the_new_leader_calls_the_webhook() {
     needs(&["curl"]);
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(5, Timing::STEADY);
     let webhook = cluster.net(0).within(|| TcpListener::bind("127.0.0.1:9000")).expect("bind");
     webhook.set_nonblocking(true).expect("make the listener non-blocking");
     let page = text("docs/events.md");

@@ -38,10 +38,13 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// The timing of `config/loopback.yaml`.
+    /// The timing of `config/loopback.yaml`, for tests that wait for many leases to expire and
+    /// tolerate an unplanned election.
     pub const SHORT: Self = Self { heartbeat_ms: 100, lease_ms: 400 };
-    /// A lease long enough that a busy machine does not cause a leader change.
+    /// A lease that survives a busy machine, but is short enough to wait for.
     pub const STEADY: Self = Self { heartbeat_ms: 250, lease_ms: 2_500 };
+    /// A lease that outlasts the test.
+    pub const LONG: Self = Self { heartbeat_ms: 250, lease_ms: 60_000 };
     /// The defaults. The lease is chosen automatically, and `lease_ms` is its upper bound.
     pub const AUTO: Self = Self { heartbeat_ms: 400, lease_ms: 10_000 };
 
@@ -88,18 +91,18 @@ pub struct Cluster {
     nodes: Vec<Option<Process>>,
 }
 
-/// Creates five voters on the loopback addresses of one namespace, whose hosts file resolves
+/// Creates up to five voters on the loopback addresses of one namespace, whose hosts file resolves
 /// [`NAMES`].
-pub fn on_loopback(timing: Timing) -> Cluster {
-    Cluster::new(timing, loopback_hosts())
+pub fn on_loopback(voters: usize, timing: Timing) -> Cluster {
+    Cluster::new(timing, loopback_hosts(voters))
 }
 
 /// Like [`on_loopback`], but keeps the files on a real disk.
-pub fn on_disk(timing: Timing) -> Cluster {
-    Cluster::new_in(&scratch::on_disk(), timing, loopback_hosts())
+pub fn on_disk(voters: usize, timing: Timing) -> Cluster {
+    Cluster::new_in(&scratch::on_disk(), timing, loopback_hosts(voters))
 }
 
-fn loopback_hosts() -> Vec<Host> {
+fn loopback_hosts(voters: usize) -> Vec<Host> {
     let addresses = NAMES.map(loopback_address);
     let lines: Vec<_> = addresses.iter().map(ToString::to_string).zip(NAMES).collect();
     let net = Arc::new(Net::new(&lines));
@@ -107,7 +110,7 @@ fn loopback_hosts() -> Vec<Host> {
         let http = SocketAddr::new(IpAddr::V4(address), PORT);
         Host { net: Arc::clone(&net), address, http }
     };
-    addresses.map(host).to_vec()
+    addresses.into_iter().take(voters).map(host).collect()
 }
 
 /// Returns the address of a voter in `config/loopback.yaml`.

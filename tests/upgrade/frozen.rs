@@ -143,7 +143,7 @@ fn config_of_8902267_keeps_its_meaning() {
 /// A node that was left out of an upgrade receives datagrams of a later version.
 #[test]
 fn later_version_is_logged_once_and_counted() {
-    let mut cluster = on_loopback(Timing::SHORT);
+    let mut cluster = on_loopback(5, Timing::SHORT);
     cluster.start(0);
     cluster.wait_until_up(0);
     let mut later_datagram = datagrams("datagrams.txt").remove("ping_idle").unwrap();
@@ -169,7 +169,7 @@ fn later_version_is_logged_once_and_counted() {
 #[test]
 fn store_of_8902267_keeps_term_and_drain() {
     let timing = Timing { heartbeat_ms: 100, lease_ms: 400 };
-    let mut cluster = on_loopback(timing);
+    let mut cluster = on_loopback(5, timing);
     let store = cluster.store(0);
     fs::create_dir_all(&store).unwrap();
     fs::set_permissions(&store, Permissions::from_mode(0o700)).expect("chmod failed");

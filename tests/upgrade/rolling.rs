@@ -148,7 +148,7 @@ fn print_gaps(label: &str, tenures: &[Tenure]) {
 
 fn upgrade_and_roll_back(release: &str, encrypted: bool) {
     let old_binary = released_binary(release);
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     if encrypted {
         cluster.encrypt();
     }
@@ -206,7 +206,7 @@ fn encrypted_cluster_upgrades_from_0_5_0_and_rolls_back() {
 #[test(part = "old-releases")]
 fn full_restart_from_31724bf_continues_in_higher_term() {
     let old_binary = released_binary("31724bf");
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     // That release uses the key's legacy name.
     let text = fs::read_to_string(&cluster.config).unwrap();
     fs::write(&cluster.config, text.replace("preempt_delay", "takeover_after")).unwrap();
@@ -234,7 +234,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
 #[test(part = "old-releases")]
 fn mixed_cluster_with_31724bf_reports_incompatibility() {
     let old_binary = released_binary("31724bf");
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     let text = fs::read_to_string(&cluster.config).unwrap();
     fs::write(&cluster.config, text.replace("preempt_delay", "takeover_after")).unwrap();
     ALL.into_iter().for_each(|node| start(&mut cluster, node, &old_binary));
@@ -304,7 +304,7 @@ fn stored_version(cluster: &Cluster, node: usize) -> u8 {
 #[test(part = "next-version")]
 fn format_upgrade_causes_no_unplanned_election() {
     let next = next_version_binary();
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     let watch = cluster.watch();
     ALL.into_iter().for_each(|node| start(&mut cluster, node, &current_binary()));
     cluster.wait_settled();
@@ -338,7 +338,7 @@ fn format_upgrade_causes_no_unplanned_election() {
 #[test(part = "old-releases")]
 fn locks_require_support_on_all_voters() {
     let (old_binary, new_binary) = (released_binary("8902267"), current_binary());
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     (0..5).for_each(|node| {
         start(&mut cluster, node, if node == 4 { &old_binary } else { &new_binary });
     });

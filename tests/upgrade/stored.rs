@@ -30,7 +30,7 @@ fn post_lock(cluster: &Cluster, node: usize, name: &str, body: &Value) -> Value 
 
 /// Creates a cluster, and calls `fill` with the name and the empty data directory of each node.
 fn with_stores(fill: impl Fn(&str, &Path)) -> Cluster {
-    let cluster = on_loopback(LONG_LEASE);
+    let cluster = on_loopback(5, LONG_LEASE);
     for (node, name) in NAMES.iter().enumerate() {
         let store = cluster.store(node);
         fs::create_dir_all(&store).unwrap();

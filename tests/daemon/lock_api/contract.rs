@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{cli, get, start_cluster, tcp_client, wait_for_waiters};
+use super::{cli, get, start_cluster, start_cluster_of, tcp_client, wait_for_waiters};
 use crate::support::cluster::Cluster;
 use crate::support::{NAMES, wait_for};
 
@@ -94,7 +94,7 @@ fn closing_the_connection_withdraws_a_waiter() {
 
 #[test]
 fn grant_racing_with_withdrawal_is_released() {
-    let (mut cluster, [leader, a, _]) = start_cluster();
+    let (mut cluster, [leader, a, _]) = start_cluster_of(5);
     let mut holder = tcp_client(&cluster, leader);
     let grant = holder.acquire("x", json!({ "ttl_seconds": 600 }));
     let mut waiter = tcp_client(&cluster, a);
@@ -116,7 +116,7 @@ fn grant_racing_with_withdrawal_is_released() {
 
 #[test]
 fn holder_stays_reachable_without_a_leader() {
-    let (mut cluster, [_, a, b]) = start_cluster();
+    let (mut cluster, [_, a, b]) = start_cluster_of(5);
     let grant = tcp_client(&cluster, a).acquire("x", json!({ "ttl_seconds": 600 }));
     (0..5).filter(|node| ![a, b].contains(node)).for_each(|node| cluster.kill(node));
     cluster.wait_leaderless(&[a, b]);

@@ -4,7 +4,10 @@ use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::Stdio;
 
-use super::{cli, get, refusal, start_cluster, tcp_client, wait_for_roles, wait_for_waiters};
+use super::{
+    cli, get, refusal, start_cluster, start_cluster_of, tcp_client, wait_for_roles,
+    wait_for_waiters,
+};
 use crate::support::cluster::Cluster;
 use crate::support::process::{Process, program};
 use crate::support::{NAMES, wait_for};
@@ -29,9 +32,9 @@ fn wait_for_holder(cluster: &Cluster, node: usize, state: &str, silent_seconds: 
     });
 }
 
-#[test]
+#[test(part = "slow")]
 fn dead_holder_is_reported_and_its_lock_can_be_broken() {
-    let (mut cluster, [_, holder, other]) = start_cluster();
+    let (mut cluster, [_, holder, other]) = start_cluster_of(5);
     let (holder_name, other_name) = (NAMES[holder], NAMES[other]);
     let body = json!({ "once_within_seconds": 1, "ttl_seconds": 3_600 });
     let token = tcp_client(&cluster, holder).acquire("db", body)["token"].as_u64();
@@ -73,9 +76,9 @@ fn dead_holder_is_reported_and_its_lock_can_be_broken() {
     assert_eq!(get(&cluster, other, "/jobs")["jobs"][0]["runs"][0]["outcome"], "lost");
 }
 
-#[test]
+#[test(part = "slow")]
 fn silent_holder_keeps_its_lock_until_its_machine_is_removed() {
-    let (cluster, [_, holder, other]) = start_cluster();
+    let (cluster, [_, holder, other]) = start_cluster_of(5);
     tcp_client(&cluster, holder).acquire("db", json!({ "ttl_seconds": 3_600 }));
     wait_for_holder(&cluster, other, "alive", 15.0);
     let text = unwrapped(&cli(&cluster, other, &["locks"]));
@@ -91,9 +94,9 @@ fn silent_holder_keeps_its_lock_until_its_machine_is_removed() {
     tcp_client(&cluster, other).acquire("db", json!({}));
 }
 
-#[test]
+#[test(part = "slow")]
 fn ending_a_quarantine_lists_the_locks_of_lost_machines() {
-    let (mut cluster, _) = start_cluster();
+    let (mut cluster, _) = start_cluster_of(5);
     for (node, lock) in [(0, "lost"), (4, "kept")] {
         tcp_client(&cluster, node).acquire(lock, json!({ "ttl_seconds": 3_600 }));
     }
@@ -120,15 +123,15 @@ fn ending_a_quarantine_lists_the_locks_of_lost_machines() {
 fn quarantine_names_its_cause() {
     let (mut cluster, _) = start_cluster();
     tcp_client(&cluster, 0).run_job("backup", 0);
-    (0..5).for_each(|node| cluster.kill(node));
-    for node in 0..3 {
+    (0..3).for_each(|node| cluster.kill(node));
+    for node in 0..2 {
         let table = cluster.store(node).join("locks");
         std::fs::write(table, "damaged").expect("overwrite the table");
     }
     cluster.start_all();
     let [_, node, _] = wait_for_roles(&cluster);
     let cause = get(&cluster, node, "/locks")["quarantine_cause"].clone();
-    assert!(NAMES[..3].iter().any(|name| cause.to_string().contains(name)), "{cause}");
+    assert!(NAMES[..2].iter().any(|name| cause.to_string().contains(name)), "{cause}");
     let text = cli(&cluster, node, &["locks"]);
-    assert!(NAMES[..3].iter().any(|name| text.contains(name)), "{text}");
+    assert!(NAMES[..2].iter().any(|name| text.contains(name)), "{text}");
 }

@@ -13,7 +13,7 @@ fn history_and_grants_survive_a_restart_of_every_node() {
     client.run_job("backup", 3);
     let grant = client.acquire("training", json!({ "ttl_seconds": 600 }));
     let jobs_before = get(&cluster, a, "/jobs")["jobs"].clone();
-    (0..5).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.kill(node));
     cluster.start_all();
 
     let [_, node, _] = wait_for_roles(&cluster);

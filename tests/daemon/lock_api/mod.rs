@@ -18,11 +18,16 @@ use crate::support::net::Net;
 use crate::support::{WAIT_TIMEOUT, wait_for};
 
 /// A lease long enough for a busy machine, but short enough for tests that replace the leader.
-const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_500 };
+const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 2_500 };
 
-/// Starts five voters, and returns the cluster, its leader and two followers.
+/// Starts three voters, and returns the cluster, its leader and the followers.
 fn start_cluster() -> (Cluster, [usize; 3]) {
-    let mut cluster = on_loopback(TIMING);
+    start_cluster_of(3)
+}
+
+/// Starts the voters, and returns the cluster, its leader and two followers.
+fn start_cluster_of(voters: usize) -> (Cluster, [usize; 3]) {
+    let mut cluster = on_loopback(voters, TIMING);
     cluster.start_all();
     let nodes = wait_for_roles(&cluster);
     (cluster, nodes)

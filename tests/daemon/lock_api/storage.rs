@@ -4,7 +4,9 @@ use serde_json::json;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use super::{TIMING, cli, get, has_problem, start_cluster, tcp_client, wait_for_roles};
+use super::{
+    TIMING, cli, get, has_problem, start_cluster, start_cluster_of, tcp_client, wait_for_roles,
+};
 use crate::support::cluster::{Cluster, on_loopback};
 use crate::support::{NAMES, wait_for};
 
@@ -28,7 +30,7 @@ fn expect_quarantine_and_end_it(cluster: &Cluster, node: usize) {
 
 #[test]
 fn table_is_repaired_unless_majority_is_damaged() {
-    let (mut cluster, [leader, a, b]) = start_cluster();
+    let (mut cluster, [leader, a, b]) = start_cluster_of(5);
     let grant = tcp_client(&cluster, a).acquire("x", json!({ "ttl_seconds": 600 }));
     (0..5).for_each(|node| cluster.kill(node));
     corrupt_lock_table(&cluster, leader);
@@ -48,11 +50,11 @@ fn table_is_repaired_unless_majority_is_damaged() {
     expect_quarantine_and_end_it(&cluster, node);
 }
 
-#[test]
+#[test(part = "slow")]
 fn rescue_quarantines_locks() {
     let (mut cluster, [leader, a, _]) = start_cluster();
     tcp_client(&cluster, a).acquire("x", json!({ "ttl_seconds": 600 }));
-    let lost_voters: Vec<_> = (0..5).filter(|&node| node != leader).collect();
+    let lost_voters: Vec<_> = (0..3).filter(|&node| node != leader).collect();
     lost_voters.iter().for_each(|&node| cluster.kill(node));
     let names = lost_voters.iter().map(|&node| NAMES[node]).collect::<Vec<_>>().join(",");
     let args = ["voters", "rescue", "--lost", &names, "--yes-these-are-off", &names];
@@ -69,10 +71,10 @@ fn rescue_quarantines_locks() {
 
 #[test]
 fn unwritable_table_stops_grants_but_not_elections() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, TIMING);
     // A directory in place of the table's temporary file makes every write fail.
     let temp_file_path = |cluster: &Cluster, node| cluster.store(node).join("locks.new");
-    (0..3).for_each(|node| {
+    (0..2).for_each(|node| {
         fs::create_dir_all(temp_file_path(&cluster, node)).expect("create the directory");
     });
     cluster.start_all();
@@ -82,7 +84,7 @@ fn unwritable_table_stops_grants_but_not_elections() {
     client.send("POST", "/locks/x", "", r#"{"attempt":7}"#);
     assert_eq!(client.receive().0, 503);
 
-    (0..3).for_each(|node| {
+    (0..2).for_each(|node| {
         fs::remove_dir(temp_file_path(&cluster, node)).expect("remove the directory");
     });
     client.acquire("x", json!({ "attempt": 7 }));

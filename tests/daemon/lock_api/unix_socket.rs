@@ -78,7 +78,7 @@ fn runs_count_per_user_except_root() {
 #[test]
 fn admin_token_is_required() {
     const TOKEN: &str = "a-token-for-this-test";
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, TIMING);
     let mut command = cluster.command(0);
     command.env("RINGRIFT_CLUSTER_AUTH_TOKEN", TOKEN);
     cluster.start_with(0, command);
@@ -92,7 +92,7 @@ fn admin_token_is_required() {
 
 #[test]
 fn socket_name_in_use_is_only_a_warning() {
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, TIMING);
     let address = address(&cluster, 0);
     let _conflicting_listener =
         cluster.net(0).within(|| UnixListener::bind_addr(&address).expect("bind the socket name"));

@@ -92,7 +92,7 @@ fn one_off_names_displace_no_other_job() {
 #[test]
 fn directory_account_has_one_history() {
     needs_root();
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, TIMING);
     // The account has different UIDs on nodes 0 and 1, and node 2 cannot reach the directory.
     for (node, known_uid) in [ANN, BOB, 0].into_iter().enumerate() {
         let bin = cluster.dir.path().join(format!("bin-{node}"));
@@ -106,7 +106,6 @@ fn directory_account_has_one_history() {
         command.env("PATH", bin);
         cluster.start_with(node, command);
     }
-    (3..5).for_each(|node| cluster.start(node));
     wait_for_roles(&cluster);
     let mut clients =
         [(0, ANN), (1, BOB), (2, ANN)].map(|(node, uid)| client_of_user(&cluster, node, uid));
@@ -155,7 +154,7 @@ fn retired_job_is_forgotten_with_its_metrics() {
     assert!(!metrics.contains(r#"name="export""#), "{metrics}");
 
     cluster.kill(leader);
-    let [node, ..] = wait_for_roles(&cluster);
+    let (node, _) = cluster.wait_agreed(&cluster.running());
     assert_eq!(users(&cluster, node, "export"), [""; 0]);
     assert_eq!(users(&cluster, node, "busy"), ["uid-54322"]);
 }
@@ -163,7 +162,7 @@ fn retired_job_is_forgotten_with_its_metrics() {
 #[test]
 fn only_admins_forget_jobs_and_break_locks() {
     needs_root();
-    let mut cluster = on_loopback(TIMING);
+    let mut cluster = on_loopback(3, TIMING);
     let config = fs::read_to_string(&cluster.config).expect("read the configuration");
     fs::write(&cluster.config, config + "http: {admin_group: no-such-group}\n")
         .expect("write the configuration");

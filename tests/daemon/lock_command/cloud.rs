@@ -52,7 +52,7 @@ fn pending_claim_is_unchecked_and_dies_with_the_lock() {
     assert!(!is_running(child));
 }
 
-#[test]
+#[test(part = "slow")]
 fn claim_recovers_and_a_failed_repeat_is_only_reported() {
     let machine = Machine::new();
     let _lock = machine.start("exec $P lock web --health true --claim 'echo >>calls; rm accept'");

@@ -87,9 +87,9 @@ fn invocation_is_superseded_across_a_restart_of_the_node() {
     assert_eq!(machine.read("ran"), "tick\n");
 }
 
-#[test]
+#[test(part = "slow")]
 fn only_the_latest_invocation_runs_after_a_quorum_outage() {
-    let mut cluster = on_loopback(Timing::STEADY);
+    let mut cluster = on_loopback(3, Timing::STEADY);
     cluster.start(0);
     cluster.wait_until_up(0);
     let dir = cluster.dir.path().to_owned();
@@ -106,7 +106,7 @@ fn only_the_latest_invocation_runs_after_a_quorum_outage() {
         sleep(pause);
         assert_superseded(core::mem::replace(&mut latest, invoke(index)));
     }
-    (1..5).for_each(|node| cluster.start(node));
+    (1..3).for_each(|node| cluster.start(node));
     assert_eq!(finish(latest).0, 0);
     assert_eq!(fs::read_to_string(dir.join("ran")).expect("the job has run"), "2\n");
     wait_for("the lock to be free", || {

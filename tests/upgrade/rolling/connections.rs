@@ -42,7 +42,7 @@ fn forward_and_commands_work_beside_0_2_0() {
 
 fn upgrade_and_roll_back(release: &str) {
     let (old_binary, new_binary) = (released_binary(release), current_binary());
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     cluster.encrypt();
     let text = fs::read_to_string(&cluster.config).unwrap();
     fs::write(&cluster.config, text + "forward: {16379: 6379}\n").unwrap();

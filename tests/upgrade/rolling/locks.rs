@@ -228,7 +228,7 @@ impl Workload {
 }
 
 fn start_voters(binary: &Path, leader: usize) -> Cluster {
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     ALL.into_iter().for_each(|node| start(&mut cluster, node, binary));
     cluster.wait_settled();
     cluster.transfer_to(leader);

@@ -32,7 +32,7 @@ impl Workload {
     /// Starts all voters with `release`. Node 0 leads.
     fn start(release: &str) -> Self {
         let binaries = [released_binary(release), current_binary()];
-        let mut cluster = on_loopback(LONG_LEASE);
+        let mut cluster = on_loopback(5, LONG_LEASE);
         ALL.into_iter().for_each(|node| start(&mut cluster, node, &binaries[0]));
         cluster.wait_settled();
         cluster.transfer_to(0);

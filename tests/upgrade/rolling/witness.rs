@@ -13,7 +13,7 @@ use crate::upgrade::binaries::released_binary;
 #[test(part = "old-releases")]
 fn witness_explains_why_it_does_not_vote_for_0_2_0() {
     let release = released_binary("2d0261b");
-    let mut cluster = on_loopback(LONG_LEASE);
+    let mut cluster = on_loopback(5, LONG_LEASE);
     let mut text = fs::read_to_string(&cluster.config).expect("read the configuration");
     for priority in 3..=5 {
         text = text.replace(&format!("priority: {priority}"), "priority: never");
