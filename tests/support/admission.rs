@@ -15,7 +15,7 @@ const MAX_RUNNABLE_PER_CPU: usize = 3;
 
 /// The measurement also spaces out the starts, so that it includes the load of the previous test.
 const SAMPLES: usize = 10;
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
 
