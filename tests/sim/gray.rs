@@ -82,6 +82,7 @@ fn assert_stable(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn deaf_follower_is_detected_without_disruption() {
     for seed in 0..3 {
         let mut sim = typical_cluster(seed);
@@ -100,6 +101,7 @@ fn mute_follower_is_detected_without_disruption() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn lossy_follower_does_not_flap() {
     for seed in 0..3 {
         let mut sim = typical_cluster(seed);
@@ -118,6 +120,7 @@ fn single_broken_link_is_tolerated() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn uniform_loss_causes_no_deaths_or_failover() {
     for loss in [200, 400] {
         for seed in 0..3 {
@@ -130,6 +133,7 @@ fn uniform_loss_causes_no_deaths_or_failover() {
 
 /// The default lease is 0.7 s, and observers learn of the leader only through gossip.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn observers_track_leader_under_20_percent_loss() {
     let mut sim = Sim::started(Options { observers: 45, ..default_options(5) });
     sim.advance(20 * SECOND);
@@ -148,6 +152,7 @@ fn observers_track_leader_under_20_percent_loss() {
 /// A voter that cannot reach the leader learns of lease renewals from other nodes, quickly enough
 /// for a 0.7 s lease.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn voter_partitioned_from_leader_never_campaigns() {
     for seed in 0..3 {
         let mut sim = Sim::started(Options { seed, ..default_options(5) });
@@ -166,6 +171,7 @@ fn voter_partitioned_from_leader_never_campaigns() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn multi_second_delays_cause_no_deaths_or_failover() {
     for seed in 0..3 {
         let mut sim = stable_cluster(seed, 15 * SECOND, 60 * SECOND);
@@ -176,6 +182,7 @@ fn multi_second_delays_cause_no_deaths_or_failover() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn flapping_link_causes_no_disruption() {
     for seed in 0..3 {
         let mut sim = typical_cluster(seed);
@@ -189,6 +196,7 @@ fn flapping_link_causes_no_disruption() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mostly_paused_follower_dies_at_most_twice() {
     for seed in 0..3 {
         let mut sim = typical_cluster(seed);
@@ -200,6 +208,7 @@ fn mostly_paused_follower_dies_at_most_twice() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn resumed_node_listens_before_campaigning() {
     for seed in 0..8 {
         let mut sim = typical_cluster(seed);
@@ -216,6 +225,7 @@ fn resumed_node_listens_before_campaigning() {
 
 /// Followers suffer scheduling delays of up to a second, as on an overloaded machine.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn scheduling_delays_under_loss_cause_no_deaths() {
     for seed in 0..6 {
         let mut sim = typical_cluster(seed);
@@ -230,6 +240,7 @@ fn scheduling_delays_under_loss_cause_no_deaths() {
 
 /// A restored link works briefly, then drops everything until the two hosts rediscover each other.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn earlier_partitions_do_not_slow_failover() {
     for seed in 0..4 {
         let mut sim = Sim::started(Options { seed, ..default_options(3) });

@@ -8,9 +8,10 @@
 //! A "sweep" runs many seeds. "True time" is the simulation's global time, as opposed to a host's
 //! drifting clock. A "twin" is a second process that uses a voter's node ID at another address.
 //!
-//! `SIM_RUNS=10000 cargo test --release --test sim sweep --
-//! --nocapture` runs 10,000 seeds, starting at `SIM_FIRST`. `SIM_SEED=0x2a` runs a single seed and
-//! prints its timeline.
+//! `cargo test` runs the scenarios and a few seeds. `--profile sweep` adds the tests that are slow
+//! without optimisation. `SIM_RUNS=10000 cargo test --profile sweep --test sim sweep -- --nocapture`
+//! runs 10,000 seeds, starting at `SIM_FIRST`. `SIM_SEED=0x2a` runs a single seed and prints its
+//! timeline.
 
 #![cfg(test)]
 

@@ -72,6 +72,7 @@ fn assert_caught(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_forgotten_vote() {
     assert_caught(
         Mutation::ForgetsVote,
@@ -85,6 +86,7 @@ fn mutation_forgotten_vote() {
 
 /// The restarted voter can vote while a lease still depends on its promise.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_forgotten_promise() {
     assert_caught(Mutation::ForgetsPromise, &["I3"], &[FaultKind::Crash], |options| {
         options.fault_gap = options.lease / 4;
@@ -93,6 +95,7 @@ fn mutation_forgotten_promise() {
 
 /// A restarted container that is mistaken for a rebooted host votes while its lost promise is live.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_backdated_promise() {
     assert_caught(Mutation::BackdatesPromise, &["I3"], &[FaultKind::Container], |options| {
         options.fault_gap = options.lease / 4;
@@ -101,6 +104,7 @@ fn mutation_backdated_promise() {
 
 /// A restored disk has lost votes, which the voter may cast again.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_missing_term_floor() {
     assert_caught(
         Mutation::IgnoresMinTerm,
@@ -114,6 +118,7 @@ fn mutation_missing_term_floor() {
 
 /// The durable term decreases.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_rolled_back_record() {
     assert_caught(Mutation::RollsBackRecord, &["I4"], &[FaultKind::Crash, FaultKind::Cut], |_| {});
 }
@@ -133,6 +138,7 @@ fn mutation_lease_from_arrival_outlasts_promises() {
 /// The same mutation as above must be caught by the lease checker when the promise checker is
 /// disabled.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_lease_from_arrival_elects_two_leaders() {
     assert_caught(
         Mutation::LeaseFromArrival,
@@ -147,6 +153,7 @@ fn mutation_lease_from_arrival_elects_two_leaders() {
 /// With a quorum of two out of five, both sides of a partition elect a leader, even in the same
 /// term.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_quorum_of_two() {
     for rule in ["I1", "I2", "I3"] {
         assert_caught(Mutation::QuorumOfTwo, &[rule], &[FaultKind::Cut], |options| {
@@ -184,6 +191,7 @@ fn mutation_forged_release() {
 
 /// Promises expire before the lease does.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_excessive_clock_drift() {
     assert_caught(Mutation::FastClocks, &["I3"], &[FaultKind::Cut], |_| {});
     assert_caught(Mutation::FastClocks, &["I2"], &[FaultKind::Cut], |options| {
@@ -193,6 +201,7 @@ fn mutation_excessive_clock_drift() {
 
 /// A twin whose messages are accepted casts votes of its own.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_twin_is_accepted() {
     let rules = ["I1", "I2", "I3", "I4", "I6"];
     assert_caught(
@@ -238,6 +247,7 @@ fn mutation_dropped_heartbeat_replies() {
 
 /// A healed quorum never elects a leader.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_dropped_pre_vote_replies() {
     assert_caught(Mutation::DropsPreVoteReplies, &["I8"], &[FaultKind::Cut], |_| {});
 }
@@ -275,6 +285,7 @@ fn mutation_unlimited_preemption_rate() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_no_preemption() {
     assert_caught(
         Mutation::NoPreemption,
@@ -296,6 +307,7 @@ fn mutation_work_keeps_running() {
 
 /// The crash release ends a term whose lease is still valid.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_premature_crash_release() {
     assert_caught(Mutation::PrematureCrashRelease, &["I5"], &[FaultKind::Crash], |options| {
         options.supervised_permille = 1_000;
@@ -307,6 +319,7 @@ fn mutation_premature_crash_release() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_lost_or_false_operator_replies() {
     assert_caught(Mutation::LosesReplies, &["replies"], &[FaultKind::Operator], |_| {});
     assert_caught(Mutation::FalseSuccess, &["replies"], &[FaultKind::Operator], |_| {});

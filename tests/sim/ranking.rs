@@ -42,6 +42,7 @@ fn bootstrap(seed: u64) -> Sim {
 /// Bootstrap waits for all voters, so the order in which they start does not matter. No promise can
 /// exist yet, so it takes less than a lease.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn bootstrap_elects_highest_priority_voter() {
     for seed in 0..SEEDS {
         bootstrap(seed);
@@ -55,6 +56,7 @@ fn bootstrap_elects_highest_priority_voter() {
 /// first pre-votes are then lost, and their retransmission races with the campaign of the next
 /// voter.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn full_restart_elects_highest_priority_voter() {
     for seed in 0..SEEDS {
         for spread in [0, 20 * MS] {
@@ -72,6 +74,7 @@ fn full_restart_elects_highest_priority_voter() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn failover_elects_next_voter_by_priority() {
     for seed in 0..SEEDS {
         let mut sim = bootstrap(seed);

@@ -305,6 +305,7 @@ fn dead_voter_is_replaced_after_survivors_restart() {
 
 /// Without replacement, the cluster would lose its quorum at the third death.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn cluster_outlives_initial_voters() {
     let mut sim = start_cluster(5, 5, 4 * LEASE);
     for host in 0..5 {
@@ -339,6 +340,7 @@ fn minority_does_not_replace_voters() {
 
 /// Uses production timings. One voter is partitioned for an hour while another one flaps.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn long_partition_and_flapping_cause_few_changes() {
     const HEARTBEAT: Nanos = 2 * SECOND;
     let quiet = Options {
@@ -567,6 +569,7 @@ fn run(seed: u64, timeline: bool) -> Run {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn random_voter_changes_under_faults() {
     let only_seed = crate::env_u64("VOTERS_SEED");
     let runs = crate::env_u64("VOTERS_RUNS").unwrap_or(DEFAULT_RUNS);

@@ -57,6 +57,7 @@ fn with_one_worker(extra: &str) -> (Net, usize) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn labels_reach_fifty_nodes_within_three_seconds_and_cost_no_idle_traffic() {
     for (seed, extra) in (0..4).zip([OPEN, &listed_workers(46)].into_iter().cycle()) {
         let mut net = Net::with_voters(default_voters(extra), seed);

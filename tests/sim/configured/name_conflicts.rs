@@ -51,6 +51,7 @@ fn duplicate_voter_is_rejected_and_never_counted() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn restart_is_not_a_conflict() {
     for seed in 0..20 {
         let mut net = Net::with_voters(voters(""), seed);
@@ -160,6 +161,7 @@ fn rejected_duplicate_stops_participating() {
 /// is running. `NAMES_RUNS` sets the number of seeds. The first seed is a regression test: gossip
 /// about the duplicate must not give it the original's vote.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn duplicate_never_causes_two_leaders_under_faults() {
     let mut conflicts = 0;
     let mut rounds_with_leader = 0;

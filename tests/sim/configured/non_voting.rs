@@ -43,6 +43,7 @@ fn operator_can_make_it_an_ordinary_voter() {
 
 /// A listed host counts as alive before the leader has probed it, so it can be invited.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn invitation_is_declined() {
     let hosts = "  s1: {address: 10.0.1.1}\n  s2: {address: 10.0.1.2}\n";
     let mut net = Net::with_voters(default_voters(hosts), 1);

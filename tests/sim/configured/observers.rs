@@ -20,6 +20,7 @@ fn with_observers_and_config(voters: fn(&str) -> Config, count: usize, seed: u64
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn observers_learn_of_failover_within_two_probe_rounds() {
     let mut net = with_observers(40, 7);
     let old_leader = net.wait_for_leader();
@@ -49,6 +50,7 @@ fn observers_learn_of_failover_within_two_probe_rounds() {
 /// An observer gets news of the leader only occasionally, and an automatic lease may be shorter
 /// than that interval.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn observers_never_suspect_healthy_leader() {
     let mut net = with_observers_and_config(default_voters, 40, 10);
     net.wait_for_leader();
@@ -64,6 +66,7 @@ fn observers_never_suspect_healthy_leader() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn observers_forget_leader_when_lease_expires() {
     let mut net = with_observers(40, 8);
     net.wait_for_leader();
@@ -76,6 +79,7 @@ fn observers_forget_leader_when_lease_expires() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn membership_converges_with_forty_observers() {
     let mut net = with_observers(40, 9);
     let is_converged = |net: &Net| {

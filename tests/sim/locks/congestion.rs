@@ -139,6 +139,7 @@ fn round_trips(limit: Nanos) -> Vec<Nanos> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn default_address_stays_up_under_congestion() {
     for (holder, slow) in PLACEMENTS {
         // A sudden delay on every link also costs an election over those links.
@@ -169,6 +170,7 @@ fn default_address_stays_up_under_congestion() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn heavy_and_lasting_congestion_raises_the_ttl_to_six_seconds() {
     let mut trial = Trial::with_default_address(FOLLOWER);
     trial.congest(&[LEADER], 2 * SECOND, 3 * RAMP);
@@ -179,6 +181,7 @@ fn heavy_and_lasting_congestion_raises_the_ttl_to_six_seconds() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn work_is_not_interrupted_within_the_documented_limits() {
     let works = [
         (Work::Address, DEFAULT_TTL),

@@ -88,6 +88,7 @@ impl Cluster {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn address_moves_in_constant_time_after_outages() {
     for (seed, is_leader) in SEEDS.flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut cluster = Cluster::new(options(seed));
@@ -141,6 +142,7 @@ fn long_memory_still_lengthens_the_ttl() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn leader_is_replaced_promptly_after_outages() {
     for (seed, (calm, limit)) in
         SEEDS.flat_map(|seed| [(seed, (SECOND, 3_000 * MS)), (seed, (60 * SECOND, 800 * MS))])
@@ -219,6 +221,7 @@ fn mutation_overstates_promise_age() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn election_adds_at_most_five_seconds_to_a_long_ttl() {
     for silence in (500..15_000).step_by(700).map(|ms| ms * MS) {
         let mut cluster = Cluster::contended(options(1), DEFAULT_TTL);

@@ -310,11 +310,13 @@ fn assert_holds(check: fn(&mut Trial) -> Result<(), String>, runs: u64) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn work_progresses_while_faults_persist() {
     assert_holds(work_progresses, env_u64("SIM_RUNS").unwrap_or(DEFAULT_RUNS));
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn healthy_holder_is_not_stopped_in_vain() {
     assert_holds(
         holder_stays_while_grants_are_blocked,

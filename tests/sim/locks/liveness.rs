@@ -528,31 +528,37 @@ fn assert_catches(check: Check, mutation: Mutation, expected: &str) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn default_holder_survives_one_failure() {
     assert_holds(holder_survives_one_failure);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn default_address_survives_one_failure() {
     assert_holds(address_survives_one_failure);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn service_without_an_address_fails_over() {
     assert_holds(addressless_service_fails_over);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn free_lock_reaches_a_live_waiter() {
     assert_holds(free_lock_reaches_live_waiter);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn lock_moves_only_to_a_live_waiter() {
     assert_holds(lock_moves_only_to_live_waiter);
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn planned_transfer_completes_to_a_current_voter() {
     assert_holds(transfer_completes_to_current_voter);
 }
@@ -577,6 +583,7 @@ fn mutation_queued_request_sent_once() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_yields_to_any_waiter() {
     assert_catches(
         lock_moves_only_to_live_waiter,
@@ -586,6 +593,7 @@ fn mutation_yields_to_any_waiter() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_fixed_ready_timeout() {
     assert_catches(
         transfer_completes_to_current_voter,
@@ -595,6 +603,7 @@ fn mutation_fixed_ready_timeout() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn mutation_hides_failed_table_writes() {
     assert_catches(
         transfer_completes_to_current_voter,

@@ -228,6 +228,7 @@ fn check_skips(workload: &Workload) -> Result<(), String> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn locks_and_jobs_under_random_faults() {
     let single_seed = env_u64("LOCKS_SEED");
     let runs = env_u64("SIM_RUNS").map_or(DEFAULT_RUNS, |runs| runs.div_ceil(SWEEP_RUNS_PER_SEED));
