@@ -1,0 +1,137 @@
+# The long parts of .ci/run, in the order in which they run. `.ci/run --help` prints the line above each function.
+
+max_binary_bytes=20000000
+soak_seconds=${SOAK_SECONDS:-3600}
+
+# Licences, sources and known vulnerabilities of the dependencies.
+part_supply_chain() {
+  conda_install cargo-deny cargo-deny
+  run cargo deny check licenses bans sources
+  # If the advisory database is unreachable, report that and skip only this check.
+  if cargo deny fetch db; then
+    run cargo deny check advisories
+  else
+    say 'cannot fetch the advisory database: NOT CHECKED for known vulnerabilities'
+  fi
+}
+
+# Builds each crate from its package.
+part_crates() {
+  run tests/packages
+}
+
+# Builds the manual as a book.
+part_book() {
+  conda_install mdbook mdbook
+  run mdbook build
+}
+
+# Upgrades, rollbacks and mixed clusters with every release before the previous one.
+part_old_releases() {
+  need system_packages
+  run tests/upgrade/releases --all
+  test_part old-releases
+}
+
+# A rolling upgrade to a trial format version.
+part_next_version() {
+  need system_packages
+  run tests/upgrade/releases --next-version
+  test_part next-version
+}
+
+# Network faults on real processes that repeat a scenario of the simulator.
+part_real_time() {
+  need system_packages
+  test_part real-time
+}
+
+# The release artifacts under systemd and in a container, and the alerts in a real Prometheus.
+part_package() {
+  need system_packages
+  command -v cargo-deb >/dev/null || run cargo install cargo-deb --locked
+  run rustup target add "$musl_target"
+  run dist/build
+  run test "$(stat -c %s "target/$musl_target/release/ringrift-p2p")" -le $max_binary_bytes
+  run pip install --quiet --target target/compose podman-compose
+  run_tests cargo test --test slow installed:: -- --ignored --skip '[old-releases]'
+}
+
+# A Ray cluster, and replacing every machine with Ansible and with `setup`.
+part_recipes() {
+  need system_packages python_venv
+  # Debian does not package Ray.
+  run python3 -m venv target/ray
+  run target/ray/bin/pip install --quiet ray
+  run_tests env PATH="$PWD/target/ray/bin:$PATH" \
+    cargo test --test slow recipes:: -- --ignored --skip '[systemd]' --skip '[old-releases]' --skip redis_reboots
+}
+
+# The Redis recipe beside Sentinel, through half an hour of reboots.
+part_redis_reboots() {
+  need system_packages
+  run_tests cargo test --test slow redis_reboots:: -- --ignored
+}
+
+# 2,500 simulator seeds, and the largest exhaustive models.
+part_long_sweep() {
+  run .ci/sweep
+  run cargo test --profile sweep --test model -- --ignored exhaustive
+}
+
+# The codec and the core election and membership state under Miri, if the nightly toolchain has it.
+part_miri() {
+  if ! cargo +nightly miri --version >/dev/null 2>&1; then
+    say 'no nightly toolchain with Miri: NOT CHECKED for undefined behaviour'
+    return
+  fi
+  # Miri is slow, so property tests run few cases, and the tests that damage every byte of every sample are skipped.
+  local miri=(env MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=4 cargo +nightly miri test)
+  run "${miri[@]}" -p ringrift-wire -- --skip non_minimal_integers --skip bit_flip --skip every_truncation
+  run "${miri[@]}" -p ringrift-proto --lib -- election::{safety,tally,lease} \
+    membership::{precedence,table,suspicion,local_health,probe_order} time:: rng::
+}
+
+# Prints the seconds of interrupted work under lasting faults, beside the previous release.
+part_interruptions() {
+  need system_packages previous_release
+  run_tests cargo bench --bench interruptions
+}
+
+# Checks that 200 nodes do not open a full mesh of TCP connections.
+part_mesh() {
+  need system_packages
+  run_tests cargo test --release --test slow netns::mesh -- --ignored --nocapture --test-threads 1
+}
+
+# Twenty path changes and restarts of tailscaled while work runs.
+part_tailnet_soak() {
+  need system_packages tailnet_binaries
+  run_tests cargo test --test tailnet soak -- --ignored --nocapture
+}
+
+# soak FILTER: runs a soak test in an optimized build.
+soak() {
+  need system_packages
+  run_tests env SOAK_SECONDS="$soak_seconds" cargo test --release --test slow "$1" -- --include-ignored --nocapture
+}
+
+# Kills, freezes and partitions leaders, while clients follow them by forwarded port and by virtual IP.
+part_client_soak() {
+  soak clients_follow_the_leader
+}
+
+# Five voters under random faults.
+part_election_soak() {
+  soak netns::soak
+}
+
+# Locks and jobs under random faults.
+part_lock_soak() {
+  soak lock_soak::locks_and_jobs
+}
+
+# Services under random faults.
+part_service_soak() {
+  soak service_soak::services
+}

@@ -1,0 +1,105 @@
+# The parts of .ci/run that make up the gate, and `quick`. `.ci/run --help` prints the line above each function.
+
+# Enough seeds to reach every coverage point of the simulator.
+sweep_seeds=1000
+musl_target=$(uname -m)-unknown-linux-musl
+
+# test_part NAME [OPTION...]: runs the tests that are marked `#[test(part = "NAME")]`.
+test_part() {
+  run_tests cargo test --test slow -- --ignored "[$1]" "${@:2}"
+}
+
+# Formatting, clippy and `cargo test`: the unit tests, the short process tests and a few simulator seeds.
+part_quick() {
+  part_clippy
+  part_test
+}
+
+# Formatting and clippy for the Rust workspace.
+part_clippy() {
+  run cargo fmt --all --check
+  run cargo clippy --workspace --all-targets -- -D warnings
+}
+
+# `clippy`, and the linters for the fuzzer, musl, the API docs, the workflows, Python, Ansible and the crates' packaging.
+part_lint() {
+  part_clippy
+  run cargo fmt --manifest-path fuzz/Cargo.toml --check
+  # Clippy links nothing, so tell libfuzzer-sys not to compile its C++ library.
+  run env CUSTOM_LIBFUZZER_PATH=/nonexistent/libfuzzer.a \
+    cargo clippy --manifest-path fuzz/Cargo.toml --target-dir target --locked -- -D warnings
+  # The release artifacts use musl, for which `libc` has other types and fewer constants.
+  if rustup target add "$musl_target"; then
+    run cargo check --locked --package ringrift-p2p --package ringrift-p2p-address --bins --target "$musl_target"
+  else
+    say "cannot install the target $musl_target: NOT CHECKED that the static binaries build"
+  fi
+  run env RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps
+  conda_install actionlint actionlint=1.7.12
+  run actionlint
+
+  # Ruff checks every Python file, mypy the client as pip installs it, and ansible-lint the playbook. The versions are
+  # pinned because new releases add rules.
+  need python_venv
+  run python3 -m venv --clear target/python
+  run target/python/bin/pip install --quiet ruff==0.17.8 mypy==2.5.0 ansible-lint==26.11.0 ansible-core==2.19.15 .
+  run target/python/bin/ruff check
+  run target/python/bin/ruff format --check
+  run target/python/bin/mypy --package ringrift_client
+  PATH="$PWD/target/python/bin:$PATH" LC_ALL=C.UTF-8 run ansible-lint --offline --profile production examples/playbook.yml
+
+  run tests/packages --no-verify
+}
+
+# Half a minute of fuzzing the wire decoder. The tests only replay the corpus.
+part_fuzz() {
+  need system_packages
+  run fuzz/run decode -max_total_time=30
+}
+
+# The README's test command.
+part_test() {
+  local command
+  command=$(grep -m1 -E '^ *cargo test' README.md | sed -E 's/^ +//; s/ *(#.*)?$//') || {
+    say 'README.md has no line that begins with `cargo test`'
+    exit 1
+  }
+  need system_packages
+  run_tests bash -c "$command"
+}
+
+# Network and disk faults, the upgrade from the previous release, installation, recipes, clients and the web page.
+part_slow() {
+  need system_packages previous_release test_binaries
+  run_tests cargo test --test slow
+}
+
+# A cluster under hostile traffic.
+part_flood() {
+  need system_packages
+  run_tests cargo test --test flood
+}
+
+# The model checks and 1,000 simulator seeds.
+part_sweep() {
+  need sweep_binaries
+  run env SIM_RUNS="${SIM_RUNS:-$sweep_seeds}" .ci/sweep
+}
+
+# Locks and jobs under one cycle of random faults.
+part_lock_faults() {
+  need system_packages
+  run_tests env SOAK_SECONDS=0 cargo test --test slow lock_soak::locks_and_jobs -- --ignored --nocapture
+}
+
+# Real Tailscale in network namespaces.
+part_tailnet() {
+  need system_packages tailnet_binaries
+  run_tests cargo test --test tailnet -- --ignored --skip soak --test-threads 6
+}
+
+# Installation, the recipes and the upgrade from the previous release, under a private systemd.
+part_systemd() {
+  need system_packages previous_release unoptimized_artifacts
+  test_part systemd
+}

@@ -1,0 +1,76 @@
+# Installs and builds what the parts of .ci/run need.
+
+declare -A provided=()
+
+# need NAME...: runs each function `provide_NAME`, unless it has run before.
+need() {
+  local name
+  for name in "$@"; do
+    [[ -z ${provided[$name]:-} ]] || continue
+    provided[$name]=1
+    "provide_$name"
+  done
+}
+
+apt_install() {
+  if [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; then
+    run apt-get update -q
+    run env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@"
+  else
+    say "cannot install missing packages (requires root on Debian): $*"
+  fi
+}
+
+# conda_install PROGRAM PACKAGE: installs a package under target/tools, and adds it to PATH.
+conda_install() {
+  local prefix=$PWD/target/tools/$1
+  [[ -x $prefix/bin/$1 ]] || run micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$2"
+  PATH=$prefix/bin:$PATH
+}
+
+# The programs that tests run.
+provide_system_packages() {
+  local missing=() program packages
+  while read -r program packages; do
+    command -v "$program" >/dev/null || read -ra missing <<<"${missing[*]} $packages"
+  done <tests/support/packages.txt
+  ((${#missing[@]} == 0)) || apt_install "${missing[@]}"
+}
+
+provide_python_venv() {
+  python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv
+}
+
+# Debian's Go is too old to fetch the toolchain that go.mod names, and conda-forge's is not.
+provide_go() {
+  export GOTOOLCHAIN=auto
+  if ! (cd tests/tailnet && go list -m) >/dev/null 2>&1; then
+    conda_install go go-nocgo
+    export CGO_ENABLED=0
+  fi
+}
+
+provide_tailnet_binaries() {
+  need go
+  run tests/tailnet/build --lint
+}
+
+# Requires the full git history and access to crates.io.
+provide_previous_release() {
+  run tests/upgrade/releases
+}
+
+provide_test_binaries() {
+  run cargo test --no-run
+  run cargo test --no-run --test slow --test flood --test tailnet
+}
+
+provide_sweep_binaries() {
+  run cargo test --no-run --profile sweep --test sim --test model
+}
+
+# Optimizing the daemon would take longer than the tests that install it. The part `package` tests the real artifacts.
+provide_unoptimized_artifacts() {
+  need test_binaries
+  run dist/build --unoptimized
+}
