@@ -21,6 +21,9 @@
 //! | `work` | hooks, `exec` and lock commands, and the supervisor that stops them |
 //! | `forward` | local ports that proxy to the leader |
 //! | `driver` | startup, and the event loop around the protocol |
+//! | `exit` | exit statuses, and the error type of the subcommands |
+//! | `terminal` | tables, colors, progress messages and text formatting |
+//! | `node_client` | the HTTP client with which subcommands talk to a node |
 //! | `cli` | the subcommands |
 //!
 //! `compat` holds what these layers keep only for earlier releases and for the Python orchestrator.
@@ -32,16 +35,19 @@ mod compat;
 mod config;
 mod diagnosis;
 mod driver;
+mod exit;
 mod forward;
 mod http;
 #[doc(hidden)]
 pub mod internals;
 mod net;
+mod node_client;
 mod peer;
 mod state;
 mod store;
 mod system;
 mod telemetry;
+mod terminal;
 mod work;
 
 pub use cli::{Exit, main};

@@ -29,6 +29,9 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["http"],
     &["forward", "shadow", "work"],
     &["driver"],
+    &["exit"],
+    &["terminal"],
+    &["node_client"],
     &["cli"],
     &["main", "internals"],
 ];

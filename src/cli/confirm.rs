@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead as _, Write as _};
 
-use super::exit::Failure;
+use crate::exit::Failure;
 
 /// Requires the names of the `lost` machines to be repeated, either in `confirmed` or after
 /// `prompt`.

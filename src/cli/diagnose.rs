@@ -5,8 +5,8 @@ use core::fmt::{self, Write as _};
 use ringrift_client::api::{ElectionStatusResponse, RankedVoter};
 
 use super::history;
-use super::terminal::{Painter, table, with_header};
-use super::text::{seconds, wrap};
+use crate::terminal::text::{seconds, wrap};
+use crate::terminal::{Painter, table, with_header};
 
 const MAX_ELECTIONS: usize = 10;
 

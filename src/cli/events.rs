@@ -13,13 +13,13 @@ use std::io::{self, Write as _};
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
-use super::client::{HttpError, TIMEOUT, block_on, failure, parse, read_token};
-use super::exit::Failure;
 use super::target::ShowArgs;
-use super::terminal::{Painter, Progress, Style};
-use super::text::{sanitize, wrap};
 use crate::config::token::Token;
+use crate::exit::Failure;
+use crate::node_client::{HttpError, TIMEOUT, block_on, failure, parse, read_token};
 use crate::peer::other_sources;
+use crate::terminal::text::{sanitize, wrap};
+use crate::terminal::{Painter, Progress, Style, print_if_open};
 
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -148,7 +148,7 @@ fn parse_id(id: &str) -> Option<(&str, u64)> {
 /// Prints an event. Returns `false` if standard output is closed.
 fn print(event: &Event, json: bool, painter: Painter) -> Result<bool, Failure> {
     let line = if json { as_json(event) } else { as_text(event, painter) };
-    super::terminal::print_if_open(&format!("{line}\n"))
+    print_if_open(&format!("{line}\n"))
 }
 
 /// Returns the event's fields, or an empty map if its data is not a JSON object.

@@ -6,9 +6,9 @@
 
 use clap::Args;
 
-use super::exit::{Exit, Failure};
 use super::run::{RunArgs, run_with};
 use crate::config::programs::why_not_executable;
+use crate::exit::{Exit, Failure};
 use crate::work::{RestartPolicy, WorkCommand};
 
 /// The arguments of `exec`.

@@ -5,10 +5,10 @@ use core::time::Duration;
 use ringrift_client::api::{ElectionRecord, ElectionStatusResponse, StatusResponse};
 use serde_json::json;
 
-use super::exit::Failure;
 use super::target::ShowArgs;
-use super::terminal::{Painter, Style, table_lines, with_header};
-use super::text::{millis, or_dash, seconds, short_time, wrap};
+use crate::exit::Failure;
+use crate::terminal::text::{millis, or_dash, seconds, short_time, wrap};
+use crate::terminal::{Painter, Style, table_lines, with_header};
 
 // The cells that have a colour.
 const NO_WINNER: &str = "none";

@@ -10,13 +10,13 @@ use ringrift_client::api::{
 use ringrift_wire::LockName;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::client::parse;
-use super::exit::Failure;
 use super::operator::post;
 use super::target::TargetArgs;
-use super::terminal::{ColorMode, Painter, Style, table_lines, with_header};
-use super::text::{or_dash, seconds};
+use crate::exit::Failure;
 use crate::http::recorded_user;
+use crate::node_client::parse;
+use crate::terminal::text::{or_dash, seconds};
+use crate::terminal::{ColorMode, Painter, Style, table_lines, with_header};
 
 /// The arguments of `jobs`.
 #[derive(Debug, Args)]

@@ -1,6 +1,6 @@
 //! `keygen`: generates a gossip encryption key.
 
-use super::exit::Failure;
+use crate::exit::Failure;
 use crate::peer::invitation::format_key_file;
 use crate::system::entropy;
 use ringrift_wire::Key;

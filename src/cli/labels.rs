@@ -2,9 +2,9 @@
 
 use ringrift_wire::Labels;
 
-use super::exit::Failure;
 use crate::config::Env;
 use crate::config::scalar::strip_quotes;
+use crate::exit::Failure;
 
 /// Returns the labels given with `--label`, or else those in `RINGRIFT_LABELS`, or else `None`.
 ///

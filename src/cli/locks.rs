@@ -13,15 +13,15 @@ use ringrift_wire::{LockName, NodeId};
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::client::parse;
 use super::confirm::confirm_off;
-use super::exit::Failure;
 use super::operator::post;
 use super::services;
 use super::target::{ShowArgs, TargetArgs, admin_command};
-use super::terminal::{Painter, table, with_header};
-use super::text::{or_dash, seconds, wrap};
+use crate::exit::Failure;
+use crate::node_client::parse;
 use crate::state::services::{candidate_fault, is_healthy_name};
+use crate::terminal::text::{or_dash, seconds, wrap};
+use crate::terminal::{Painter, table, with_header};
 
 /// The arguments of `locks`.
 #[derive(Debug, Args)]

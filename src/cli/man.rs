@@ -5,7 +5,7 @@ use clap_complete::{Shell, generate};
 use clap_mangen::{Man, generate_to};
 use std::path::PathBuf;
 
-use super::exit::Failure;
+use crate::exit::Failure;
 
 /// The arguments of `completions`.
 #[derive(Debug, Args)]

@@ -4,7 +4,6 @@
 //! message and an exit status. The node itself is run by `driver`.
 
 mod check;
-mod client;
 mod cluster;
 mod confirm;
 mod diagnose;
@@ -12,7 +11,6 @@ mod duration;
 mod events;
 mod example;
 mod exec;
-pub(crate) mod exit;
 mod help;
 mod history;
 mod invite;
@@ -33,8 +31,6 @@ mod services;
 mod setup;
 mod status;
 mod target;
-mod terminal;
-mod text;
 mod voters;
 
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -42,12 +38,13 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 
 use self::help::{AFTER_HELP, AFTER_LONG_HELP, LONG_ABOUT};
-use self::terminal::print;
 use crate::compat;
+use crate::exit::ERROR_PREFIX;
+pub use crate::exit::{Exit, Failure};
 use crate::telemetry::log_queue::write_before_exit;
+use crate::terminal::{print, text};
 use crate::work::descendants::REAPER;
 use crate::work::reaper;
-pub use exit::{Exit, Failure};
 
 /// The command-line arguments.
 #[derive(Debug, Parser)]
@@ -231,7 +228,7 @@ fn exit_with(result: Result<Exit, Failure>) -> Exit {
     match result {
         Ok(exit) => exit,
         Err(failure) => {
-            let message = format!("{}{failure}", exit::ERROR_PREFIX);
+            let message = format!("{ERROR_PREFIX}{failure}");
             // Wrap only for a terminal, because scripts expect one line per error.
             let message =
                 if io::stderr().is_terminal() { text::wrap(&message, 0) } else { message };

@@ -13,11 +13,11 @@ use ringrift_wire::NodeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::client::{HttpError, NodeUrl, failure, parse, raw_json, request};
-use super::exit::{Exit, Failure};
 use super::target::{NamedArgs, TargetArgs};
 use crate::config::token;
+use crate::exit::{Exit, Failure};
 use crate::http::NO_EXPLANATION;
+use crate::node_client::{HttpError, NodeUrl, failure, parse, raw_json, request};
 
 /// The arguments of the admin commands that need only a node.
 #[derive(Debug, Args)]

@@ -5,9 +5,9 @@ use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::time::format_duration;
 
-use super::terminal::{Painter, Style, table, with_header};
-use super::text::or_dash;
 use crate::state::services::{candidate_fault, is_healthy_name};
+use crate::terminal::text::or_dash;
+use crate::terminal::{Painter, Style, table, with_header};
 
 // The cells that have a colour.
 const UNKNOWN: &str = "unknown";

@@ -14,13 +14,13 @@ use serde::Deserialize;
 use std::io::{self, IsTerminal as _};
 use std::thread;
 
-use super::client::NodeUrl;
-use super::exit::{Exit, Failure};
 use super::target::{NamedArgs, ShowArgs};
-use super::terminal::{self, Painter, Style};
-use super::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
 use super::{diagnose, locks, services};
+use crate::exit::{Exit, Failure};
+use crate::node_client::NodeUrl;
 use crate::state::summary::{HeldLock, MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
+use crate::terminal::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
+use crate::terminal::{self, Painter, Style};
 
 /// The arguments of `status`.
 #[derive(Debug, Args)]

@@ -9,13 +9,13 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use super::client::NodeUrl;
-use super::exit::Failure;
 use super::help::CONFIG_HELP;
-use super::terminal::ColorMode;
 use crate::config::identity::identify;
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Address, Config, DEFAULT_PORT, Env, LoadedConfig};
+use crate::exit::Failure;
+use crate::node_client::NodeUrl;
+use crate::terminal::ColorMode;
 
 /// The options that select a node.
 #[derive(Clone, Debug, Default, Args)]

@@ -14,15 +14,15 @@ use ringrift_client::api::{
 use ringrift_proto::election::MAX_TRANSFER_DURATION;
 use std::time::Instant;
 
-use super::client::{HttpError, NodeUrl, failure, parse, raw_json, request};
 use super::confirm::confirm_off;
-use super::exit::Failure;
 use super::operator::refused;
 use super::target::{admin_command, local};
-use super::terminal::{ColorMode, Painter, Style, table, with_header};
-use super::text::{seconds, wrap};
 use crate::config::yaml::inline;
 use crate::config::{Address, DEFAULT_PORT, token};
+use crate::exit::Failure;
+use crate::node_client::{HttpError, NodeUrl, failure, parse, raw_json, request};
+use crate::terminal::text::{seconds, wrap};
+use crate::terminal::{ColorMode, Painter, Style, table, with_header};
 
 // The cells that have a colour.
 const LEADER_NOTE: &str = "leader";

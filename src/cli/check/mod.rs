@@ -10,19 +10,19 @@ use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
 
 use self::restart::{Prediction, Service};
-use super::exit::Failure;
 use super::help::CONFIG_HELP;
 use super::net::{self, NetArgs};
 use super::preflight;
 use super::setup::environment_file;
 use super::target::local;
-use super::terminal::print;
-use super::text::{describe_lease_memory, line};
 use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
+use crate::exit::Failure;
 use crate::net::bind_addr;
 use crate::system::unit_file;
+use crate::terminal::print;
+use crate::terminal::text::{describe_lease_memory, line};
 use crate::work::health_check;
 use ringrift_proto::time::format_duration;
 

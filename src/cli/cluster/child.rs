@@ -13,8 +13,8 @@ use std::process::{ExitStatus, Stdio};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
-use super::super::client::{NodeUrl, get_with_timeout, parse};
 use crate::config::{Address, Config};
+use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::state::DEMO_VARIABLE;
 use crate::system::systemd::ENV_VARS;
 

@@ -16,13 +16,13 @@ use tokio::sync::mpsc;
 
 use self::child::{Launcher, StatusPoll, Voter};
 use self::view::{ClusterTable, Screen};
-use super::client::block_on;
-use super::exit::{Exit, Failure, Signals};
-use super::terminal::ColorMode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Address, Config, Env, Layout};
+use crate::exit::{Exit, Failure, Signals};
 use crate::net::ports;
+use crate::node_client::block_on;
 use crate::system::entropy;
+use crate::terminal::ColorMode;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

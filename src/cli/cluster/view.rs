@@ -9,9 +9,9 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use super::super::terminal::{Painter, Style, table_lines, with_header};
-use super::super::text::{COLUMNS, sanitize, seconds, wrap};
 use super::child::{ProcessState, Voter};
+use crate::terminal::text::{COLUMNS, sanitize, seconds, wrap};
+use crate::terminal::{Painter, Style, table_lines, with_header};
 
 /// The number of lines reserved for the headline.
 const HEADLINE_LINES: usize = 3;

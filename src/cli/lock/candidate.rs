@@ -18,11 +18,11 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::super::exit::Failure;
-use super::super::text::sanitize;
 use super::relay;
+use crate::exit::Failure;
 use crate::system::entropy::random_u64;
 use crate::system::systemd::ServiceManager;
+use crate::terminal::text::sanitize;
 use crate::work::addresses::{first_of, ips_of};
 use crate::work::health_check::ServiceCheck;
 use crate::work::timed_command::RunError;

@@ -6,8 +6,8 @@ use ringrift_client::session::{Config, Job};
 use ringrift_wire::UserName;
 use std::time::UNIX_EPOCH;
 
-use super::super::client::{NodeUrl, get_with_timeout, parse};
-use super::super::text::sanitize;
+use crate::node_client::{NodeUrl, get_with_timeout, parse};
+use crate::terminal::text::sanitize;
 
 /// The longest that reading the history can delay the exit of a short job.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,14 +14,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::super::exit::Failure;
-use super::super::text::sanitize;
 use super::candidate::Candidate;
 use super::claim::Claimer;
 use super::notify::{Cause, Notifier};
 use super::run::{limits, request_failure, termination};
 use crate::config::local_addrs::machine_has;
+use crate::exit::Failure;
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
+use crate::terminal::text::sanitize;
 use crate::work::addresses::{Addresses, ips_of};
 use crate::work::watchdog::signals::SignalQueue;
 

@@ -13,14 +13,14 @@ use std::time::{Instant, SystemTime};
 use std::{env, fs, io, thread};
 
 use self::drop_in::{Directory, DropIn};
-use super::super::exit::{Exit, Failure};
 use super::super::setup::service::{failure_since, unit_property};
 use super::super::setup::steps::{command, write};
-use super::super::terminal::print;
-use super::super::text::sanitize;
 use super::LockArgs;
+use crate::exit::{Exit, Failure};
 use crate::system::lock_unit::LockUnit;
 use crate::system::unit_file;
+use crate::terminal::print;
+use crate::terminal::text::sanitize;
 
 /// How long the unit may take to report its status.
 const START_TIMEOUT: Duration = Duration::from_secs(15);

@@ -25,9 +25,9 @@ use std::ffi::OsString;
 
 use self::options::ServiceArgs;
 use super::duration::parse_duration;
-use super::exit::{Exit, Failure};
 use super::target::TargetArgs;
 use crate::config::programs::locate;
+use crate::exit::{Exit, Failure};
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
 use crate::work::watchdog::KillMode;

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use super::super::client::{NodeUrl, get_with_timeout, parse};
+use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::work::timed_command::TimedCommand;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);

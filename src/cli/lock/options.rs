@@ -6,9 +6,9 @@ use core::time::Duration;
 use ringrift_client::session::{MAX_ADDRESSES, Service};
 use ringrift_wire::NodeId;
 
-use super::super::client::{NodeUrl, block_on, get_json};
 use super::{JobArgs, parse_duration};
 use crate::config::{HealthUrl, check_port, missing_scheme, parse_virtual_ip};
+use crate::node_client::{NodeUrl, block_on, get_json};
 use crate::work::health_check::{ServiceCheck, ServiceProbe};
 use crate::work::virtual_ip::EXPIRY_MARGIN;
 use ringrift_proto::time::format_duration;

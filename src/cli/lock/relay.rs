@@ -14,9 +14,9 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::super::exit::{Exit, Failure};
 use super::candidate::{Candidate, START_PERIOD};
 use crate::config::token;
+use crate::exit::{Exit, Failure};
 use crate::system::json_lines::{LineReader, to_line};
 use crate::system::lock_unit::{STATUS_VARIABLE, missing_home};
 use crate::work::SELF_EXE;

@@ -10,11 +10,7 @@ use ringrift_client::session::{
 use ringrift_wire::UserName;
 use std::io::{self, IsTerminal as _};
 
-use super::super::client::{HttpError, block_on, failure};
-use super::super::exit::{Exit, Failure};
 use super::super::operator::refused;
-use super::super::terminal::Progress;
-use super::super::text::sanitize;
 use super::candidate::Candidate;
 use super::claim::Claimer;
 use super::history::{self, format_node_and_time};
@@ -23,8 +19,12 @@ use super::notify::Notifier;
 use super::relay::{self, Launch, RELAYED, SpareWatchdog};
 use super::{JobArgs, ServiceArgs, short_ttl};
 use crate::config::token;
+use crate::exit::{Exit, Failure};
+use crate::node_client::{HttpError, block_on, failure};
 use crate::telemetry::log_queue::write_before_exit;
 use crate::telemetry::logs::{self, Format};
+use crate::terminal::Progress;
+use crate::terminal::text::sanitize;
 use crate::work::descendants::exit_code;
 use crate::work::health_check::ServiceCheck;
 use crate::work::watchdog::Ending;

@@ -9,7 +9,7 @@ use ringrift_proto::locks::{ADDRESS_MARGIN, DEFAULT_GRACE};
 use ringrift_proto::time::format_duration;
 use serde::Deserialize;
 
-use super::super::client::{NodeUrl, get_with_timeout, parse};
+use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::telemetry::log_queue::write_before_exit;
 
 /// Any stall may raise the lease this far for a minute, which is no reason to change a TTL.

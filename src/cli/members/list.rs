@@ -6,8 +6,8 @@ use ringrift_client::api::ExtendedMemberInfo;
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
-use super::super::client::NodeUrl;
-use super::super::exit::Failure;
+use crate::exit::Failure;
+use crate::node_client::NodeUrl;
 use crate::state::member_filter::MemberFilter;
 
 /// The response to `GET /members`. It keeps the JSON, so that printing it loses no fields.

@@ -10,11 +10,11 @@ use ringrift_client::api::{ElectionStatusResponse, ExtendedMembersResponse, Memb
 use std::collections::BTreeMap;
 
 use self::list::MemberList;
-use super::exit::Failure;
 use super::target::{ShowArgs, TargetArgs};
-use super::terminal::{Painter, Style, table, table_lines, with_header};
-use super::text::{millis, or_dash, seconds, wrap};
+use crate::exit::Failure;
 use crate::state::member_filter::{LabelSelector, MemberFilter, StateSelector};
+use crate::terminal::text::{millis, or_dash, seconds, wrap};
+use crate::terminal::{Painter, Style, table, table_lines, with_header};
 use ringrift_proto::node::status::NORMAL_LOSS;
 
 /// The arguments of `members`.

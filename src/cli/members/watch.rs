@@ -11,11 +11,11 @@ use std::io::{self, Seek as _, Write as _};
 use std::process::Command;
 use std::thread::sleep;
 
-use super::super::client::NodeUrl;
-use super::super::exit::Failure;
 use super::list::MemberList;
 use super::view::{View, watched_fields};
 use crate::config::programs::why_not_executable;
+use crate::exit::Failure;
+use crate::node_client::NodeUrl;
 use crate::state::member_filter::MemberFilter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -26,15 +26,15 @@ use tokio::net::TcpListener;
 use self::probe::{Responder, Target, VoterResult};
 use self::report::{LocalHost, Report};
 use self::socket::Prober;
-use super::client::{NodeUrl, block_on, get_json};
-use super::exit::Failure;
 use super::preflight::stored_voters;
-use super::terminal::{ColorMode, Progress, print};
 use crate::config::{self, Address, Config, DEFAULT_PORT, Env, Host, is_tailscale};
+use crate::exit::Failure;
 use crate::net::bind_addr::{self, BindAddrUnavailable, BindAddrs};
 use crate::net::ports::{self, BindError};
 use crate::net::tailscale::{self, QueryError};
+use crate::node_client::{NodeUrl, block_on, get_json};
 use crate::telemetry::tailscale::Outage;
+use crate::terminal::{ColorMode, Progress, print};
 
 /// The timeout for requests to the node on this machine.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(2);

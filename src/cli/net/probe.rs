@@ -18,12 +18,12 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::socket::{PADDING_PATH, Prober};
-use crate::cli::client::{HttpError, NodeUrl, get_json, get_with_timeout, is_restricted};
 use crate::config::{Address, is_tailscale};
 use crate::net::check::MIN_LEN;
 use crate::net::peer_names::Resolver as _;
 use crate::net::resolver::SystemResolver;
 use crate::net::tailscale::Tailscale;
+use crate::node_client::{HttpError, NodeUrl, get_json, get_with_timeout, is_restricted};
 use crate::system::entropy::random_u64;
 
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,13 +8,13 @@ use std::io;
 
 use super::disk::WriteLatency;
 use super::probe::{Responder, SHORT_PROBES, VoterResult};
-use crate::cli::client::read_advice;
-use crate::cli::terminal::{Painter, Style, table_lines, with_header};
-use crate::cli::text::{or_dash, sanitize, wrap};
 use crate::config::{Config, is_tailscale};
 use crate::diagnosis::advice::REBUILD_REMEDY;
 use crate::net::tailscale::{Tailscale, outage_advice};
+use crate::node_client::read_advice;
 use crate::telemetry::tailscale::Outage;
+use crate::terminal::text::{or_dash, sanitize, wrap};
+use crate::terminal::{Painter, Style, table_lines, with_header};
 
 // The cells that have a colour.
 const OK: &str = "ok";

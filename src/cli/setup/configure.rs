@@ -5,7 +5,6 @@ use ringrift_wire::NodeId;
 use std::fs;
 use std::path::Path;
 
-use super::super::exit::Failure;
 use super::super::{keygen, non_voting};
 use super::args::SetupArgs;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
@@ -20,6 +19,7 @@ use crate::config::member_options::MemberOptions;
 use crate::config::{
     self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER, is_tailscale,
 };
+use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
 
 const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the leader through Tailscale's \

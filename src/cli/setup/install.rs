@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 
-use super::super::exit::Failure;
 use super::environment_file;
 use super::layout::{
     BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit, is_read_only,
 };
 use super::steps::{DesiredFile, Manifest, Step, checksum, command, write};
 use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
+use crate::exit::Failure;
 
 const UNIT: &str = include_str!("../../../config/systemd/ringrift-p2p.service");
 const LOCK_UNIT: &str = include_str!("../../../config/systemd/ringrift-lock@.service");

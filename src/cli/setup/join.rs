@@ -12,21 +12,21 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::super::client::{HttpError, NodeUrl, block_on, failure, parse, request};
-use super::super::exit::{Exit, Failure};
-use super::super::terminal::ScopedThread;
 use super::args::SetupArgs;
 use super::layout::{Layout, StartMethod};
 use super::{machine, proxy};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{DEFAULT_PORT, is_private};
+use crate::exit::{Exit, Failure};
+use crate::node_client::{HttpError, NodeUrl, block_on, failure, parse, request};
 use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
 use crate::peer::invitation::{
     self, Invitation, JoinOptions, JoinRequest, JoinResponse, PendingJoin,
 };
 use crate::system::entropy;
+use crate::terminal::ScopedThread;
 
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(20);
 

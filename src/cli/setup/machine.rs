@@ -4,9 +4,9 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ringrift_wire::NodeId;
 use std::net::{TcpListener, ToSocketAddrs as _, UdpSocket};
 
-use super::super::exit::Failure;
 use crate::config::local_addrs::{self, LocalAddr};
 use crate::config::{DEFAULT_PORT, is_tailscale};
+use crate::exit::Failure;
 use crate::net::{ports, tailscale};
 
 /// Addresses that only a default route matches. Nothing is sent to them.

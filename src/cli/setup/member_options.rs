@@ -1,6 +1,5 @@
 //! Validates and saves the options in `member.json`.
 
-use super::super::exit::Failure;
 use super::super::labels;
 use super::super::non_voting::WITNESS_CONFLICT;
 use super::args::SetupArgs;
@@ -9,6 +8,7 @@ use super::steps::{DesiredFile, Manifest, Step};
 use crate::config::Env;
 use crate::config::local::LocalNode;
 use crate::config::member_options::MemberOptions;
+use crate::exit::Failure;
 
 /// Returns the saved options with the command line applied to them.
 pub(super) fn resolve(args: &SetupArgs, layout: &Layout) -> Result<MemberOptions, Failure> {

@@ -47,10 +47,10 @@ use std::time::SystemTime;
 pub use self::args::SetupArgs;
 use self::layout::{Layout, StartMethod};
 use self::steps::{Manifest, execute};
-use super::exit::Failure;
 use super::invite;
-use super::terminal::print;
 use crate::config;
+use crate::exit::Failure;
+use crate::terminal::print;
 
 /// Sets up this machine, or removes it with `--remove`.
 ///

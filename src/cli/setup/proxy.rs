@@ -4,8 +4,8 @@ use core::net::IpAddr;
 use std::env;
 use std::sync::LazyLock;
 
-use super::super::exit::Failure;
 use crate::config::is_tailscale;
+use crate::exit::Failure;
 use crate::net::tailscale;
 use crate::peer::dial::Proxy;
 

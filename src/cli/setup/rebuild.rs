@@ -11,17 +11,17 @@ use std::io;
 use std::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::super::client::block_on;
-use super::super::exit::Failure;
-use super::super::terminal::print;
 use super::args::SetupArgs;
 use super::join::fetch_status;
 use super::layout::Layout;
 use crate::config::{BOOTSTRAP_MARKER, Config};
+use crate::exit::Failure;
 use crate::net::check;
+use crate::node_client::block_on;
 use crate::peer::invitation::Invitation;
 use crate::store;
 use crate::system::entropy;
+use crate::terminal::print;
 
 /// A cluster contacts a missing voter several times within this period.
 const LISTEN_TIME: Duration = Duration::from_secs(5);

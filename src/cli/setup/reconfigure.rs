@@ -8,11 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::super::client::NodeUrl;
-use super::super::exit::Failure;
 use super::super::non_voting;
-use super::super::terminal::print;
-use super::super::text::seconds;
 use super::args::SetupArgs;
 use super::configure::{bootstrap_step, check_programs, local_files};
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
@@ -25,8 +21,12 @@ use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
+use crate::exit::Failure;
+use crate::node_client::NodeUrl;
 use crate::peer::invitation::{Invitation, parse_keys};
 use crate::store;
+use crate::terminal::print;
+use crate::terminal::text::seconds;
 
 /// A machine that has been configured before.
 struct ExistingMachine<'a> {

@@ -10,8 +10,6 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::super::exit::Failure;
-use super::super::terminal::print;
 use super::args::SetupArgs;
 use super::install::has_admin_group;
 use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit};
@@ -21,7 +19,9 @@ use crate::config::identity::identify;
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, ADMIN_GROUP, Env, SERVICE_USER, uid_and_gid};
+use crate::exit::Failure;
 use crate::system::lock_unit::LockUnit;
+use crate::terminal::print;
 
 pub(super) fn run(
     layout: &Layout,

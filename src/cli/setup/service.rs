@@ -4,11 +4,11 @@ use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-use super::super::exit::ERROR_PREFIX;
 use super::super::operator::{self, NodeArgs};
 use super::super::target::NamedArgs;
 use super::layout::Layout;
 use super::steps::{Step, command};
+use crate::exit::ERROR_PREFIX;
 
 const SERVICE: &str = "ringrift-p2p";
 

@@ -17,9 +17,9 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::super::exit::Failure;
-use super::super::terminal::print;
 use crate::config::uid_and_gid;
+use crate::exit::Failure;
+use crate::terminal::print;
 
 type Action = Box<dyn FnOnce(&mut Manifest) -> io::Result<()>>;
 

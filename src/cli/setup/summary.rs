@@ -6,13 +6,13 @@ use ringrift_wire::NodeId;
 use std::thread::sleep;
 use std::time::{Instant, SystemTime};
 
-use super::super::exit::Failure;
 use super::super::invite;
 use super::super::target::local;
-use super::super::terminal::Progress;
 use super::layout::Layout;
 use super::plan::Plan;
 use super::{replace, service};
+use crate::exit::Failure;
+use crate::terminal::Progress;
 use ringrift_proto::node::format_list;
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(45);

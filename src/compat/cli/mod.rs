@@ -15,9 +15,9 @@ use ringrift_wire::NodeId;
 use std::ffi::OsString;
 use std::path::Path;
 
-use crate::cli::exit::Failure;
 use crate::compat::names::{OPTIONS, REMOVED_COMMANDS};
 use crate::config::{self, Address, Config, DEFAULT_PORT, Env};
+use crate::exit::Failure;
 use crate::net::advertise_addr::AdvertiseAddr;
 
 /// The legacy name of the binary. An extension such as `.py` may follow.

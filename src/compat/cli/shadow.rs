@@ -5,8 +5,8 @@ use clap::Args;
 use core::iter;
 use ringrift_wire::NodeId;
 
-use crate::cli::exit::Failure;
 use crate::config::{Config, HostPriority};
+use crate::exit::Failure;
 use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
 

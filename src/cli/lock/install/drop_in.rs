@@ -6,7 +6,7 @@ use core::time::Duration;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-use crate::cli::exit::Failure;
+use crate::exit::Failure;
 use crate::system::lock_unit::MARKER;
 
 /// The template's `TimeoutStopSec=`.

@@ -3,6 +3,8 @@
 //! Colors, redrawing and progress messages require a terminal. Without one, the output contains no
 //! control characters unless `--color always` is given.
 
+pub mod text;
+
 use clap::ValueEnum;
 use core::fmt::{self, Write as _};
 use core::time::Duration;
@@ -11,8 +13,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Instant;
 
+use self::text::{COLUMNS, sanitize, wrap};
 use super::exit::Failure;
-use super::text::{COLUMNS, sanitize, wrap};
 
 /// How long a request may take before a progress message appears.
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
@@ -20,12 +22,12 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes to standard output. A reader that exits early, such as `head`, is not an error.
-pub(super) fn print(text: &str) -> Result<(), Failure> {
+pub fn print(text: &str) -> Result<(), Failure> {
     print_if_open(text).map(drop)
 }
 
 /// Writes to standard output. Returns `false` if the reader has closed the pipe.
-pub(super) fn print_if_open(text: &str) -> Result<bool, Failure> {
+pub fn print_if_open(text: &str) -> Result<bool, Failure> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),
@@ -48,7 +50,7 @@ pub enum ColorMode {
 
 impl ColorMode {
     /// Returns the painter for standard output.
-    pub(super) fn painter(self) -> Painter {
+    pub fn painter(self) -> Painter {
         let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         Painter(match self {
@@ -61,7 +63,7 @@ impl ColorMode {
 
 /// A text style. `Good`, `Warn` and `Bad` are green, yellow and red.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Style {
+pub enum Style {
     Good,
     Warn,
     Bad,
@@ -71,11 +73,11 @@ pub(super) enum Style {
 
 /// Applies styles if color is enabled, and leaves text unchanged otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Painter(bool);
+pub struct Painter(bool);
 
 impl Painter {
     /// Wraps `text` in the ANSI escape codes for `style`.
-    pub(super) fn paint(self, style: Style, text: &str) -> String {
+    pub fn paint(self, style: Style, text: &str) -> String {
         let code = match style {
             Style::Good => "32",
             Style::Warn => "33",
@@ -91,7 +93,7 @@ impl Painter {
     }
 
     /// Returns the style for a member state, or `None` if color is disabled.
-    pub(super) fn state_style(self, text: &str) -> Option<Style> {
+    pub fn state_style(self, text: &str) -> Option<Style> {
         match text {
             "alive" => Some(Style::Good),
             "suspect" => Some(Style::Warn),
@@ -104,7 +106,7 @@ impl Painter {
 }
 
 /// Prepends a header row to `rows`.
-pub(super) fn with_header<const N: usize>(
+pub fn with_header<const N: usize>(
     header: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> Vec<[String; N]> {
@@ -115,7 +117,7 @@ pub(super) fn with_header<const N: usize>(
 ///
 /// The first row is the header. `style` selects the style of every other cell, given its column
 /// index and its row.
-pub(super) fn table_lines<const N: usize>(
+pub fn table_lines<const N: usize>(
     rows: &[[String; N]],
     painter: Painter,
     style: impl Fn(usize, &[String; N]) -> Option<Style>,
@@ -142,7 +144,7 @@ pub(super) fn table_lines<const N: usize>(
 
 /// Writes a table laid out by [`table_lines`]. If it is wider than [`COLUMNS`], the last cell of
 /// each row moves to a line below that row.
-pub(super) fn table<const N: usize>(
+pub fn table<const N: usize>(
     out: &mut String,
     rows: &[[String; N]],
     painter: Painter,
@@ -170,14 +172,14 @@ pub(super) fn table<const N: usize>(
 }
 
 /// A thread that is stopped and joined when this value is dropped.
-pub(super) struct ScopedThread(Option<(Sender<()>, thread::JoinHandle<()>)>);
+pub struct ScopedThread(Option<(Sender<()>, thread::JoinHandle<()>)>);
 
 impl ScopedThread {
     /// Runs `work` on a new thread. Its receiver disconnects when it should return.
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub(super) fn spawn(work: impl FnOnce(&Receiver<()>) + Send + 'static) -> io::Result<Self> {
+    pub fn spawn(work: impl FnOnce(&Receiver<()>) + Send + 'static) -> io::Result<Self> {
         let (stop, stopped) = channel();
         let thread = thread::Builder::new().spawn(move || work(&stopped))?;
         Ok(Self(Some((stop, thread))))
@@ -196,13 +198,13 @@ impl Drop for ScopedThread {
 /// A progress message on standard error, for an operation that takes longer than two seconds.
 ///
 /// It appears only on a terminal, and is erased when this value is dropped.
-pub(super) struct Progress {
+pub struct Progress {
     _thread: Option<ScopedThread>,
 }
 
 impl Progress {
     /// Starts the timer for a message such as `waiting for 10.0.0.1:8770`.
-    pub(super) fn start(text: impl Into<String>) -> Self {
+    pub fn start(text: impl Into<String>) -> Self {
         let text = text.into();
         let show = move |stopped: &Receiver<()>| {
             let start = Instant::now();
@@ -226,7 +228,7 @@ fn message(text: &str, elapsed: Duration) -> String {
 
 /// Formats one refresh of `--watch`. On a terminal it overwrites the previous frame; otherwise it
 /// follows after a blank line.
-pub(super) fn frame(text: &str, is_terminal: bool, first: bool) -> String {
+pub fn frame(text: &str, is_terminal: bool, first: bool) -> String {
     if !is_terminal {
         return if first { text.to_owned() } else { format!("\n{text}") };
     }

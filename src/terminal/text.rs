@@ -7,23 +7,23 @@ use ringrift_proto::time::format_duration;
 use serde_json::Value;
 
 /// The terminal width that output is formatted for.
-pub(super) const COLUMNS: usize = 80;
+pub const COLUMNS: usize = 80;
 
 /// The width of the label column in a summary.
-pub(super) const INDENT: usize = 10;
+pub const INDENT: usize = 10;
 
 /// Formats one entry of a summary: a label, followed by wrapped text.
-pub(super) fn line(label: &str, text: &str) -> String {
+pub fn line(label: &str, text: &str) -> String {
     format!("{label:INDENT$}{}\n", wrap(text, INDENT))
 }
 
 /// Removes control characters, so that untrusted text cannot inject terminal escape sequences.
-pub(super) fn sanitize(text: &str) -> String {
+pub fn sanitize(text: &str) -> String {
     text.chars().filter(|char| !char.is_control()).collect()
 }
 
 /// Applies [`sanitize`] to every string in `value`, including object keys.
-pub(super) fn sanitize_json(value: Value) -> Value {
+pub fn sanitize_json(value: Value) -> Value {
     match value {
         Value::String(text) => sanitize(&text).into(),
         Value::Array(items) => items.into_iter().map(sanitize_json).collect(),
@@ -38,7 +38,7 @@ pub(super) fn sanitize_json(value: Value) -> Value {
 /// match.
 ///
 /// Text in backticks is never split, so that commands can be copied.
-pub(super) fn wrap(text: &str, indent: usize) -> String {
+pub fn wrap(text: &str, indent: usize) -> String {
     let mut words: Vec<String> = Vec::new();
     let mut is_command = false;
     for word in text.split(' ') {
@@ -65,30 +65,30 @@ pub(super) fn wrap(text: &str, indent: usize) -> String {
 }
 
 /// Formats `value`, or returns `-` for `None`.
-pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| String::from("-"), |value| value.to_string())
 }
 
 /// Formats a duration in seconds, as in `0.31 s`, `42 s` or `3 min 12 s`.
-pub(super) fn seconds(seconds: f64) -> String {
+pub fn seconds(seconds: f64) -> String {
     format_duration(Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or_default())
 }
 
 /// Formats a duration in milliseconds, as in `4.8 ms` or `82 ms`.
-pub(super) fn millis(millis: f64) -> String {
+pub fn millis(millis: f64) -> String {
     if millis < 10.0 { format!("{millis:.1} ms") } else { format!("{millis:.0} ms") }
 }
 
 /// Shortens an RFC 3339 timestamp to whole seconds, and drops the date if it matches `today`. It
 /// also drops the zone, so the caller must label the result as UTC.
-pub(super) fn short_time(text: &str, today: &str) -> String {
+pub fn short_time(text: &str, today: &str) -> String {
     let (date, time) = text.split_once('T').unwrap_or((text, ""));
     let time = time.get(..8).unwrap_or(time);
     if today.starts_with(date) { time.to_owned() } else { format!("{date} {time}") }
 }
 
 /// Describes the effect of `election.lease_memory`, whose value is `memory`.
-pub(super) fn describe_lease_memory(memory: &str, reason: &str) -> String {
+pub fn describe_lease_memory(memory: &str, reason: &str) -> String {
     let period = if memory == LeaseMemory::Short.as_str() { "a minute" } else { "10 to 20 days" };
     format!("are remembered for {period} (`lease_memory: {memory}`), because {reason}")
 }

@@ -11,7 +11,7 @@ use crate::config::identity::IdentityError;
 use crate::config::token::TokenError;
 
 /// Starts the report of a [`Failure`]. `setup` looks for it in the service's journal.
-pub(super) const ERROR_PREFIX: &str = "error: ";
+pub(crate) const ERROR_PREFIX: &str = "error: ";
 
 /// An exit status. The values follow `sysexits.h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,17 +54,17 @@ impl Exit {
 }
 
 /// A listener for SIGTERM, SIGINT and SIGHUP.
-pub(super) struct Signals([Signal; 3]);
+pub(crate) struct Signals([Signal; 3]);
 
 impl Signals {
-    pub(super) fn listen() -> io::Result<Self> {
+    pub(crate) fn listen() -> io::Result<Self> {
         let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
         let [terminate, interrupt, hang_up] = kinds.map(signal);
         Ok(Self([terminate?, interrupt?, hang_up?]))
     }
 
     /// Waits for a signal, and returns 128 plus its number.
-    pub(super) async fn next(&mut self) -> u8 {
+    pub(crate) async fn next(&mut self) -> u8 {
         let [terminate, interrupt, hang_up] = &mut self.0;
         tokio::select! {
             _ = terminate.recv() => 143,
@@ -89,7 +89,7 @@ pub struct Failure {
     /// The text to print to standard error after `error: `. It starts in lowercase.
     pub message: String,
     /// The error code with which a node refused the request.
-    pub(super) error_code: Option<ErrorCode>,
+    pub(crate) error_code: Option<ErrorCode>,
 }
 
 impl Failure {
@@ -100,7 +100,7 @@ impl Failure {
     }
 
     /// Returns whether a node refused the request with this error code.
-    pub(super) fn has_code(&self, code: ErrorCode) -> bool {
+    pub(crate) fn has_code(&self, code: ErrorCode) -> bool {
         self.error_code == Some(code)
     }
 
@@ -110,12 +110,12 @@ impl Failure {
     }
 
     /// Creates a failure for an unavailable node or system resource (status 69).
-    pub(super) fn unavailable(message: impl Into<String>) -> Self {
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(Exit::Unavailable, message)
     }
 
     /// Creates a failure for a request that was refused without changing anything (status 75).
-    pub(super) fn refused(message: impl Into<String>) -> Self {
+    pub(crate) fn refused(message: impl Into<String>) -> Self {
         Self::new(Exit::Refused, message)
     }
 }

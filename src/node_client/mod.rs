@@ -14,16 +14,16 @@ use tokio::net::TcpStream;
 
 use super::exit::{Exit, Failure};
 use super::terminal::Progress;
-use super::text::sanitize_json;
 use crate::config::scalar::node_url;
 use crate::config::token::{self, READ_VARIABLE, Token};
 use crate::peer::client::exchange;
 use crate::peer::dial::Proxy;
 use crate::peer::other_sources::retry_read;
 use crate::state::Installation;
+use crate::terminal::text::sanitize_json;
 
 /// The timeout for connecting, and for a read request.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout for an admin command. The node itself gives up after ten seconds plus the time
 /// allowed for leader work to stop.
@@ -33,7 +33,7 @@ const MAX_BODY_BYTES: usize = 16 << 20;
 
 /// An error from a request to a node.
 #[derive(Debug)]
-pub(super) enum HttpError {
+pub enum HttpError {
     /// The URL is invalid.
     Url(String),
     /// The connection failed.
@@ -61,7 +61,7 @@ impl From<ringrift_client::Error> for HttpError {
 
 /// The HTTP address of a node, parsed from `http://host:8770`, `host:8770` or `host`.
 #[derive(Clone, Debug)]
-pub(super) struct NodeUrl {
+pub struct NodeUrl {
     host: String,
     port: u16,
     proxy: Option<Arc<Proxy>>,
@@ -75,13 +75,13 @@ impl PartialEq for NodeUrl {
 
 impl NodeUrl {
     /// Parses a URL, ignoring its path.
-    pub(super) fn parse(url: &str) -> Result<Self, HttpError> {
+    pub fn parse(url: &str) -> Result<Self, HttpError> {
         let (url, port) = node_url(url).map_err(HttpError::Url)?;
         Ok(Self { host: url.host().unwrap_or_default().to_owned(), port, proxy: None })
     }
 
     /// Returns the loopback address `127.0.0.{last_octet}:{port}`.
-    pub(super) fn local(last_octet: u8, port: u16) -> Self {
+    pub fn local(last_octet: u8, port: u16) -> Self {
         Self { host: format!("127.0.0.{last_octet}"), port, proxy: None }
     }
 
@@ -89,12 +89,12 @@ impl NodeUrl {
     ///
     /// # Errors
     /// Exit status 64 if the URL is invalid.
-    pub(super) fn from_arg(url: &str) -> Result<Self, Failure> {
+    pub fn from_arg(url: &str) -> Result<Self, Failure> {
         Self::parse(url).map_err(|error| failure(url, &error))
     }
 
     /// Connects through `proxy`, provided that the host is an IP address.
-    pub(super) fn through(self, proxy: Option<Arc<Proxy>>) -> Self {
+    pub fn through(self, proxy: Option<Arc<Proxy>>) -> Self {
         Self { proxy, ..self }
     }
 
@@ -106,12 +106,12 @@ impl NodeUrl {
         }
     }
 
-    pub(super) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         &self.host
     }
 
     /// Returns `host:port`.
-    pub(super) fn authority(&self) -> String {
+    pub fn authority(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 
@@ -119,22 +119,19 @@ impl NodeUrl {
     ///
     /// # Errors
     /// Exit status 69 if the node is unreachable or its response is invalid.
-    pub(super) fn read<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), Failure> {
+    pub fn read<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), Failure> {
         self.read_or_else(path, |status, _| self.unexpected(path, status))
     }
 
     /// Like [`Self::read`], but sends the admin token. For reads that are part of an admin command.
-    pub(super) fn read_as_admin<T: DeserializeOwned>(
-        &self,
-        path: &str,
-    ) -> Result<(String, T), Failure> {
+    pub fn read_as_admin<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), Failure> {
         let token = token::find_for_client()?;
         self.read_with(path, token.as_ref(), |status, _| self.unexpected(path, status))
     }
 
     /// Like [`Self::read`], but calls `on_error_status` to build the error for a status other
     /// than 200.
-    pub(super) fn read_or_else<T: DeserializeOwned>(
+    pub fn read_or_else<T: DeserializeOwned>(
         &self,
         path: &str,
         on_error_status: impl FnOnce(StatusCode, &[u8]) -> Failure,
@@ -170,7 +167,7 @@ impl NodeUrl {
 }
 
 /// Returns whether the response is a rejection caused by `http.readers`.
-pub(super) fn is_restricted(body: &[u8], status: StatusCode) -> bool {
+pub fn is_restricted(body: &[u8], status: StatusCode) -> bool {
     status == StatusCode::UNAUTHORIZED
         && parse::<ErrorResponse>(body)
             .is_ok_and(|refusal| refusal.error_code() == Some(ErrorCode::ReadRestricted))
@@ -178,12 +175,12 @@ pub(super) fn is_restricted(body: &[u8], status: StatusCode) -> bool {
 
 /// Returns the token to send with reads. Reads do not use the admin token by default, since HTTP is
 /// not encrypted.
-pub(super) fn read_token() -> Option<Token> {
+pub fn read_token() -> Option<Token> {
     Token::new(&std::env::var(READ_VARIABLE).ok()?)
 }
 
 /// Explains how to get access to a node that restricts reading.
-pub(super) fn read_advice() -> String {
+pub fn read_advice() -> String {
     let token = match std::env::var_os(READ_VARIABLE) {
         Some(_) => format!("correct {READ_VARIABLE}, which the node did not accept"),
         None => format!("set {READ_VARIABLE} to the node's read token"),
@@ -192,18 +189,18 @@ pub(super) fn read_advice() -> String {
 }
 
 /// Parses a JSON response, removing control characters from all strings.
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+pub fn parse<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     let value: Value = serde_json::from_slice(body)?;
     serde_json::from_value(sanitize_json(value))
 }
 
 /// Returns a response body for `--json`, with exactly one trailing newline.
-pub(super) fn raw_json(body: &[u8]) -> String {
+pub fn raw_json(body: &[u8]) -> String {
     String::from_utf8_lossy(body).trim_end().to_owned() + "\n"
 }
 
 /// Converts a failed request to `addr` into an error with a remedy.
-pub(super) fn failure(addr: &str, error: &HttpError) -> Failure {
+pub fn failure(addr: &str, error: &HttpError) -> Failure {
     let (exit, message) = match error {
         HttpError::Url(problem) => (
             Exit::Usage,
@@ -251,7 +248,7 @@ pub(super) fn failure(addr: &str, error: &HttpError) -> Failure {
 }
 
 /// Runs `future` to completion on a new single-threaded runtime.
-pub(super) fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
+pub fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let output = runtime.block_on(future);
     // A hung DNS lookup must not keep the process alive.
@@ -260,7 +257,7 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
 }
 
 /// Sends a request and blocks until the whole response has arrived, whatever its status.
-pub(super) fn request(
+pub fn request(
     node: &NodeUrl,
     method: &Method,
     path: &str,
@@ -281,7 +278,7 @@ pub(super) fn request(
 }
 
 /// Sends a GET request from within a runtime.
-pub(super) async fn get_with_timeout(
+pub async fn get_with_timeout(
     timeout: Duration,
     node: &NodeUrl,
     path: &str,
@@ -291,7 +288,7 @@ pub(super) async fn get_with_timeout(
 
 /// Sends a GET request and parses the body as JSON, whatever the status. Returns `None` on any
 /// error.
-pub(super) async fn get_json(timeout: Duration, node: &NodeUrl, path: &str) -> Option<Value> {
+pub async fn get_json(timeout: Duration, node: &NodeUrl, path: &str) -> Option<Value> {
     let (_, body) = get_with_timeout(timeout, node, path).await.ok()?;
     serde_json::from_slice(&body).ok()
 }
@@ -300,7 +297,7 @@ pub(super) async fn get_json(timeout: Duration, node: &NodeUrl, path: &str) -> O
 ///
 /// A local node is reached through its Unix socket, where it can identify the caller, and over TCP
 /// if it has none. `token` is withheld from a local listener that is not known to be the node.
-pub(super) async fn send(
+pub async fn send(
     timeout: Duration,
     node: &NodeUrl,
     method: &Method,
