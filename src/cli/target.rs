@@ -1,20 +1,14 @@
-//! Selects the node that a command talks to: the local node by default, or one given by name or
-//! address.
+//! The options that select the node that a command talks to.
 
 use clap::Args;
-use core::net::SocketAddr;
-use core::time::Duration;
-use ringrift_client::api::StatusResponse;
-use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use super::help::CONFIG_HELP;
-use crate::config::identity::identify;
-use crate::config::local_addrs::machine_has;
-use crate::config::{self, Address, Config, DEFAULT_PORT, Env, LoadedConfig};
+use crate::config::{self, Env};
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
+use crate::node_client::target::Target;
 use crate::terminal::ColorMode;
 
 /// The options that select a node.
@@ -69,87 +63,18 @@ impl NamedArgs {
 }
 
 impl TargetArgs {
-    /// Resolves the HTTP address of the selected node.
-    ///
-    /// # Errors
-    /// Exit status 64 if no node has that name, or if the URL or the configuration is invalid.
+    pub(super) fn as_target(&self) -> Target<'_> {
+        Target {
+            node: self.node.as_deref(),
+            url: self.url.as_deref(),
+            config: self.config.as_deref(),
+        }
+    }
+
+    /// Resolves the HTTP address of the selected node. See [`Target::find`].
     pub(super) fn find(&self) -> Result<NodeUrl, Failure> {
-        match (&self.url, &self.node) {
-            (Some(url), _) => NodeUrl::from_arg(url),
-            (None, None) => local(self.config.as_deref()),
-            (None, Some(node)) => match self.name() {
-                Some(name) => self.find_by_name(name),
-                None => NodeUrl::from_arg(node),
-            },
-        }
+        self.as_target().find()
     }
-
-    /// Returns the value of `--node`, unless it is an address rather than a name.
-    pub(super) fn name(&self) -> Option<&str> {
-        let is_name =
-            |node: &&str| !node.contains(':') && node.parse::<core::net::IpAddr>().is_err();
-        self.node.as_deref().filter(is_name)
-    }
-
-    /// Returns the local node that belongs to the same cluster as the named node.
-    pub(super) fn local(&self) -> Result<NodeUrl, Failure> {
-        local_in_cluster_of(self.name(), self.config.as_deref())
-    }
-
-    fn find_by_name(&self, name: &str) -> Result<NodeUrl, Failure> {
-        // Prefer the running node's view, because the file may predate an address change.
-        let local_node = self.local()?;
-        let config =
-            config::open_for(self.config.as_deref(), Some(name), &Env::from_process()).ok();
-        let config = config.map(|loaded| loaded.config);
-        let configured = config.as_ref().and_then(|config| address_in(config, name));
-        // A file that was named explicitly takes precedence, unless `setup` has left the address out.
-        let is_left_out =
-            configured.is_none() && config.as_ref().is_some_and(|config| config.local.is_some());
-        let local_status = (self.config.is_none() || is_left_out)
-            .then(|| local_node.read::<StatusResponse>("/status").ok())
-            .flatten();
-        if let Some((_, status)) = &local_status {
-            if status.node_id == name {
-                return Ok(local_node);
-            }
-            if let Some(peer) = status.all_peers.get(name).filter(|peer| !peer.host.is_empty()) {
-                let host = peer.host.parse().map(Address::Ip);
-                let host = host.unwrap_or_else(|_| Address::Name(peer.host.clone()));
-                return NodeUrl::from_arg(&host.with_port(peer.port));
-            }
-        }
-        if let Some(addr) = configured {
-            return NodeUrl::from_arg(&addr);
-        }
-        if is_left_out && local_status.is_none() {
-            return Err(Failure::usage(format!(
-                "the configuration has no address for {name}, and the node on this machine is not \
-                 running: use --url"
-            )));
-        }
-        let mut names: Vec<String> =
-            config.iter().flat_map(|config| config.hosts.keys()).map(ToString::to_string).collect();
-        names.extend(local_status.iter().flat_map(|(_, status)| status.all_peers.keys().cloned()));
-        names.sort_unstable();
-        names.dedup();
-        let hint = match names.as_slice() {
-            [] => {
-                "no configuration file was found, and no node is running on this machine: use --url"
-                    .to_owned()
-            }
-            names => format!("known nodes: {}", names.join(", ")),
-        };
-        Err(Failure::usage(format!("unknown node {name}; {hint}")))
-    }
-}
-
-/// Returns the address of the node on this machine, using its configured port if there is one.
-///
-/// # Errors
-/// Exit status 64 if `file` is given and cannot be loaded.
-pub(super) fn local(file: Option<&Path>) -> Result<NodeUrl, Failure> {
-    local_in_cluster_of(None, file)
 }
 
 /// Returns how to type an admin command on this machine. With an admin group, as after `setup`, it
@@ -160,82 +85,4 @@ pub(super) fn admin_command(command: &str) -> String {
         loaded.is_ok_and(|loaded| loaded.config.http.admin_group.is_some())
     });
     format!("`{}ringrift-p2p {command}`", if *NEEDS_SUDO { "sudo " } else { "" })
-}
-
-fn local_in_cluster_of(node: Option<&str>, file: Option<&Path>) -> Result<NodeUrl, Failure> {
-    let env = Env::from_process();
-    let port = match config::open_for(file, node, &env) {
-        Ok(LoadedConfig { config, .. }) => local_port(&config, &env),
-        Err(error) if file.is_some() => return Err(error.into()),
-        Err(_) => None,
-    };
-    let port = port.unwrap_or(DEFAULT_PORT);
-    let listens = |last_octet: &u8| {
-        let addr = SocketAddr::from(([127, 0, 0, *last_octet], port));
-        TcpStream::connect_timeout(&addr, Duration::from_millis(100)).is_ok()
-    };
-    // Under `ringrift-p2p cluster` the first voter may be down, so use the first one that listens.
-    Ok(NodeUrl::local((1..=9).find(listens).unwrap_or(1), port))
-}
-
-/// Returns the HTTP port of this machine's node. If the machine cannot be identified, returns the
-/// port that all hosts share, if any.
-fn local_port(config: &Config, env: &Env) -> Option<u16> {
-    if let Ok(me) = identify(None, env, config, machine_has) {
-        let mut config = config.clone();
-        config.merge_local_node(me);
-        // A node that the file does not list uses the default port.
-        return config.hosts.get(&me).map(|host| host.http_port);
-    }
-    let mut ports = config.hosts.values().map(|host| host.http_port);
-    let first = ports.next()?;
-    ports.all(|port| port == first).then_some(first)
-}
-
-/// Returns the HTTP address of a configured host.
-fn address_in(config: &Config, name: &str) -> Option<String> {
-    let id = name.parse().ok()?;
-    Some(config.address_of(id)?.with_port(config.hosts.get(&id)?.http_port))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn name_resolves_from_configuration() {
-        let config = config::parse(
-            "voters: [a, b, c]\nhosts:\n  a: {address: 10.0.0.1}\n  b: {address: 'fd7a::2', port: 9}\n  c: {address: c.example}\n",
-        );
-        let config = config.unwrap().config;
-        let addresses = ["a", "b", "c", "d"].map(|name| address_in(&config, name));
-        let addresses = addresses.each_ref().map(Option::as_deref);
-        assert_eq!(
-            addresses,
-            [Some("10.0.0.1:8770"), Some("[fd7a::2]:9"), Some("c.example:8770"), None]
-        );
-    }
-
-    #[test]
-    fn local_node_uses_its_configured_port() {
-        let port = |text: &str, name: Option<&str>| {
-            let env = Env { node: name.map(ToOwned::to_owned), ..Env::default() };
-            local_port(&config::parse(text).unwrap().config, &env)
-        };
-        let shared_port = "http: {port: 9000}\nvoters: [a]\nhosts:\n  a: {address: 198.51.100.1}\n";
-        assert_eq!(port(shared_port, None), Some(9_000));
-        let different_ports = "voters: [a, b]\nhosts:\n  a: {address: 198.51.100.1}\n  b: {address: 198.51.100.2, port: 9}\n";
-        assert_eq!(
-            (port(different_ports, None), port(different_ports, Some("b"))),
-            (None, Some(9))
-        );
-    }
-
-    #[test]
-    fn address_is_accepted_as_node_name() {
-        for typed in ["10.0.0.2", "10.0.0.2:8770", "http://10.0.0.2"] {
-            let target = TargetArgs { node: Some(typed.to_owned()), ..TargetArgs::default() };
-            assert_eq!(target.find().unwrap().authority(), "10.0.0.2:8770", "{typed}");
-        }
-    }
 }

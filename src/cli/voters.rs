@@ -1,40 +1,26 @@
 //! `voters`: lists and changes the voter set.
-//!
-//! The leader applies every change, one voter at a time. A node that is not the leader either
-//! forwards the request or returns the leader's address, in which case the command retries there.
 
 use clap::{Args, Subcommand};
 use core::fmt::Write as _;
-use core::time::Duration;
-use hyper::{Method, StatusCode};
 use ringrift_client::api::{
-    ElectionStatusResponse, ErrorCode, MemberInfo, MembersResponse, OperatorResponse,
-    RefusalResponse, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
+    ElectionStatusResponse, MembersResponse, StandbyEntry, VoterChangeRequest, VoterEntry,
+    VotersResponse,
 };
-use ringrift_proto::election::MAX_TRANSFER_DURATION;
-use std::time::Instant;
 
 use super::confirm::confirm_off;
-use super::operator::refused;
-use super::target::{admin_command, local};
+use super::target::admin_command;
 use crate::config::yaml::inline;
-use crate::config::{Address, DEFAULT_PORT, token};
+use crate::config::{Address, DEFAULT_PORT};
 use crate::exit::Failure;
-use crate::node_client::{HttpError, NodeUrl, failure, parse, raw_json, request};
+use crate::node_client::NodeUrl;
+use crate::node_client::target::local;
+use crate::node_client::voters::{check_bootstrap, post, wait_until_removed};
 use crate::terminal::text::{seconds, wrap};
 use crate::terminal::{ColorMode, Painter, Style, table, with_header};
 
 // The cells that have a colour.
 const LEADER_NOTE: &str = "leader";
 const WITNESS_NOTE: &str = "witness";
-
-/// How long a change waits for a leader, and for the previous change to complete.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How long a leader may take to transfer leadership and be removed by its successor.
-const LEADER_REMOVAL_TIMEOUT: Duration = CHANGE_TIMEOUT.saturating_add(MAX_TRANSFER_DURATION);
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The arguments of `voters`.
 #[derive(Debug, Args)]
@@ -211,24 +197,6 @@ fn describe_non_voter_removal(
     )
 }
 
-/// Waits until `node` no longer lists `name` as a voter, and returns whether that happened in time.
-///
-/// A leader responds as soon as it accepts its own removal, which its successor then carries out.
-/// Stopping its node before that could cost the cluster its quorum.
-fn wait_until_removed(node: &NodeUrl, name: &str) -> bool {
-    let deadline = Instant::now() + LEADER_REMOVAL_TIMEOUT;
-    while let Ok((_, current)) = node.read_as_admin::<VotersResponse>("/voters") {
-        if current.voters.iter().all(|voter| voter.node_id != name) {
-            return true;
-        }
-        if Instant::now() >= deadline {
-            break;
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
-    false
-}
-
 /// Splits `NAME[=ADDRESS]`, and adds the default port to a bare IP address.
 fn split_address(node: &str) -> (String, Option<String>) {
     match node.split_once('=') {
@@ -241,74 +209,6 @@ fn with_port(address: &str) -> String {
     match address.parse() {
         Ok(ip) => Address::Ip(ip).with_port(DEFAULT_PORT),
         Err(_) => address.to_owned(),
-    }
-}
-
-/// Sends a change to `node`, following redirects to the node that can apply it.
-///
-/// Retries for up to [`CHANGE_TIMEOUT`] while there is no leader or another change is in progress.
-pub(super) fn post(
-    node: &NodeUrl,
-    change: &VoterChangeRequest,
-) -> Result<(String, OperatorResponse), Failure> {
-    let token = token::find_for_client()?;
-    let body = serde_json::to_string(change).unwrap_or_default();
-    let deadline = Instant::now() + CHANGE_TIMEOUT;
-    let mut target = node.clone();
-    loop {
-        let addr = target.authority();
-        let invalid =
-            |error| failure(&addr, &HttpError::InvalidResponse(format!("POST /voters: {error}")));
-        let timed_out = Instant::now() >= deadline;
-        let (status, response) =
-            match request(&target, &Method::POST, "/voters", body.clone(), token.as_ref()) {
-                Ok(response) => response,
-                // The leader that we were redirected to is unreachable. Ask the original node
-                // again, which will know its successor.
-                Err(_) if target != *node && !timed_out => {
-                    std::thread::sleep(RETRY_INTERVAL);
-                    target = node.clone();
-                    continue;
-                }
-                Err(error) => return Err(failure(&addr, &error)),
-            };
-        if status == StatusCode::OK {
-            return Ok((raw_json(&response), parse(&response).map_err(invalid)?));
-        }
-        let mut refusal: RefusalResponse = parse(&response).map_err(invalid)?;
-        if target != *node && status == StatusCode::UNAUTHORIZED {
-            let message = format!(
-                "only the node at {addr} can do this, and it accepts commands only from its own \
-                 machine: repeat the command there, or set {} here",
-                token::VARIABLE
-            );
-            return Err(Failure::refused(message));
-        }
-        let redirect = refusal.address.clone().flatten();
-        let is_retryable = matches!(
-            refusal.error_code(),
-            Some(
-                ErrorCode::NotLeader
-                    | ErrorCode::NotFounder
-                    | ErrorCode::ChangeInProgress
-                    | ErrorCode::Timeout
-            )
-        );
-        if !is_retryable || timed_out {
-            if refusal.error_code() == Some(ErrorCode::NotLeader)
-                && refusal.leader_id.clone().flatten().is_none()
-            {
-                refusal.error += ". Changing the voters requires a quorum. If it is lost \
-                    permanently, `ringrift-p2p voters` prints the `voters rescue` command that \
-                    recovers from that";
-            }
-            return Err(refused(&addr, status, &refusal, token.is_some()));
-        }
-        // Two nodes may briefly redirect to each other, so pause before all but the first redirect.
-        if redirect.is_none() || target != *node {
-            std::thread::sleep(RETRY_INTERVAL);
-        }
-        target = redirect.map_or_else(|| Ok(node.clone()), |next| NodeUrl::from_arg(&next))?;
     }
 }
 
@@ -329,43 +229,6 @@ fn check_removal(voters: &VotersResponse, name: &str) -> Result<(), Failure> {
         remaining.len()
     );
     Err(Failure::refused(message))
-}
-
-/// Refuses to bootstrap if an existing cluster, or a supposedly missing machine, is reachable over
-/// TCP.
-///
-/// Such a machine can look dead in gossip only because a firewall drops its UDP datagrams.
-fn check_bootstrap(node: &NodeUrl, missing: &[String]) -> Result<(), Failure> {
-    let (_, members) = node.read_as_admin::<MembersResponse>("/members")?;
-    let unreachable =
-        members.members.iter().filter(|member| !member.is_self && member.state != "alive");
-    let tcp_responders = std::thread::scope(|scope| {
-        let query = |member: &MemberInfo| {
-            let url = NodeUrl::from_arg(member.address.as_ref()?).ok()?;
-            let (_, voters) = url.read::<VotersResponse>("/voters").ok()?;
-            Some((member.node_id.clone(), url, voters))
-        };
-        let threads: Vec<_> =
-            unreachable.map(|member| scope.spawn(move || query(member))).collect();
-        threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).collect::<Vec<_>>()
-    });
-    let message = tcp_responders.iter().find_map(|(name, url, voters)| {
-        let url = url.authority();
-        if voters.version > 0 {
-            return Some(format!(
-                "{name} at {url} already belongs to a cluster, but its gossip does not arrive \
-                 here. A firewall may be blocking UDP: run `ringrift-p2p check --net`. Nothing \
-                 has changed"
-            ));
-        }
-        missing.contains(name).then(|| {
-            format!(
-                "{name} is not missing: it responds at {url}, but only over TCP. A firewall may \
-                 be blocking UDP: run `ringrift-p2p check --net`. Nothing has changed"
-            )
-        })
-    });
-    message.map_or(Ok(()), |message| Err(Failure::refused(message)))
 }
 
 /// Requires the names of the lost machines to be repeated, either in `confirmed` or at a prompt.

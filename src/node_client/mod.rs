@@ -1,4 +1,14 @@
 //! The HTTP client with which subcommands talk to a node.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `target` | finds the node that the user has selected |
+//! | `admin` | sends admin commands, and explains refusals |
+//! | `voters` | changes the voter set |
+
+pub mod admin;
+pub mod target;
+pub mod voters;
 
 use core::net::IpAddr;
 use core::time::Duration;

@@ -10,7 +10,6 @@ use ringrift_client::session::{
 use ringrift_wire::UserName;
 use std::io::{self, IsTerminal as _};
 
-use super::super::operator::refused;
 use super::candidate::Candidate;
 use super::claim::Claimer;
 use super::history::{self, format_node_and_time};
@@ -20,6 +19,7 @@ use super::relay::{self, Launch, RELAYED, SpareWatchdog};
 use super::{JobArgs, ServiceArgs, short_ttl};
 use crate::config::token;
 use crate::exit::{Exit, Failure};
+use crate::node_client::admin::refused;
 use crate::node_client::{HttpError, block_on, failure};
 use crate::telemetry::log_queue::write_before_exit;
 use crate::telemetry::logs::{self, Format};

@@ -6,10 +6,10 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::super::target::local;
 use super::steps::Manifest;
 use crate::config::{self, Env};
 use crate::exit::Failure;
+use crate::node_client::target::local;
 use crate::system::unit_file::starts_program;
 
 const UNIT: &str = "systemd/system/ringrift-p2p.service";

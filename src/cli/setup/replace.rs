@@ -11,9 +11,9 @@ use std::time::Instant;
 use std::{fs, io, thread};
 use tracing::{info, warn};
 
-use super::super::target::local;
-use super::super::voters;
 use crate::exit::Failure;
+use crate::node_client::target::local;
+use crate::node_client::voters;
 
 /// The marker file, which contains the name of the node to replace.
 pub(super) const MARKER: &str = "replaces";

@@ -1,14 +1,15 @@
 //! The systemd service: starting it, querying it, and reading the node's error from the journal.
 
+use ringrift_client::api::OperatorResponse;
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-use super::super::operator::{self, NodeArgs};
-use super::super::target::NamedArgs;
 use super::layout::Layout;
 use super::steps::{Step, command};
 use crate::exit::ERROR_PREFIX;
+use crate::node_client::admin;
+use crate::node_client::target::Target;
 
 const SERVICE: &str = "ringrift-p2p";
 
@@ -64,8 +65,9 @@ pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
     };
     if must_restart && is_running && layout.running_node().is_some_and(has_successor) {
         steps.push(Step::new("transfer leadership", |_| {
-            let node = NodeArgs { node: NamedArgs::default(), json: false };
-            operator::step_down(&node).map(drop).map_err(|error| io::Error::other(error.message))
+            let response =
+                admin::post::<OperatorResponse>(Target::default(), "/election/step_down", &());
+            response.map(drop).map_err(|error| io::Error::other(error.message))
         }));
     }
     steps.push(Step::new("start the service", move |_| {

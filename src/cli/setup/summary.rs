@@ -7,11 +7,11 @@ use std::thread::sleep;
 use std::time::{Instant, SystemTime};
 
 use super::super::invite;
-use super::super::target::local;
 use super::layout::Layout;
 use super::plan::Plan;
 use super::{replace, service};
 use crate::exit::Failure;
+use crate::node_client::target::local;
 use crate::terminal::Progress;
 use ringrift_proto::node::format_list;
 
