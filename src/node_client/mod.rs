@@ -5,8 +5,10 @@
 //! | `target` | finds the node that the user has selected |
 //! | `admin` | sends admin commands, and explains refusals |
 //! | `voters` | changes the voter set |
+//! | `members` | reads and watches the member list |
 
 pub mod admin;
+pub mod members;
 pub mod target;
 pub mod voters;
 

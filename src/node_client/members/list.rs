@@ -12,7 +12,7 @@ use crate::state::member_filter::MemberFilter;
 
 /// The response to `GET /members`. It keeps the JSON, so that printing it loses no fields.
 #[derive(Clone, Debug)]
-pub(super) struct MemberList {
+pub struct MemberList {
     body: Map<String, Value>,
     pub(super) members: Vec<Member>,
 }
@@ -25,7 +25,7 @@ pub(super) struct Member {
 }
 
 impl MemberList {
-    pub(super) fn fetch(node: &NodeUrl) -> Result<Self, Failure> {
+    pub fn fetch(node: &NodeUrl) -> Result<Self, Failure> {
         let (_, body) = node.read("/members")?;
         Self::parse(body).map_err(|error| {
             Failure::unavailable(format!("invalid member list from {}: {error}", node.authority()))
@@ -41,12 +41,12 @@ impl MemberList {
         Ok(Self { body, members })
     }
 
-    pub(super) fn filtered(mut self, filter: &MemberFilter) -> Self {
+    pub fn filtered(mut self, filter: &MemberFilter) -> Self {
         self.members.retain(|member| filter.matches(&member.info.base.state, &member.info.labels));
         self
     }
 
-    pub(super) fn into_json(mut self) -> String {
+    pub fn into_json(mut self) -> String {
         let members = self.members.into_iter().map(|member| member.json).collect();
         self.body.insert("members".to_owned(), members);
         format!("{}\n", Value::Object(self.body))

@@ -1,17 +1,14 @@
 //! `members`: shows a node's membership table.
 
-mod list;
-mod view;
-mod watch;
-
 use clap::Args;
 use core::fmt::{self, Write as _};
 use ringrift_client::api::{ElectionStatusResponse, ExtendedMembersResponse, MemberInfo};
 use std::collections::BTreeMap;
 
-use self::list::MemberList;
 use super::target::{ShowArgs, TargetArgs};
 use crate::exit::Failure;
+use crate::node_client::members::list::MemberList;
+use crate::node_client::members::watch;
 use crate::state::member_filter::{LabelSelector, MemberFilter, StateSelector};
 use crate::terminal::text::{millis, or_dash, seconds, wrap};
 use crate::terminal::{Painter, Style, table, table_lines, with_header};

@@ -26,7 +26,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Exit status 64 if `program` cannot be executed.
-pub(super) fn run(
+pub fn run(
     node: &NodeUrl,
     filter: &MemberFilter,
     program: &str,
