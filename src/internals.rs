@@ -48,8 +48,7 @@ pub mod telemetry {
 }
 
 pub mod work {
-    pub use crate::work::{
-        Gain, Job, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, descendants, reaper,
-        runner,
-    };
+    pub use crate::process::reaper::Job;
+    pub use crate::process::{descendants, reaper};
+    pub use crate::work::{Gain, RestartPolicy, RunnerCommand, RunnerHandle, RunnerReport, runner};
 }

@@ -18,6 +18,7 @@
 //! | `state` | the state that the threads of the process share |
 //! | `diagnosis` | the problems that `status`, the web page and the metrics report |
 //! | `http` | the HTTP API and the web page |
+//! | `process` | child processes, health checks and virtual IPs |
 //! | `work` | hooks, `exec` and lock commands, and the supervisor that stops them |
 //! | `forward` | local ports that proxy to the leader |
 //! | `driver` | startup, and the event loop around the protocol |
@@ -43,6 +44,7 @@ pub mod internals;
 mod net;
 mod node_client;
 mod peer;
+mod process;
 mod state;
 mod store;
 mod system;

@@ -27,6 +27,7 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["state"],
     &["diagnosis"],
     &["http"],
+    &["process"],
     &["forward", "shadow", "work"],
     &["driver"],
     &["exit"],

@@ -41,10 +41,10 @@ use self::help::{AFTER_HELP, AFTER_LONG_HELP, LONG_ABOUT};
 use crate::compat;
 use crate::exit::ERROR_PREFIX;
 pub use crate::exit::{Exit, Failure};
+use crate::process::descendants::REAPER;
+use crate::process::reaper;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::terminal::{print, text};
-use crate::work::descendants::REAPER;
-use crate::work::reaper;
 
 /// The command-line arguments.
 #[derive(Debug, Parser)]

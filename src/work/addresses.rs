@@ -6,7 +6,7 @@ use core::task::Poll;
 use ringrift_client::session::{Config, Grant};
 use tokio::sync::watch;
 
-use super::virtual_ip::{self, AddressState, HeldAddress};
+use crate::process::virtual_ip::{self, AddressState, HeldAddress};
 use ringrift_proto::time::Instant;
 
 /// The addresses of one grant. Call [`Addresses::wait_removed`] before releasing the lock.

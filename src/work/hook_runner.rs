@@ -7,8 +7,8 @@ use core::time::Duration;
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
-use super::reaper::Job;
 use super::running::{RunningProgram, Starter};
+use crate::process::reaper::Job;
 use crate::system::clock::{Clock as _, SystemClock};
 use ringrift_proto::time::Instant;
 

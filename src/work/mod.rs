@@ -10,11 +10,7 @@
 //! |---|---|
 //! | `runner.rs` | the runner thread: its queue, and the `exec` command |
 //! | `hook_runner.rs` | runs one hook at a time |
-//! | `virtual_ip/` | the virtual IP of the leader or of a lock |
 //! | `running.rs` | the node's handle to a running program |
-//! | `reaper.rs` | the parent process of each program, which kills it in time even if the node cannot |
-//! | `descendants.rs` | finds and kills a program's descendants |
-//! | `health_check.rs` | runs the health check |
 //! | `supervisor/` | the node's parent process, which cleans up if the node dies |
 //! | `addresses.rs` | the virtual IPs of a held lock |
 //! | `watchdog/` | the parent process of a command under `lock` or `once` |
@@ -28,19 +24,14 @@
 //! 3. Work that was stopped because the lease was about to expire does not restart in the same
 //!    term; the node resigns.
 //! 4. A node whose `on_gain` hook fails resigns.
-//! 5. If the node cannot stop the work, each program's [`reaper`] kills it before the lease
-//!    expires.
+//! 5. If the node cannot stop the work, each program's [reaper](crate::process::reaper)
+//!    kills it before the lease expires.
 
 pub mod addresses;
-pub mod descendants;
-pub mod health_check;
 mod hook_runner;
-pub mod reaper;
 pub mod runner;
 pub mod running;
 pub mod supervisor;
-pub mod timed_command;
-pub mod virtual_ip;
 pub mod watchdog;
 
 use core::net::IpAddr;
@@ -52,15 +43,13 @@ use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
 use crate::config::Hooks;
+use crate::process::reaper::Job;
+use crate::process::{SELF_EXE, descendants};
 use crate::telemetry::work::{CommandExits, WorkStatus};
 use crate::work::supervisor::{SupervisorMessage, WorkDeadline};
-pub use reaper::Job;
 use ringrift_proto::election::{Fact, LossCause};
 use ringrift_proto::time::Instant;
 pub use runner::{Gain, RunnerCommand, RunnerHandle, RunnerReport};
-
-/// The path of this binary, which stays valid after the file is replaced.
-pub const SELF_EXE: &str = "/proc/self/exe";
 
 /// How long the node may take to kill work after losing its lease, before the supervisor kills the
 /// node.

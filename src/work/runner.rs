@@ -25,9 +25,9 @@ use tracing::{info, warn};
 
 use super::RestartPolicy;
 use super::hook_runner::{HookResult, HookRunner, kill_at};
-use super::reaper::Job;
 use super::running::{RunningProgram, Starter};
-use super::virtual_ip::HeldAddress;
+use crate::process::reaper::Job;
+use crate::process::virtual_ip::HeldAddress;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::work::STABLE_AFTER;
 use ringrift_proto::time::Instant;

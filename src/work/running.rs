@@ -11,8 +11,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::warn;
 
-use super::descendants;
-use super::reaper::{self, Job, ReaperCommand};
+use crate::process::descendants;
+use crate::process::reaper::{self, Job, ReaperCommand};
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::system::json_lines::to_line;
 use ringrift_proto::time::Instant;

@@ -20,10 +20,10 @@ use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH
 use crate::exit::Failure;
 use crate::net::bind_addr;
 use crate::node_client::target::local;
+use crate::process::health_check;
 use crate::system::unit_file;
 use crate::terminal::print;
 use crate::terminal::text::{describe_lease_memory, line};
-use crate::work::health_check;
 use ringrift_proto::time::format_duration;
 
 /// A unit file at this path overrides the one that the package installs.

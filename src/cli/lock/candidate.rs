@@ -20,13 +20,13 @@ use tracing::{info, warn};
 
 use super::relay;
 use crate::exit::Failure;
+use crate::process::health_check::ServiceCheck;
+use crate::process::timed_command::RunError;
+use crate::process::virtual_ip::{self, Helper};
 use crate::system::entropy::random_u64;
 use crate::system::systemd::ServiceManager;
 use crate::terminal::text::sanitize;
 use crate::work::addresses::{first_of, ips_of};
-use crate::work::health_check::ServiceCheck;
-use crate::work::timed_command::RunError;
-use crate::work::virtual_ip::{self, Helper};
 
 /// How long a command has to pass its health check for the first time.
 pub(super) const START_PERIOD: Duration = Duration::from_secs(60);

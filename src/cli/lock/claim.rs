@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::candidate::{Candidate, ClaimState};
 use super::notify::fetch_node_id;
-use crate::work::timed_command::TimedCommand;
+use crate::process::timed_command::TimedCommand;
 
 /// A machine counts as failing after this many failures, or after [`TIME_LIMIT`] without success.
 const MAX_FAILURES: u32 = 3;

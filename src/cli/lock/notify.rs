@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
-use crate::work::timed_command::TimedCommand;
+use crate::process::timed_command::TimedCommand;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 

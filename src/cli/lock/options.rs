@@ -9,8 +9,8 @@ use ringrift_wire::NodeId;
 use super::{JobArgs, parse_duration};
 use crate::config::{HealthUrl, check_port, missing_scheme, parse_virtual_ip};
 use crate::node_client::{NodeUrl, block_on, get_json};
-use crate::work::health_check::{ServiceCheck, ServiceProbe};
-use crate::work::virtual_ip::EXPIRY_MARGIN;
+use crate::process::health_check::{ServiceCheck, ServiceProbe};
+use crate::process::virtual_ip::EXPIRY_MARGIN;
 use ringrift_proto::time::format_duration;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);

@@ -24,8 +24,8 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use crate::config::HealthCheck;
+use crate::process::health_check::{CheckResults, CheckStatus};
 use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkStatus};
-use crate::work::health_check::{CheckResults, CheckStatus};
 use ringrift_proto::election::{Event as ElectionEvent, Fact, LossCause};
 use ringrift_proto::time::Instant;
 

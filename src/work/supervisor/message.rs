@@ -6,7 +6,7 @@
 use core::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
-use crate::work::Job;
+use crate::process::reaper::Job;
 use ringrift_proto::time::Instant;
 
 /// A message from a node to its supervisor.

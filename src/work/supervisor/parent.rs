@@ -14,11 +14,12 @@ use tracing::{debug, error, info, warn};
 
 use super::message::{ReportedState, SupervisorMessage};
 use super::release::send_crash_release;
+use crate::process::SELF_EXE;
+use crate::process::descendants::{self, POLL_INTERVAL, exit_code};
+use crate::process::reaper::{self, Job};
+use crate::process::virtual_ip::wait_removed;
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::json_lines::LineReader;
-use crate::work::descendants::{self, POLL_INTERVAL, exit_code};
-use crate::work::virtual_ip::wait_removed;
-use crate::work::{Job, SELF_EXE, reaper};
 use ringrift_proto::time::Instant;
 
 /// The time that the node gets after a suspend to notice it and stop its work itself.

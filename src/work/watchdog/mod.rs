@@ -12,7 +12,7 @@
 //! 2. The command is killed before the lock's deadline unless the lock is renewed.
 //! 3. The lock is not released while a process of the command exists, even one that cannot be
 //!    killed.
-//! 4. Like a [reaper](super::reaper), the watchdog has a name and arguments that `pkill ringrift`
+//! 4. Like a [reaper](crate::process::reaper), the watchdog has a name and arguments that `pkill ringrift`
 //!    does not match.
 //! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
 //!    when it is told to stop. The lock is not released until they are gone.
@@ -41,7 +41,7 @@ use self::driver::{Driver, now};
 use self::signals::SignalQueue;
 use self::warnings::Warnings;
 use super::addresses::Addresses;
-use super::descendants::{self, REAPER};
+use crate::process::descendants::{self, REAPER};
 use crate::system::clock::{MAX_SLEEP, Timer};
 use crate::system::json_lines::{LineReader, to_line};
 use crate::telemetry::work::describe_exit;

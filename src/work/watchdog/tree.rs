@@ -13,7 +13,7 @@ pub fn with_descendants(roots: Vec<Pid>) -> Vec<Pid> {
     let mut pids = roots;
     let mut next = 0;
     while let Some(&parent) = pids.get(next) {
-        pids.extend(crate::work::descendants::children_of(&parent.to_string()));
+        pids.extend(crate::process::descendants::children_of(&parent.to_string()));
         next += 1;
     }
     pids

@@ -16,9 +16,9 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::config::{HealthCheck, HealthUrl, Probe};
 use crate::peer::endpoint;
+use crate::process::timed_command::{RunError, TimedCommand};
+use crate::process::virtual_ip;
 use crate::system::clock::{Clock as _, SystemClock};
-use crate::work::timed_command::{RunError, TimedCommand};
-use crate::work::virtual_ip;
 use ringrift_proto::time::Instant;
 
 /// The thresholds of `lock --health`, which are also the defaults of the node's check.

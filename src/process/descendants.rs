@@ -1,4 +1,4 @@
-//! Finds and kills the processes that belong to leader work.
+//! Finds and kills the processes that belong to a program.
 //!
 //! A program can leave its process group and session, but not its ancestry: when a parent exits,
 //! its children are reparented to the nearest *subreaper*. A subreaper therefore only has to kill

@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread;
 
-use crate::work::SELF_EXE;
+use crate::process::SELF_EXE;
 
 /// The delay before a helper that has died is restarted, as in `ringrift-address@.service`.
 const RESTART_DELAY: Duration = Duration::from_millis(100);

@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use self::sandbox::Sandbox;
-use super::{Job, SELF_EXE, reaper};
+use super::SELF_EXE;
+use super::reaper::{self, Job};
 use crate::system::lock_unit::missing_home;
 use crate::telemetry::work::describe_exit;
 use ringrift_proto::time::Instant;

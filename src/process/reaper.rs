@@ -64,7 +64,7 @@ impl Job {
 
 /// A message from the node to a reaper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum ReaperCommand {
+pub enum ReaperCommand {
     /// Start this program, and kill it and its descendants at this time. Sent first, and only once.
     Start(Job, Instant),
     /// Replace the kill time.
