@@ -7,6 +7,7 @@ mod drop_in;
 
 use core::time::Duration;
 use ringrift_client::api::StatusResponse;
+use ringrift_wire::LockName;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
@@ -15,8 +16,8 @@ use std::{env, fs, io, thread};
 use self::drop_in::{Directory, DropIn};
 use super::super::setup::service::{failure_since, unit_property};
 use super::super::setup::steps::{command, write};
-use super::LockArgs;
 use crate::exit::{Exit, Failure};
+use crate::node_client::target::Target;
 use crate::system::lock_unit::LockUnit;
 use crate::system::unit_file;
 use crate::terminal::print;
@@ -30,11 +31,24 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// What the unit's settings depend on, besides the words of the command line.
+#[derive(Debug)]
+pub struct Request<'a> {
+    pub name: &'a LockName,
+    pub target: Target<'a>,
+    pub grace: Option<Duration>,
+    pub has_command: bool,
+    /// Whether an option, such as `--claim`, runs shell code.
+    pub has_shell_code: bool,
+    /// An option that only the releases that support this command line accept.
+    pub newest_option: &'a str,
+}
+
 /// Installs the command line of this process, whose arguments have been validated.
 ///
 /// # Errors
 /// Exit status 75 if nothing can be installed, and 69 if the unit does not start.
-pub(super) fn run(args: &LockArgs) -> Result<Exit, Failure> {
+pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     if !Path::new("/run/systemd/system").exists() {
         return Err(refuse(
             "--install requires systemd, which is not running. Have your service manager run this \
@@ -44,25 +58,25 @@ pub(super) fn run(args: &LockArgs) -> Result<Exit, Failure> {
     if !rustix::process::geteuid().is_root() {
         return Err(refuse("--install requires root: run the command with sudo"));
     }
-    let node = args.job.target.find()?;
-    let unit = LockUnit::new(&args.job.name);
+    let node = request.target.find()?;
+    let unit = LockUnit::new(request.name);
     if unit_property(&unit.name, "NeedDaemonReload") == "yes" {
         systemctl(&["daemon-reload"])?;
     }
     let template = find_template(&unit)?;
     let old_text = unit.installed_text();
-    if let Some(conflict) = conflict(&unit, args, old_text.is_some()) {
+    if let Some(conflict) = conflict(&unit, request, old_text.is_some()) {
         return Err(refuse(&format!(
             "{} is configured by other means than --install: {conflict}. Undo that, or choose \
              another name for the lock",
             unit.name
         )));
     }
-    let drop_in = settings(args, installed_binary(&template, args)?)?;
+    let drop_in = settings(request, installed_binary(&template, request)?)?;
     let text = drop_in.render()?;
 
     let has_changed = old_text.as_ref() != Some(&text);
-    let has_moved = !args.job.command.is_empty()
+    let has_moved = request.has_command
         && old_text.as_deref().map(working_directory) != Some(working_directory(&text));
     let must_restart = has_moved || !is_running(&unit, &drop_in.command_line);
     if has_changed {
@@ -121,7 +135,7 @@ fn find_template(unit: &LockUnit) -> Result<PathBuf, Failure> {
 }
 
 /// Describes what shows that someone else has configured the unit.
-fn conflict(unit: &LockUnit, args: &LockArgs, is_installed: bool) -> Option<String> {
+fn conflict(unit: &LockUnit, request: &Request<'_>, is_installed: bool) -> Option<String> {
     let drop_ins = unit_property(&unit.name, "DropInPaths");
     let mut others = drop_ins.split_whitespace().filter(|path| unit.drop_in != Path::new(path));
     if let Some(path) = others.find(|path| exec_start(Path::new(path)).is_some()) {
@@ -130,7 +144,7 @@ fn conflict(unit: &LockUnit, args: &LockArgs, is_installed: bool) -> Option<Stri
     if is_installed {
         return None;
     }
-    let program = PathBuf::from(format!("/etc/ringrift/locks/{}", args.job.name));
+    let program = PathBuf::from(format!("/etc/ringrift/locks/{}", request.name));
     if let Some(path) =
         [&program, &unit.drop_in].iter().find(|path| path.symlink_metadata().is_ok())
     {
@@ -152,13 +166,13 @@ fn exec_start(path: &Path) -> Option<String> {
 
 /// Returns the binary that the template runs. Unlike this process's own, which may be a download in
 /// a home directory, it stays in place and is upgraded with the node.
-fn installed_binary(template: &Path, args: &LockArgs) -> Result<OsString, Failure> {
+fn installed_binary(template: &Path, request: &Request<'_>) -> Result<OsString, Failure> {
     let line = exec_start(template).unwrap_or_default();
     let binary = line.split_whitespace().next().filter(|word| word.ends_with("/ringrift-p2p"));
     let binary = binary.ok_or_else(|| {
         refuse(&format!("{} has been edited to run another program", template.display()))
     })?;
-    if command(&[binary, "lock", newest_option(args), "--help"], "").is_err() {
+    if command(&[binary, "lock", request.newest_option, "--help"], "").is_err() {
         return Err(refuse(&format!(
             "the unit would run {binary}, which is missing or from an earlier release: upgrade \
              this machine first"
@@ -167,42 +181,25 @@ fn installed_binary(template: &Path, args: &LockArgs) -> Result<OsString, Failur
     Ok(binary.into())
 }
 
-/// Returns an option that only the releases that support this command line accept.
-const fn newest_option(args: &LockArgs) -> &'static str {
-    let LockArgs { job, service, .. } = args;
-    let holds_only_lock = job.command.is_empty() && service.addresses.is_empty();
-    if holds_only_lock || service.claim.is_some() || job.kill_mode.is_some() {
-        "--claim=:"
-    } else if service.notify.is_some() {
-        "--notify=:"
-    } else {
-        "--install"
-    }
-}
-
 /// Captures this process's command line without `--install`, and the context that it depends on.
-fn settings(args: &LockArgs, binary: OsString) -> Result<DropIn, Failure> {
+fn settings(request: &Request<'_>, binary: OsString) -> Result<DropIn, Failure> {
     let mut command_line: Vec<OsString> =
         [binary].into_iter().chain(env::args_os().skip(1)).collect();
     // The first occurrence is the option. Any other is an argument of the command.
     if let Some(index) = command_line.iter().position(|word| word == "--install") {
         command_line.remove(index);
     }
-    let has_command = !args.job.command.is_empty();
-    let has_shell_code = args.service.notify.is_some()
-        || args.service.claim.is_some()
-        || args.service.health.as_deref().is_some_and(|check| !check.starts_with("http://"));
-    let is_required =
-        has_command || args.job.target.config.as_deref().is_some_and(Path::is_relative);
-    let directory = if is_required || has_shell_code {
+    let is_required = request.has_command || request.target.config.is_some_and(Path::is_relative);
+    let runs_programs = request.has_command || request.has_shell_code;
+    let directory = if is_required || runs_programs {
         let path = env::current_dir()
             .map_err(|error| refuse(&format!("cannot determine the current directory: {error}")))?;
         Some(Directory { path, is_required })
     } else {
         None
     };
-    let search_path = env::var_os("PATH").filter(|_| has_command || has_shell_code);
-    Ok(DropIn { command_line, directory, search_path, grace: args.job.grace })
+    let search_path = env::var_os("PATH").filter(|_| runs_programs);
+    Ok(DropIn { command_line, directory, search_path, grace: request.grace })
 }
 
 fn working_directory(drop_in: &str) -> Option<&str> {

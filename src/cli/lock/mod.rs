@@ -24,6 +24,7 @@ use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
 
 use self::options::ServiceArgs;
+use self::run::Options;
 use super::duration::parse_duration;
 use super::target::TargetArgs;
 use crate::config::programs::locate;
@@ -196,6 +197,35 @@ pub struct JobArgs {
     pub command: Vec<OsString>,
 }
 
+impl LockArgs {
+    fn install_request(&self) -> install::Request<'_> {
+        let Self { job, service, .. } = self;
+        install::Request {
+            name: &job.name,
+            target: job.target.as_target(),
+            grace: job.grace,
+            has_command: !job.command.is_empty(),
+            has_shell_code: service.notify.is_some()
+                || service.claim.is_some()
+                || service.health.as_deref().is_some_and(|check| !check.starts_with("http://")),
+            newest_option: self.newest_option(),
+        }
+    }
+
+    /// Returns an option that only the releases that support this command line accept.
+    const fn newest_option(&self) -> &'static str {
+        let Self { job, service, .. } = self;
+        let holds_only_lock = job.command.is_empty() && service.addresses.is_empty();
+        if holds_only_lock || service.claim.is_some() || job.kill_mode.is_some() {
+            "--claim=:"
+        } else if service.notify.is_some() {
+            "--notify=:"
+        } else {
+            "--install"
+        }
+    }
+}
+
 impl JobArgs {
     /// Checks that the command exists, finds the node, and returns a plain lock's configuration.
     fn config(&self) -> Result<Config, Failure> {
@@ -213,6 +243,12 @@ impl JobArgs {
             service: None,
         })
     }
+
+    /// Returns the options of a plain lock.
+    fn into_options(self, wait: Option<Duration>) -> Options {
+        let kill_mode = self.kill_mode.unwrap_or_default();
+        Options { wait, command: self.command, kill_mode, ..Options::default() }
+    }
 }
 
 /// `lock`: runs the command once the lock is acquired.
@@ -228,10 +264,11 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
         write_before_exit(&format!("warning: {warning}\n"));
     }
     if args.install {
-        return install::run(&args);
+        return install::run(&args.install_request());
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
-    run::run(&config, wait, &args.job, check, &args.service)
+    let ServiceArgs { claim, notify, .. } = args.service;
+    run::run(&config, &Options { check, claim, notify, ..args.job.into_options(wait) })
 }
 
 /// `once`: runs the command on one of the machines that invoke it.
@@ -252,7 +289,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     let run = Job { within, due, force, no_retry, command_digest };
     let config = Config { job: Some(run), ..job.config()? };
     config.validate().map_err(Failure::usage)?;
-    run::run(&config, wait, &job, None, &ServiceArgs::default())
+    run::run(&config, &job.into_options(wait))
 }
 
 /// Identifies a command line without revealing it to the node.

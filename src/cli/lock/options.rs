@@ -26,7 +26,7 @@ const _: () = assert!(MIN_ADDRESS_TTL.as_millis() > EXPIRY_MARGIN.as_millis() + 
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of a service.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 #[command(next_help_heading = "Service options")]
 pub struct ServiceArgs {
     /// Hold this virtual IP together with the lock; can be repeated

@@ -8,6 +8,7 @@ use ringrift_client::session::{
     AcquireError, Acquired, Config, Grant, Limits, RequestError, Session, Waiting,
 };
 use ringrift_wire::UserName;
+use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 
 use super::candidate::Candidate;
@@ -16,7 +17,7 @@ use super::history::{self, format_node_and_time};
 use super::hold;
 use super::notify::Notifier;
 use super::relay::{self, Launch, RELAYED, SpareWatchdog};
-use super::{JobArgs, ServiceArgs, short_ttl};
+use super::short_ttl;
 use crate::config::token;
 use crate::exit::{Exit, Failure};
 use crate::node_client::admin::refused;
@@ -27,8 +28,8 @@ use crate::telemetry::log_queue::write_before_exit;
 use crate::telemetry::logs::{self, Format};
 use crate::terminal::Progress;
 use crate::terminal::text::sanitize;
-use crate::work::watchdog::Ending;
 use crate::work::watchdog::signals::SignalQueue;
+use crate::work::watchdog::{Ending, KillMode};
 use ringrift_proto::time::format_duration;
 
 /// How long to wait for a node that may be starting.
@@ -38,33 +39,46 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 /// another machine does not count.
 const LONG_WAIT: Duration = Duration::from_secs(60);
 
-pub(super) fn run(
-    config: &Config,
-    wait: Option<Duration>,
-    job: &JobArgs,
-    check: Option<ServiceCheck>,
-    service: &ServiceArgs,
-) -> Result<Exit, Failure> {
+/// What to do with a lock, beyond what its session needs to know.
+#[derive(Debug, Default)]
+pub struct Options {
+    /// How long to wait for the lock. `None` waits indefinitely.
+    pub wait: Option<Duration>,
+    /// The program and its arguments. If it is empty, this process holds the lock itself.
+    pub command: Vec<OsString>,
+    pub kill_mode: KillMode,
+    pub check: Option<ServiceCheck>,
+    /// The shell code of `--claim`.
+    pub claim: Option<String>,
+    /// The shell code of `--notify`.
+    pub notify: Option<String>,
+}
+
+/// Acquires the lock, and holds it until the command has exited or, without a command, until a
+/// termination signal arrives.
+///
+/// # Errors
+/// See the exit statuses in the help of `lock` and `once`.
+pub fn run(config: &Config, options: &Options) -> Result<Exit, Failure> {
     block_on(async {
         let signals = SignalQueue::new(&RELAYED)?;
         let logs = config.service.as_ref().map(|_| logs::init(Format::Text)).transpose();
         let _logs = logs.map_err(|error| Failure::usage(error.to_string()))?;
-        let candidate = Candidate::start(config, check).await?;
+        let candidate = Candidate::start(config, options.check.clone()).await?;
         let work = async {
-            if !job.command.is_empty() {
+            if !options.command.is_empty() {
                 loop {
-                    if let Some(exit) = run_command(config, wait, job, &candidate, &signals).await?
-                    {
+                    if let Some(exit) = run_command(config, options, &candidate, &signals).await? {
                         return Ok(exit);
                     }
                     candidate.set_waiting();
                 }
             }
-            let notifier = Notifier::new(config, service.notify.as_deref());
-            let claimer = Claimer::new(config, service.claim.as_deref(), &candidate);
+            let notifier = Notifier::new(config, options.notify.as_deref());
+            let claimer = Claimer::new(config, options.claim.as_deref(), &candidate);
             let hold = async {
                 tokio::select! {
-                    result = hold::run(config, wait, &candidate, &notifier, &claimer, &signals) => result,
+                    result = hold::run(config, options.wait, &candidate, &notifier, &claimer, &signals) => result,
                     never = candidate.watch_health(Duration::ZERO) => match never {},
                 }
             };
@@ -89,11 +103,11 @@ pub(super) fn limits(wait: Option<Duration>) -> Limits {
 /// so the lock would circle among the machines.
 async fn run_command(
     config: &Config,
-    wait: Option<Duration>,
-    job: &JobArgs,
+    options: &Options,
     candidate: &Candidate,
     signals: &SignalQueue,
 ) -> Result<Option<Exit>, Failure> {
+    let wait = options.wait;
     let mut session = Session::new(config.clone())?;
     if config.service.is_some() {
         candidate.report_to(&mut session);
@@ -118,8 +132,8 @@ async fn run_command(
         Ok(Ok(Acquired::Held(Grant { token, .. }))) => {
             candidate.set_holding(token);
             let launch = Launch {
-                command: job.command.clone(),
-                kill_mode: job.kill_mode.unwrap_or_default(),
+                command: options.command.clone(),
+                kill_mode: options.kill_mode,
                 spare,
                 fails_fast: wait.is_some(),
             };
