@@ -19,12 +19,13 @@
 //! | `diagnosis` | the problems that `status`, the web page and the metrics report |
 //! | `http` | the HTTP API and the web page |
 //! | `process` | child processes, health checks and virtual IPs |
-//! | `work` | hooks, `exec` and lock commands, and the supervisor that stops them |
+//! | `work` | leader work: hooks, `exec`, and the supervisor that stops them |
 //! | `forward` | local ports that proxy to the leader |
 //! | `driver` | startup, and the event loop around the protocol |
 //! | `exit` | exit statuses, and the error type of the subcommands |
 //! | `terminal` | tables, colors, progress messages and text formatting |
 //! | `node_client` | the HTTP client with which subcommands talk to a node |
+//! | `holder` | the lock holder: `lock`, `once` and their watchdog |
 //! | `cli` | the subcommands |
 //!
 //! `compat` holds what these layers keep only for earlier releases and for the Python orchestrator.
@@ -38,6 +39,7 @@ mod diagnosis;
 mod driver;
 mod exit;
 mod forward;
+mod holder;
 mod http;
 #[doc(hidden)]
 pub mod internals;

@@ -41,6 +41,7 @@ use self::help::{AFTER_HELP, AFTER_LONG_HELP, LONG_ABOUT};
 use crate::compat;
 use crate::exit::ERROR_PREFIX;
 pub use crate::exit::{Exit, Failure};
+use crate::holder::watchdog;
 use crate::process::descendants::REAPER;
 use crate::process::reaper;
 use crate::telemetry::log_queue::write_before_exit;
@@ -159,8 +160,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     if arguments.peek().is_some_and(|program_name| program_name == REAPER) {
         // The reaper lives as long as its command, so it skips clap to save memory.
         let failed = |error| Failure::unavailable(format!("cannot run the command: {error}"));
-        if arguments.nth(1).is_some_and(|argument| argument == crate::work::watchdog::ARGUMENT) {
-            return finish(crate::work::watchdog::run().map_err(failed));
+        if arguments.nth(1).is_some_and(|argument| argument == watchdog::ARGUMENT) {
+            return finish(watchdog::run().map_err(failed));
         }
         return exit_with(reaper::run().map(|()| Exit::Success).map_err(failed));
     }

@@ -12,8 +12,6 @@
 //! | `hook_runner.rs` | runs one hook at a time |
 //! | `running.rs` | the node's handle to a running program |
 //! | `supervisor/` | the node's parent process, which cleans up if the node dies |
-//! | `addresses.rs` | the virtual IPs of a held lock |
-//! | `watchdog/` | the parent process of a command under `lock` or `once` |
 //!
 //! # Invariants
 //!
@@ -27,12 +25,10 @@
 //! 5. If the node cannot stop the work, each program's [reaper](crate::process::reaper)
 //!    kills it before the lease expires.
 
-pub mod addresses;
 mod hook_runner;
 pub mod runner;
 pub mod running;
 pub mod supervisor;
-pub mod watchdog;
 
 use core::net::IpAddr;
 use core::time::Duration;

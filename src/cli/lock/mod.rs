@@ -1,19 +1,7 @@
-//! `lock` and `once`: run a command while this machine holds a named lock.
-//!
-//! This process acquires the lock and hands it to a [watchdog](crate::work::watchdog), which runs
-//! the command. It then stays in the terminal's job only to relay signals and the exit status, and
-//! to report the health of a service. Without a command, it holds the lock itself.
+//! `lock` and `once`: run a command while this machine holds a named lock. See [`holder`].
 
-mod candidate;
-mod claim;
-mod history;
-mod hold;
 mod install;
-mod notify;
 mod options;
-mod relay;
-mod run;
-mod short_ttl;
 
 use clap::Args;
 use core::time::Duration;
@@ -24,14 +12,14 @@ use sha2::{Digest as _, Sha256};
 use std::ffi::OsString;
 
 use self::options::ServiceArgs;
-use self::run::Options;
 use super::duration::parse_duration;
 use super::target::TargetArgs;
 use crate::config::programs::locate;
 use crate::exit::{Exit, Failure};
+use crate::holder::watchdog::KillMode;
+use crate::holder::{self, Options};
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
-use crate::work::watchdog::KillMode;
 
 /// The longest window that the job history can store.
 const MAX_WINDOW: Duration = Duration::from_millis(u32::MAX as u64);
@@ -268,7 +256,7 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let ServiceArgs { claim, notify, .. } = args.service;
-    run::run(&config, &Options { check, claim, notify, ..args.job.into_options(wait) })
+    holder::run(&config, &Options { check, claim, notify, ..args.job.into_options(wait) })
 }
 
 /// `once`: runs the command on one of the machines that invoke it.
@@ -289,7 +277,7 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
     let run = Job { within, due, force, no_retry, command_digest };
     let config = Config { job: Some(run), ..job.config()? };
     config.validate().map_err(Failure::usage)?;
-    run::run(&config, &job.into_options(wait))
+    holder::run(&config, &job.into_options(wait))
 }
 
 /// Identifies a command line without revealing it to the node.

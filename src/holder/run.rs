@@ -18,6 +18,8 @@ use super::hold;
 use super::notify::Notifier;
 use super::relay::{self, Launch, RELAYED, SpareWatchdog};
 use super::short_ttl;
+use super::watchdog::signals::SignalQueue;
+use super::watchdog::{Ending, KillMode};
 use crate::config::token;
 use crate::exit::{Exit, Failure};
 use crate::node_client::admin::refused;
@@ -28,8 +30,6 @@ use crate::telemetry::log_queue::write_before_exit;
 use crate::telemetry::logs::{self, Format};
 use crate::terminal::Progress;
 use crate::terminal::text::sanitize;
-use crate::work::watchdog::signals::SignalQueue;
-use crate::work::watchdog::{Ending, KillMode};
 use ringrift_proto::time::format_duration;
 
 /// How long to wait for a node that may be starting.

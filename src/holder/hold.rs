@@ -14,16 +14,16 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::addresses::{Addresses, ips_of};
 use super::candidate::Candidate;
 use super::claim::Claimer;
 use super::notify::{Cause, Notifier};
 use super::run::{limits, request_failure, termination};
+use super::watchdog::signals::SignalQueue;
 use crate::config::local_addrs::machine_has;
 use crate::exit::Failure;
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
 use crate::terminal::text::sanitize;
-use crate::work::addresses::{Addresses, ips_of};
-use crate::work::watchdog::signals::SignalQueue;
 
 /// Why this machine stopped holding the lock.
 enum End {

@@ -1,4 +1,4 @@
-//! Runs a command under a [watchdog](crate::work::watchdog), and relays signals to it.
+//! Runs a command under a [watchdog](crate::holder::watchdog), and relays signals to it.
 
 use core::pin::pin;
 use core::time::Duration;
@@ -14,16 +14,16 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::addresses::{self, ips_of};
 use super::candidate::{Candidate, START_PERIOD};
+use super::watchdog::signals::{ReceivedSignal, SignalQueue, read_proc_sigset};
+use super::watchdog::{self, Assignment, Ending, FromWatchdog, KillMode, ToWatchdog, tree};
 use crate::config::token;
 use crate::exit::{Exit, Failure};
 use crate::process::SELF_EXE;
 use crate::process::descendants::{self, REAPER, exit_code};
 use crate::system::json_lines::{LineReader, to_line};
 use crate::system::lock_unit::{STATUS_VARIABLE, missing_home};
-use crate::work::addresses::{self, ips_of};
-use crate::work::watchdog::signals::{ReceivedSignal, SignalQueue, read_proc_sigset};
-use crate::work::watchdog::{self, Assignment, Ending, FromWatchdog, KillMode, ToWatchdog, tree};
 use ringrift_proto::time::Instant as BootInstant;
 
 /// The signals that are relayed. Job control signals act on `lock` itself, as they do on `flock`.

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::addresses::{first_of, ips_of};
 use super::relay;
 use crate::exit::Failure;
 use crate::process::health_check::ServiceCheck;
@@ -26,7 +27,6 @@ use crate::process::virtual_ip::{self, Helper};
 use crate::system::entropy::random_u64;
 use crate::system::systemd::ServiceManager;
 use crate::terminal::text::sanitize;
-use crate::work::addresses::{first_of, ips_of};
 
 /// How long a command has to pass its health check for the first time.
 pub(super) const START_PERIOD: Duration = Duration::from_secs(60);

@@ -12,9 +12,9 @@ use tokio::time::{sleep, timeout};
 use super::supervision::{Action, Event, Supervision};
 use super::warnings::Warnings;
 use super::{Assignment, Ending, Inbox, KillMode, launch, tree};
+use crate::holder::addresses::Addresses;
 use crate::process::descendants::{self, exit_code};
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
-use crate::work::addresses::Addresses;
 
 /// How long to wait for a termination signal after a job exits. A shutdown signals the processes of
 /// a service one by one, so a job can exit just before the signal reaches `once`.
