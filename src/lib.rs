@@ -25,6 +25,7 @@
 //! | `exit` | exit statuses, and the error type of the subcommands |
 //! | `terminal` | tables, colors, progress messages and text formatting |
 //! | `node_client` | the HTTP client with which subcommands talk to a node |
+//! | `startup` | what a node resolves and validates before it starts |
 //! | `holder` | the lock holder: `lock`, `once` and their watchdog |
 //! | `cli` | the subcommands |
 //!
@@ -47,6 +48,7 @@ mod net;
 mod node_client;
 mod peer;
 mod process;
+mod startup;
 mod state;
 mod store;
 mod system;

@@ -33,6 +33,7 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["exit"],
     &["terminal"],
     &["node_client"],
+    &["startup"],
     &["holder"],
     &["cli"],
     &["main", "internals"],

@@ -10,13 +10,13 @@ use std::time::SystemTime;
 use std::{env, fs};
 
 use super::duration::parse_duration;
-use super::preflight::unreachable_api;
 use crate::config::local::LocalNode;
 use crate::config::scalar::trimmed;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::peer::invitation::{Invitation, MAX_TTL, Secret, parse_keys};
+use crate::startup::preflight::unreachable_api;
 
 /// The environment variable from which `setup` reads a join token.
 const JOIN_VARIABLE: &str = "RINGRIFT_JOIN_TOKEN";

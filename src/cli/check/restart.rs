@@ -10,12 +10,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::super::preflight;
 use super::super::setup::environment_file;
 use super::super::setup::service::property;
 use crate::config::{self, Config, Env, Probe, SEARCH_PATHS};
 use crate::net::bind_addr;
 use crate::net::ports::{self, Transport};
+use crate::startup::preflight;
 use crate::store::{self, StoreError};
 
 /// The systemd service of this machine.

@@ -26,13 +26,13 @@ use tokio::net::TcpListener;
 use self::probe::{Responder, Target, VoterResult};
 use self::report::{LocalHost, Report};
 use self::socket::Prober;
-use super::preflight::stored_voters;
 use crate::config::{self, Address, Config, DEFAULT_PORT, Env, Host, is_tailscale};
 use crate::exit::Failure;
 use crate::net::bind_addr::{self, BindAddrUnavailable, BindAddrs};
 use crate::net::ports::{self, BindError};
 use crate::net::tailscale::{self, QueryError};
 use crate::node_client::{NodeUrl, block_on, get_json};
+use crate::startup::preflight::stored_voters;
 use crate::telemetry::tailscale::Outage;
 use crate::terminal::{ColorMode, Progress, print};
 

@@ -5,7 +5,7 @@ use ringrift_wire::NodeId;
 use std::fs;
 use std::path::Path;
 
-use super::super::{keygen, non_voting};
+use super::super::keygen;
 use super::args::SetupArgs;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
 use super::plan::{Plan, marker_step};
@@ -21,6 +21,7 @@ use crate::config::{
 };
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
+use crate::startup::non_voting;
 
 const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the leader through Tailscale's \
     path changes; replacing a lost leader then takes about 10 s.\n";

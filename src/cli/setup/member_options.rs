@@ -1,7 +1,5 @@
 //! Validates and saves the options in `member.json`.
 
-use super::super::labels;
-use super::super::non_voting::WITNESS_CONFLICT;
 use super::args::SetupArgs;
 use super::layout::Layout;
 use super::steps::{DesiredFile, Manifest, Step};
@@ -9,6 +7,8 @@ use crate::config::Env;
 use crate::config::local::LocalNode;
 use crate::config::member_options::MemberOptions;
 use crate::exit::Failure;
+use crate::startup::labels;
+use crate::startup::non_voting::WITNESS_CONFLICT;
 
 /// Returns the saved options with the command line applied to them.
 pub(super) fn resolve(args: &SetupArgs, layout: &Layout) -> Result<MemberOptions, Failure> {

@@ -8,7 +8,6 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::super::non_voting;
 use super::args::SetupArgs;
 use super::configure::{bootstrap_step, check_programs, local_files};
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
@@ -24,6 +23,7 @@ use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::peer::invitation::{Invitation, parse_keys};
+use crate::startup::non_voting;
 use crate::store;
 use crate::terminal::print;
 use crate::terminal::text::seconds;

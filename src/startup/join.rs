@@ -64,7 +64,7 @@ impl JoinArgs {
     ///
     /// # Errors
     /// Exit status 64 if the proxy URL is invalid.
-    pub(super) fn proxy(&self, saved: Option<&str>) -> Result<Option<Proxy>, Failure> {
+    pub fn proxy(&self, saved: Option<&str>) -> Result<Option<Proxy>, Failure> {
         let first_set = |names: [&str; 2]| {
             names.into_iter().find_map(|name| env::var(name).ok().filter(|text| !text.is_empty()))
         };
@@ -85,7 +85,7 @@ impl JoinArgs {
     /// # Errors
     /// Exit status 64 if the file is missing or invalid, and 69 if no node responds or the cluster
     /// does not admit this node.
-    pub(super) fn config(
+    pub fn config(
         &self,
         config_flag: Option<&Path>,
         node: Option<&str>,

@@ -14,7 +14,7 @@ use crate::store;
 
 /// Returns every error that would prevent node `me` from starting on this machine. With `None`,
 /// checks for any node of the configuration.
-pub(super) fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
+pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
     let mut errors = Vec::new();
     if me.is_none_or(|me| needs_programs_to_start(config, me)) {
         errors.extend(program_errors(config));
@@ -38,31 +38,31 @@ pub(super) fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> 
 /// That applies only if the file names the voters. With `election.voter_count`, as after `setup`,
 /// the cluster chooses them, and every node starts regardless: a voter that cannot lead still counts
 /// towards the quorum. `check` and `status` report the missing program instead.
-pub(super) fn needs_programs_to_start(config: &Config, me: NodeId) -> bool {
+pub fn needs_programs_to_start(config: &Config, me: NodeId) -> bool {
     config.election.voter_count == 0 && config.voters.contains(&me)
 }
 
 /// Returns an error for each hook or health check that cannot be executed on this machine.
-pub(super) fn program_errors(config: &Config) -> Vec<String> {
+pub fn program_errors(config: &Config) -> Vec<String> {
     let broken = config.broken_programs().into_iter();
     broken.map(|(key, problem)| format!("cannot run {key}: {problem}")).collect()
 }
 
 /// Returns an error for each hook or health check that exists, but that this user may not execute.
 /// A node starts regardless.
-pub(super) fn permission_errors(config: &Config) -> Vec<String> {
+pub fn permission_errors(config: &Config) -> Vec<String> {
     let describe = |(key, program)| Some(format!("cannot run {key}: {}", why_denied(program)?));
     config.programs().filter_map(describe).collect()
 }
 
 /// Returns the voters as of the last run of node `me`, if it has stored any and they can be read.
-pub(super) fn stored_voters(config: &Config, me: NodeId, env: &Env) -> Option<VoterSet> {
+pub fn stored_voters(config: &Config, me: NodeId, env: &Env) -> Option<VoterSet> {
     let data_dir = config::data_dir(None, config.data_dir.as_deref(), me, env)?;
     store::stored_voters(&data_dir, me).ok().filter(|voters| !voters.is_empty())
 }
 
 /// Returns warnings about who can reach the HTTP API of the node `me`, if it runs on this machine.
-pub(super) fn access_warnings(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
+pub fn access_warnings(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
     let mut warnings = token::warnings(env);
     let Some(me) = me else { return warnings };
     let host = config.hosts.get(&me);
@@ -87,7 +87,7 @@ pub(super) fn access_warnings(config: &Config, me: Option<NodeId>, env: &Env) ->
 }
 
 /// Explains why other nodes cannot connect to `host`, if it binds HTTP to loopback.
-pub(super) fn unreachable_api(host: &Host) -> Option<String> {
+pub fn unreachable_api(host: &Host) -> Option<String> {
     let binds_loopback = matches!(host.http_bind, Some(Bind::Ip(ip)) if ip.is_loopback());
     // Tailscale in userspace mode delivers connections to localhost.
     let arrives_on_loopback =

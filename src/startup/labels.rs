@@ -10,7 +10,7 @@ use crate::exit::Failure;
 ///
 /// # Errors
 /// Exit status 64 if a label is invalid.
-pub(super) fn given(flags: &[String], env: &Env) -> Result<Option<Labels>, Failure> {
+pub fn given(flags: &[String], env: &Env) -> Result<Option<Labels>, Failure> {
     let (origin, parsed) = if !flags.is_empty() {
         ("--label", parse(flags.iter().map(String::as_str)))
     } else if let Some(list) = &env.labels {

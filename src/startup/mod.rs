@@ -1,0 +1,14 @@
+//! What a node resolves and validates before it starts. `check` and `setup` apply the same rules in
+//! advance.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `join` | fetches the configuration from a running node, for `run --join` |
+//! | `labels` | reads the node's labels |
+//! | `non_voting` | decides whether a node may be non-voting |
+//! | `preflight` | finds the errors that prevent a start |
+
+pub mod join;
+pub mod labels;
+pub mod non_voting;
+pub mod preflight;
