@@ -15,6 +15,7 @@ mod help;
 mod history;
 mod invite;
 mod jobs;
+mod join;
 mod keygen;
 mod lock;
 mod locks;
@@ -177,7 +178,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         CliCommand::Run(args) => return exit_with(run::run(args)),
         CliCommand::Exec(args) => return exit_with(exec::run(args)),
         CliCommand::Cluster(args) => return finish(cluster::run(args)),
-        CliCommand::Setup(args) => return finish(setup::run(&args)),
+        CliCommand::Setup(args) => return finish(setup::run(&args.into())),
         CliCommand::Invite(args) => invite::run(&args),
         CliCommand::Check(args) => return finish(check::run(&args)),
         CliCommand::Status(args) => return exit_with(status::run(&args)),

@@ -1,7 +1,6 @@
 //! `run --join`: starts a node without a configuration file, by fetching the cluster's
 //! configuration from a running node.
 
-use clap::Args;
 use core::time::Duration;
 use ringrift_client::api::StatusResponse;
 use serde::Deserialize;
@@ -31,35 +30,16 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The arguments that determine how a node reaches its cluster.
-#[derive(Clone, Debug, Default, Args)]
-pub struct JoinArgs {
-    /// Join through these nodes instead of reading a configuration file (comma-separated
-    /// HOST[:PORT])
-    ///
-    /// The first node that responds supplies the voters and their addresses. This node needs a name
-    /// (--node). It must be listed in the cluster's configuration or have the gossip key, unless
-    /// membership.open is set. It joins as an observer, but the leader may promote it to a voter
-    /// unless you add --non-voting.
-    #[arg(long, value_name = "HOST", value_delimiter = ',', conflicts_with = "config")]
-    pub join: Vec<String>,
-    /// Gossip key file of the cluster to join
-    #[arg(long, value_name = "FILE", requires = "join")]
+/// How a node reaches its cluster.
+#[derive(Clone, Debug)]
+pub struct JoinSettings {
+    /// The nodes to fetch the configuration from. If there are none, it is read from a file.
+    pub nodes: Vec<String>,
     pub key_file: Option<PathBuf>,
-    /// Open TCP connections to other nodes through this proxy: socks5://HOST:PORT or
-    /// http://HOST:PORT
-    ///
-    /// Nodes fall back to TCP where UDP is blocked. With Tailscale in userspace mode, use the
-    /// address given to tailscaled with --socks5-server. The host may be preceded by
-    /// USER:PASSWORD@.
-    ///
-    /// Default: the proxy saved by `setup`, or else ALL_PROXY, except for hosts in NO_PROXY. Hosts
-    /// that are directly reachable bypass the proxy.
-    #[arg(long, value_name = "URL")]
     pub proxy: Option<String>,
 }
 
-impl JoinArgs {
+impl JoinSettings {
     /// Returns the proxy for connections to other nodes. `saved` is the proxy saved by `setup`.
     ///
     /// # Errors
@@ -92,13 +72,13 @@ impl JoinArgs {
         data_dir: Option<&Path>,
         env: &Env,
     ) -> Result<LoadedConfig, Failure> {
-        if self.join.is_empty() {
+        if self.nodes.is_empty() {
             return Ok(config::open_for(config_flag, node, env)?);
         }
         let name = node.or(env.node.as_deref()).ok_or_else(|| {
             Failure::usage("--join: name this node with `--node NAME` or RINGRIFT_NODE_ID")
         })?;
-        let endpoints = Endpoint::parse_all(&self.join, self.proxy(None)?.as_ref())
+        let endpoints = Endpoint::parse_all(&self.nodes, self.proxy(None)?.as_ref())
             .map_err(|error| Failure::usage(format!("--join: {error}")))?;
         let token = token::find_read_token(env).map_err(Failure::usage)?;
         let keyring = self.key_file.as_deref().map(Keyring::read).transpose();

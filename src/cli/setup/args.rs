@@ -4,6 +4,8 @@ use clap::Args;
 use core::net::IpAddr;
 use ringrift_wire::NodeId;
 
+use super::options::SetupOptions;
+
 /// The arguments of `setup`.
 #[derive(Clone, Debug, Args)]
 pub struct SetupArgs {
@@ -69,4 +71,23 @@ pub struct SetupArgs {
     /// With --remove, also delete the node's data, its configuration directory, and its user
     #[arg(long, requires = "remove")]
     pub purge: bool,
+}
+
+impl From<SetupArgs> for SetupOptions {
+    fn from(args: SetupArgs) -> Self {
+        Self {
+            join: args.join,
+            new_cluster: args.new_cluster,
+            node: args.node,
+            address: args.address,
+            proxy: args.proxy,
+            replace: args.replace,
+            witness: args.witness,
+            non_voting: args.non_voting,
+            label: args.label,
+            dry_run: args.dry_run,
+            remove: args.remove,
+            purge: args.purge,
+        }
+    }
 }

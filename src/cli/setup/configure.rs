@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use super::super::keygen;
-use super::args::SetupArgs;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
+use super::options::SetupOptions;
 use super::plan::{Plan, marker_step};
 use super::steps::{DesiredFile, Manifest, Step};
 use super::{join, machine, proxy, rebuild};
@@ -27,27 +27,27 @@ const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the lead
     path changes; replacing a lost leader then takes about 10 s.\n";
 
 pub(super) fn plan(
-    args: &SetupArgs,
+    options: &SetupOptions,
     member: &MemberOptions,
     layout: &Layout,
     manifest: &Manifest,
     token: Option<&Invitation>,
 ) -> Result<Plan, Failure> {
-    let name = machine::name(args.node.as_deref())?;
+    let name = machine::name(options.node.as_deref())?;
     let mut plan = Plan::new(name);
     let (mut local, text, keys) = match token {
         Some(token) => {
             let request = join::Request {
                 name,
-                address: args.address,
-                proxy: args.proxy.clone(),
-                replaces: args.replace,
+                address: options.address,
+                proxy: options.proxy.clone(),
+                replaces: options.replace,
             };
-            let (local, response) = join::request_admission(token, &request, args, layout)?;
+            let (local, response) = join::request_admission(token, &request, options, layout)?;
             // A rebuilt machine may have the name of a voter.
             if member.non_voting
                 && let Some(inviter) =
-                    join::fetch_status(token, &response.keys, args.proxy.as_deref())
+                    join::fetch_status(token, &response.keys, options.proxy.as_deref())
                 && inviter.voters.contains_key(name.as_str())
             {
                 let conflict = non_voting::voter_conflict(name);
@@ -64,8 +64,8 @@ pub(super) fn plan(
             }
             (local, response.config, response.keys)
         }
-        None if args.replace.is_some() || args.witness == Some(true) || member.non_voting => {
-            let option = if args.replace.is_some() {
+        None if options.replace.is_some() || options.witness == Some(true) || member.non_voting => {
+            let option = if options.replace.is_some() {
                 "--replace"
             } else if member.non_voting {
                 "--non-voting"
@@ -77,17 +77,17 @@ pub(super) fn plan(
             )));
         }
         None => {
-            let tailscale_address = || proxy::bootstrap_address(args.proxy.is_some());
-            let address = match args.address.is_none().then(tailscale_address).flatten() {
+            let tailscale_address = || proxy::bootstrap_address(options.proxy.is_some());
+            let address = match options.address.is_none().then(tailscale_address).flatten() {
                 Some(Ok(address)) => address,
                 unusable => {
                     plan.notes.extend(unusable.and_then(Result::err));
-                    machine::address(args.address, None)?
+                    machine::address(options.address, None)?
                 }
             };
             let (socket, _) = machine::reserve_ports(address)?;
             plan.steps.push(bootstrap_step(layout, name)?);
-            rebuild::check_for_gossip(socket, args, layout)?;
+            rebuild::check_for_gossip(socket, options, layout)?;
             // A fresh key separates this cluster from all others, but an existing one may be in use.
             let (keys, cluster) = match fs::read_to_string(&layout.key_file) {
                 Ok(keys) => (keys, Some(rebuild::unique_cluster_name()?)),
@@ -104,7 +104,11 @@ pub(super) fn plan(
             }
             let endpoint = SocketAddr::new(address, DEFAULT_PORT);
             let text = for_bootstrap_node(name, endpoint, &layout.key_file, cluster.as_deref());
-            (LocalNode { proxy: args.proxy.clone(), ..LocalNode::new(name, address) }, text, keys)
+            (
+                LocalNode { proxy: options.proxy.clone(), ..LocalNode::new(name, address) },
+                text,
+                keys,
+            )
         }
     };
     let loaded = config::parse(&text).map_err(|error| {
@@ -112,12 +116,12 @@ pub(super) fn plan(
     })?;
     let config = loaded.config;
     if let Some(token) = token {
-        rebuild::check_leftover_data(name, &config, &keys, token, args, layout)?;
+        rebuild::check_leftover_data(name, &config, &keys, token, options, layout)?;
     }
-    local.witness = args.witness == Some(true);
+    local.witness = options.witness == Some(true);
     check_programs(&config, local.witness || member.non_voting)?;
     plan.set_address(&mut local, &config);
-    plan.schedule_replacement(args.replace, layout, &config);
+    plan.schedule_replacement(options.replace, layout, &config);
     let owner = layout.is_service().then_some(SERVICE_USER);
     plan.steps.extend(
         DesiredFile { owner, ..DesiredFile::new(&layout.key_file, keys, 0o600) }.step(manifest)?,

@@ -12,8 +12,8 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::args::SetupArgs;
 use super::layout::{Layout, StartMethod};
+use super::options::SetupOptions;
 use super::{machine, proxy};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
@@ -55,7 +55,7 @@ pub(super) struct Request {
 pub(super) fn request_admission(
     token: &Invitation,
     request: &Request,
-    args: &SetupArgs,
+    options: &SetupOptions,
     layout: &Layout,
 ) -> Result<(LocalNode, JoinResponse), Failure> {
     let first_url = token.nodes.first().map(|node| NodeUrl::from_arg(node)).transpose()?;
@@ -64,22 +64,22 @@ pub(super) fn request_admission(
         proxy::joiner_address(inviter.unwrap_or_default(), request.proxy.is_some())?;
     let explicit_address = request.address.or(tailscale_address);
     let address = machine::address(explicit_address, inviter)?;
-    let options = JoinOptions {
+    let join_options = JoinOptions {
         // After a rollback to 0.2.0, an unprivileged node finds its name only under `hosts`.
         wants_same_file: layout.start_method != StartMethod::User,
-        is_name_explicit: args.node.is_some() || request.replaces == Some(request.name),
+        is_name_explicit: options.node.is_some() || request.replaces == Some(request.name),
         is_address_explicit: explicit_address.is_some(),
         replaces: request.replaces.map(|old| old.to_string()),
-        is_dry_run: args.dry_run,
+        is_dry_run: options.dry_run,
     };
     let join_request = JoinRequest {
         name: request.name.to_string(),
         address: SocketAddr::new(address, DEFAULT_PORT),
         key_file: layout.key_file.clone(),
         greeting: format!("{:016x}", entropy::random_u64()?),
-        options: Some(options),
+        options: Some(join_options),
     };
-    let timeout = if args.dry_run { Duration::ZERO } else { JOIN_TIMEOUT };
+    let timeout = if options.dry_run { Duration::ZERO } else { JOIN_TIMEOUT };
     let response = send(token, &join_request, request.proxy.as_deref(), timeout)?;
     let local = LocalNode::new(request.name, response.address.unwrap_or(address));
     Ok((

@@ -1,7 +1,7 @@
 //! Validates and saves the options in `member.json`.
 
-use super::args::SetupArgs;
 use super::layout::Layout;
+use super::options::SetupOptions;
 use super::steps::{DesiredFile, Manifest, Step};
 use crate::config::Env;
 use crate::config::local::LocalNode;
@@ -11,22 +11,22 @@ use crate::startup::labels;
 use crate::startup::non_voting::WITNESS_CONFLICT;
 
 /// Returns the saved options with the command line applied to them.
-pub(super) fn resolve(args: &SetupArgs, layout: &Layout) -> Result<MemberOptions, Failure> {
+pub(super) fn resolve(options: &SetupOptions, layout: &Layout) -> Result<MemberOptions, Failure> {
     let saved = MemberOptions::load(Some(&layout.config))?;
-    let labels = labels::given(&args.label, &Env::from_process())?.unwrap_or(saved.labels);
-    let non_voting = args.non_voting.unwrap_or(saved.non_voting);
+    let labels = labels::given(&options.label, &Env::from_process())?.unwrap_or(saved.labels);
+    let non_voting = options.non_voting.unwrap_or(saved.non_voting);
     if non_voting {
-        check_non_voting(args, layout)?;
+        check_non_voting(options, layout)?;
     }
     Ok(MemberOptions { labels, non_voting })
 }
 
 /// Fails if another option would make this machine a voter.
-fn check_non_voting(args: &SetupArgs, layout: &Layout) -> Result<(), Failure> {
+fn check_non_voting(options: &SetupOptions, layout: &Layout) -> Result<(), Failure> {
     let was_witness = LocalNode::load(&layout.config)?.is_some_and(|local| local.witness);
-    let conflict = if args.witness.unwrap_or(was_witness) {
+    let conflict = if options.witness.unwrap_or(was_witness) {
         format!("{WITNESS_CONFLICT}: use --witness=false or --non-voting=false")
-    } else if args.replace.is_some() {
+    } else if options.replace.is_some() {
         "a non-voting machine cannot replace another: use --non-voting=false".to_owned()
     } else {
         return Ok(());

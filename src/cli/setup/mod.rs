@@ -4,7 +4,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `args` | defines the command-line arguments |
+//! | `options` | the options that the user has given |
 //! | `plan` | collects the configuration steps |
 //! | `layout` | decides where files go and what runs the node |
 //! | `machine` | detects this machine's name and address |
@@ -14,6 +14,7 @@
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
 //! | `member_options` | validates and saves the options in `member.json` |
 //! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
+//! | `join_token`, `keygen` | create join tokens and gossip keys |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
 //! | `service` | controls the systemd service, and reads its errors |
@@ -26,9 +27,11 @@ mod configure;
 pub(super) mod environment_file;
 mod install;
 mod join;
+pub(super) mod join_token;
 mod layout;
 mod machine;
 mod member_options;
+mod options;
 mod plan;
 mod proxy;
 mod rebuild;
@@ -46,8 +49,8 @@ use std::time::SystemTime;
 
 pub use self::args::SetupArgs;
 use self::layout::{Layout, StartMethod};
+pub use self::options::SetupOptions;
 use self::steps::{Manifest, execute};
-use super::invite;
 use crate::config;
 use crate::exit::Failure;
 use crate::terminal::print;
@@ -57,7 +60,7 @@ use crate::terminal::print;
 /// # Errors
 /// Exit status 64 if the machine's name or address cannot be determined, 69 if a step fails or a
 /// node is unreachable, and 75 if `setup` refuses to proceed, in which case nothing has changed.
-pub fn run(args: &SetupArgs) -> Result<(), Failure> {
+pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     let layout = Layout::find()?;
     if layout.start_method != StartMethod::User {
         // The service's user must be able to enter the directories that are created, whatever
@@ -65,29 +68,30 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
         rustix::process::umask(Mode::from_raw_mode(0o022));
     }
     let mut manifest = Manifest::read(&layout.manifest);
-    if args.remove {
-        return remove::run(&layout, manifest, args);
+    if options.remove {
+        return remove::run(&layout, manifest, options);
     }
-    let args = &SetupArgs { proxy: proxy::choose(args.proxy.as_deref())?, ..args.clone() };
-    let token = invite::read_token(args.join.as_deref())?;
-    if args.new_cluster && token.is_some() {
+    let options =
+        &SetupOptions { proxy: proxy::choose(options.proxy.as_deref())?, ..options.clone() };
+    let token = join_token::read_token(options.join.as_deref())?;
+    if options.new_cluster && token.is_some() {
         return Err(Failure::usage(
             "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
         ));
     }
-    let member = member_options::resolve(args, &layout)?;
+    let member = member_options::resolve(options, &layout)?;
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
     let is_new = !layout.config.exists();
     let mut plan = if is_new {
-        configure::plan(args, &member, &layout, &manifest, token.as_ref())?
+        configure::plan(options, &member, &layout, &manifest, token.as_ref())?
     } else {
-        reconfigure::plan(args, &member, &layout, &manifest, token.as_ref())?
+        reconfigure::plan(options, &member, &layout, &manifest, token.as_ref())?
     };
     if let Some(step) = member_options::step(&member, &layout, &manifest)? {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
     }
-    if args.non_voting == Some(true) {
+    if options.non_voting == Some(true) {
         plan.notes +=
             &format!("{} is non-voting: it is never promoted automatically.\n", plan.name);
     }
@@ -99,13 +103,13 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
         return Err(Failure::refused(format!("{note}. Nothing has changed")));
     }
     let started = SystemTime::now();
-    execute(steps, &mut manifest, args.dry_run)?;
-    if args.dry_run {
+    execute(steps, &mut manifest, options.dry_run)?;
+    if options.dry_run {
         let replace = plan.replaces.map(|old| format!("replace {old} with {}\n", plan.name));
         return print(&format!("{}Dry run: nothing has changed.\n", replace.unwrap_or_default()));
     }
     print(&plan.notes)?;
-    if args.replace == Some(plan.name) {
+    if options.replace == Some(plan.name) {
         eprintln!(
             "warning: wipe the old {} before it starts again. Because it has the same name, it would take \
              this machine's place whenever this one is down.",
@@ -145,8 +149,8 @@ fn start_manually(
     let host = config.hosts.get(&name).filter(|_| should_invite);
     if let Some((ip, host)) = host.and_then(|host| Some((host.address.ip()?, host))) {
         text += "\nOnce it is running, you can add a machine: ";
-        let token = invite::token(&config, SocketAddr::new(ip, host.http_port))?;
-        text += &invite::default_instructions(&token);
+        let token = join_token::token(&config, SocketAddr::new(ip, host.http_port))?;
+        text += &join_token::default_instructions(&token);
     }
     Ok(text)
 }

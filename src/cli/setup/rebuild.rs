@@ -11,9 +11,9 @@ use std::io;
 use std::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::args::SetupArgs;
 use super::join::fetch_status;
 use super::layout::Layout;
+use super::options::SetupOptions;
 use crate::config::{BOOTSTRAP_MARKER, Config};
 use crate::exit::Failure;
 use crate::net::check;
@@ -40,10 +40,10 @@ pub(super) fn unique_cluster_name() -> io::Result<String> {
 /// Exit status 75 if a cluster is contacting this machine.
 pub(super) fn check_for_gossip(
     socket: UdpSocket,
-    args: &SetupArgs,
+    options: &SetupOptions,
     layout: &Layout,
 ) -> Result<(), Failure> {
-    if args.new_cluster {
+    if options.new_cluster {
         return Ok(());
     }
     print(&format!("listen for an existing cluster for {} s\n", LISTEN_TIME.as_secs()))?;
@@ -95,7 +95,7 @@ pub(super) fn check_leftover_data(
     config: &Config,
     keys: &str,
     token: &Invitation,
-    args: &SetupArgs,
+    options: &SetupOptions,
     layout: &Layout,
 ) -> Result<(), Failure> {
     let directory = layout.data_dir(config.data_dir.as_deref(), name);
@@ -105,7 +105,7 @@ pub(super) fn check_leftover_data(
         return Ok(());
     }
     // The only voter of a cluster may rejoin through an observer, and then needs its data.
-    let Some(status) = fetch_status(token, keys, args.proxy.as_deref()) else {
+    let Some(status) = fetch_status(token, keys, options.proxy.as_deref()) else {
         return Err(Failure::refused(format!(
             "cannot tell whether the data in {} belongs to the cluster, because the inviting node \
              did not report its voters. Repeat this command. Nothing has changed",

@@ -8,9 +8,9 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::args::SetupArgs;
 use super::configure::{bootstrap_step, check_programs, local_files};
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
+use super::options::SetupOptions;
 use super::plan::Plan;
 use super::steps::{DesiredFile, Manifest};
 use super::{join, machine, rebuild, service};
@@ -30,7 +30,7 @@ use crate::terminal::text::seconds;
 
 /// A machine that has been configured before.
 struct ExistingMachine<'a> {
-    args: &'a SetupArgs,
+    options: &'a SetupOptions,
     member: &'a MemberOptions,
     layout: &'a Layout,
     manifest: &'a Manifest,
@@ -40,7 +40,7 @@ struct ExistingMachine<'a> {
 }
 
 pub(super) fn plan(
-    args: &SetupArgs,
+    options: &SetupOptions,
     member: &MemberOptions,
     layout: &Layout,
     manifest: &Manifest,
@@ -59,7 +59,7 @@ pub(super) fn plan(
     // A supplied configuration need not list this machine.
     let is_unnamed =
         matches!(name, Err(IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }));
-    let name = match args.node.as_deref().filter(|_| is_unnamed) {
+    let name = match options.node.as_deref().filter(|_| is_unnamed) {
         Some(flag) => {
             let name = machine::name(Some(flag))?;
             identify(Some(name.as_str()), &Env::default(), &config, machine_has)
@@ -69,7 +69,7 @@ pub(super) fn plan(
     let name =
         name.map_err(|error| Failure::usage(format!("{}: {error}", layout.config.display())))?;
     let running = layout.running_node().filter(|node| node.node_id == name.as_str());
-    let existing = ExistingMachine { args, member, layout, manifest, config, name, running };
+    let existing = ExistingMachine { options, member, layout, manifest, config, name, running };
     if let Some(token) = token {
         existing.check_cluster(token)?;
     }
@@ -117,7 +117,7 @@ impl ExistingMachine<'_> {
     /// Fails if `--non-voting` is given on a voter.
     fn check_non_voting(&self) -> Result<(), Failure> {
         let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
-        if self.args.non_voting == Some(true)
+        if self.options.non_voting == Some(true)
             && non_voting::is_voter(&self.config, self.name, &data_dir)
         {
             return Err(refuse(&non_voting::voter_conflict(self.name)));
@@ -128,17 +128,17 @@ impl ExistingMachine<'_> {
     /// Plans for a hand-written configuration, which `setup` never edits. Options that would change
     /// the name, address or priority are refused.
     fn plan_unmanaged(&self) -> Result<Plan, Failure> {
-        let Self { args, name, .. } = self;
+        let Self { options, name, .. } = self;
         self.check_non_voting()?;
         let address = self.config.hosts.get(name).and_then(|host| host.address.ip());
-        let key = if args.node.as_deref().is_some_and(|node| node != name.as_str()) {
+        let key = if options.node.as_deref().is_some_and(|node| node != name.as_str()) {
             "hosts".to_owned()
-        } else if args.address.is_some() && args.address != address {
+        } else if options.address.is_some() && options.address != address {
             format!("hosts.{name}.address")
-        } else if args.witness.is_some() {
+        } else if options.witness.is_some() {
             format!("hosts.{name}.priority")
         } else {
-            let notes = args.proxy.iter().map(|url| {
+            let notes = options.proxy.iter().map(|url| {
                 format!(
                     "The proxy is not saved, because `setup` did not write this \
                     configuration: start the node with `--proxy {url}`.\n"
@@ -176,11 +176,11 @@ impl ExistingMachine<'_> {
         mut local: LocalNode,
         token: Option<&Invitation>,
     ) -> Result<Plan, Failure> {
-        let Self { args, layout, name, .. } = *self;
-        local.proxy = args.proxy.clone().or(local.proxy);
+        let Self { options, layout, name, .. } = *self;
+        local.proxy = options.proxy.clone().or(local.proxy);
         let has_moved = !local.nat && !machine_has(local.address);
         let may_be_clone = local.is_clone() || (has_moved && local.hostname != machine::hostname());
-        let new_name = match &args.node {
+        let new_name = match &options.node {
             Some(flag) => Some(machine::name(Some(flag))?).filter(|new| *new != name),
             None if local.is_clone() && token.is_some() => Some(machine::name(None)?),
             None if may_be_clone => return Err(self.possible_clone_error()),
@@ -203,7 +203,7 @@ impl ExistingMachine<'_> {
         let mut plan =
             Plan { replaces: self.node_to_replace()?, ..Plan::new(new_name.unwrap_or(name)) };
         let old_address = local.address;
-        match args.address {
+        match options.address {
             Some(flag) => local.move_to(machine::address(Some(flag), None)?),
             None => local.follow_address_change(),
         }
@@ -223,10 +223,10 @@ impl ExistingMachine<'_> {
             config = config::parse(&text)?.config;
             rewrite = DesiredFile::new(&layout.config, text, 0o644).step(self.manifest)?;
         }
-        if args.address.is_some() || local.address != old_address {
+        if options.address.is_some() || local.address != old_address {
             plan.set_address(&mut local, &config);
         }
-        if let Some(witness) = args.witness.filter(|witness| *witness != local.witness) {
+        if let Some(witness) = options.witness.filter(|witness| *witness != local.witness) {
             check_programs(&config, witness || self.member.non_voting)?;
             if witness && self.is_only_eligible_voter() {
                 return Err(refuse(&format!(
@@ -245,7 +245,7 @@ impl ExistingMachine<'_> {
     fn config_for_new_cluster(&self, name: NodeId, address: SocketAddr) -> Result<String, Failure> {
         // The files may come from a backup. If the port is taken, the node is running without peers.
         if let Ok((socket, _)) = machine::reserve_ports(address.ip()) {
-            rebuild::check_for_gossip(socket, self.args, self.layout)?;
+            rebuild::check_for_gossip(socket, self.options, self.layout)?;
         }
         let cluster = rebuild::unique_cluster_name()?;
         Ok(for_bootstrap_node(name, address, &self.layout.key_file, Some(&cluster)))
@@ -285,7 +285,7 @@ impl ExistingMachine<'_> {
     /// Validates `--replace` for a machine that is already a member.
     fn node_to_replace(&self) -> Result<Option<NodeId>, Failure> {
         let name = self.name;
-        let Some(old) = self.args.replace.filter(|old| *old != name) else { return Ok(None) };
+        let Some(old) = self.options.replace.filter(|old| *old != name) else { return Ok(None) };
         let Some(node) = &self.running else {
             return Err(refuse(&format!(
                 "{name} can replace {old} only while its node is running"
@@ -306,12 +306,12 @@ impl ExistingMachine<'_> {
 
     /// Joins the same cluster under another name: as a clone, or as the same machine renamed.
     fn rejoin(&self, name: NodeId, old: &LocalNode, token: &Invitation) -> Result<Plan, Failure> {
-        let Self { args, layout, .. } = *self;
+        let Self { options, layout, .. } = *self;
         // A clone has its own address. Behind NAT, only the operator knows whether the address
         // differs.
         let is_renamed = match old.nat {
             true => {
-                args.address.map_or(old.hostname == machine::hostname(), |ip| ip == old.address)
+                options.address.map_or(old.hostname == machine::hostname(), |ip| ip == old.address)
             }
             false => machine_has(old.address),
         } && !old.is_clone();
@@ -320,14 +320,14 @@ impl ExistingMachine<'_> {
         }
         let request = join::Request {
             name,
-            address: args.address.or(is_renamed.then_some(old.address)),
+            address: options.address.or(is_renamed.then_some(old.address)),
             proxy: old.proxy.clone(),
-            replaces: args.replace.or(is_renamed.then_some(old.name)),
+            replaces: options.replace.or(is_renamed.then_some(old.name)),
         };
-        let witness = args.witness.unwrap_or(is_renamed && old.witness);
+        let witness = options.witness.unwrap_or(is_renamed && old.witness);
         check_programs(&self.config, witness || self.member.non_voting)?;
         let mut plan = Plan::new(name);
-        if args.dry_run {
+        if options.dry_run {
             print(&format!("stop {}, and join as {name}\n", old.name))?;
             return Ok(Plan { replaces: request.replaces, ..plan });
         }
@@ -338,7 +338,7 @@ impl ExistingMachine<'_> {
             service::control("stop")?;
         }
         let joined =
-            join::request_admission(token, &request, args, layout).and_then(|(mut local, _)| {
+            join::request_admission(token, &request, options, layout).and_then(|(mut local, _)| {
                 local.witness = witness;
                 plan.set_address(&mut local, &self.config);
                 plan.schedule_replacement(request.replaces, layout, &self.config);
@@ -359,7 +359,7 @@ impl ExistingMachine<'_> {
         if token.secret.expiry_minute(&parse_keys(&keys), SystemTime::now()).is_some() {
             // Clusters that share a key differ in their names.
             if self.knows_inviter(token)
-                || join::fetch_status(token, &keys, self.args.proxy.as_deref())
+                || join::fetch_status(token, &keys, self.options.proxy.as_deref())
                     .is_none_or(|inviter| inviter.cluster == config.cluster)
             {
                 return Ok(());

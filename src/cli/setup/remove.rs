@@ -10,9 +10,9 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::args::SetupArgs;
 use super::install::has_admin_group;
 use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit};
+use super::options::SetupOptions;
 use super::service;
 use super::steps::{Manifest, Step, command, execute, temporary_files};
 use crate::config::identity::identify;
@@ -26,24 +26,24 @@ use crate::terminal::print;
 pub(super) fn run(
     layout: &Layout,
     mut manifest: Manifest,
-    args: &SetupArgs,
+    options: &SetupOptions,
 ) -> Result<(), Failure> {
     let files: Vec<PathBuf> = manifest.files().map(Path::to_owned).collect();
     // With an empty manifest, only a purge after an earlier removal may proceed. It must not wipe a
     // node that was configured by hand.
     let running = layout.running_node();
-    if files.is_empty() && (!args.purge || layout.config.exists() || running.is_some()) {
+    if files.is_empty() && (!options.purge || layout.config.exists() || running.is_some()) {
         return Err(Failure::refused(
             "`setup` has not installed anything here. Nothing has changed",
         ));
     }
-    if args.purge && running.is_some() && !layout.is_service() {
+    if options.purge && running.is_some() && !layout.is_service() {
         return Err(Failure::refused(
             "the node is still running: stop it first. Nothing has changed",
         ));
     }
     if let Some(node) = running.as_ref().filter(|node| is_needed_for_quorum(node)) {
-        confirm_quorum_loss(&node.node_id, args.dry_run)?;
+        confirm_quorum_loss(&node.node_id, options.dry_run)?;
     }
     let data_dirs = data_dirs(layout);
     let mut steps = Vec::new();
@@ -54,7 +54,7 @@ pub(super) fn run(
     if layout.is_service()
         && (layout.unit.exists() || layout.start_method == StartMethod::PackageUnit)
     {
-        let purge = args.purge;
+        let purge = options.purge;
         steps.push(Step::new("stop the service", move |_| {
             if purge {
                 command(&["systemctl", "stop", "ringrift-lock@*"], "")?;
@@ -66,28 +66,29 @@ pub(super) fn run(
     }
     let owns_address_unit = manifest.lists(&layout.address_unit());
     // The helpers run as the service's user, which cannot be removed while it has processes.
-    if (owns_address_unit || (args.purge && owns_service(layout))) && has_address_unit() {
+    if (owns_address_unit || (options.purge && owns_service(layout))) && has_address_unit() {
         steps.extend(stop_address_helpers(layout));
     }
-    if args.purge {
+    if options.purge {
         steps.extend(purged_paths(layout, &data_dirs, owns_address_unit).into_iter().map(delete));
     }
     let temporary = files.iter().chain([&layout.key_file]).flat_map(|file| temporary_files(file));
     let mut leftovers: BTreeSet<PathBuf> = temporary.collect();
-    if args.purge && !layout.directory().is_symlink() {
+    if options.purge && !layout.directory().is_symlink() {
         let is_unlisted = |path: &PathBuf| *path != layout.manifest && !manifest.lists(path);
         leftovers.extend(children(layout.directory()).into_iter().filter(is_unlisted));
     }
     steps.extend(leftovers.into_iter().map(delete));
     let dispose = |file: PathBuf| {
-        let is_disposable =
-            args.purge || manifest.is_unmodified(&file) || file == LocalNode::path(&layout.config);
+        let is_disposable = options.purge
+            || manifest.is_unmodified(&file)
+            || file == LocalNode::path(&layout.config);
         if is_disposable { delete(file) } else { keep_as_old(file) }
     };
     let (binary, files): (Vec<_>, Vec<_>) =
         files.into_iter().filter(|file| file.exists()).partition(|file| *file == layout.binary);
     steps.extend(files.into_iter().map(dispose));
-    if args.purge {
+    if options.purge {
         steps.extend(remove_accounts(layout));
     }
     if fs::read_link(PACKAGED_BINARY).is_ok_and(|target| target == Path::new(BINARY_PATHS[0]))
@@ -103,14 +104,14 @@ pub(super) fn run(
     }
     steps.extend(binary.into_iter().map(dispose));
     let has_nothing_to_do = steps.is_empty();
-    execute(steps, &mut manifest, args.dry_run)?;
-    if args.dry_run {
+    execute(steps, &mut manifest, options.dry_run)?;
+    if options.dry_run {
         return print("Dry run: nothing has changed.\n");
     }
     manifest.delete()?;
     // The directory may still hold the administrator's files.
     let _in_use = fs::remove_dir(layout.directory());
-    if args.purge && layout.directory().is_symlink() {
+    if options.purge && layout.directory().is_symlink() {
         fs::remove_file(layout.directory())?;
     }
     if layout.is_service() {

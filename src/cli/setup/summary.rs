@@ -6,10 +6,9 @@ use ringrift_wire::NodeId;
 use std::thread::sleep;
 use std::time::{Instant, SystemTime};
 
-use super::super::invite;
 use super::layout::Layout;
 use super::plan::Plan;
-use super::{replace, service};
+use super::{join_token, replace, service};
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::terminal::Progress;
@@ -84,7 +83,7 @@ pub(super) fn settle(
     }
     if !has_joined && cluster.alive.len() < cluster.target_size {
         text += "To add a machine, ";
-        text += &invite::default_instructions(&invite::local_token(Some(&layout.config))?);
+        text += &join_token::default_instructions(&join_token::local_token(Some(&layout.config))?);
     }
     Ok(text)
 }

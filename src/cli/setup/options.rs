@@ -1,0 +1,24 @@
+//! The options of `setup`.
+
+use core::net::IpAddr;
+use ringrift_wire::NodeId;
+
+/// What the user has asked for. Each field is the command-line option of the same name.
+#[derive(Clone, Debug)]
+pub struct SetupOptions {
+    /// The join token, or `-` to read it from standard input.
+    pub join: Option<String>,
+    pub new_cluster: bool,
+    pub node: Option<String>,
+    pub address: Option<IpAddr>,
+    pub proxy: Option<String>,
+    pub replace: Option<NodeId>,
+    /// `None` keeps the saved setting.
+    pub witness: Option<bool>,
+    /// `None` keeps the saved setting.
+    pub non_voting: Option<bool>,
+    pub label: Vec<String>,
+    pub dry_run: bool,
+    pub remove: bool,
+    pub purge: bool,
+}
