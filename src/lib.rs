@@ -27,6 +27,7 @@
 //! | `node_client` | the HTTP client with which subcommands talk to a node |
 //! | `startup` | what a node resolves and validates before it starts |
 //! | `holder` | the lock holder: `lock`, `once` and their watchdog |
+//! | `install` | the installer: `setup` and `lock --install` |
 //! | `cli` | the subcommands |
 //!
 //! `compat` holds what these layers keep only for earlier releases and for the Python orchestrator.
@@ -42,6 +43,7 @@ mod exit;
 mod forward;
 mod holder;
 mod http;
+mod install;
 #[doc(hidden)]
 pub mod internals;
 mod net;

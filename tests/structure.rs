@@ -34,7 +34,7 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["terminal"],
     &["node_client"],
     &["startup"],
-    &["holder"],
+    &["holder", "install"],
     &["cli"],
     &["main", "internals"],
 ];

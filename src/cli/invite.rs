@@ -5,8 +5,8 @@ use core::time::Duration;
 use std::path::PathBuf;
 
 use super::duration::parse_duration;
-use super::setup::join_token::{for_local_node, instructions};
 use crate::exit::Failure;
+use crate::install::setup::join_token::{for_local_node, instructions};
 use crate::peer::invitation::MAX_TTL;
 
 /// The arguments of `invite`.

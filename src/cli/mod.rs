@@ -16,7 +16,6 @@ mod history;
 mod invite;
 mod jobs;
 mod join;
-mod keygen;
 mod lock;
 mod locks;
 mod man;
@@ -35,14 +34,15 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 
 use self::help::{AFTER_HELP, AFTER_LONG_HELP, LONG_ABOUT};
-use crate::compat;
 use crate::exit::ERROR_PREFIX;
 pub use crate::exit::{Exit, Failure};
 use crate::holder::watchdog;
+use crate::install::setup::keygen;
 use crate::process::descendants::REAPER;
 use crate::process::reaper;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::terminal::{print, text};
+use crate::{compat, install};
 
 /// The command-line arguments.
 #[derive(Debug, Parser)]
@@ -178,7 +178,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         CliCommand::Run(args) => return exit_with(run::run(args)),
         CliCommand::Exec(args) => return exit_with(exec::run(args)),
         CliCommand::Cluster(args) => return finish(cluster::run(args)),
-        CliCommand::Setup(args) => return finish(setup::run(&args.into())),
+        CliCommand::Setup(args) => return finish(install::setup::run(&args.into())),
         CliCommand::Invite(args) => invite::run(&args),
         CliCommand::Check(args) => return finish(check::run(&args)),
         CliCommand::Status(args) => return exit_with(status::run(&args)),

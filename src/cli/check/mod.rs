@@ -1,22 +1,20 @@
 //! `check`: validates a configuration and summarizes its effect. With `--net`, tests the network
 //! instead.
 
-mod restart;
-
 use clap::Args;
 use ringrift_client::api::StatusResponse;
 use ringrift_proto::election::auto_lease::LeaseRange;
 use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
 
-use self::restart::{Prediction, Service};
 use super::help::CONFIG_HELP;
 use super::net::{self, NetArgs};
-use super::setup::environment_file;
 use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
 use crate::exit::Failure;
+use crate::install::restart::{self, Prediction, Service};
+use crate::install::setup::environment_file;
 use crate::net::bind_addr;
 use crate::node_client::target::local;
 use crate::process::health_check;

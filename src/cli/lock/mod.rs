@@ -1,6 +1,5 @@
 //! `lock` and `once`: run a command while this machine holds a named lock. See [`holder`].
 
-mod install;
 mod options;
 
 use clap::Args;
@@ -18,6 +17,7 @@ use crate::config::programs::locate;
 use crate::exit::{Exit, Failure};
 use crate::holder::watchdog::KillMode;
 use crate::holder::{self, Options};
+use crate::install;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::log_queue::write_before_exit;
 
@@ -186,9 +186,9 @@ pub struct JobArgs {
 }
 
 impl LockArgs {
-    fn install_request(&self) -> install::Request<'_> {
+    fn install_request(&self) -> install::lock::Request<'_> {
         let Self { job, service, .. } = self;
-        install::Request {
+        install::lock::Request {
             name: &job.name,
             target: job.target.as_target(),
             grace: job.grace,
@@ -252,7 +252,7 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
         write_before_exit(&format!("warning: {warning}\n"));
     }
     if args.install {
-        return install::run(&args.install_request());
+        return install::lock::run(&args.install_request());
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let ServiceArgs { claim, notify, .. } = args.service;

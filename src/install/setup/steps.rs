@@ -196,7 +196,7 @@ pub(super) fn temporary_files(path: &Path) -> Vec<PathBuf> {
 
 /// Writes a file atomically, creating its parent directories. Fails if the file exists, unless
 /// `overwrite` is set.
-pub(in crate::cli) fn write(
+pub fn write(
     path: &Path,
     bytes: &[u8],
     mode: u32,
@@ -231,7 +231,7 @@ pub(in crate::cli) fn write(
 
 /// Runs a command with `input` on its standard input. If it fails, returns its standard error as
 /// the error.
-pub(in crate::cli) fn command(words: &[&str], input: &str) -> io::Result<()> {
+pub fn command(words: &[&str], input: &str) -> io::Result<()> {
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn()?;

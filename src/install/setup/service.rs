@@ -22,12 +22,12 @@ pub(super) fn control(verb: &str) -> io::Result<()> {
 }
 
 /// Returns a property of the service, or an empty string without systemd.
-pub(in crate::cli) fn property(name: &str) -> String {
+pub fn property(name: &str) -> String {
     unit_property(SERVICE, name)
 }
 
 /// Returns a property of any unit, or an empty string without systemd.
-pub(in crate::cli) fn unit_property(unit: &str, name: &str) -> String {
+pub fn unit_property(unit: &str, name: &str) -> String {
     // Use `-p` with `--value`, because the shorter `-P` needs systemd 246.
     output(&["systemctl", "show", "-p", name, "--value", unit]).trim().to_owned()
 }
@@ -90,7 +90,7 @@ pub(super) fn error_since(start: SystemTime) -> Option<String> {
 }
 
 /// Returns why `unit` has failed since `start`: its last error, or else the end of its journal.
-pub(in crate::cli) fn failure_since(unit: &str, start: SystemTime) -> Option<String> {
+pub fn failure_since(unit: &str, start: SystemTime) -> Option<String> {
     let journal = journal_since(unit, start);
     let lines: Vec<&str> = journal.lines().collect();
     let tail = lines[lines.len().saturating_sub(JOURNAL_LINES)..].join("\n");

@@ -10,8 +10,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::super::setup::environment_file;
-use super::super::setup::service::property;
+use super::setup::environment_file;
+use super::setup::service::property;
 use crate::config::{self, Config, Env, Probe, SEARCH_PATHS};
 use crate::net::bind_addr;
 use crate::net::ports::{self, Transport};
@@ -19,7 +19,7 @@ use crate::startup::preflight;
 use crate::store::{self, StoreError};
 
 /// The systemd service of this machine.
-pub(super) struct Service {
+pub struct Service {
     /// The user that the service runs as, or `None` for root.
     user: Option<String>,
     /// The service's command line and environment, split into words.
@@ -30,7 +30,7 @@ pub(super) struct Service {
 
 impl Service {
     /// Returns the service, if systemd has it and a configuration is installed.
-    pub(super) fn find() -> Option<Self> {
+    pub fn find() -> Option<Self> {
         if !Path::new("/run/systemd/system").exists() || !Path::new(SEARCH_PATHS[1]).exists() {
             return None;
         }
@@ -57,7 +57,7 @@ impl Service {
     }
 
     /// Returns whether the service runs the node with `exec`, which gives the leader work.
-    pub(super) fn runs_exec(&self) -> bool {
+    pub fn runs_exec(&self) -> bool {
         // The installed unit gives the binary its legacy name.
         let names = ["ringrift-p2p", "p2p_orchestrator"];
         self.words
@@ -66,7 +66,7 @@ impl Service {
     }
 
     /// Returns the environment in which the service runs the node.
-    pub(super) fn env(&self, shell_env: &Env) -> Env {
+    pub fn env(&self, shell_env: &Env) -> Env {
         let node = self.value_of("--node").or_else(|| self.value_of("RINGRIFT_NODE_ID"));
         let own = Env::from_variables(|name| Some(self.variables.as_ref()?.get(name)?.into()));
         Env {
@@ -128,18 +128,18 @@ impl Service {
 
 /// The result of [`predict`].
 #[derive(Default)]
-pub(super) struct Prediction {
+pub struct Prediction {
     /// The errors that would keep the node from starting.
-    pub(super) startup_errors: Vec<String>,
+    pub startup_errors: Vec<String>,
     /// The hooks and health checks that the node could not run, although it would start.
-    pub(super) program_errors: Vec<String>,
+    pub program_errors: Vec<String>,
     /// A note on each file that this user lacks the permission to check.
-    pub(super) unchecked: Vec<String>,
+    pub unchecked: Vec<String>,
 }
 
 /// Checks whether node `me` would start on this machine. If `is_deployed`, also checks that no
 /// other program holds its ports.
-pub(super) fn predict(
+pub fn predict(
     config: &Config,
     me: NodeId,
     env: &Env,

@@ -14,8 +14,8 @@ use std::time::{Instant, SystemTime};
 use std::{env, fs, io, thread};
 
 use self::drop_in::{Directory, DropIn};
-use super::super::setup::service::{failure_since, unit_property};
-use super::super::setup::steps::{command, write};
+use super::setup::service::{failure_since, unit_property};
+use super::setup::steps::{command, write};
 use crate::exit::{Exit, Failure};
 use crate::node_client::target::Target;
 use crate::system::lock_unit::LockUnit;

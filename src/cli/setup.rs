@@ -4,7 +4,7 @@ use clap::Args;
 use core::net::IpAddr;
 use ringrift_wire::NodeId;
 
-use super::options::SetupOptions;
+use crate::install::setup::SetupOptions;
 
 /// The arguments of `setup`.
 #[derive(Clone, Debug, Args)]

@@ -12,7 +12,7 @@ use super::steps::Step;
 use crate::config::scalar::strip_quotes;
 use crate::config::{SERVICE_USER, token, uid_and_gid};
 
-pub(in crate::cli) const PATH: &str = "/etc/default/ringrift-p2p";
+pub const PATH: &str = "/etc/default/ringrift-p2p";
 
 /// Tells clients which user's listener may receive the admin token.
 const USER_VARIABLE: &str = "RINGRIFT_NODE_USER";
@@ -21,7 +21,7 @@ const USER_VARIABLE: &str = "RINGRIFT_NODE_USER";
 const COMMENT: &str = "# The UID of the node on this machine, recorded by `ringrift-p2p setup`.";
 
 /// Parses assignments of the form `NAME=VALUE`. As in systemd, the last one wins.
-pub(in crate::cli) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
+pub fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
     let assignments = lines.map(str::trim).filter(|line| !line.starts_with(['#', ';']));
     let pairs = assignments.filter_map(|line| line.split_once('='));
     pairs
@@ -31,7 +31,7 @@ pub(in crate::cli) fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMa
 
 /// Returns a warning if the environment file at `path` has a token that every user can read.
 /// Access for a group is taken to be deliberate.
-pub(in crate::cli) fn exposed_token_warning(path: &Path) -> Option<String> {
+pub fn exposed_token_warning(path: &Path) -> Option<String> {
     if fs::metadata(path).ok()?.permissions().mode() & 0o004 == 0 {
         return None;
     }

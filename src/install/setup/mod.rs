@@ -22,12 +22,12 @@
 //! | `summary` | waits until the cluster has settled, and describes it |
 //! | `remove` | undoes all of this |
 
-mod args;
 mod configure;
-pub(super) mod environment_file;
+pub mod environment_file;
 mod install;
 mod join;
-pub(super) mod join_token;
+pub mod join_token;
+pub mod keygen;
 mod layout;
 mod machine;
 mod member_options;
@@ -37,9 +37,9 @@ mod proxy;
 mod rebuild;
 mod reconfigure;
 mod remove;
-pub(super) mod replace;
-pub(super) mod service;
-pub(super) mod steps;
+pub mod replace;
+pub mod service;
+pub mod steps;
 mod summary;
 
 use core::net::SocketAddr;
@@ -47,7 +47,6 @@ use ringrift_wire::NodeId;
 use rustix::fs::Mode;
 use std::time::SystemTime;
 
-pub use self::args::SetupArgs;
 use self::layout::{Layout, StartMethod};
 pub use self::options::SetupOptions;
 use self::steps::{Manifest, execute};

@@ -5,12 +5,11 @@ use ringrift_wire::NodeId;
 use std::fs;
 use std::path::Path;
 
-use super::super::keygen;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
 use super::options::SetupOptions;
 use super::plan::{Plan, marker_step};
 use super::steps::{DesiredFile, Manifest, Step};
-use super::{join, machine, proxy, rebuild};
+use super::{join, keygen, machine, proxy, rebuild};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};

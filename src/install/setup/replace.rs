@@ -46,7 +46,7 @@ pub(super) fn attempt(config: &Path, old: NodeId) -> Result<(), Failure> {
 }
 
 /// Performs a pending replacement on a background thread of the node.
-pub(in crate::cli) fn resume(config: PathBuf, data_dir: &Path) -> io::Result<()> {
+pub fn resume(config: PathBuf, data_dir: &Path) -> io::Result<()> {
     let marker = data_dir.join(MARKER);
     let Some(old) = fs::read_to_string(&marker).ok().and_then(|name| name.parse().ok()) else {
         return Ok(());
