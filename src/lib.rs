@@ -28,6 +28,8 @@
 //! | `startup` | what a node resolves and validates before it starts |
 //! | `holder` | the lock holder: `lock`, `once` and their watchdog |
 //! | `install` | the installer: `setup` and `lock --install` |
+//! | `netcheck` | the network test of `check --net` |
+//! | `demo` | the demo cluster on one machine |
 //! | `cli` | the subcommands |
 //!
 //! `compat` holds what these layers keep only for earlier releases and for the Python orchestrator.
@@ -37,6 +39,7 @@
 pub mod cli;
 mod compat;
 mod config;
+mod demo;
 mod diagnosis;
 mod driver;
 mod exit;
@@ -47,6 +50,7 @@ mod install;
 #[doc(hidden)]
 pub mod internals;
 mod net;
+mod netcheck;
 mod node_client;
 mod peer;
 mod process;

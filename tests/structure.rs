@@ -34,7 +34,7 @@ const DAEMON_LAYERS: &[&[&str]] = &[
     &["terminal"],
     &["node_client"],
     &["startup"],
-    &["holder", "install"],
+    &["demo", "holder", "install", "netcheck"],
     &["cli"],
     &["main", "internals"],
 ];

@@ -4,7 +4,6 @@
 //! message and an exit status. The node itself is run by `driver`.
 
 mod check;
-mod cluster;
 mod confirm;
 mod diagnose;
 mod duration;
@@ -20,7 +19,6 @@ mod lock;
 mod locks;
 mod man;
 mod members;
-mod net;
 mod operator;
 pub(crate) mod run;
 mod services;
@@ -42,7 +40,7 @@ use crate::process::descendants::REAPER;
 use crate::process::reaper;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::terminal::{print, text};
-use crate::{compat, install};
+use crate::{compat, demo, install};
 
 /// The command-line arguments.
 #[derive(Debug, Parser)]
@@ -87,7 +85,7 @@ pub enum CliCommand {
     /// Run a node, and run a command while it is the leader
     Exec(exec::ExecArgs),
     /// Run a demo cluster on this machine, one process per voter
-    Cluster(cluster::ClusterArgs),
+    Cluster(demo::ClusterArgs),
     /// Validate the configuration, or test the network (--net)
     Check(check::CheckArgs),
     /// Show the leader, the voters and any problems
@@ -177,7 +175,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let text = match arguments.command {
         CliCommand::Run(args) => return exit_with(run::run(args)),
         CliCommand::Exec(args) => return exit_with(exec::run(args)),
-        CliCommand::Cluster(args) => return finish(cluster::run(args)),
+        CliCommand::Cluster(args) => return finish(demo::run(args)),
         CliCommand::Setup(args) => return finish(install::setup::run(&args.into())),
         CliCommand::Invite(args) => invite::run(&args),
         CliCommand::Check(args) => return finish(check::run(&args)),

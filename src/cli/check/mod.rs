@@ -8,7 +8,6 @@ use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
 
 use super::help::CONFIG_HELP;
-use super::net::{self, NetArgs};
 use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
@@ -16,6 +15,7 @@ use crate::exit::Failure;
 use crate::install::restart::{self, Prediction, Service};
 use crate::install::setup::environment_file;
 use crate::net::bind_addr;
+use crate::netcheck::{self, NetArgs};
 use crate::node_client::target::local;
 use crate::process::health_check;
 use crate::startup::preflight;
@@ -51,7 +51,7 @@ pub struct CheckArgs {
 /// # Errors
 /// Exit status 64 if the file is missing or invalid (all errors are listed), if another user could
 /// have written its hooks, if it does not list the named node, or if this machine's node would not
-/// start with it or could not lead. With `--net`, see also [`net::run`].
+/// start with it or could not lead. With `--net`, see also [`netcheck::run`].
 pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let shell_env = Env::from_process();
     let mut loaded = config::open_for(args.config.as_deref(), args.node.as_deref(), &shell_env)?;
@@ -86,7 +86,7 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let hooks = loaded.config.hooks.clone();
     me.into_iter().for_each(|me| loaded.config.merge_local_node(me));
     if args.net.net {
-        return net::run(&args.net, loaded.config, me, &env);
+        return netcheck::run(&args.net, loaded.config, me, &env);
     }
     let is_deployed = running.is_some() || loaded.config.local.is_some();
     let prediction = match (&local_id, me) {
