@@ -30,7 +30,7 @@
 //! | `install` | the installer: `setup` and `lock --install` |
 //! | `netcheck` | the network test of `check --net` |
 //! | `demo` | the demo cluster on one machine |
-//! | `cli` | the subcommands |
+//! | `cli` | the arguments and the output of the subcommands |
 //!
 //! `compat` holds what these layers keep only for earlier releases and for the Python orchestrator.
 

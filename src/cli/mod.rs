@@ -1,9 +1,12 @@
 //! The command-line interface, with one module per subcommand.
 //!
 //! This module parses the arguments, dispatches to a subcommand, and turns the result into an error
-//! message and an exit status. The node itself is run by `driver`.
+//! message and an exit status. A subcommand's module has its arguments and its output. The work is
+//! done below: by `driver` for a node, by `holder`, `install`, `netcheck` and `demo` for the other
+//! programs, and by `node_client` for requests to a node.
 
 mod check;
+mod cluster;
 mod confirm;
 mod diagnose;
 mod duration;
@@ -40,7 +43,7 @@ use crate::process::descendants::REAPER;
 use crate::process::reaper;
 use crate::telemetry::log_queue::write_before_exit;
 use crate::terminal::{print, text};
-use crate::{compat, demo, install};
+use crate::{compat, install};
 
 /// The command-line arguments.
 #[derive(Debug, Parser)]
@@ -85,7 +88,7 @@ pub enum CliCommand {
     /// Run a node, and run a command while it is the leader
     Exec(exec::ExecArgs),
     /// Run a demo cluster on this machine, one process per voter
-    Cluster(demo::ClusterArgs),
+    Cluster(cluster::ClusterArgs),
     /// Validate the configuration, or test the network (--net)
     Check(check::CheckArgs),
     /// Show the leader, the voters and any problems
@@ -175,7 +178,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let text = match arguments.command {
         CliCommand::Run(args) => return exit_with(run::run(args)),
         CliCommand::Exec(args) => return exit_with(exec::run(args)),
-        CliCommand::Cluster(args) => return finish(demo::run(args)),
+        CliCommand::Cluster(args) => return finish(cluster::run(&args)),
         CliCommand::Setup(args) => return finish(install::setup::run(&args.into())),
         CliCommand::Invite(args) => invite::run(&args),
         CliCommand::Check(args) => return finish(check::run(&args)),

@@ -6,7 +6,6 @@
 mod child;
 mod view;
 
-use clap::Args;
 use core::time::Duration;
 use std::fs::{self, DirBuilder};
 use std::io::{self, BufRead as _, IsTerminal as _};
@@ -33,34 +32,16 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 const INPUT_HELP: &str = "`restart NAME` restarts a dead voter; `quit` or Ctrl-C stops the cluster";
 
-/// The arguments of `cluster`.
-#[derive(Debug, Args)]
-pub struct ClusterArgs {
-    /// Configuration file with the voters
-    ///
-    /// Addresses are replaced with 127.0.0.1, 127.0.0.2, ... in the order of the voter list. Timing
-    /// settings are kept.
-    ///
-    /// Default: five built-in voters with a heartbeat interval of 100ms and a lease of 400ms.
-    #[arg(long, short, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Directory for the voters' logs and vote stores (persistent term and vote)
-    ///
-    /// Default: a temporary directory, which is removed on exit.
-    #[arg(long, value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
-}
-
 /// Runs every voter as a child process, until the user quits or a termination signal arrives.
 ///
 /// # Errors
 /// See [`Exit`].
-pub fn run(args: ClusterArgs) -> Result<(), Failure> {
-    let loaded = match &args.config {
+pub fn run(config_file: Option<&Path>, data_dir: Option<&Path>) -> Result<(), Failure> {
+    let loaded = match config_file {
         Some(path) => config::load(path)?,
         None => config::loopback()?,
     };
-    config::may_run_hooks(&loaded.config, args.config.as_deref(), &Env::default())?;
+    config::may_run_hooks(&loaded.config, config_file, &Env::default())?;
     for warning in &loaded.warnings {
         eprintln!("warning: {warning}");
     }
@@ -68,7 +49,7 @@ pub fn run(args: ClusterArgs) -> Result<(), Failure> {
     let layout = if has_loopback_range { Layout::Addresses } else { Layout::Ports };
     let config = config::on_loopback(&loaded.config, layout);
     check_ports(&config)?;
-    let directory = Directory::create(args.data_dir.as_deref()).map_err(directory_failure)?;
+    let directory = Directory::create(data_dir).map_err(directory_failure)?;
     let result = run_voters(&config, &directory);
     directory.clean_up(result.as_ref().is_ok_and(|succeeded| *succeeded));
     result.map(|_| ())

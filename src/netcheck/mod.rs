@@ -13,7 +13,6 @@ mod probe;
 mod report;
 mod socket;
 
-use clap::Args;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
 use ringrift_client::api::{VoterEntry, VotersResponse};
@@ -43,34 +42,16 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// time between two probes of the same member.
 const RECENT_SECONDS: f64 = 15.0;
 
-/// The arguments of `check` that concern the network.
-#[derive(Debug, Args)]
-pub struct NetArgs {
-    /// Test connectivity to every other voter
-    ///
-    /// Each voter must be running one of: `run`, `check --net` or `check --net --listen`. Start
-    /// `check --net` on several machines at the same time, or start it with --listen on the others
-    /// first. Any problems are listed with their remedies, and the exit status is then 69.
-    #[arg(long)]
-    pub net: bool,
-    /// Only respond to `check --net` on other machines, until interrupted
-    #[arg(long, requires = "net")]
+/// The options of a network check.
+#[derive(Debug)]
+pub struct Options {
+    /// Whether to only respond to the checks of other machines.
     pub listen: bool,
-    /// UDP and TCP port for the network test; must be the same on every machine
-    ///
-    /// Default: each host's configured ports. Choose a free port if those are in use by the node or
-    /// by its predecessor, p2p_orchestrator.py.
-    #[arg(long, value_name = "PORT", requires = "net", value_parser = clap::value_parser!(u16).range(1..))]
+    /// The UDP and TCP port to use instead of each host's configured ports.
     pub port: Option<u16>,
-    /// How long to wait for `check --net` to start on the other machines, in seconds
-    #[arg(long, value_name = "SECONDS", requires = "net", default_value_t = 5,
-          value_parser = clap::value_parser!(u16).range(0..=3_600))]
-    pub wait: u16,
-    /// Print the results as JSON
-    #[arg(long, requires = "net", conflicts_with = "listen")]
+    /// How long to wait for the checks of other machines to start.
+    pub wait: Duration,
     pub json: bool,
-    /// When to use color
-    #[arg(long, value_enum, value_name = "WHEN", requires = "net", default_value_t)]
     pub color: ColorMode,
 }
 
@@ -79,10 +60,15 @@ pub struct NetArgs {
 /// # Errors
 /// Exit status 64 if this machine is not one of the hosts, and 69 if a problem was found or the
 /// port for `--listen` is in use.
-pub fn run(args: &NetArgs, config: Config, me: Option<NodeId>, env: &Env) -> Result<(), Failure> {
+pub fn run(
+    options: &Options,
+    config: Config,
+    me: Option<NodeId>,
+    env: &Env,
+) -> Result<(), Failure> {
     let me = me.ok_or_else(|| unidentified(&config))?;
     let binding = bind_addr::resolve(&config, me);
-    block_on(check(args, Arc::new(config), me, env, binding))?
+    block_on(check(options, Arc::new(config), me, env, binding))?
 }
 
 /// Explains why this machine matches no host. One cause is that Tailscale is down, so the machine
@@ -110,13 +96,13 @@ fn outage_of(tailscale: &Result<tailscale::Tailscale, QueryError>) -> Option<Out
 }
 
 async fn check(
-    args: &NetArgs,
+    options: &Options,
     config: Arc<Config>,
     me: NodeId,
     env: &Env,
     binding: Result<BindAddrs, BindAddrUnavailable>,
 ) -> Result<(), Failure> {
-    let (udp_port, tcp_port) = check_ports(args.port, &config, me);
+    let (udp_port, tcp_port) = check_ports(options.port, &config, me);
     let own_ip = config.hosts.get(&me).and_then(|host| host.address.ip());
     let mut bind_errors = Vec::new();
     let configured = binding.unwrap_or_else(|error| {
@@ -127,7 +113,7 @@ async fn check(
     let ip = ports::address_to_bind(own_ip, configured.gossip);
     let socket = match ports::bind_udp(ip, udp_port) {
         Ok(socket) => socket,
-        Err(error) if args.listen => return Err(cannot_listen(&error)),
+        Err(error) if options.listen => return Err(cannot_listen(&error)),
         Err(error) => {
             bind_errors.push(error.to_string());
             ports::bind_udp(ip, 0).map_err(|error| cannot_listen(&error))?
@@ -141,10 +127,10 @@ async fn check(
             let listener = TcpListener::from_std(listener)?;
             tokio::spawn(socket::serve_http(listener, Arc::clone(&prober), Arc::clone(&config)));
         }
-        Err(error) if args.listen => return Err(cannot_listen(&error)),
+        Err(error) if options.listen => return Err(cannot_listen(&error)),
         Err(error) => bind_errors.push(error.to_string()),
     }
-    if args.listen {
+    if options.listen {
         let message = format!(
             "{me} is listening for checks on UDP {udp_port} and TCP {tcp_port}; press Ctrl-C to stop\n"
         );
@@ -154,16 +140,15 @@ async fn check(
     let voters = config.voters_hash();
     let config = with_current_voters(config, me, ip, env).await;
     let others = config.voters.iter().filter(|id| **id != me);
-    let targets: Vec<Target> = others.map(|&id| target(args.port, &config, id)).collect();
+    let targets: Vec<Target> = others.map(|&id| target(options.port, &config, id)).collect();
     let progress = Progress::start(format!("probing {} voters", targets.len()));
-    let wait = Duration::from_secs(u64::from(args.wait));
     let directory = config::data_dir(None, config.data_dir.as_deref(), me, env).unwrap_or_default();
     let disk = tokio::task::spawn_blocking(move || disk::measure(&directory));
     let tailscale_before = tailscale::try_query(true).await;
     let (proxied, direct): (Vec<_>, Vec<_>) = targets.into_iter().partition(|target| {
         tailscale_before.as_ref().is_ok_and(|tailscale| target.needs_proxy(tailscale))
     });
-    let (mut findings, disk) = tokio::join!(probe::probe_all(direct, &prober, wait), disk);
+    let (mut findings, disk) = tokio::join!(probe::probe_all(direct, &prober, options.wait), disk);
     findings.extend(proxied.iter().map(Target::untested));
     // The probes have given Tailscale a few seconds to find direct paths.
     let tailscale =
@@ -189,15 +174,15 @@ async fn check(
         outage,
         voters_hash: voters,
     };
-    print_report(args, &Report { config: &config, local, findings })
+    print_report(options, &Report { config: &config, local, findings })
 }
 
-fn print_report(args: &NetArgs, report: &Report<'_>) -> Result<(), Failure> {
+fn print_report(options: &Options, report: &Report<'_>) -> Result<(), Failure> {
     let mut text = String::new();
-    if args.json {
+    if options.json {
         text = format!("{:#}\n", report.to_json());
     } else {
-        report.render(&mut text, args.color.painter())?;
+        report.render(&mut text, options.color.painter())?;
     }
     print(&text)?;
     let problem_count = report.advice().len();

@@ -1,12 +1,15 @@
 //! `check`: validates a configuration and summarizes its effect. With `--net`, tests the network
 //! instead.
 
+mod net;
+
 use clap::Args;
 use ringrift_client::api::StatusResponse;
 use ringrift_proto::election::auto_lease::LeaseRange;
 use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
 
+use self::net::NetArgs;
 use super::help::CONFIG_HELP;
 use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
@@ -15,7 +18,7 @@ use crate::exit::Failure;
 use crate::install::restart::{self, Prediction, Service};
 use crate::install::setup::environment_file;
 use crate::net::bind_addr;
-use crate::netcheck::{self, NetArgs};
+use crate::netcheck;
 use crate::node_client::target::local;
 use crate::process::health_check;
 use crate::startup::preflight;
@@ -86,7 +89,7 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let hooks = loaded.config.hooks.clone();
     me.into_iter().for_each(|me| loaded.config.merge_local_node(me));
     if args.net.net {
-        return netcheck::run(&args.net, loaded.config, me, &env);
+        return netcheck::run(&args.net.options(), loaded.config, me, &env);
     }
     let is_deployed = running.is_some() || loaded.config.local.is_some();
     let prediction = match (&local_id, me) {
