@@ -18,7 +18,7 @@ const PROTO_LAYERS: &[&[&str]] = &[
 
 /// The modules of `src`. Each submodule of `compat` is in the layer of the module that it extends.
 const DAEMON_LAYERS: &[&[&str]] = &[
-    &["names"],
+    &["log_targets", "names"],
     &["config"],
     &["telemetry"],
     &["system"],

@@ -7,6 +7,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`names`] | the tables of renamed keys, options, metrics and labels |
+//! | [`log_targets`] | the log targets of modules that have moved |
 //! | [`config`] | translates legacy configuration keys |
 //! | [`telemetry`] | exports legacy metrics and labels |
 //! | [`store`] | decodes the vote store of the first 0.1.0 release |
@@ -22,6 +23,7 @@
 pub mod cli;
 pub mod config;
 pub mod http;
+pub mod log_targets;
 pub mod names;
 pub mod peer;
 pub mod shadow;

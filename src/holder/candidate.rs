@@ -20,6 +20,7 @@ use tracing::{info, warn};
 
 use super::addresses::{first_of, ips_of};
 use super::relay;
+use crate::compat::log_targets;
 use crate::exit::Failure;
 use crate::process::health_check::ServiceCheck;
 use crate::process::timed_command::RunError;
@@ -190,10 +191,10 @@ impl Candidate {
             misses = if is_missed { misses.saturating_add(1) } else { 0 };
             let was_unreachable = self.unreachable.borrow().contains(&ip);
             if misses >= MAX_MISSES && !was_unreachable {
-                warn!(lock = %self.name, %ip, "the address is unreachable from this machine");
+                warn!(target: log_targets::CANDIDATE, lock = %self.name, %ip, "the address is unreachable from this machine");
                 self.unreachable.send_modify(|ips| ips.push(ip));
             } else if misses == 0 && was_unreachable {
-                info!(lock = %self.name, %ip, "the address is no longer unreachable");
+                info!(target: log_targets::CANDIDATE, lock = %self.name, %ip, "the address is no longer unreachable");
                 self.unreachable.send_modify(|ips| ips.retain(|other| *other != ip));
             }
             interval.await;
@@ -207,9 +208,11 @@ impl Candidate {
             let passed = self.verdict.borrow().as_ref().map(Result::is_ok);
             match &verdict {
                 _ if passed == Some(verdict.is_ok()) => {}
-                Ok(()) => info!(lock = %self.name, "health check is passing"),
+                Ok(()) => {
+                    info!(target: log_targets::CANDIDATE, lock = %self.name, "health check is passing")
+                }
                 Err(error) => {
-                    warn!(lock = %self.name, reason = error.to_string(), "health check is failing");
+                    warn!(target: log_targets::CANDIDATE, lock = %self.name, reason = error.to_string(), "health check is failing");
                 }
             }
             self.verdict.send_replace(Some(verdict));
@@ -259,9 +262,9 @@ impl Candidate {
             return;
         }
         if health == Health::Unable {
-            warn!(lock = %self.name, reason = condition.reason, "unable to hold the address");
+            warn!(target: log_targets::CANDIDATE, lock = %self.name, reason = condition.reason, "unable to hold the address");
         } else if self.condition.borrow().health == Health::Unable {
-            info!(lock = %self.name, "able to hold the address again");
+            info!(target: log_targets::CANDIDATE, lock = %self.name, "able to hold the address again");
         }
         self.condition.send_replace(condition);
         self.show_status();

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use super::candidate::{Candidate, ClaimState};
 use super::notify::fetch_node_id;
+use crate::compat::log_targets;
 use crate::process::timed_command::TimedCommand;
 
 /// A machine counts as failing after this many failures, or after [`TIME_LIMIT`] without success.
@@ -140,7 +141,7 @@ impl<'a> Claimer<'a> {
         let (mut failures, mut backoff) = (0, MIN_BACKOFF);
         while !self.has_ended() {
             let Err(error) = command.run_until(self.wait_for(Stage::Ended)).await else {
-                info!(%lock, "claim succeeded");
+                info!(target: log_targets::CLAIM, %lock, "claim succeeded");
                 self.penalty.set(Duration::ZERO);
                 self.candidate.set_claim(ClaimState::Idle);
                 return;
@@ -148,7 +149,7 @@ impl<'a> Claimer<'a> {
             if self.has_ended() {
                 return;
             }
-            warn!(%lock, reason = error.to_string(), "claim failed");
+            warn!(target: log_targets::CLAIM, %lock, reason = error.to_string(), "claim failed");
             failures += 1;
             if failures >= max_failures {
                 self.candidate.set_claim(failed(format!("--claim: {}", error.reason)));

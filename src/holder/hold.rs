@@ -20,6 +20,7 @@ use super::claim::Claimer;
 use super::notify::{Cause, Notifier};
 use super::run::{limits, request_failure, termination};
 use super::watchdog::signals::SignalQueue;
+use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
 use crate::exit::Failure;
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
@@ -63,7 +64,7 @@ pub(super) async fn run(
             }
         };
         candidate.set_holding(grant.token);
-        info!(lock = %name, token = grant.token, "acquired the lock");
+        info!(target: log_targets::HOLD, lock = %name, token = grant.token, "acquired the lock");
 
         let mut addresses = Addresses::of(config);
         let tenure = async {
@@ -86,13 +87,17 @@ pub(super) async fn run(
         };
         let end = claimer.claim_during(grant.token, tenure).await;
         match &end {
-            End::Signalled(signal) => info!(lock = %name, %signal, "releasing the lock"),
+            End::Signalled(signal) => {
+                info!(target: log_targets::HOLD, lock = %name, %signal, "releasing the lock")
+            }
             End::Moved => {
                 let reason = candidate.condition().borrow().reason.clone();
                 let reason = reason.as_deref().unwrap_or("a preferred machine, a drain or a move");
-                info!(lock = %name, reason, "handing over the lock");
+                info!(target: log_targets::HOLD, lock = %name, reason, "handing over the lock");
             }
-            End::Lost(reason) => warn!(lock = %name, reason, "lost the lock"),
+            End::Lost(reason) => {
+                warn!(target: log_targets::HOLD, lock = %name, reason, "lost the lock")
+            }
         }
         let cause = match (&end, candidate.condition().borrow().health) {
             (End::Signalled(_), _) => Cause::Stopped,
@@ -140,7 +145,7 @@ async fn acquire(
         let state = wait_state(waiting);
         if logged != state {
             state.clone_into(&mut logged);
-            info!(lock = %name, reason = waiting.reason, "waiting for the lock");
+            info!(target: log_targets::HOLD, lock = %name, reason = waiting.reason, "waiting for the lock");
         }
     };
     let acquired = tokio::select! {
@@ -201,10 +206,10 @@ async fn hold(
             if are_assigned && !were_assigned {
                 claimer.set_assigned();
                 if !ips.is_empty() {
-                    info!(%lock, addresses = ?ips, "assigned the addresses");
+                    info!(target: log_targets::HOLD, %lock, addresses = ?ips, "assigned the addresses");
                 }
             } else if were_assigned && !are_assigned {
-                warn!(%lock, addresses = ?ips, "lost an address");
+                warn!(target: log_targets::HOLD, %lock, addresses = ?ips, "lost an address");
             }
             were_assigned = are_assigned;
             if are_assigned {

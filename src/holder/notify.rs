@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
+use crate::compat::log_targets;
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::process::timed_command::TimedCommand;
 
@@ -86,7 +87,7 @@ impl<'a> Notifier<'a> {
         self.queue.send_modify(|queue| {
             queue.push_back(cause);
             if queue.len() > MAX_QUEUED {
-                warn!(lock = %self.config.name, "skipping two notifications, because they lag");
+                warn!(target: log_targets::NOTIFY, lock = %self.config.name, "skipping two notifications, because they lag");
                 queue.drain(1..3);
             }
         });
@@ -108,7 +109,7 @@ impl<'a> Notifier<'a> {
                 never = &mut deliveries => match never {},
             };
             if !is_done {
-                warn!(lock = %self.config.name, "killing a notification in order to exit");
+                warn!(target: log_targets::NOTIFY, lock = %self.config.name, "killing a notification in order to exit");
                 deliveries.set(self.deliver());
                 self.queue.send_modify(|queue| {
                     queue.drain(..queue.len().saturating_sub(remaining));
@@ -138,7 +139,7 @@ impl<'a> Notifier<'a> {
             ];
             if let Err(error) = TimedCommand::shell(code, &variables, TIME_LIMIT, true).run().await
             {
-                warn!(%lock, state = cause.state(), reason = error.to_string(), "notification failed");
+                warn!(target: log_targets::NOTIFY, %lock, state = cause.state(), reason = error.to_string(), "notification failed");
             }
             self.queue.send_modify(|queue| _ = queue.pop_front());
         }

@@ -19,6 +19,7 @@ use tracing::warn;
 use self::sandbox::Sandbox;
 use super::SELF_EXE;
 use super::reaper::{self, Job};
+use crate::compat::log_targets;
 use crate::system::lock_unit::missing_home;
 use crate::telemetry::work::describe_exit;
 use ringrift_proto::time::Instant;
@@ -190,7 +191,7 @@ impl TimedCommand {
         }
         let permit = Arc::clone(&self.lingering_runs).try_acquire_owned().ok();
         if permit.is_none() && !self.has_warned_of_limit.replace(true) {
-            warn!(
+            warn!(target: log_targets::TIMED_COMMAND,
                 program = self.program,
                 runs = MAX_LINGERING_RUNS,
                 "the health check keeps leaving processes behind; killing those of further runs"

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 use tracing::{info, warn};
 
+use crate::compat::log_targets;
 use crate::config::{self, ADMIN_GROUP, Env, LoadedConfig, token};
 use crate::exit::Failure;
 use crate::net::encryption::keyring::Keyring;
@@ -96,7 +97,7 @@ impl JoinSettings {
         let fetched = block_on(fetch_first(&endpoints, Instant::now() + timeout))?;
         let (status, inherited) = match (fetched, cached) {
             (Ok((status, _, Protocol::Legacy)), cached) if key.is_some() => {
-                warn!(
+                warn!(target: log_targets::JOIN,
                     from = status.node_id,
                     "the node claims to run 0.2.0 or earlier, so its response is unauthenticated; \
                      ignoring its API access settings"
@@ -105,7 +106,7 @@ impl JoinSettings {
             }
             (Ok((status, inherited, _)), _) => (status, inherited),
             (Err(error), Some(cached)) => {
-                info!(error, "using the configuration cached from the last join");
+                info!(target: log_targets::JOIN, error, "using the configuration cached from the last join");
                 return Ok(cached);
             }
             (Err(error), None) => return Err(unavailable(error)),
@@ -122,9 +123,9 @@ impl JoinSettings {
             .parse(&text)
             .map_err(|error| unavailable(format!("{}: {error}", status.node_id)))?;
         if let Some(Err(error)) = cache.map(|path| write_cache(&path, &text)) {
-            warn!(%error, "cannot cache the configuration; a restart will need a reachable node");
+            warn!(target: log_targets::JOIN, %error, "cannot cache the configuration; a restart will need a reachable node");
         }
-        info!(from = status.node_id, "fetched the configuration from another node");
+        info!(target: log_targets::JOIN, from = status.node_id, "fetched the configuration from another node");
         Ok(loaded)
     }
 

@@ -11,6 +11,7 @@ use std::time::Instant;
 use std::{fs, io, thread};
 use tracing::{info, warn};
 
+use crate::compat::log_targets;
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::node_client::voters;
@@ -56,14 +57,16 @@ pub fn resume(config: PathBuf, data_dir: &Path) -> io::Result<()> {
         loop {
             thread::sleep(RETRY_INTERVAL);
             match attempt(&config, old) {
-                Ok(()) => info!(%old, "replaced a node"),
+                Ok(()) => info!(target: log_targets::REPLACE, %old, "replaced a node"),
                 Err(_) if Instant::now() < deadline => continue,
-                Err(error) => warn!(%old, %error, "cannot replace a node; see `voters replace`"),
+                Err(error) => {
+                    warn!(target: log_targets::REPLACE, %old, %error, "cannot replace a node; see `voters replace`")
+                }
             }
             break;
         }
         if let Err(error) = fs::remove_file(&marker) {
-            warn!(%error, "cannot remove the marker of a replacement");
+            warn!(target: log_targets::REPLACE, %error, "cannot remove the marker of a replacement");
         }
     };
     thread::Builder::new().name("replace".to_owned()).spawn(run).map(drop)

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::AddressState;
+use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
 use crate::system::clock::{Clock as _, SystemClock};
 
@@ -32,11 +33,11 @@ pub(super) async fn log(
         let is_at_risk = now >= assured_until && *state.borrow() == AddressState::Assigned;
         match lapsed_at {
             None if is_at_risk && !machine_has(ip) => {
-                warn!(%ip, "the virtual IP has lapsed, because renewals are late");
+                warn!(target: log_targets::LAPSES, %ip, "the virtual IP has lapsed, because renewals are late");
                 lapsed_at = Some(now);
             }
             Some(since) if machine_has(ip) => {
-                info!(%ip, down_for = %format_duration(now.since(since)), "the virtual IP is back");
+                info!(target: log_targets::LAPSES, %ip, down_for = %format_duration(now.since(since)), "the virtual IP is back");
                 lapsed_at = None;
             }
             _ => {}

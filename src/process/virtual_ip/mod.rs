@@ -31,6 +31,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::descendants::POLL_INTERVAL;
+use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
 use crate::config::{SERVICE_USER, uid_and_gid};
 use crate::system::clock::{Clock as _, SystemClock};
@@ -230,7 +231,7 @@ async fn keep_assigned(
         .await;
         let Err(error) = held else { return };
         if !core::mem::replace(&mut warned, true) {
-            warn!(%ip, %error, "cannot assign the virtual IP");
+            warn!(target: log_targets::VIRTUAL_IP, %ip, %error, "cannot assign the virtual IP");
         }
         // Only a renewal helps if the lease is about to expire.
         if matches!(Refusal::of(&error), Some(Refusal::Expiring | Refusal::Expired)) {
