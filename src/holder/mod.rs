@@ -6,13 +6,14 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `run.rs` | acquires the lock for a command, and turns the outcome into an exit status |
+//! | `run.rs` | the entry point; acquires the lock for a command |
 //! | `relay.rs` | starts the watchdog, and relays signals to it |
 //! | `watchdog/` | the parent process of the command, which enforces the lock's deadline |
 //! | `hold.rs` | holds a lock without a command |
 //! | `candidate.rs` | derives the condition that a service reports |
 //! | `claim.rs`, `notify.rs` | run `--claim` and `--notify` |
 //! | `addresses.rs` | the virtual IPs of a held lock |
+//! | `wait_display.rs`, `outcome.rs` | explain a wait, and turn the outcome into an exit status |
 //! | `history.rs`, `short_ttl.rs` | warn about a job's history and about a short TTL |
 
 mod addresses;
@@ -21,9 +22,11 @@ mod claim;
 mod history;
 mod hold;
 mod notify;
+mod outcome;
 mod relay;
 mod run;
 mod short_ttl;
+mod wait_display;
 pub mod watchdog;
 
 pub use run::{Options, run};

@@ -12,8 +12,8 @@
 //! 2. The command is killed before the lock's deadline unless the lock is renewed.
 //! 3. The lock is not released while a process of the command exists, even one that cannot be
 //!    killed.
-//! 4. Like a [reaper](crate::process::reaper), the watchdog has a name and arguments that `pkill ringrift`
-//!    does not match.
+//! 4. Like a [reaper](crate::process::reaper), the watchdog has a name and arguments that
+//!    `pkill ringrift` does not match.
 //! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
 //!    when it is told to stop. The lock is not released until they are gone.
 

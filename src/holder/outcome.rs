@@ -1,0 +1,155 @@
+//! Turns the outcome of a wait or of a command into a message and an exit status.
+
+use core::time::Duration;
+use hyper::StatusCode;
+use nix::sys::signal::{SigSet, Signal, raise};
+use ringrift_client::api::{ErrorCode, ExtendedLockResponse};
+use ringrift_client::session::{Config, RequestError};
+use ringrift_proto::time::format_duration;
+use ringrift_wire::UserName;
+use std::io::{self, IsTerminal as _};
+
+use super::history::{self, format_node_and_time};
+use super::watchdog::Ending;
+use crate::config::token;
+use crate::exit::{Exit, Failure};
+use crate::node_client::admin::refused;
+use crate::node_client::{HttpError, failure};
+use crate::process::descendants::exit_code;
+use crate::telemetry::log_queue::write_before_exit;
+use crate::terminal::text::sanitize;
+
+pub(super) fn exit_for_signal(signal: Signal) -> Exit {
+    propagate(exit_code(None, Some(signal as i32)), signal == Signal::SIGINT)
+}
+
+/// Exits with the command's status.
+///
+/// After Ctrl-C, a shell abandons its script or loop only if the foreground process died of SIGINT,
+/// so in that case this re-raises the signal.
+fn propagate(status: u8, was_interrupted: bool) -> Exit {
+    if was_interrupted && status == exit_code(None, Some(Signal::SIGINT as i32)) {
+        let _ = SigSet::from(Signal::SIGINT).thread_unblock().and_then(|()| raise(Signal::SIGINT));
+    }
+    Exit::Propagated(status)
+}
+
+pub(super) fn exit_for_ending(
+    config: &Config,
+    ending: Ending,
+    was_interrupted: bool,
+) -> Result<Exit, Failure> {
+    let name = &config.name;
+    match ending {
+        Ending::Signalled(status) if config.job.is_some() => {
+            note(&format!(
+                "warning: job {name} was interrupted by a signal and does not count as finished"
+            ));
+            Ok(propagate(status, was_interrupted))
+        }
+        Ending::Exited(status) | Ending::Signalled(status) => {
+            Ok(propagate(status, was_interrupted))
+        }
+        Ending::Moved(_) => Err(Failure::refused(format!(
+            "the lock {name} is moving to another machine, so the command was stopped"
+        ))),
+        Ending::Stopped { reason, .. } => Err(Failure::refused(format!(
+            "the lock {name} was about to expire, so the command was stopped: {}",
+            sanitize(&reason)
+        ))),
+        Ending::Lost { reason, .. } => {
+            Err(Failure::refused(format!("the lock {name} was lost: {}", sanitize(&reason))))
+        }
+        Ending::Unassigned(reason) => {
+            Err(Failure::refused(format!("{reason}; the command was not run")))
+        }
+        Ending::NotStarted { status, reason } => {
+            Err(Failure::new(Exit::Propagated(status), reason))
+        }
+    }
+}
+
+pub(super) fn not_acquired(config: &Config, reason: &str) -> Failure {
+    Failure::refused(format!(
+        "cannot acquire {}: {}; the command was not run",
+        config.name,
+        sanitize(reason)
+    ))
+}
+
+pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Failure> {
+    let name = &config.name;
+    if response.base.error_code() == Some(ErrorCode::TooOld) {
+        return Err(Failure::refused(format!(
+            "skipped job {name}: this invocation is older than its recorded history, so it may or \
+             may not have run; check this machine's clock, or use --force to run it now"
+        )));
+    }
+    let run = response.run.as_ref();
+    // Root's runs count for every user, so they do not show who the node takes this caller for.
+    let own_run = run.filter(|run| run.user != UserName::ROOT.as_str());
+    if let Some(warning) = own_run.and_then(|run| history::unidentified_warning(config, run)) {
+        note(&warning);
+    }
+    if let Some(run) = run.filter(|run| run.outcome != "finished") {
+        return Err(Failure::refused(format!(
+            "skipped job {name}: its run {} did not finish ({}), and --no-retry forbids another; \
+             use --force to run it",
+            format_node_and_time(run),
+            sanitize(&run.outcome).replace('_', " "),
+        )));
+    }
+    let mut message = format!("skipped job {name}: it has already run");
+    if let Some(run) = run {
+        let status = run.exit_status.map(|status| format!(" (exit status {status})"));
+        message = format!("{message} {}{}", format_node_and_time(run), status.unwrap_or_default());
+    }
+    if response.repeated {
+        let within = format_duration(config.job.map_or(Duration::ZERO, |job| job.within));
+        note(&format!(
+            "warning: {message}. This machine requested the same run twice: if the job is due \
+             more often than every {within}, lower --within; to run it again now, use --force"
+        ));
+    } else if io::stderr().is_terminal() {
+        note(&format!("{message}; use --force to run it again"));
+    }
+    Ok(Exit::Success)
+}
+
+pub(super) fn request_failure(config: &Config, error: RequestError) -> Failure {
+    let node = &config.node;
+    let has_token = config.admin_token.is_some();
+    match error {
+        RequestError::Connection(error) => failure(node, &error.into()),
+        RequestError::Timeout(limit) => failure(node, &HttpError::Timeout(limit)),
+        RequestError::Malformed(error) => failure(node, &HttpError::InvalidResponse(error)),
+        RequestError::Rejected(404, _) => Failure::unavailable(format!(
+            "{node} runs an earlier release, which has no locks: upgrade it"
+        )),
+        RequestError::Rejected(401, _) if !has_token => {
+            let variable = token::VARIABLE;
+            Failure::refused(if std::env::var_os("RINGRIFT_LOCK").is_some() {
+                format!(
+                    "{node} requires the admin token, and the enclosing `lock` or `once` \
+                     withholds {variable} from its command: put the token in a file and set \
+                     {variable}_FILE instead"
+                )
+            } else {
+                format!(
+                    "{node} requires the admin token: set {variable} or {variable}_FILE, or run \
+                     this as a user who can read /etc/default/ringrift-p2p. A node without a \
+                     token accepts only its own machine"
+                )
+            })
+        }
+        RequestError::Rejected(status, refusal) => {
+            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+            let failure = refused(node, status, &refusal, has_token);
+            Failure { message: sanitize(&failure.message), ..failure }
+        }
+    }
+}
+
+pub(super) fn note(text: &str) {
+    write_before_exit(&format!("{text}\n"));
+}
