@@ -29,7 +29,7 @@ pub use acquire::{AcquireError, Acquired, Limits, Waiting};
 pub use release::{Outcome, RELEASE_TIMEOUT, Report};
 pub use renew::Status;
 use service::Reporter;
-pub use service::{Condition, MAX_ADDRESSES, Service};
+pub use service::{CandidateReport, Condition, MAX_ADDRESSES, Service};
 pub use timing::{FAILOVER, KILL_MARGIN};
 
 const MIN_TTL: Duration = Duration::from_secs(2);
@@ -234,6 +234,15 @@ impl Session {
             connection: None,
             reporter: Reporter::default(),
         }
+    }
+
+    /// Sends the latest value of `report` with each request from now on. A change of the health or
+    /// of the unreachable addresses is sent immediately.
+    ///
+    /// [`Session::report`], [`Session::report_unreachable`] and [`Session::report_claim`] each
+    /// override their part of it.
+    pub fn report_candidate(&mut self, report: watch::Receiver<CandidateReport>) {
+        self.reporter.follow_candidate(report);
     }
 
     /// Reports the health of the service from now on. Without this it is unchecked.

@@ -32,9 +32,25 @@ pub struct Condition {
     pub reason: Option<String>,
 }
 
-/// Follows the condition that the owner of a session publishes.
+/// Everything that a machine reports about its part in a service, whether it holds the lock or waits.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CandidateReport {
+    /// The health of the service on this machine.
+    pub condition: Condition,
+    /// The addresses that this machine cannot reach while it waits.
+    pub unreachable: Vec<IpAddr>,
+    /// Whether this machine's claim is failing.
+    pub is_claim_failing: bool,
+}
+
+/// Follows the report that the owner of a session publishes.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
+    /// The whole report. `updates`, `unreachable` and `claim_failing` each override a part of it.
+    candidate: Option<watch::Receiver<CandidateReport>>,
+    /// The value of `candidate` at the last report.
+    reported_candidate: CandidateReport,
     updates: Option<watch::Receiver<Condition>>,
     /// The health in the last report.
     reported: Health,
@@ -45,6 +61,10 @@ pub(super) struct Reporter {
 }
 
 impl Reporter {
+    pub(super) fn follow_candidate(&mut self, candidate: watch::Receiver<CandidateReport>) {
+        self.candidate = Some(candidate);
+    }
+
     pub(super) fn follow(&mut self, updates: watch::Receiver<Condition>) {
         self.updates = Some(updates);
     }
@@ -54,12 +74,22 @@ impl Reporter {
     }
 
     pub(super) fn condition(&self) -> Condition {
-        self.updates.as_ref().map(|updates| updates.borrow().clone()).unwrap_or_default()
+        match &self.updates {
+            Some(updates) => updates.borrow().clone(),
+            None => self.candidate().condition,
+        }
+    }
+
+    fn candidate(&self) -> CandidateReport {
+        self.candidate.as_ref().map(|latest| latest.borrow().clone()).unwrap_or_default()
     }
 
     /// Builds the report for the next request, with which [`Self::changed`] compares from now on.
     pub(super) fn report(&mut self, service: &Service) -> ServiceReport {
-        let Condition { health, reason } = self.condition();
+        let candidate = self.candidate();
+        self.reported_candidate = candidate.clone();
+        let Condition { health, reason } =
+            self.updates.as_ref().map_or(candidate.condition, |updates| updates.borrow().clone());
         self.reported = health;
         if !health.is_healthy() {
             self.healthy_since = None;
@@ -68,13 +98,14 @@ impl Reporter {
         }
         let unreachable =
             self.unreachable.as_mut().map(|latest| latest.borrow_and_update().clone());
+        let claim_failing = self.claim_failing.as_ref().map(|failing| *failing.borrow());
         ServiceReport {
-            unreachable: unreachable.unwrap_or_default(),
+            unreachable: unreachable.unwrap_or(candidate.unreachable),
             addresses: service.addresses.clone(),
             prefer: service.prefer.clone(),
             has_program: service.has_program,
             short_ttl: self.short_ttl,
-            claim_failing: self.claim_failing.as_ref().is_some_and(|failing| *failing.borrow()),
+            claim_failing: claim_failing.unwrap_or(candidate.is_claim_failing),
             health,
             reason,
             healthy_seconds: self.healthy_since.map_or(0.0, |since| elapsed(since).as_secs_f64()),
@@ -90,12 +121,70 @@ impl Reporter {
             updates?.wait_for(|condition| condition.health != reported).await.ok().map(drop)
         };
         let unreachable_changed = async move { unreachable?.changed().await.ok() };
+        let (candidate, last) = (self.candidate.clone(), self.reported_candidate.clone());
+        let candidate_changed = async move {
+            let differs = |latest: &CandidateReport| {
+                latest.condition.health != last.condition.health
+                    || latest.unreachable != last.unreachable
+            };
+            candidate?.wait_for(differs).await.ok().map(drop)
+        };
         async move {
             tokio::select! {
+                Some(()) = candidate_changed => {}
                 Some(()) = health_changed => {}
                 Some(()) = unreachable_changed => {}
                 else => core::future::pending().await,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::pin::pin;
+    use core::task::{Context, Waker};
+
+    use super::*;
+
+    fn following() -> (watch::Sender<CandidateReport>, Reporter) {
+        let (sender, receiver) = watch::channel(CandidateReport::default());
+        let mut reporter = Reporter::default();
+        reporter.follow_candidate(receiver);
+        (sender, reporter)
+    }
+
+    fn has_changed(reporter: &Reporter) -> bool {
+        pin!(reporter.changed()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn only_health_and_reachability_are_reported_immediately() {
+        let (sender, mut reporter) = following();
+        sender.send_modify(|report| {
+            report.condition.reason = Some("denied".to_owned());
+            report.is_claim_failing = true;
+        });
+        assert!(!has_changed(&reporter));
+
+        sender.send_modify(|report| report.condition.health = Health::Passing);
+        assert!(has_changed(&reporter));
+        let sent = reporter.report(&Service::default());
+        assert_eq!((sent.health, sent.reason.as_deref()), (Health::Passing, Some("denied")));
+        assert!(sent.claim_failing && !has_changed(&reporter));
+
+        let ip = IpAddr::from([192, 0, 2, 1]);
+        sender.send_modify(|report| report.unreachable.push(ip));
+        assert!(has_changed(&reporter));
+        assert_eq!(reporter.report(&Service::default()).unreachable, [ip]);
+        assert!(!has_changed(&reporter));
+    }
+
+    #[test]
+    fn separate_condition_overrides_the_candidate() {
+        let (_sender, mut reporter) = following();
+        reporter.follow(watch::channel(Condition { health: Health::Failing, reason: None }).1);
+        assert_eq!(reporter.report(&Service::default()).health, Health::Failing);
+        assert!(!has_changed(&reporter));
     }
 }
