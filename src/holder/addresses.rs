@@ -64,6 +64,16 @@ impl Addresses {
         })
     }
 
+    /// Returns the state of the addresses taken together.
+    #[must_use]
+    pub fn state(&self) -> AddressState {
+        match self.problem() {
+            Some(problem) => AddressState::Failed(problem),
+            None if self.are_assigned() => AddressState::Assigned,
+            None => AddressState::Pending,
+        }
+    }
+
     /// Waits until the state of an address changes. This is cancel safe.
     pub async fn changed(&mut self) {
         if first_of(self.held.iter_mut().map(|entry| entry.state.changed())).await.is_err() {

@@ -4,115 +4,94 @@
 //! the lock's deadline, and the lock expires.
 
 use core::future::pending;
+use core::pin::pin;
 use core::time::Duration;
 use nix::sys::signal::Signal;
 use ringrift_client::api::{ErrorCode, Health};
 use ringrift_client::session::{
-    AcquireError, Acquired, Config, Grant, Limits, RELEASE_TIMEOUT, Session, Status, Waiting,
+    Acquired, Config, Grant, RELEASE_TIMEOUT, Session, Status, Waiting,
 };
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::acquire::{Aborted, acquire, limits, termination};
 use super::addresses::{Addresses, ips_of};
-use super::candidate::Candidate;
-use super::claim::Claimer;
+use super::candidate::{End, Event};
+use super::driver::Driver;
 use super::notify::{Cause, Notifier};
-use super::outcome::request_failure;
-use super::run::{limits, termination};
+use super::outcome::not_acquired;
 use super::watchdog::signals::SignalQueue;
 use crate::compat::log_targets;
 use crate::config::local_addrs::machine_has;
 use crate::exit::Failure;
-use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
+use crate::process::virtual_ip::AddressState;
 use crate::terminal::text::sanitize;
 
-/// Why this machine stopped holding the lock.
-enum End {
-    Signalled(Signal),
-    Moved,
-    Lost(String),
-}
+/// How often to look for addresses that the kernel has removed, which no event announces.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until a termination signal arrives, and returns it. With a limit on the wait, the user has
 /// not asked to wait again, so this also ends when the lock moves or is lost.
 pub(super) async fn run(
     config: &Config,
     wait: Option<Duration>,
-    candidate: &Candidate,
+    driver: &mut Driver<'_>,
     notifier: &Notifier<'_>,
-    claimer: &Claimer<'_>,
     signals: &SignalQueue,
 ) -> Result<Signal, Failure> {
     let name = &config.name;
-    let timer = Timer::new()?;
     let mut limits = limits(wait);
     loop {
         let mut session = Session::new(config.clone())?;
         session.request_short_ttl();
-        candidate.report_to(&mut session);
-        let grant = tokio::select! {
-            biased;
-            signal = termination(signals) => Err(signal),
-            grant = acquire(&mut session, limits, candidate) => Ok(grant?),
-            never = claimer.stand_by() => match never {},
-        };
-        let grant = match grant {
-            Ok(grant) => grant,
-            Err(signal) => {
-                session.cancel().await;
-                return Ok(signal);
+        let grant = match acquire(&mut session, limits, driver, signals, log_waits(name)).await {
+            Ok(Acquired::Held(grant)) => grant,
+            Ok(Acquired::Skipped(_)) => {
+                return Err(not_acquired(config, "the node treated the request as a job", false));
             }
+            Err(Aborted::Signalled(signal)) => return Ok(signal),
+            Err(Aborted::Failed(failure)) => return Err(failure),
         };
-        candidate.set_holding(grant.token);
         info!(target: log_targets::HOLD, lock = %name, token = grant.token, "acquired the lock");
 
         let mut addresses = Addresses::of(config);
-        let tenure = async {
-            let held = hold(
-                &mut session,
-                grant.clone(),
-                &mut addresses,
-                candidate,
-                notifier,
-                claimer,
-                &timer,
-            );
-            let end = tokio::select! {
-                biased;
-                signal = termination(signals) => End::Signalled(signal),
-                end = held => end,
-            };
-            addresses.remove();
-            end
+        let end = tokio::select! {
+            biased;
+            signal = termination(signals) => {
+                driver.handle(Event::Signalled(signal));
+                End::Signalled(signal)
+            }
+            end = hold(&mut session, grant, &mut addresses, driver, notifier) => end,
         };
-        let end = claimer.claim_during(grant.token, tenure).await;
+        addresses.remove();
+        driver.run_until_claim_exits().await;
         match &end {
             End::Signalled(signal) => {
                 info!(target: log_targets::HOLD, lock = %name, %signal, "releasing the lock")
             }
             End::Moved => {
-                let reason = candidate.condition().borrow().reason.clone();
-                let reason = reason.as_deref().unwrap_or("a preferred machine, a drain or a move");
+                let reason = driver.condition().reason.as_deref();
+                let reason = reason.unwrap_or("a preferred machine, a drain or a move");
                 info!(target: log_targets::HOLD, lock = %name, reason, "handing over the lock");
             }
             End::Lost(reason) => {
                 warn!(target: log_targets::HOLD, lock = %name, reason, "lost the lock")
             }
         }
-        let cause = match (&end, candidate.condition().borrow().health) {
+        let cause = match (&end, driver.condition().health) {
             (End::Signalled(_), _) => Cause::Stopped,
             (End::Lost(_), _) => Cause::LockLost,
             (End::Moved, Health::Failing) => Cause::Unhealthy,
             (End::Moved, Health::Unable) => Cause::AddressLost,
             (End::Moved, _) => Cause::Moved,
         };
-        addresses.wait_removed().await;
+        driver.run_during(addresses.wait_removed()).await;
         // The release comes first, unless the lock is lost: then it is likely to time out.
         if cause == Cause::LockLost {
             notifier.notify(cause);
         }
-        let _ = timeout(RELEASE_TIMEOUT, session.release(None)).await;
+        let _ = driver.run_during(timeout(RELEASE_TIMEOUT, session.release(None))).await;
         notifier.notify(cause);
 
         match (end, wait) {
@@ -126,44 +105,22 @@ pub(super) async fn run(
             }
             (End::Moved | End::Lost(_), None) => {}
         }
-        candidate.set_waiting();
+        driver.show_waiting();
         // The node has replied before, so wait for it however long it is down.
         limits.connect = Duration::MAX;
     }
 }
 
-async fn acquire(
-    session: &mut Session,
-    limits: Limits,
-    candidate: &Candidate,
-) -> Result<Grant, Failure> {
-    let config = session.config().clone();
-    let name = &config.name;
-    // An unchecked waiter counts as healthy, and would take the lock from an unhealthy holder.
-    candidate.wait_until_checked().await;
+/// Returns a callback that logs why the lock is not acquired yet, whenever that changes.
+fn log_waits(lock: &str) -> impl FnMut(&Waiting) {
     let mut logged = String::new();
-    let log = |waiting: &Waiting| {
+    move |waiting| {
         let state = wait_state(waiting);
         if logged != state {
             state.clone_into(&mut logged);
-            info!(target: log_targets::HOLD, lock = %name, reason = waiting.reason, "waiting for the lock");
+            info!(target: log_targets::HOLD, %lock, reason = waiting.reason, "waiting for the lock");
         }
-    };
-    let acquired = tokio::select! {
-        acquired = session.acquire(limits, log) => acquired,
-        never = candidate.stand_by() => match never {},
-    };
-    let reason = match acquired {
-        Ok(Acquired::Held(grant)) => return Ok(grant),
-        Ok(Acquired::Skipped(_)) => "the node treated the request as a job".to_owned(),
-        Err(AcquireError::Request(error)) => return Err(request_failure(&config, error)),
-        Err(AcquireError::Limit(reason)) => reason,
-        Err(AcquireError::Timeout(reason)) => {
-            session.cancel().await;
-            reason
-        }
-    };
-    Err(Failure::refused(format!("cannot acquire {name}: {}", sanitize(&reason))))
+    }
 }
 
 /// Returns what must change for a wait to be logged again.
@@ -175,64 +132,57 @@ fn wait_state(waiting: &Waiting) -> &str {
     waiting.code.as_deref().unwrap_or(&waiting.reason)
 }
 
-/// Renews the lock and keeps its addresses assigned.
+/// Renews the lock and keeps its addresses assigned, until the candidate gives it up.
 async fn hold(
     session: &mut Session,
     mut grant: Grant,
     addresses: &mut Addresses,
-    candidate: &Candidate,
+    driver: &mut Driver<'_>,
     notifier: &Notifier<'_>,
-    claimer: &Claimer<'_>,
-    timer: &Timer,
 ) -> End {
     let (lock, ips) = (session.config().name.clone(), ips_of(session.config()).to_vec());
     let (publish, mut statuses) = mpsc::unbounded_channel();
-    let renewals = async {
+    let mut renewals = pin!(async {
         session.keep_alive(|status| drop(publish.send(status))).await;
         pending().await
-    };
-    let serve = async {
-        let (mut failure, mut were_assigned) = (None, false);
-        loop {
-            let now = Duration::from_nanos(SystemClock.now().as_nanos());
-            if now >= grant.deadline {
-                return End::Lost(failure.unwrap_or_else(|| "it was not renewed in time".into()));
-            }
-            if grant.yields {
-                return End::Moved;
-            }
-            addresses.hold(&grant);
-            candidate.set_assignment_problem(addresses.problem());
-            let are_assigned = addresses.are_assigned();
-            if are_assigned && !were_assigned {
-                claimer.set_assigned();
-                if !ips.is_empty() {
-                    info!(target: log_targets::HOLD, %lock, addresses = ?ips, "assigned the addresses");
-                }
-            } else if were_assigned && !are_assigned {
-                warn!(target: log_targets::HOLD, %lock, addresses = ?ips, "lost an address");
-            }
-            were_assigned = are_assigned;
-            if are_assigned {
-                notifier.notify(Cause::Assigned);
-            } else if !ips.iter().copied().any(machine_has) {
-                notifier.notify(Cause::AddressLost);
-            }
-            tokio::select! {
-                biased;
-                Some(status) = statuses.recv() => match status {
-                    Status::Renewed(renewed) => (grant, failure) = (renewed, None),
-                    Status::Failed(reason) => failure = Some(reason),
-                    Status::Revoked(reason) => return End::Lost(reason),
-                },
-                () = addresses.changed() => {}
-                _ = timer.sleep((grant.deadline - now).min(MAX_SLEEP)) => {}
-            }
+    });
+    let mut were_assigned = false;
+    loop {
+        driver.handle(Event::Tick);
+        if let Some(end) = driver.take_end() {
+            return end;
         }
-    };
-    tokio::select! {
-        never = renewals => never,
-        end = serve => end,
+        addresses.hold(&grant);
+        let state = addresses.state();
+        let are_assigned = state == AddressState::Assigned;
+        driver.handle(Event::Assignment(state));
+        if are_assigned && !were_assigned && !ips.is_empty() {
+            info!(target: log_targets::HOLD, %lock, addresses = ?ips, "assigned the addresses");
+        } else if were_assigned && !are_assigned {
+            warn!(target: log_targets::HOLD, %lock, addresses = ?ips, "lost an address");
+        }
+        were_assigned = are_assigned;
+        if are_assigned {
+            notifier.notify(Cause::Assigned);
+        } else if !ips.iter().copied().any(machine_has) {
+            notifier.notify(Cause::AddressLost);
+        }
+        // Renewals come first, because they may extend the deadline or end the tenure.
+        tokio::select! {
+            biased;
+            Some(status) = statuses.recv() => match status {
+                Status::Renewed(renewed) => {
+                    driver.handle_grant(&renewed);
+                    grant = renewed;
+                }
+                Status::Failed(reason) => driver.handle(Event::RenewalFailed(reason)),
+                Status::Revoked(reason) => driver.handle(Event::Revoked(reason)),
+            },
+            () = addresses.changed() => {}
+            () = driver.run_until_given_up() => {}
+            () = sleep(POLL_INTERVAL) => {}
+            never = &mut renewals => return never,
+        }
     }
 }
 

@@ -6,26 +6,33 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `run.rs` | the entry point; acquires the lock for a command |
+//! | `run.rs` | the entry point; runs a command under the lock |
+//! | `acquire.rs` | waits for the lock |
 //! | `relay.rs` | starts the watchdog, and relays signals to it |
 //! | `watchdog/` | the parent process of the command, which enforces the lock's deadline |
 //! | `hold.rs` | holds a lock without a command |
-//! | `candidate.rs` | derives the condition that a service reports |
+//! | `candidate/` | decides what a service reports, when it claims, and when it gives up the lock |
+//! | `driver.rs`, `task.rs` | feed the candidate, and carry out its decisions |
+//! | `monitor.rs` | observes whether the addresses could be held, and whether they are reachable |
 //! | `claim.rs`, `notify.rs` | run `--claim` and `--notify` |
 //! | `addresses.rs` | the virtual IPs of a held lock |
 //! | `wait_display.rs`, `outcome.rs` | explain a wait, and turn the outcome into an exit status |
 //! | `history.rs`, `short_ttl.rs` | warn about a job's history and about a short TTL |
 
+mod acquire;
 mod addresses;
-mod candidate;
+pub mod candidate;
 mod claim;
+mod driver;
 mod history;
 mod hold;
+mod monitor;
 mod notify;
 mod outcome;
 mod relay;
 mod run;
 mod short_ttl;
+mod task;
 mod wait_display;
 pub mod watchdog;
 

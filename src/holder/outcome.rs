@@ -69,12 +69,9 @@ pub(super) fn exit_for_ending(
     }
 }
 
-pub(super) fn not_acquired(config: &Config, reason: &str) -> Failure {
-    Failure::refused(format!(
-        "cannot acquire {}: {}; the command was not run",
-        config.name,
-        sanitize(reason)
-    ))
+pub(super) fn not_acquired(config: &Config, reason: &str, has_command: bool) -> Failure {
+    let consequence = if has_command { "; the command was not run" } else { "" };
+    Failure::refused(format!("cannot acquire {}: {}{consequence}", config.name, sanitize(reason)))
 }
 
 pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Result<Exit, Failure> {

@@ -1,6 +1,5 @@
 //! Runs a command under a [watchdog](crate::holder::watchdog), and relays signals to it.
 
-use core::pin::pin;
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
 use ringrift_client::session::{Condition, Outcome, RELEASE_TIMEOUT, Report, Session};
@@ -11,17 +10,18 @@ use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use tokio::net::UnixStream;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::addresses::{self, ips_of};
-use super::candidate::{Candidate, START_PERIOD};
+use super::candidate::Event;
+use super::driver::Driver;
 use super::watchdog::signals::{ReceivedSignal, SignalQueue, read_proc_sigset};
 use super::watchdog::{self, Assignment, Ending, FromWatchdog, KillMode, ToWatchdog, tree};
 use crate::config::token;
 use crate::exit::{Exit, Failure};
 use crate::process::SELF_EXE;
 use crate::process::descendants::{self, REAPER, exit_code};
+use crate::process::virtual_ip::AddressState;
 use crate::system::json_lines::{LineReader, to_line};
 use crate::system::lock_unit::{STATUS_VARIABLE, missing_home};
 use ringrift_proto::time::Instant as BootInstant;
@@ -49,6 +49,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// lifetime, in case the helper is dead too.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// How long a command has to pass its health check for the first time.
+const START_PERIOD: Duration = Duration::from_secs(60);
+
 /// Returns whether `lock` reports its status to systemd.
 pub(super) fn reports_status() -> bool {
     std::env::var_os(STATUS_VARIABLE).is_some_and(|value| !value.is_empty())
@@ -69,17 +72,18 @@ pub(super) struct Launch {
 pub(super) async fn run(
     mut session: Session,
     launch: Launch,
-    candidate: &Candidate,
+    driver: &mut Driver<'_>,
     signals: &SignalQueue,
 ) -> Result<(Ending, SigSet), Failure> {
-    let mut relay = match Relay::start(&mut session, launch, candidate, signals) {
+    let mut relay = match Relay::start(&mut session, launch, driver.condition().clone(), signals) {
         Ok(relay) => relay,
         Err(error) => {
             session.cancel().await;
             return Err(Failure::unavailable(format!("cannot start the command: {error}")));
         }
     };
-    let ending = relay.serve(candidate, signals).await;
+    let ending = relay.serve(driver, signals).await;
+    driver.stop_checks();
     let Relay { mut watchdog, observer, inherited, received, .. } = relay;
     drop(observer);
     let status = watchdog.wait()?;
@@ -181,7 +185,8 @@ struct Relay {
     stream: UnixStream,
     observer: SignalObserver,
     inherited: Vec<Pid>,
-    condition: watch::Receiver<Condition>,
+    /// The latest condition that the watchdog has been told.
+    condition: Condition,
     /// Signals that are held back for [`BROADCAST_SKEW`], until `relay_at`.
     pending: Vec<ReceivedSignal>,
     relay_at: Instant,
@@ -193,12 +198,11 @@ impl Relay {
     fn start(
         session: &mut Session,
         Launch { command, spare, fails_fast, kill_mode }: Launch,
-        candidate: &Candidate,
+        condition: Condition,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
         let SpareWatchdog { watchdog, stream: mut ours, observer, stdin, inherited } =
             spare.and_then(SpareWatchdog::refresh).map_or_else(SpareWatchdog::spawn, Ok)?;
-        let condition = candidate.condition();
         let is_installed = reports_status() && session.config().job.is_none();
         let assignment = Assignment {
             session: session.hand_over(),
@@ -206,7 +210,7 @@ impl Relay {
             stdin,
             blocked: signals.blocked().to_vec(),
             parent: std::process::id(),
-            condition: session.config().service.as_ref().map(|_| condition.borrow().clone()),
+            condition: session.config().service.as_ref().map(|_| condition.clone()),
             fails_fast,
             kill_mode,
             reports_failure: is_installed || session.config().service.is_some(),
@@ -234,19 +238,14 @@ impl Relay {
 
     /// Relays signals and this machine's condition until the watchdog exits. Returns what it
     /// reported.
-    async fn serve(&mut self, candidate: &Candidate, signals: &SignalQueue) -> Option<Ending> {
+    async fn serve(&mut self, driver: &mut Driver<'_>, signals: &SignalQueue) -> Option<Ending> {
         let mut lines = LineReader::default();
-        let (mut has_started, mut ending) = (false, None);
-        let mut health_check = pin!(candidate.watch_health(START_PERIOD));
+        let mut ending = None;
         loop {
             tokio::select! {
                 () = signals.wait() => {}
                 _ = self.stream.readable() => {}
-                never = &mut health_check, if has_started => match never {},
-                Ok(()) = self.condition.changed() => {
-                    let condition = self.condition.borrow_and_update().clone();
-                    self.send(&ToWatchdog::Condition(condition));
-                }
+                () = driver.step() => {}
                 () = sleep_until(self.relay_at), if !self.pending.is_empty() => self.relay(signals),
             }
             let (messages, is_open) = lines.receive(&self.stream);
@@ -254,15 +253,20 @@ impl Relay {
             for message in messages {
                 match message {
                     FromWatchdog::AddressProblem(problem) => {
-                        candidate.set_assignment_problem(problem);
+                        let state = problem.map_or(AddressState::Pending, AddressState::Failed);
+                        driver.handle(Event::Assignment(state));
                     }
-                    FromWatchdog::Started => has_started = true,
+                    FromWatchdog::Started => driver.start_checks(START_PERIOD),
                     FromWatchdog::Flush => self.send(&ToWatchdog::Flushed),
                     FromWatchdog::Ended(reported) => ending = Some(reported),
                 }
             }
             if !is_open {
                 return ending;
+            }
+            if self.condition != *driver.condition() {
+                self.condition = driver.condition().clone();
+                self.send(&ToWatchdog::Condition(self.condition.clone()));
             }
         }
     }

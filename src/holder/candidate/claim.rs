@@ -1,0 +1,202 @@
+//! Decides when `--claim` runs, and when its failures count against this machine.
+//!
+//! These are the rules of the table under "Claims" in `docs/timing.md`.
+
+use core::time::Duration;
+use ringrift_proto::time::Instant;
+
+use super::{Action, Notice};
+use crate::process::timed_command::RunError;
+
+/// A machine counts as failing after this many failures, or after [`TIME_LIMIT`] without success.
+const MAX_FAILURES: u32 = 3;
+
+/// This also limits each run.
+const TIME_LIMIT: Duration = Duration::from_secs(60);
+
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// How long a waiter counts as failing after its claim has failed.
+const MIN_PENALTY: Duration = Duration::from_secs(60);
+const MAX_PENALTY: Duration = Duration::from_secs(600);
+
+/// The intervals between repeats, which undo a former holder's call that has arrived late.
+const FIRST_REPEATS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(50)];
+const REPEAT_INTERVAL: Duration = Duration::from_secs(300);
+
+/// How `--claim` has fared on this machine.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum ClaimState {
+    /// The claim has succeeded, or none is due.
+    #[default]
+    Idle,
+    Pending,
+    /// The machine counts as failing for this reason.
+    Failed(String),
+    /// The claim has succeeded, but a repeat has failed for this reason. That moves nothing.
+    RepeatFailed(String),
+}
+
+impl ClaimState {
+    pub(super) const fn is_failing(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::RepeatFailed(_))
+    }
+}
+
+/// What the claim is waiting for.
+#[derive(Debug, Default)]
+enum Stage {
+    /// For the lock.
+    #[default]
+    Inactive,
+    /// For the end of its penalty, or for the lock if no healthy machine takes it.
+    Penalized { until: Instant },
+    /// For the lock's addresses.
+    Unassigned { token: u64 },
+    /// For the check that the lock is still held.
+    Assigned { token: u64 },
+    /// For its command.
+    Preparing,
+    /// For the time of its next run.
+    Scheduled { at: Instant },
+    /// For the result of a run.
+    Running,
+}
+
+/// The runs of the current tenure.
+#[derive(Debug, Default)]
+struct Runs {
+    successes: usize,
+    /// The number of failures since the latest success.
+    failures: u32,
+    /// The delay after the latest failure, or zero after a success.
+    backoff: Duration,
+    /// When the machine counts as failing, unless a run succeeds first.
+    overdue_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Claim {
+    state: ClaimState,
+    stage: Stage,
+    runs: Runs,
+    /// The latest penalty, or zero if a claim has succeeded since.
+    penalty: Duration,
+}
+
+impl Claim {
+    pub(super) const fn state(&self) -> &ClaimState {
+        &self.state
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let of_stage = match self.stage {
+            Stage::Penalized { until: at } | Stage::Scheduled { at } => Some(at),
+            _ => None,
+        };
+        of_stage.into_iter().chain(self.runs.overdue_at).min()
+    }
+
+    pub(super) fn on_waiting(&mut self, now: Instant) {
+        if self.has_failed() {
+            self.penalty = (self.penalty * 2).clamp(MIN_PENALTY, MAX_PENALTY);
+            self.stage = Stage::Penalized { until: now + self.penalty };
+        }
+    }
+
+    pub(super) fn on_acquired(&mut self, token: u64) {
+        self.stage = Stage::Unassigned { token };
+        // A machine that gets the lock during its penalty is failing until a run succeeds.
+        if !self.has_failed() {
+            self.state = ClaimState::Pending;
+        }
+    }
+
+    pub(super) const fn on_assigned(&mut self) {
+        if let Stage::Unassigned { token } = self.stage {
+            self.stage = Stage::Assigned { token };
+        }
+    }
+
+    pub(super) fn on_prepared(&mut self, now: Instant) {
+        if let Stage::Preparing = self.stage {
+            self.runs.overdue_at = Some(now + TIME_LIMIT);
+            self.stage = Stage::Scheduled { at: now };
+        }
+    }
+
+    pub(super) fn on_exit(&mut self, now: Instant, result: Result<(), RunError>) -> Option<Action> {
+        let is_running = matches!(self.stage, Stage::Running);
+        match result {
+            Ok(()) => {
+                // A success counts even if the tenure has ended in the meantime.
+                (self.state, self.penalty) = (ClaimState::Idle, Duration::ZERO);
+                if is_running {
+                    self.schedule_repeat(now);
+                }
+                Some(Action::Log(Notice::ClaimSucceeded))
+            }
+            Err(error) if is_running => {
+                self.on_failure(now, &error);
+                Some(Action::Log(Notice::ClaimFailed(error)))
+            }
+            // The run was killed, which says nothing about this machine.
+            Err(_) => None,
+        }
+    }
+
+    pub(super) fn on_tenure_ended(&mut self) -> Option<Action> {
+        self.runs = Runs::default();
+        if !self.has_failed() {
+            self.state = ClaimState::Idle;
+        }
+        let stage = core::mem::take(&mut self.stage);
+        matches!(stage, Stage::Preparing | Stage::Running).then_some(Action::StopClaim)
+    }
+
+    /// Takes the step that is due. The caller must have ended a tenure that has expired.
+    pub(super) fn advance(&mut self, now: Instant) -> Option<Action> {
+        if self.runs.overdue_at.take_if(|at| now >= *at).is_some() && !self.has_failed() {
+            let reason = format!("--claim has not succeeded in {} s", TIME_LIMIT.as_secs());
+            self.state = ClaimState::Failed(reason);
+        }
+        match self.stage {
+            Stage::Penalized { until } if now >= until => {
+                (self.state, self.stage) = (ClaimState::Idle, Stage::Inactive);
+                None
+            }
+            Stage::Assigned { token } => {
+                self.stage = Stage::Preparing;
+                Some(Action::PrepareClaim { token, time_limit: TIME_LIMIT })
+            }
+            Stage::Scheduled { at } if now >= at => {
+                self.stage = Stage::Running;
+                Some(Action::StartClaim)
+            }
+            _ => None,
+        }
+    }
+
+    const fn has_failed(&self) -> bool {
+        matches!(self.state, ClaimState::Failed(_))
+    }
+
+    fn schedule_repeat(&mut self, now: Instant) {
+        let interval = FIRST_REPEATS.get(self.runs.successes).copied().unwrap_or(REPEAT_INTERVAL);
+        self.runs = Runs { successes: self.runs.successes + 1, ..Runs::default() };
+        self.stage = Stage::Scheduled { at: now + interval };
+    }
+
+    fn on_failure(&mut self, now: Instant, error: &RunError) {
+        self.runs.failures += 1;
+        self.runs.backoff = (self.runs.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        self.stage = Stage::Scheduled { at: now + self.runs.backoff };
+        let reason = format!("--claim: {}", error.reason);
+        if self.runs.successes > 0 {
+            self.state = ClaimState::RepeatFailed(reason);
+        } else if self.runs.failures >= MAX_FAILURES {
+            self.state = ClaimState::Failed(reason);
+        }
+    }
+}
