@@ -68,7 +68,7 @@ pub(super) async fn run(
         driver.run_until_claim_exits().await;
         match &end {
             End::Signalled(signal) => {
-                info!(target: log_targets::HOLD, lock = %name, %signal, "releasing the lock")
+                info!(target: log_targets::HOLD, lock = %name, %signal, "releasing the lock");
             }
             End::Moved => {
                 let reason = driver.condition().reason.as_deref();
@@ -76,7 +76,7 @@ pub(super) async fn run(
                 info!(target: log_targets::HOLD, lock = %name, reason, "handing over the lock");
             }
             End::Lost(reason) => {
-                warn!(target: log_targets::HOLD, lock = %name, reason, "lost the lock")
+                warn!(target: log_targets::HOLD, lock = %name, reason, "lost the lock");
             }
         }
         let cause = match (&end, driver.condition().health) {
