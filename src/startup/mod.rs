@@ -5,10 +5,10 @@
 //! |---|---|
 //! | `join` | fetches the configuration from a running node, for `run --join` |
 //! | `labels` | reads the node's labels |
-//! | `non_voting` | decides whether a node may be non-voting |
 //! | `preflight` | finds the errors that prevent a start |
+//! | `role` | decides whether a node may be non-voting |
 
 pub mod join;
 pub mod labels;
-pub mod non_voting;
 pub mod preflight;
+pub mod role;

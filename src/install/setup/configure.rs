@@ -20,7 +20,7 @@ use crate::config::{
 };
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
-use crate::startup::non_voting;
+use crate::startup::role;
 
 const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the leader through Tailscale's \
     path changes; replacing a lost leader then takes about 10 s.\n";
@@ -49,7 +49,7 @@ pub(super) fn plan(
                     join::fetch_status(token, &response.keys, options.proxy.as_deref())
                 && inviter.voters.contains_key(name.as_str())
             {
-                let conflict = non_voting::voter_conflict(name);
+                let conflict = role::voter_conflict(name);
                 return Err(Failure::refused(format!("{conflict}. Nothing has changed")));
             }
             if response.has_other_keys {

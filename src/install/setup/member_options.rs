@@ -8,7 +8,7 @@ use crate::config::local::LocalNode;
 use crate::config::member_options::MemberOptions;
 use crate::exit::Failure;
 use crate::startup::labels;
-use crate::startup::non_voting::WITNESS_CONFLICT;
+use crate::startup::role::WITNESS_CONFLICT;
 
 /// Returns the saved options with the command line applied to them.
 pub(super) fn resolve(options: &SetupOptions, layout: &Layout) -> Result<MemberOptions, Failure> {

@@ -23,7 +23,7 @@ use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::peer::invitation::{Invitation, parse_keys};
-use crate::startup::non_voting;
+use crate::startup::role;
 use crate::store;
 use crate::terminal::print;
 use crate::terminal::text::seconds;
@@ -118,9 +118,9 @@ impl ExistingMachine<'_> {
     fn check_non_voting(&self) -> Result<(), Failure> {
         let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
         if self.options.non_voting == Some(true)
-            && non_voting::is_voter(&self.config, self.name, &data_dir)
+            && role::is_voter(&self.config, self.name, &data_dir)
         {
-            return Err(refuse(&non_voting::voter_conflict(self.name)));
+            return Err(refuse(&role::voter_conflict(self.name)));
         }
         Ok(())
     }
