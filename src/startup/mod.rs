@@ -6,7 +6,7 @@
 //! | `join` | fetches the configuration from a running node, for `run --join` |
 //! | `labels` | reads the node's labels |
 //! | `preflight` | finds the errors that prevent a start |
-//! | `role` | decides whether a node may be non-voting |
+//! | `role` | validates the node's role: ordinary, witness or non-voting |
 
 pub mod join;
 pub mod labels;

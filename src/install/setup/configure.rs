@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
+use super::member_options::{Member, role_failure};
 use super::options::SetupOptions;
 use super::plan::{Plan, marker_step};
 use super::steps::{DesiredFile, Manifest, Step};
@@ -14,25 +15,25 @@ use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
 use crate::config::local_addrs::machine_has;
-use crate::config::member_options::MemberOptions;
 use crate::config::{
     self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER, is_tailscale,
 };
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
-use crate::startup::role;
+use crate::startup::role::Role;
 
 const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the leader through Tailscale's \
     path changes; replacing a lost leader then takes about 10 s.\n";
 
 pub(super) fn plan(
     options: &SetupOptions,
-    member: &MemberOptions,
+    member: &Member,
     layout: &Layout,
     manifest: &Manifest,
     token: Option<&Invitation>,
 ) -> Result<Plan, Failure> {
     let name = machine::name(options.node.as_deref())?;
+    let role = member.role(None);
     let mut plan = Plan::new(name);
     let (mut local, text, keys) = match token {
         Some(token) => {
@@ -44,14 +45,11 @@ pub(super) fn plan(
             };
             let (local, response) = join::request_admission(token, &request, options, layout)?;
             // A rebuilt machine may have the name of a voter.
-            if member.non_voting
-                && let Some(inviter) =
-                    join::fetch_status(token, &response.keys, options.proxy.as_deref())
-                && inviter.voters.contains_key(name.as_str())
-            {
-                let conflict = role::voter_conflict(name);
-                return Err(Failure::refused(format!("{conflict}. Nothing has changed")));
-            }
+            let is_voter = || {
+                join::fetch_status(token, &response.keys, options.proxy.as_deref())
+                    .is_some_and(|inviter| inviter.voters.contains_key(name.as_str()))
+            };
+            role.check_voter(name, is_voter).map_err(role_failure)?;
             if response.has_other_keys {
                 plan.notes += &format!(
                     "Warning: a key rotation is in progress, and this machine has received only the \
@@ -63,19 +61,13 @@ pub(super) fn plan(
             }
             (local, response.config, response.keys)
         }
-        None if options.replace.is_some() || options.witness == Some(true) || member.non_voting => {
-            let option = if options.replace.is_some() {
-                "--replace"
-            } else if member.non_voting {
-                "--non-voting"
-            } else {
-                "--witness"
-            };
-            return Err(Failure::usage(format!(
-                "{option} needs a cluster to join: add `--join TOKEN`. Nothing has changed"
-            )));
+        None if options.replace.is_some() => {
+            return Err(Failure::usage(
+                "--replace needs a cluster to join: add `--join TOKEN`. Nothing has changed",
+            ));
         }
         None => {
+            role.check_bootstrap().map_err(role_failure)?;
             let tailscale_address = || proxy::bootstrap_address(options.proxy.is_some());
             let address = match options.address.is_none().then(tailscale_address).flatten() {
                 Some(Ok(address)) => address,
@@ -117,8 +109,8 @@ pub(super) fn plan(
     if let Some(token) = token {
         rebuild::check_leftover_data(name, &config, &keys, token, options, layout)?;
     }
-    local.witness = options.witness == Some(true);
-    check_programs(&config, local.witness || member.non_voting)?;
+    role.check_programs(&config).map_err(role_failure)?;
+    local.witness = role == Role::Witness;
     plan.set_address(&mut local, &config);
     plan.schedule_replacement(options.replace, layout, &config);
     let owner = layout.is_service().then_some(SERVICE_USER);
@@ -134,17 +126,6 @@ pub(super) fn plan(
             repeat the command with sudo.\n";
     }
     Ok(plan)
-}
-
-/// Fails if a hook or health check that this machine would run as a voter is missing.
-pub(super) fn check_programs(config: &Config, never_leads: bool) -> Result<(), Failure> {
-    match config.broken_programs().first().filter(|_| !never_leads) {
-        Some((key, problem)) => Err(Failure::refused(format!(
-            "cannot run the cluster's {key} on this machine: {problem}. Install it, or use \
-             `--witness` if this machine should only vote. Nothing has changed"
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Returns the steps that write `node.json`, and also `node-id` if a rollback to 0.2.0 would need

@@ -12,7 +12,7 @@
 //! | `install` | plans the binary, the units and the user |
 //! | `environment_file` | reads and amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
-//! | `member_options` | validates and saves the options in `member.json` |
+//! | `member_options` | resolves the labels and the role, and plans `member.json` |
 //! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
 //! | `join_token`, `keygen` | create join tokens and gossip keys |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
@@ -48,6 +48,7 @@ use rustix::fs::Mode;
 use std::time::SystemTime;
 
 use self::layout::{Layout, StartMethod};
+use self::member_options::Member;
 pub use self::options::SetupOptions;
 use self::steps::{Manifest, execute};
 use crate::config;
@@ -78,7 +79,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
             "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
         ));
     }
-    let member = member_options::resolve(options, &layout)?;
+    let member = Member::resolve(options, &layout)?;
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
     let is_new = !layout.config.exists();
     let mut plan = if is_new {
@@ -86,7 +87,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     } else {
         reconfigure::plan(options, &member, &layout, &manifest, token.as_ref())?
     };
-    if let Some(step) = member_options::step(&member, &layout, &manifest)? {
+    if let Some(step) = member.step(&layout, &manifest)? {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
     }

@@ -8,8 +8,9 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::configure::{bootstrap_step, check_programs, local_files};
+use super::configure::{bootstrap_step, local_files};
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
+use super::member_options::{Member, role_failure};
 use super::options::SetupOptions;
 use super::plan::Plan;
 use super::steps::{DesiredFile, Manifest};
@@ -18,12 +19,11 @@ use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::{IdentityError, identify};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
-use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::peer::invitation::{Invitation, parse_keys};
-use crate::startup::role;
+use crate::startup::role::{self, Role};
 use crate::store;
 use crate::terminal::print;
 use crate::terminal::text::seconds;
@@ -31,7 +31,7 @@ use crate::terminal::text::seconds;
 /// A machine that has been configured before.
 struct ExistingMachine<'a> {
     options: &'a SetupOptions,
-    member: &'a MemberOptions,
+    member: &'a Member,
     layout: &'a Layout,
     manifest: &'a Manifest,
     config: Config,
@@ -41,7 +41,7 @@ struct ExistingMachine<'a> {
 
 pub(super) fn plan(
     options: &SetupOptions,
-    member: &MemberOptions,
+    member: &Member,
     layout: &Layout,
     manifest: &Manifest,
     token: Option<&Invitation>,
@@ -116,13 +116,14 @@ impl ExistingMachine<'_> {
 
     /// Fails if `--non-voting` is given on a voter.
     fn check_non_voting(&self) -> Result<(), Failure> {
-        let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
-        if self.options.non_voting == Some(true)
-            && role::is_voter(&self.config, self.name, &data_dir)
-        {
-            return Err(refuse(&role::voter_conflict(self.name)));
+        // A saved option is not checked, because an operator may have made the node a voter since.
+        if self.options.non_voting != Some(true) {
+            return Ok(());
         }
-        Ok(())
+        let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
+        Role::NonVoting
+            .check_voter(self.name, || role::is_voter(&self.config, self.name, &data_dir))
+            .map_err(role_failure)
     }
 
     /// Plans for a hand-written configuration, which `setup` never edits. Options that would change
@@ -226,14 +227,12 @@ impl ExistingMachine<'_> {
         if options.address.is_some() || local.address != old_address {
             plan.set_address(&mut local, &config);
         }
-        if let Some(witness) = options.witness.filter(|witness| *witness != local.witness) {
-            check_programs(&config, witness || self.member.non_voting)?;
-            if witness && self.is_only_eligible_voter() {
-                return Err(refuse(&format!(
-                    "{name} cannot be a witness while no other voter can lead"
-                )));
-            }
-            local.witness = witness;
+        let role = self.member.role(Some(&local));
+        let is_witness = role == Role::Witness;
+        if is_witness != local.witness {
+            role.check_programs(&config).map_err(role_failure)?;
+            role.check_leader_remains(name, self.is_only_eligible_voter()).map_err(role_failure)?;
+            local.witness = is_witness;
         }
         plan.steps.extend(new_name.map(|new| bootstrap_step(layout, new)).transpose()?);
         plan.steps.extend(local_files(layout, self.manifest, local, &config)?);
@@ -324,8 +323,8 @@ impl ExistingMachine<'_> {
             proxy: old.proxy.clone(),
             replaces: options.replace.or(is_renamed.then_some(old.name)),
         };
-        let witness = options.witness.unwrap_or(is_renamed && old.witness);
-        check_programs(&self.config, witness || self.member.non_voting)?;
+        let role = self.member.role(is_renamed.then_some(old));
+        role.check_programs(&self.config).map_err(role_failure)?;
         let mut plan = Plan::new(name);
         if options.dry_run {
             print(&format!("stop {}, and join as {name}\n", old.name))?;
@@ -339,7 +338,7 @@ impl ExistingMachine<'_> {
         }
         let joined =
             join::request_admission(token, &request, options, layout).and_then(|(mut local, _)| {
-                local.witness = witness;
+                local.witness = role == Role::Witness;
                 plan.set_address(&mut local, &self.config);
                 plan.schedule_replacement(request.replaces, layout, &self.config);
                 plan.steps.extend(local_files(layout, self.manifest, local, &self.config)?);
