@@ -60,7 +60,7 @@ pub fn resume(config: PathBuf, data_dir: &Path) -> io::Result<()> {
                 Ok(()) => info!(target: log_targets::REPLACE, %old, "replaced a node"),
                 Err(_) if Instant::now() < deadline => continue,
                 Err(error) => {
-                    warn!(target: log_targets::REPLACE, %old, %error, "cannot replace a node; see `voters replace`")
+                    warn!(target: log_targets::REPLACE, %old, %error, "cannot replace a node; see `voters replace`");
                 }
             }
             break;
