@@ -1,16 +1,16 @@
 //! Plans the configuration of a new machine, which either bootstraps a cluster or joins one.
 
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use ringrift_wire::NodeId;
 use std::fs;
 use std::path::Path;
 
+use super::join::{self, Admission};
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
-use super::member_options::{Member, role_failure};
-use super::options::SetupOptions;
-use super::plan::{Plan, marker_step};
+use super::member_options::role_failure;
+use super::plan::{Context, Plan, marker_step};
 use super::steps::{DesiredFile, Manifest, Step};
-use super::{join, keygen, machine, proxy, rebuild};
+use super::{keygen, machine, proxy, rebuild};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
@@ -25,99 +25,140 @@ use crate::startup::role::Role;
 const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the leader through Tailscale's \
     path changes; replacing a lost leader then takes about 10 s.\n";
 
-pub(super) fn plan(
-    options: &SetupOptions,
-    member: &Member,
-    layout: &Layout,
-    manifest: &Manifest,
-    token: Option<&Invitation>,
-) -> Result<Plan, Failure> {
-    let name = machine::name(options.node.as_deref())?;
-    let role = member.role(None);
-    let mut plan = Plan::new(name);
-    let (mut local, text, keys) = match token {
-        Some(token) => {
-            let request = join::Request {
-                name,
-                address: options.address,
-                proxy: options.proxy.clone(),
-                replaces: options.replace,
-            };
-            let (local, response) = join::request_admission(token, &request, options, layout)?;
-            // A rebuilt machine may have the name of a voter.
-            let is_voter = || {
-                join::fetch_status(token, &response.keys, options.proxy.as_deref())
-                    .is_some_and(|inviter| inviter.voters.contains_key(name.as_str()))
-            };
-            role.check_voter(name, is_voter).map_err(role_failure)?;
-            if response.has_other_keys {
-                plan.notes += &format!(
-                    "Warning: a key rotation is in progress, and this machine has received only the \
-                     first key of {}.\nBefore you continue the rotation, repeat its step 1 here: append \
-                     the other key to {},\nand run `ringrift-p2p reload-keys`.\n",
-                    response.from,
-                    layout.key_file.display()
-                );
-            }
-            (local, response.config, response.keys)
-        }
-        None if options.replace.is_some() => {
+/// A new machine that bootstraps a cluster.
+pub(super) struct Bootstrap<'a> {
+    context: Context<'a>,
+    pub(super) name: NodeId,
+    pub(super) address: IpAddr,
+    /// Explains why the Tailscale address was not chosen.
+    address_note: Option<String>,
+}
+
+impl<'a> Bootstrap<'a> {
+    /// Chooses the name and the address. Fails if an option needs an existing cluster.
+    pub(super) fn new(context: Context<'a>) -> Result<Self, Failure> {
+        let Context { options, member, .. } = context;
+        let name = machine::name(options.node.as_deref())?;
+        if options.replace.is_some() {
             return Err(Failure::usage(
                 "--replace needs a cluster to join: add `--join TOKEN`. Nothing has changed",
             ));
         }
-        None => {
-            role.check_bootstrap().map_err(role_failure)?;
-            let tailscale_address = || proxy::bootstrap_address(options.proxy.is_some());
-            let address = match options.address.is_none().then(tailscale_address).flatten() {
-                Some(Ok(address)) => address,
-                unusable => {
-                    plan.notes.extend(unusable.and_then(Result::err));
-                    machine::address(options.address, None)?
-                }
-            };
-            let (socket, _) = machine::reserve_ports(address)?;
-            plan.steps.push(bootstrap_step(layout, name)?);
-            rebuild::check_for_gossip(socket, options, layout)?;
-            // A fresh key separates this cluster from all others, but an existing one may be in use.
-            let (keys, cluster) = match fs::read_to_string(&layout.key_file) {
-                Ok(keys) => (keys, Some(rebuild::unique_cluster_name()?)),
-                Err(_) => (keygen::run()?, None),
-            };
-            if let Some(cluster) = &cluster {
-                plan.notes += &format!(
-                    "The gossip key already existed, so this cluster has a unique name. Machines that \
-                     join inherit it;\na configuration file of your own needs `cluster: {cluster}`.\n"
-                );
-            }
-            if is_tailscale(address) {
-                plan.notes += TAILSCALE_NOTE;
-            }
-            let endpoint = SocketAddr::new(address, DEFAULT_PORT);
-            let text = for_bootstrap_node(name, endpoint, &layout.key_file, cluster.as_deref());
-            (
-                LocalNode { proxy: options.proxy.clone(), ..LocalNode::new(name, address) },
-                text,
-                keys,
-            )
+        member.role(None).check_bootstrap().map_err(role_failure)?;
+        let tailscale_address = match options.address {
+            Some(_) => None,
+            None => proxy::bootstrap_address(options.proxy.is_some()),
+        };
+        let (address, address_note) = match tailscale_address {
+            Some(Ok(address)) => (address, None),
+            unusable => (machine::address(options.address, None)?, unusable.and_then(Result::err)),
+        };
+        Ok(Self { context, name, address, address_note })
+    }
+
+    /// Plans the files of the new cluster. `marker` is the node's [`bootstrap_step`].
+    pub(super) fn plan(self, marker: Step) -> Result<Plan, Failure> {
+        let Self { context, name, address, address_note } = self;
+        let Context { options, layout, .. } = context;
+        let mut plan = Plan::new(name);
+        plan.notes.extend(address_note);
+        plan.steps.push(marker);
+        // A fresh key separates this cluster from all others, but an existing one may be in use.
+        let (keys, cluster) = match fs::read_to_string(&layout.key_file) {
+            Ok(keys) => (keys, Some(rebuild::unique_cluster_name()?)),
+            Err(_) => (keygen::run()?, None),
+        };
+        if let Some(cluster) = &cluster {
+            plan.notes += &format!(
+                "The gossip key already existed, so this cluster has a unique name. Machines that \
+                 join inherit it;\na configuration file of your own needs `cluster: {cluster}`.\n"
+            );
         }
-    };
-    let loaded = config::parse(&text).map_err(|error| {
+        if is_tailscale(address) {
+            plan.notes += TAILSCALE_NOTE;
+        }
+        let endpoint = SocketAddr::new(address, DEFAULT_PORT);
+        let text = for_bootstrap_node(name, endpoint, &layout.key_file, cluster.as_deref());
+        let config = parse_config(&text)?;
+        let local = LocalNode { proxy: options.proxy.clone(), ..LocalNode::new(name, address) };
+        plan_files(context, plan, local, &config, text, keys)
+    }
+}
+
+/// A new machine that joins a cluster.
+pub(super) struct Join<'a> {
+    context: Context<'a>,
+    pub(super) token: &'a Invitation,
+    pub(super) request: join::Request,
+}
+
+impl<'a> Join<'a> {
+    /// Chooses the identity to request.
+    pub(super) fn new(context: Context<'a>, token: &'a Invitation) -> Result<Self, Failure> {
+        let options = context.options;
+        let request = join::Request {
+            name: machine::name(options.node.as_deref())?,
+            address: options.address,
+            proxy: options.proxy.clone(),
+            replaces: options.replace,
+        };
+        Ok(Self { context, token, request })
+    }
+
+    /// Plans the files that the cluster has sent.
+    pub(super) fn plan(&self, admission: Admission) -> Result<Plan, Failure> {
+        let Context { options, member, layout, .. } = self.context;
+        let Admission { local, response } = admission;
+        let name = self.request.name;
+        // A rebuilt machine may have the name of a voter.
+        let is_voter = || {
+            join::fetch_status(self.token, &response.keys, options.proxy.as_deref())
+                .is_some_and(|inviter| inviter.voters.contains_key(name.as_str()))
+        };
+        member.role(None).check_voter(name, is_voter).map_err(role_failure)?;
+        let mut plan = Plan::new(name);
+        if response.has_other_keys {
+            plan.notes += &format!(
+                "Warning: a key rotation is in progress, and this machine has received only the \
+                 first key of {}.\nBefore you continue the rotation, repeat its step 1 here: append \
+                 the other key to {},\nand run `ringrift-p2p reload-keys`.\n",
+                response.from,
+                layout.key_file.display()
+            );
+        }
+        let config = parse_config(&response.config)?;
+        rebuild::check_leftover_data(name, &config, &response.keys, self.token, options, layout)?;
+        plan_files(self.context, plan, local, &config, response.config, response.keys)
+    }
+}
+
+fn parse_config(text: &str) -> Result<Config, Failure> {
+    let loaded = config::parse(text).map_err(|error| {
         Failure::refused(format!("this release cannot parse the cluster's configuration: {error}"))
     })?;
-    let config = loaded.config;
-    if let Some(token) = token {
-        rebuild::check_leftover_data(name, &config, &keys, token, options, layout)?;
-    }
-    role.check_programs(&config).map_err(role_failure)?;
+    Ok(loaded.config)
+}
+
+/// Completes `plan` with the files of a new machine. `text` is the source of `config`.
+fn plan_files(
+    context: Context<'_>,
+    mut plan: Plan,
+    mut local: LocalNode,
+    config: &Config,
+    text: String,
+    keys: String,
+) -> Result<Plan, Failure> {
+    let Context { options, member, layout, manifest } = context;
+    let role = member.role(None);
+    role.check_programs(config).map_err(role_failure)?;
     local.witness = role == Role::Witness;
-    plan.set_address(&mut local, &config);
-    plan.schedule_replacement(options.replace, layout, &config);
+    plan.set_address(&mut local, config);
+    plan.schedule_replacement(options.replace, layout, config);
     let owner = layout.is_service().then_some(SERVICE_USER);
     plan.steps.extend(
         DesiredFile { owner, ..DesiredFile::new(&layout.key_file, keys, 0o600) }.step(manifest)?,
     );
-    plan.steps.extend(local_files(layout, manifest, local, &config)?);
+    plan.steps.extend(local_files(layout, manifest, local, config)?);
     // Write this file last, because its presence marks the machine as set up.
     plan.steps.extend(DesiredFile::new(&layout.config, text, 0o644).step(manifest)?);
     if layout.start_method == StartMethod::User {

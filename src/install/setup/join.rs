@@ -47,8 +47,14 @@ pub(super) struct Request {
     pub(super) replaces: Option<NodeId>,
 }
 
-/// Requests admission from the nodes in the token. Returns this machine's settings and the
-/// cluster's response.
+/// The result of an accepted [`Request`].
+pub(super) struct Admission {
+    /// This machine's settings as a member.
+    pub(super) local: LocalNode,
+    pub(super) response: JoinResponse,
+}
+
+/// Requests admission from the nodes in the token.
 ///
 /// # Errors
 /// Exit status 69 if no node responds or this machine's port is in use, and 75 if a node refuses.
@@ -57,7 +63,7 @@ pub(super) fn request_admission(
     request: &Request,
     options: &SetupOptions,
     layout: &Layout,
-) -> Result<(LocalNode, JoinResponse), Failure> {
+) -> Result<Admission, Failure> {
     let first_url = token.nodes.first().map(|node| NodeUrl::from_arg(node)).transpose()?;
     let inviter = first_url.as_ref().map(NodeUrl::host);
     let tailscale_address =
@@ -82,10 +88,8 @@ pub(super) fn request_admission(
     let timeout = if options.dry_run { Duration::ZERO } else { JOIN_TIMEOUT };
     let response = send(token, &join_request, request.proxy.as_deref(), timeout)?;
     let local = LocalNode::new(request.name, response.address.unwrap_or(address));
-    Ok((
-        LocalNode { seeds: response.seeds.clone(), proxy: request.proxy.clone(), ..local },
-        response,
-    ))
+    let local = LocalNode { seeds: response.seeds.clone(), proxy: request.proxy.clone(), ..local };
+    Ok(Admission { local, response })
 }
 
 /// Returns the status of the first node in the token that responds. `keys` is the text of a key file.

@@ -1,10 +1,25 @@
 //! `setup`: turns a machine into a node of a new or existing cluster.
 //!
-//! It first plans a list of steps, and then executes them, or only prints them with `--dry-run`.
+//! The planners, `configure` and `reconfigure`, only read and decide. They may query a node, but
+//! print nothing and change nothing. [`run`] performs every action, in these phases:
+//!
+//! | Phase | Precondition | On failure |
+//! |---|---|---|
+//! | choose a procedure | | Nothing has changed. |
+//! | listen for a cluster | The machine is about to bootstrap one, without `--new-cluster`. | Nothing has changed. |
+//! | stop the service | The machine rejoins under another name. | `setup` exits without starting it. |
+//! | join | The machine is new or rejoins, and the node's ports are free. | A stopped service is started again. |
+//! | plan the steps | The cluster has admitted a joining machine. | The same, unless planning `member.json` fails. |
+//! | execute the steps | The plan is complete. | Earlier steps remain in effect, and a stopped service may stay stopped. |
+//! | wait for the cluster | The node is a service, or is running and up to date. | The machine remains set up. |
+//!
+//! `--dry-run` prints the steps instead of executing them, and never stops the service. It still
+//! listens, and a new machine still requests admission, because its steps depend on the response.
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | `options` | the options that the user has given |
+//! | `procedure` | chooses how to set up this machine |
 //! | `plan` | collects the configuration steps |
 //! | `layout` | decides where files go and what runs the node |
 //! | `machine` | detects this machine's name and address |
@@ -33,6 +48,7 @@ mod machine;
 mod member_options;
 mod options;
 mod plan;
+mod procedure;
 mod proxy;
 mod rebuild;
 mod reconfigure;
@@ -50,6 +66,9 @@ use std::time::SystemTime;
 use self::layout::{Layout, StartMethod};
 use self::member_options::Member;
 pub use self::options::SetupOptions;
+use self::plan::Context;
+use self::procedure::Procedure;
+use self::reconfigure::Replacement;
 use self::steps::{Manifest, execute};
 use crate::config;
 use crate::exit::Failure;
@@ -81,11 +100,52 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     }
     let member = Member::resolve(options, &layout)?;
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
-    let is_new = !layout.config.exists();
-    let mut plan = if is_new {
-        configure::plan(options, &member, &layout, &manifest, token.as_ref())?
-    } else {
-        reconfigure::plan(options, &member, &layout, &manifest, token.as_ref())?
+
+    let context = Context { options, member: &member, layout: &layout, manifest: &manifest };
+    let mut plan = match Procedure::choose(context, token.as_ref())? {
+        Procedure::Bootstrap(bootstrap) => {
+            let (socket, _) = machine::reserve_ports(bootstrap.address)?;
+            // Refuse a leftover vote store before spending seconds on listening.
+            let marker = configure::bootstrap_step(&layout, bootstrap.name)?;
+            rebuild::check_for_gossip(socket, options, &layout)?;
+            bootstrap.plan(marker)?
+        }
+        Procedure::Join(join) => {
+            let admission = join::request_admission(join.token, &join.request, options, &layout)?;
+            join.plan(admission)?
+        }
+        Procedure::Rejoin(rejoin) if options.dry_run => {
+            print(&format!("stop {}, and join as {}\n", rejoin.old_name(), rejoin.request.name))?;
+            rejoin.preview()
+        }
+        Procedure::Rejoin(rejoin) => {
+            // Stop the service first: the inviting node connects back to the node's port, so
+            // `setup` must be able to bind it.
+            let was_stopped = service::stop(&layout)?;
+            let plan = join::request_admission(rejoin.token, &rejoin.request, options, &layout)
+                .and_then(|admission| rejoin.plan(admission));
+            // No file has changed yet, so the node can resume under its old name.
+            if was_stopped && plan.is_err() {
+                let _still_failing = service::control("start");
+            }
+            plan?
+        }
+        Procedure::Update(update) => {
+            report_skipped(update.replacement)?;
+            let local = update.local_node()?;
+            // The files may come from a backup. If the port is taken, the node is running without
+            // peers.
+            if update.starts_over()
+                && let Ok((socket, _)) = machine::reserve_ports(local.address)
+            {
+                rebuild::check_for_gossip(socket, options, &layout)?;
+            }
+            update.plan(local)?
+        }
+        Procedure::Keep(keep) => {
+            report_skipped(keep.replacement)?;
+            keep.plan()?
+        }
     };
     if let Some(step) = member.step(&layout, &manifest)? {
         // This goes first, so that an interrupted run cannot leave a node without its options.
@@ -102,6 +162,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     if let Some(note) = package_note.as_ref().filter(|_| has_nothing_to_do) {
         return Err(Failure::refused(format!("{note}. Nothing has changed")));
     }
+
     let started = SystemTime::now();
     execute(steps, &mut manifest, options.dry_run)?;
     if options.dry_run {
@@ -119,6 +180,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     if let Some(note) = package_note {
         print(&format!("Note: {note}.\n"))?;
     }
+
     let running = layout.running_node();
     let runs_under_planned_name =
         running.as_ref().is_some_and(|node| node.node_id == plan.name.as_str());
@@ -129,6 +191,14 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     };
     let up_to_date_note = if has_nothing_to_do { "Already up to date.\n" } else { "" };
     print(&format!("{up_to_date_note}{summary}"))
+}
+
+/// Tells the user if `--replace` has nothing to replace.
+fn report_skipped(replacement: Replacement) -> Result<(), Failure> {
+    match replacement {
+        Replacement::NotAMember(old) => print(&format!("{old} is not a member of the cluster.\n")),
+        Replacement::NotRequested | Replacement::Pending(_) => Ok(()),
+    }
 }
 
 /// Returns instructions for starting the node on a machine without a service.

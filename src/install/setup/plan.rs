@@ -8,11 +8,22 @@ use std::os::unix::fs::{DirBuilderExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use super::layout::Layout;
+use super::member_options::Member;
+use super::options::SetupOptions;
 use super::replace;
-use super::steps::Step;
+use super::steps::{Manifest, Step};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{Config, SERVICE_USER, is_tailscale, uid_and_gid};
+
+/// The inputs that every planner reads.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub(super) options: &'a SetupOptions,
+    pub(super) member: &'a Member,
+    pub(super) layout: &'a Layout,
+    pub(super) manifest: &'a Manifest,
+}
 
 /// The steps that configure this machine, and the actions that follow them.
 pub(super) struct Plan {

@@ -9,12 +9,13 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use super::configure::{bootstrap_step, local_files};
+use super::join::{self, Admission};
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
-use super::member_options::{Member, role_failure};
-use super::options::SetupOptions;
-use super::plan::Plan;
-use super::steps::{DesiredFile, Manifest};
-use super::{join, machine, rebuild, service};
+use super::member_options::role_failure;
+use super::plan::{Context, Plan};
+use super::procedure::Procedure;
+use super::steps::DesiredFile;
+use super::{machine, rebuild};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::{IdentityError, identify};
 use crate::config::local::LocalNode;
@@ -25,58 +26,35 @@ use crate::node_client::NodeUrl;
 use crate::peer::invitation::{Invitation, parse_keys};
 use crate::startup::role::{self, Role};
 use crate::store;
-use crate::terminal::print;
 use crate::terminal::text::seconds;
 
 /// A machine that has been configured before.
-struct ExistingMachine<'a> {
-    options: &'a SetupOptions,
-    member: &'a Member,
-    layout: &'a Layout,
-    manifest: &'a Manifest,
+pub(super) struct ExistingMachine<'a> {
+    context: Context<'a>,
     config: Config,
     name: NodeId,
+    /// Whether only `--node` identifies the machine.
+    is_unnamed: bool,
     running: Option<StatusResponse>,
 }
 
-pub(super) fn plan(
-    options: &SetupOptions,
-    member: &Member,
-    layout: &Layout,
-    manifest: &Manifest,
-    token: Option<&Invitation>,
-) -> Result<Plan, Failure> {
-    let config = config::load(&layout.config)?.config;
-    let is_managed = manifest.lists(&layout.config);
-    let name = match identify(None, &Env::from_process(), &config, machine_has) {
-        Err(error @ (IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }))
-            if is_managed =>
-        {
-            name_from_data_dir(layout, &config).ok_or(error)
+/// What `--replace` means for a machine that is already a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Replacement {
+    NotRequested,
+    /// This member has yet to be replaced.
+    Pending(NodeId),
+    /// The cluster has no such member. This is not an error, because the command may repeat a
+    /// replacement that has succeeded.
+    NotAMember(NodeId),
+}
+
+impl Replacement {
+    const fn pending(self) -> Option<NodeId> {
+        match self {
+            Self::Pending(old) => Some(old),
+            Self::NotRequested | Self::NotAMember(_) => None,
         }
-        identified => identified,
-    };
-    // A supplied configuration need not list this machine.
-    let is_unnamed =
-        matches!(name, Err(IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }));
-    let name = match options.node.as_deref().filter(|_| is_unnamed) {
-        Some(flag) => {
-            let name = machine::name(Some(flag))?;
-            identify(Some(name.as_str()), &Env::default(), &config, machine_has)
-        }
-        None => name,
-    };
-    let name =
-        name.map_err(|error| Failure::usage(format!("{}: {error}", layout.config.display())))?;
-    let running = layout.running_node().filter(|node| node.node_id == name.as_str());
-    let existing = ExistingMachine { options, member, layout, manifest, config, name, running };
-    if let Some(token) = token {
-        existing.check_cluster(token)?;
-    }
-    match existing.saved_node().filter(|_| is_managed) {
-        Some(local) => existing.plan_managed(local, token),
-        None if is_unnamed => existing.plan_unnamed(),
-        None => existing.plan_unmanaged(),
     }
 }
 
@@ -92,7 +70,50 @@ fn refuse(reason: &str) -> Failure {
     Failure::refused(format!("{reason}. Nothing has changed"))
 }
 
-impl ExistingMachine<'_> {
+impl<'a> ExistingMachine<'a> {
+    /// Loads the configuration, identifies the machine in it, and queries its node.
+    pub(super) fn inspect(context: Context<'a>) -> Result<Self, Failure> {
+        let Context { options, layout, manifest, .. } = context;
+        let config = config::load(&layout.config)?.config;
+        let is_managed = manifest.lists(&layout.config);
+        let name = match identify(None, &Env::from_process(), &config, machine_has) {
+            Err(error @ (IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }))
+                if is_managed =>
+            {
+                name_from_data_dir(layout, &config).ok_or(error)
+            }
+            identified => identified,
+        };
+        // A supplied configuration need not list this machine.
+        let is_unnamed =
+            matches!(name, Err(IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }));
+        let name = match options.node.as_deref().filter(|_| is_unnamed) {
+            Some(flag) => {
+                let name = machine::name(Some(flag))?;
+                identify(Some(name.as_str()), &Env::default(), &config, machine_has)
+            }
+            None => name,
+        };
+        let name =
+            name.map_err(|error| Failure::usage(format!("{}: {error}", layout.config.display())))?;
+        let running = layout.running_node().filter(|node| node.node_id == name.as_str());
+        Ok(Self { context, config, name, is_unnamed, running })
+    }
+
+    pub(super) fn choose_procedure(
+        self,
+        token: Option<&'a Invitation>,
+    ) -> Result<Procedure<'a>, Failure> {
+        let Context { layout, manifest, .. } = self.context;
+        if let Some(token) = token {
+            self.check_cluster(token)?;
+        }
+        match self.saved_node().filter(|_| manifest.lists(&layout.config)) {
+            Some(local) => self.choose_managed(local, token),
+            None => self.choose_unmanaged(),
+        }
+    }
+
     /// Returns the contents of `node.json`, or their equivalent on a machine that was set up by
     /// 0.2.0.
     fn saved_node(&self) -> Option<LocalNode> {
@@ -117,21 +138,22 @@ impl ExistingMachine<'_> {
     /// Fails if `--non-voting` is given on a voter.
     fn check_non_voting(&self) -> Result<(), Failure> {
         // A saved option is not checked, because an operator may have made the node a voter since.
-        if self.options.non_voting != Some(true) {
+        if self.context.options.non_voting != Some(true) {
             return Ok(());
         }
-        let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
+        let data_dir = self.context.layout.data_dir(self.config.data_dir.as_deref(), self.name);
         Role::NonVoting
             .check_voter(self.name, || role::is_voter(&self.config, self.name, &data_dir))
             .map_err(role_failure)
     }
 
-    /// Plans for a hand-written configuration, which `setup` never edits. Options that would change
+    /// Accepts a hand-written configuration, which `setup` never edits. Options that would change
     /// the name, address or priority are refused.
-    fn plan_unmanaged(&self) -> Result<Plan, Failure> {
-        let Self { options, name, .. } = self;
+    fn choose_unmanaged(self) -> Result<Procedure<'a>, Failure> {
+        let Context { options, layout, .. } = self.context;
+        let name = self.name;
         self.check_non_voting()?;
-        let address = self.config.hosts.get(name).and_then(|host| host.address.ip());
+        let address = self.config.hosts.get(&name).and_then(|host| host.address.ip());
         let key = if options.node.as_deref().is_some_and(|node| node != name.as_str()) {
             "hosts".to_owned()
         } else if options.address.is_some() && options.address != address {
@@ -139,45 +161,23 @@ impl ExistingMachine<'_> {
         } else if options.witness.is_some() {
             format!("hosts.{name}.priority")
         } else {
-            let notes = options.proxy.iter().map(|url| {
-                format!(
-                    "The proxy is not saved, because `setup` did not write this \
-                    configuration: start the node with `--proxy {url}`.\n"
-                )
-            });
-            return Ok(Plan {
-                replaces: self.node_to_replace()?,
-                notes: notes.collect(),
-                ..Plan::new(*name)
-            });
+            let replacement = self.replacement()?;
+            return Ok(Procedure::Keep(Box::new(Keep { machine: self, replacement })));
         };
         Err(refuse(&format!(
             "this machine is configured as {name} by {}: change `{key}` there",
-            self.layout.config.display()
+            layout.config.display()
         )))
     }
 
-    /// Like [`Self::plan_unmanaged`], but also saves the name given with `--node`.
-    fn plan_unnamed(&self) -> Result<Plan, Failure> {
-        let name = self.name;
-        let mut plan = self.plan_unmanaged()?;
-        if self.layout.start_method == StartMethod::User {
-            plan.notes +=
-                &format!("Only root can save the name: start the node with `--node {name}`.\n");
-        } else {
-            let file = DesiredFile::new(Path::new(NODE_ID_FILE), format!("{name}\n"), 0o644);
-            plan.steps.extend(file.step(self.manifest)?);
-        }
-        Ok(plan)
-    }
-
-    /// Plans for a configuration that `setup` wrote.
-    fn plan_managed(
-        &self,
+    /// Chooses the procedure for a configuration that `setup` wrote.
+    fn choose_managed(
+        self,
         mut local: LocalNode,
-        token: Option<&Invitation>,
-    ) -> Result<Plan, Failure> {
-        let Self { options, layout, name, .. } = *self;
+        token: Option<&'a Invitation>,
+    ) -> Result<Procedure<'a>, Failure> {
+        let Context { options, layout, .. } = self.context;
+        let name = self.name;
         local.proxy = options.proxy.clone().or(local.proxy);
         let has_moved = !local.nat && !machine_has(local.address);
         let may_be_clone = local.is_clone() || (has_moved && local.hostname != machine::hostname());
@@ -188,7 +188,7 @@ impl ExistingMachine<'_> {
             None => None,
         };
         match (new_name, token) {
-            (Some(new), Some(token)) => return self.rejoin(new, &local, token),
+            (Some(new), Some(token)) => return self.choose_rejoin(new, &local, token),
             (Some(_), None) if may_be_clone => return Err(self.possible_clone_error()),
             (Some(_), None) if !self.can_start_over() => {
                 return Err(refuse(&format!(
@@ -200,58 +200,13 @@ impl ExistingMachine<'_> {
             _ => {}
         }
         self.check_non_voting()?;
-
-        let mut plan =
-            Plan { replaces: self.node_to_replace()?, ..Plan::new(new_name.unwrap_or(name)) };
-        let old_address = local.address;
-        match options.address {
-            Some(flag) => local.move_to(machine::address(Some(flag), None)?),
-            None => local.follow_address_change(),
-        }
-        local.name = plan.name;
-        let mut config = self.config.clone();
-        let mut rewrite = None;
-        if (new_name.is_some() || local.address != old_address) && self.can_start_over() {
-            let address = SocketAddr::new(local.address, DEFAULT_PORT);
-            let text = match new_name {
-                Some(new) => self.config_for_new_cluster(new, address)?,
-                None => config::generate::with_address(
-                    &fs::read_to_string(&layout.config)?,
-                    name,
-                    address,
-                ),
-            };
-            config = config::parse(&text)?.config;
-            rewrite = DesiredFile::new(&layout.config, text, 0o644).step(self.manifest)?;
-        }
-        if options.address.is_some() || local.address != old_address {
-            plan.set_address(&mut local, &config);
-        }
-        let role = self.member.role(Some(&local));
-        let is_witness = role == Role::Witness;
-        if is_witness != local.witness {
-            role.check_programs(&config).map_err(role_failure)?;
-            role.check_leader_remains(name, self.is_only_eligible_voter()).map_err(role_failure)?;
-            local.witness = is_witness;
-        }
-        plan.steps.extend(new_name.map(|new| bootstrap_step(layout, new)).transpose()?);
-        plan.steps.extend(local_files(layout, self.manifest, local, &config)?);
-        plan.steps.extend(rewrite);
-        Ok(plan)
-    }
-
-    /// Returns the configuration with which this machine starts over under another name.
-    fn config_for_new_cluster(&self, name: NodeId, address: SocketAddr) -> Result<String, Failure> {
-        // The files may come from a backup. If the port is taken, the node is running without peers.
-        if let Ok((socket, _)) = machine::reserve_ports(address.ip()) {
-            rebuild::check_for_gossip(socket, self.options, self.layout)?;
-        }
-        let cluster = rebuild::unique_cluster_name()?;
-        Ok(for_bootstrap_node(name, address, &self.layout.key_file, Some(&cluster)))
+        let replacement = self.replacement()?;
+        let update = Update { machine: self, saved: local, new_name, replacement };
+        Ok(Procedure::Update(Box::new(update)))
     }
 
     fn possible_clone_error(&self) -> Failure {
-        let Self { name, layout, .. } = self;
+        let (name, layout) = (self.name, self.context.layout);
         refuse(&format!(
             "this disk was set up as {name}, apparently on another machine. If this is a clone, \
              add it with {}. If this is {name} itself, confirm that with {}",
@@ -263,15 +218,16 @@ impl ExistingMachine<'_> {
     /// Returns whether the configuration can be rewritten: nobody has edited it, and no other
     /// machine has a copy.
     fn can_start_over(&self) -> bool {
-        let has_run = || self.layout.data_dir(None, self.name).join("votes").exists();
-        self.manifest.is_unmodified(&self.layout.config)
+        let Context { layout, manifest, .. } = self.context;
+        let has_run = || layout.data_dir(None, self.name).join("votes").exists();
+        manifest.is_unmodified(&layout.config)
             && self.config.voters == [self.name]
             && self.running.as_ref().map_or_else(|| !has_run(), |node| node.all_peers.is_empty())
     }
 
     fn is_only_eligible_voter(&self) -> bool {
         let Some(node) = &self.running else {
-            let data_dir = self.layout.data_dir(self.config.data_dir.as_deref(), self.name);
+            let data_dir = self.context.layout.data_dir(self.config.data_dir.as_deref(), self.name);
             return match store::stored_voters(&data_dir, self.name) {
                 Ok(voters) if !voters.is_empty() => voters.ids().eq([self.name]),
                 _ => self.config.voters == [self.name],
@@ -282,9 +238,11 @@ impl ExistingMachine<'_> {
     }
 
     /// Validates `--replace` for a machine that is already a member.
-    fn node_to_replace(&self) -> Result<Option<NodeId>, Failure> {
+    fn replacement(&self) -> Result<Replacement, Failure> {
         let name = self.name;
-        let Some(old) = self.options.replace.filter(|old| *old != name) else { return Ok(None) };
+        let Some(old) = self.context.options.replace.filter(|old| *old != name) else {
+            return Ok(Replacement::NotRequested);
+        };
         let Some(node) = &self.running else {
             return Err(refuse(&format!(
                 "{name} can replace {old} only while its node is running"
@@ -296,16 +254,19 @@ impl ExistingMachine<'_> {
             )));
         }
         if node.all_peers.contains_key(old.as_str()) {
-            return Ok(Some(old));
+            return Ok(Replacement::Pending(old));
         }
-        // Repeating a replacement that has already succeeded is not an error.
-        print(&format!("{old} is not a member of the cluster.\n"))?;
-        Ok(None)
+        Ok(Replacement::NotAMember(old))
     }
 
-    /// Joins the same cluster under another name: as a clone, or as the same machine renamed.
-    fn rejoin(&self, name: NodeId, old: &LocalNode, token: &Invitation) -> Result<Plan, Failure> {
-        let Self { options, layout, .. } = *self;
+    /// Chooses the identity with which a clone, or the same machine renamed, joins the cluster.
+    fn choose_rejoin(
+        self,
+        name: NodeId,
+        old: &LocalNode,
+        token: &'a Invitation,
+    ) -> Result<Procedure<'a>, Failure> {
+        let options = self.context.options;
         // A clone has its own address. Behind NAT, only the operator knows whether the address
         // differs.
         let is_renamed = match old.nat {
@@ -323,42 +284,21 @@ impl ExistingMachine<'_> {
             proxy: old.proxy.clone(),
             replaces: options.replace.or(is_renamed.then_some(old.name)),
         };
-        let role = self.member.role(is_renamed.then_some(old));
+        let role = self.context.member.role(is_renamed.then_some(old));
         role.check_programs(&self.config).map_err(role_failure)?;
-        let mut plan = Plan::new(name);
-        if options.dry_run {
-            print(&format!("stop {}, and join as {name}\n", old.name))?;
-            return Ok(Plan { replaces: request.replaces, ..plan });
-        }
-        // Stop the service first: the inviting node connects back to the node's port, so `setup`
-        // must be able to bind it.
-        let must_stop = layout.is_service() && service::property("ActiveState") != "inactive";
-        if must_stop {
-            service::control("stop")?;
-        }
-        let joined =
-            join::request_admission(token, &request, options, layout).and_then(|(mut local, _)| {
-                local.witness = role == Role::Witness;
-                plan.set_address(&mut local, &self.config);
-                plan.schedule_replacement(request.replaces, layout, &self.config);
-                plan.steps.extend(local_files(layout, self.manifest, local, &self.config)?);
-                Ok(plan)
-            });
-        if must_stop && joined.is_err() {
-            let _still_failing = service::control("start");
-        }
-        joined
+        Ok(Procedure::Rejoin(Box::new(Rejoin { machine: self, token, request, role })))
     }
 
     /// Fails if the token belongs to another cluster.
     fn check_cluster(&self, token: &Invitation) -> Result<(), Failure> {
-        let Self { config, name, layout, .. } = self;
+        let Self { config, name, .. } = self;
+        let Context { options, layout, .. } = self.context;
         let keys = config.gossip.key_file.as_deref().and_then(|file| fs::read_to_string(file).ok());
         let keys = keys.unwrap_or_default();
         if token.secret.expiry_minute(&parse_keys(&keys), SystemTime::now()).is_some() {
             // Clusters that share a key differ in their names.
             if self.knows_inviter(token)
-                || join::fetch_status(token, &keys, self.options.proxy.as_deref())
+                || join::fetch_status(token, &keys, options.proxy.as_deref())
                     .is_none_or(|inviter| inviter.cluster == config.cluster)
             {
                 return Ok(());
@@ -387,6 +327,143 @@ impl ExistingMachine<'_> {
         let members: Vec<String> = configured.chain(peers.map(|peer| peer.host.clone())).collect();
         let mut inviters = token.nodes.iter().filter_map(|node| NodeUrl::from_arg(node).ok());
         inviters.any(|url| members.iter().any(|host| host == url.host().trim_matches(['[', ']'])))
+    }
+}
+
+/// A configured machine that joins its cluster under another name.
+pub(super) struct Rejoin<'a> {
+    machine: ExistingMachine<'a>,
+    pub(super) token: &'a Invitation,
+    pub(super) request: join::Request,
+    role: Role,
+}
+
+impl Rejoin<'_> {
+    pub(super) const fn old_name(&self) -> NodeId {
+        self.machine.name
+    }
+
+    /// Returns the part of the plan that is known without an admission.
+    pub(super) fn preview(&self) -> Plan {
+        Plan { replaces: self.request.replaces, ..Plan::new(self.request.name) }
+    }
+
+    /// Plans the files that give the machine its new identity. It keeps its configuration and keys.
+    pub(super) fn plan(&self, admission: Admission) -> Result<Plan, Failure> {
+        let Context { layout, manifest, .. } = self.machine.context;
+        let config = &self.machine.config;
+        let mut local = LocalNode { witness: self.role == Role::Witness, ..admission.local };
+        let mut plan = Plan::new(self.request.name);
+        plan.set_address(&mut local, config);
+        plan.schedule_replacement(self.request.replaces, layout, config);
+        plan.steps.extend(local_files(layout, manifest, local, config)?);
+        Ok(plan)
+    }
+}
+
+/// A machine that `setup` has configured, and that does not need to join.
+pub(super) struct Update<'a> {
+    machine: ExistingMachine<'a>,
+    /// The saved settings, with `--proxy` applied.
+    saved: LocalNode,
+    new_name: Option<NodeId>,
+    pub(super) replacement: Replacement,
+}
+
+impl Update<'_> {
+    /// Returns whether the machine bootstraps a new cluster, which is how a lone node is renamed.
+    pub(super) const fn starts_over(&self) -> bool {
+        self.new_name.is_some()
+    }
+
+    /// Returns the machine's settings with its new name and address.
+    pub(super) fn local_node(&self) -> Result<LocalNode, Failure> {
+        let mut local = self.saved.clone();
+        match self.machine.context.options.address {
+            Some(flag) => local.move_to(machine::address(Some(flag), None)?),
+            None => local.follow_address_change(),
+        }
+        local.name = self.new_name.unwrap_or(self.machine.name);
+        Ok(local)
+    }
+
+    /// Plans the files that change. `local` is the result of [`Self::local_node`].
+    pub(super) fn plan(&self, mut local: LocalNode) -> Result<Plan, Failure> {
+        let Context { options, member, layout, manifest } = self.machine.context;
+        let mut plan = Plan { replaces: self.replacement.pending(), ..Plan::new(local.name) };
+        let mut config = self.machine.config.clone();
+        let mut rewrite = None;
+        if let Some(text) = self.rewritten_config(&local)? {
+            config = config::parse(&text)?.config;
+            rewrite = DesiredFile::new(&layout.config, text, 0o644).step(manifest)?;
+        }
+        if options.address.is_some() || local.address != self.saved.address {
+            plan.set_address(&mut local, &config);
+        }
+        let role = member.role(Some(&self.saved));
+        let is_witness = role == Role::Witness;
+        if is_witness != self.saved.witness {
+            role.check_programs(&config).map_err(role_failure)?;
+            role.check_leader_remains(self.machine.name, self.machine.is_only_eligible_voter())
+                .map_err(role_failure)?;
+            local.witness = is_witness;
+        }
+        plan.steps.extend(self.new_name.map(|new| bootstrap_step(layout, new)).transpose()?);
+        plan.steps.extend(local_files(layout, manifest, local, &config)?);
+        plan.steps.extend(rewrite);
+        Ok(plan)
+    }
+
+    /// Returns the new text of the configuration, or `None` if the file stays as it is.
+    fn rewritten_config(&self, local: &LocalNode) -> Result<Option<String>, Failure> {
+        let layout = self.machine.context.layout;
+        let address = SocketAddr::new(local.address, DEFAULT_PORT);
+        if self.starts_over() {
+            let cluster = rebuild::unique_cluster_name()?;
+            return Ok(Some(for_bootstrap_node(
+                local.name,
+                address,
+                &layout.key_file,
+                Some(&cluster),
+            )));
+        }
+        if local.address != self.saved.address && self.machine.can_start_over() {
+            let text = fs::read_to_string(&layout.config)?;
+            return Ok(Some(config::generate::with_address(&text, local.name, address)));
+        }
+        Ok(None)
+    }
+}
+
+/// A machine that keeps a configuration that `setup` did not write.
+pub(super) struct Keep<'a> {
+    machine: ExistingMachine<'a>,
+    pub(super) replacement: Replacement,
+}
+
+impl Keep<'_> {
+    /// Plans to save the name given with `--node`, if nothing else identifies the machine.
+    pub(super) fn plan(&self) -> Result<Plan, Failure> {
+        let Context { options, layout, manifest, .. } = self.machine.context;
+        let name = self.machine.name;
+        let mut plan = Plan { replaces: self.replacement.pending(), ..Plan::new(name) };
+        if let Some(url) = &options.proxy {
+            plan.notes += &format!(
+                "The proxy is not saved, because `setup` did not write this configuration: start \
+                 the node with `--proxy {url}`.\n"
+            );
+        }
+        if !self.machine.is_unnamed {
+            return Ok(plan);
+        }
+        if layout.start_method == StartMethod::User {
+            plan.notes +=
+                &format!("Only root can save the name: start the node with `--node {name}`.\n");
+        } else {
+            let file = DesiredFile::new(Path::new(NODE_ID_FILE), format!("{name}\n"), 0o644);
+            plan.steps.extend(file.step(manifest)?);
+        }
+        Ok(plan)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The systemd service: starting it, querying it, and reading the node's error from the journal.
+//! The systemd service: controlling it, querying it, and reading the node's error from the journal.
 
 use ringrift_client::api::OperatorResponse;
 use std::process::{Command, Stdio};
@@ -19,6 +19,15 @@ const JOURNAL_LINES: usize = 5;
 /// Runs `systemctl VERB` on the service.
 pub(super) fn control(verb: &str) -> io::Result<()> {
     command(&["systemctl", verb, SERVICE], "")
+}
+
+/// Stops the service, unless there is none or it is inactive. Returns whether it was stopped.
+pub(super) fn stop(layout: &Layout) -> io::Result<bool> {
+    let must_stop = layout.is_service() && property("ActiveState") != "inactive";
+    if must_stop {
+        control("stop")?;
+    }
+    Ok(must_stop)
 }
 
 /// Returns a property of the service, or an empty string without systemd.
