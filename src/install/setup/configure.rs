@@ -212,3 +212,91 @@ pub(super) fn bootstrap_step(layout: &Layout, name: NodeId) -> Result<Step, Fail
     let text = format!("mark {name} to bootstrap a cluster");
     Ok(marker_step(text, layout, directory.join(BOOTSTRAP_MARKER), String::new()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::{
+        BROKEN_HOOK, FOREIGN_IP, Fixture, OWN_IP, assert_fails, id, no_options,
+    };
+    use super::super::options::SetupOptions;
+    use super::*;
+    use crate::exit::Exit;
+    use crate::peer::invitation::{JoinResponse, Secret};
+
+    const CONFIG: &str = "voters: [a]\nhosts: {a: 127.0.0.1}\n";
+
+    fn options() -> SetupOptions {
+        SetupOptions { node: Some("b".to_owned()), address: Some(FOREIGN_IP), ..no_options() }
+    }
+
+    fn bootstrap(fixture: &Fixture, options: &SetupOptions) -> Result<Plan, Failure> {
+        fixture.plan(options, |context| {
+            let bootstrap = Bootstrap::new(context)?;
+            let marker = bootstrap_step(context.layout, bootstrap.name)?;
+            bootstrap.plan(marker)
+        })
+    }
+
+    /// Plans a join as if the cluster had admitted the machine, and had sent `config`.
+    fn join(fixture: &Fixture, options: &SetupOptions, config: &str) -> Result<Plan, Failure> {
+        let secret = Secret::derive(&ringrift_wire::Key::new([7; 32]), 0);
+        let token = Invitation { nodes: Vec::new(), secret };
+        let response = JoinResponse { config: config.to_owned(), ..JoinResponse::default() };
+        let admission = Admission { local: LocalNode::new(id("b"), OWN_IP), response };
+        fixture.plan(options, |context| Join::new(context, &token)?.plan(admission))
+    }
+
+    #[test]
+    fn bootstrap_writes_the_configuration_last() {
+        let fixture = Fixture::new();
+        assert_eq!(
+            fixture.apply(bootstrap(&fixture, &options()).unwrap()),
+            [
+                "mark b to bootstrap a cluster",
+                "write keys",
+                "write node.json",
+                "write distributed_hosts.yaml"
+            ]
+        );
+    }
+
+    #[test]
+    fn options_that_need_a_cluster_prevent_a_bootstrap() {
+        let witness = SetupOptions { witness: Some(true), ..options() };
+        for (options, text) in [
+            (SetupOptions { non_voting: Some(true), ..options() }, "--non-voting needs"),
+            (SetupOptions { replace: Some(id("a")), ..witness.clone() }, "--replace needs"),
+            (witness, "--witness needs"),
+        ] {
+            assert_fails(bootstrap(&Fixture::new(), &options), Exit::Usage, text);
+        }
+    }
+
+    #[test]
+    fn joining_machine_saves_the_configuration_of_the_cluster() {
+        let fixture = Fixture::new();
+        let options = SetupOptions { replace: Some(id("a")), ..options() };
+        assert_eq!(
+            fixture.apply(join(&fixture, &options, CONFIG).unwrap()),
+            [
+                "mark b to replace a",
+                "write keys",
+                "write node.json",
+                "write distributed_hosts.yaml"
+            ]
+        );
+        assert_eq!(fs::read_to_string(&fixture.layout.config).unwrap(), CONFIG);
+        assert!(!fixture.saved_node().witness);
+    }
+
+    #[test]
+    fn only_a_machine_that_may_lead_needs_the_hooks() {
+        let (fixture, config) = (Fixture::new(), format!("{CONFIG}{BROKEN_HOOK}"));
+        assert_fails(join(&fixture, &options(), &config), Exit::Refused, "/nonexistent/hook");
+        let non_voting = SetupOptions { non_voting: Some(true), ..options() };
+        assert!(join(&fixture, &non_voting, &config).is_ok());
+        let witness = SetupOptions { witness: Some(true), ..options() };
+        fixture.apply(join(&fixture, &witness, &config).unwrap());
+        assert!(fixture.saved_node().witness);
+    }
+}

@@ -100,6 +100,20 @@ impl Layout {
         })
     }
 
+    /// Returns the layout of an unprivileged user who keeps every file under `home`.
+    #[cfg(test)]
+    pub(super) fn for_user(home: &Path) -> Self {
+        Self {
+            start_method: StartMethod::User,
+            config: home.join("distributed_hosts.yaml"),
+            key_file: home.join("keys"),
+            manifest: home.join("made-by-setup"),
+            binary: home.join("ringrift-p2p"),
+            unit: home.join(UNIT),
+            env: Env { home: Some(home.to_owned()), ..Env::default() },
+        }
+    }
+
     pub(super) const fn is_service(&self) -> bool {
         matches!(
             self.start_method,

@@ -83,3 +83,63 @@ pub(super) fn role_failure(error: RoleError) -> Failure {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::super::fixture::{Fixture, OWN_IP, assert_fails, id, no_options};
+    use super::*;
+    use crate::exit::Exit;
+
+    fn resolve(
+        fixture: &Fixture,
+        witness: Option<bool>,
+        non_voting: Option<bool>,
+    ) -> Result<Member, Failure> {
+        Member::resolve(&SetupOptions { witness, non_voting, ..no_options() }, &fixture.layout)
+    }
+
+    #[test]
+    fn witness_keeps_its_role_until_it_is_revoked() {
+        let fixture = Fixture::new();
+        let local = LocalNode { witness: true, ..LocalNode::new(id("a"), OWN_IP) };
+        fixture.install(&LocalNode::path(&fixture.layout.config), &local.to_json());
+        let role = |witness, non_voting| {
+            resolve(&fixture, witness, non_voting).map(|member| member.role(Some(&local)))
+        };
+        assert_eq!(role(None, None), Ok(Role::Witness));
+        assert_eq!(role(Some(false), None), Ok(Role::Ordinary));
+        assert_fails(role(None, Some(true)), Exit::Usage, "use --witness=false");
+        assert_eq!(role(Some(false), Some(true)), Ok(Role::NonVoting));
+    }
+
+    #[test]
+    fn non_voting_role_is_saved_until_it_is_revoked() {
+        let fixture = Fixture::new();
+        let layout = &fixture.layout;
+        let mut manifest = Manifest::read(&layout.manifest);
+        let step = resolve(&fixture, None, Some(true)).unwrap().step(layout, &manifest).unwrap();
+        step.unwrap().apply(&mut manifest);
+        assert_eq!(
+            fs::read_to_string(MemberOptions::path(&layout.config)).unwrap(),
+            "{\n  \"labels\": {},\n  \"non_voting\": true\n}\n"
+        );
+
+        let member = resolve(&fixture, None, None).unwrap();
+        assert_eq!(member.role(None), Role::NonVoting);
+        assert!(member.step(layout, &manifest).unwrap().is_none());
+        assert_fails(resolve(&fixture, Some(true), None), Exit::Usage, "cannot be non-voting");
+        assert_eq!(resolve(&fixture, Some(true), Some(false)).unwrap().role(None), Role::Witness);
+    }
+
+    #[test]
+    fn non_voting_machine_cannot_replace_another() {
+        let layout = &Fixture::new().layout;
+        let options =
+            SetupOptions { non_voting: Some(true), replace: Some(id("a")), ..no_options() };
+        assert_fails(Member::resolve(&options, layout), Exit::Usage, "cannot replace another");
+        let options = SetupOptions { witness: Some(true), ..options };
+        assert_fails(Member::resolve(&options, layout), Exit::Usage, "a witness exists to vote");
+    }
+}

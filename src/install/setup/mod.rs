@@ -39,6 +39,8 @@
 
 mod configure;
 pub mod environment_file;
+#[cfg(test)]
+mod fixture;
 mod install;
 mod join;
 pub mod join_token;

@@ -487,3 +487,6 @@ fn describe_cluster(status: &StatusResponse) -> String {
     let work = status.work.as_ref().map(|_| "; leader work is configured").unwrap_or_default();
     format!("{leader_text}{since}{other_voters}{work}")
 }
+
+#[cfg(test)]
+mod tests;

@@ -37,6 +37,13 @@ impl Step {
     ) -> Self {
         Self { text: text.into(), run: Box::new(run) }
     }
+
+    /// Executes the step without printing it, and returns its description.
+    #[cfg(test)]
+    pub(super) fn apply(self, manifest: &mut Manifest) -> String {
+        (self.run)(manifest).unwrap();
+        self.text
+    }
 }
 
 /// Prints and executes each step. With `dry_run`, only prints them.
