@@ -9,7 +9,7 @@
 //! | listen for a cluster | The machine is about to bootstrap one, without `--new-cluster`. | Nothing has changed. |
 //! | stop the service | The machine rejoins under another name. | `setup` exits without starting it. |
 //! | join | The machine is new or rejoins, and the node's ports are free. | A stopped service is started again. |
-//! | plan the steps | The cluster has admitted a joining machine. | The same, unless planning `member.json` fails. |
+//! | plan the steps | A machine that joins has been admitted. | A stopped service is started again, unless `member.json` is the cause. |
 //! | execute the steps | The plan is complete. | Earlier steps remain in effect, and a stopped service may stay stopped. |
 //! | wait for the cluster | The node is a service, or is running and up to date. | The machine remains set up. |
 //!
