@@ -1,8 +1,8 @@
 //! Tests that run real processes, and that every `cargo test` waits for. They mostly wait, so they
 //! share one binary that runs many of them concurrently.
 //!
-//! Mark a test that waits for more than ten seconds with `#[test(part = "slow")]`, so that `slow.rs`
-//! runs it instead.
+//! A test that waits for more than ten seconds belongs to `slow.rs`. In a module that both files
+//! have, mark it `#[test(part = "slow")]`.
 
 #![cfg(test)]
 
@@ -25,5 +25,8 @@ mod terminal;
 mod work;
 
 fn main() {
-    support::harness::run_only(|test| test.part.is_none());
+    support::harness::run_only(|test| {
+        assert!(test.part.is_none() || test.is_shared(), "slow.rs does not have {}", test.name);
+        test.part.is_none()
+    });
 }

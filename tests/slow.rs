@@ -1,7 +1,7 @@
 //! Tests on real processes that take long, or that drive other programs: network and disk faults,
 //! upgrades, installation, recipes, clients and the web page.
 //!
-//! A plain `cargo test` leaves them out. `cargo test --test slow` runs them, and so does `.ci/run`.
+//! A plain `cargo test` leaves them out. `.ci/run slow` builds what they need, and runs them.
 
 #![cfg(test)]
 
@@ -14,17 +14,13 @@ mod daemon;
 mod disk;
 mod installed;
 mod netns;
+mod observers;
 mod page;
 mod recipes;
 #[expect(dead_code, reason = "other tests and the benches use the rest")]
 mod support;
 mod upgrade;
 
-/// The modules that `processes.rs` has too. It runs their tests, except those that name a part.
-const SHARED_MODULES: [&str; 2] = ["slow::addressing::", "slow::daemon::"];
-
 fn main() {
-    support::harness::run_only(|test| {
-        test.part.is_some() || !SHARED_MODULES.iter().any(|module| test.name.starts_with(module))
-    });
+    support::harness::run_only(|test| test.part.is_some() || !test.is_shared());
 }

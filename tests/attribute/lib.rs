@@ -5,6 +5,9 @@
 
 use proc_macro::{TokenStream, TokenTree};
 
+/// The parts of `.ci/run` that select tests by this attribute. Nothing would run any other.
+const PARTS: [&str; 5] = ["next-version", "old-releases", "real-time", "slow", "systemd"];
+
 /// Registers a test function. `#[ignore = ".."]` works as it does with the built-in attribute.
 ///
 /// `#[test(part = "NAME")]` leaves the test to that part of `.ci/run`.
@@ -23,7 +26,10 @@ pub fn test(arguments: TokenStream, mut function: TokenStream) -> TokenStream {
     let arguments: Vec<String> = arguments.into_iter().map(|word| word.to_string()).collect();
     let part = match arguments.as_slice() {
         [] => "None".to_owned(),
-        [key, equals, part] if key == "part" && equals == "=" => format!("Some({part})"),
+        [key, equals, part] if key == "part" && equals == "=" => {
+            assert!(PARTS.contains(&part.trim_matches('"')), "the part must be one of {PARTS:?}");
+            format!("Some({part})")
+        }
         _ => panic!("expected #[test] or #[test(part = \"NAME\")]"),
     };
     let registration = format!(

@@ -241,7 +241,7 @@ fn shadow_compares_with_legacy_process() {
 }
 
 /// Several legacy processes each claim leadership, unaware of the others.
-#[test]
+#[test(part = "slow")]
 fn shadow_counts_legacy_leaders() {
     let mut cluster = on_loopback(5, TIMING);
     let net = Arc::clone(cluster.net(0));

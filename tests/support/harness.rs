@@ -42,6 +42,9 @@ const SLOW_MODULES: &[&str] = &[
     "::tampered::",
 ];
 
+/// The modules that both `processes.rs` and `slow.rs` have.
+const SHARED_MODULES: [&str; 3] = ["addressing", "daemon", "observers"];
+
 /// The first argument of a child process that runs a single test; see [`run_test_if_requested`].
 const ONE_TEST: &str = "--one-test";
 
@@ -113,6 +116,12 @@ pub fn run_on_thread(name: &str, function: fn()) -> Result<(), String> {
 }
 
 impl Test {
+    /// Returns whether the test is compiled into both `processes.rs` and `slow.rs`. The latter runs
+    /// it if it names a part, and the former otherwise.
+    pub fn is_shared(&self) -> bool {
+        self.name.split("::").nth(1).is_some_and(|module| SHARED_MODULES.contains(&module))
+    }
+
     /// Returns why the test runs only on request, if it does.
     fn reason_to_ignore(&self) -> Option<String> {
         let other_part = self.part.filter(|&part| part != env!("CARGO_CRATE_NAME"));
@@ -149,7 +158,7 @@ enum Verdict {
 }
 
 /// Runs a test in its own process, for two reasons. A single process with the threads and open
-/// files of all tests is slower, and the code in `src/work` kills every child of its process.
+/// files of all tests is slower, and the code in `src/process` kills every child of its process.
 fn run_in_child(name: &str) -> Result<Completion, Failed> {
     let _permit = admission::admit();
     let scratch = Scratch::new()?;
