@@ -110,10 +110,11 @@ fn restart_after_kill_is_not_a_conflict() {
         cluster.kill(node);
         cluster.start(node);
         cluster.wait_agreed(&ALL);
-    }
-    cluster.wait_settled();
-    for node in ALL {
-        assert!((cluster.metric(node, "ringrift_p2p_name_conflicts_total")).abs() < 0.5);
+        cluster.wait_settled();
+        // Check after each restart, because the next one resets a counter.
+        for other in ALL {
+            assert!((cluster.metric(other, "ringrift_p2p_name_conflicts_total")).abs() < 0.5);
+        }
     }
 }
 

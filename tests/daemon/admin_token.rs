@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 
 use super::{ALL, three_voters};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::harness::{needs_root, skip_for_lack_of};
 use crate::support::journal::Journal;
 use crate::support::net::Net;
@@ -158,7 +158,8 @@ fn cli_reads_token_file_and_explains_refusal() {
 
 #[test]
 fn keygen_and_reload_keys_rotate_keys() {
-    let mut cluster = three_voters();
+    // A lease that outlasts the test would hide a loss of gossip.
+    let mut cluster = on_loopback(3, Timing::STEADY);
     let key_file = cluster.dir.path().join("keys");
     let generate_key = || {
         let mut command = program(cluster.net(0));

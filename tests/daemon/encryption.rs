@@ -5,7 +5,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use super::{ALL, ALL_FIVE, three_voters};
+use super::{ALL, ALL_FIVE};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::journal::{Journal, TICKER};
 use crate::support::process::{Process, program};
@@ -18,7 +18,7 @@ fn key(digit: char) -> String {
 
 /// Creates three voters whose configuration names a key file that does not exist yet.
 fn encrypted_cluster(plaintext: &str) -> Cluster {
-    let cluster = three_voters();
+    let cluster = on_loopback(3, Timing::STEADY);
     enable_encryption(&cluster, plaintext);
     cluster
 }
@@ -110,6 +110,8 @@ fn enabling_encryption_keeps_leader() {
         assert_eq!(cluster.wait_agreed(&ALL), initial_leadership);
     }
     watch.check(/* no_early_release */ true);
+    // The lease might outlast a loss of all gossip, but a transfer cannot do without it.
+    cluster.transfer_to((initial_leadership.0 + 1) % ALL.len());
 }
 
 #[test]

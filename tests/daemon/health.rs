@@ -1,6 +1,6 @@
 //! Health checks: an unhealthy leader transfers leadership, and leads only if no healthy voter can.
 
-use super::ALL;
+use super::{ALL, ALL_FIVE};
 use crate::support::cluster::{Cluster, Timing, on_loopback};
 use crate::support::process::program;
 use crate::support::{NAMES, wait_for};
@@ -45,7 +45,8 @@ fn unhealthy_leader_transfers_unless_no_voter_is_healthy() {
 
 #[test]
 fn voter_with_pending_check_is_not_preferred() {
-    let mut cluster = on_loopback(3, Timing::STEADY);
+    // With three voters, the only other successor might have just resigned, and would rank last.
+    let mut cluster = on_loopback(5, Timing::STEADY);
     // With such a high `fall`, the highest-priority voter's check neither passes nor counts as
     // failed.
     let script = format!("test $RINGRIFT_NODE_ID != {}", NAMES[0]);
@@ -54,10 +55,10 @@ fn voter_with_pending_check_is_not_preferred() {
     cluster.transfer_to(1);
     cluster.kill(0);
     cluster.start(0);
-    cluster.wait_agreed(&ALL);
+    cluster.wait_agreed(&ALL_FIVE);
     assert!(cluster.status(0).0["problems"].to_string().contains("has not passed yet"));
     cluster.step_down(1);
-    assert_ne!(cluster.wait_agreed(&ALL).0, 0);
+    assert_ne!(cluster.wait_agreed(&ALL_FIVE).0, 0);
 }
 
 #[test]
