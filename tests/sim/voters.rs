@@ -2,7 +2,7 @@
 //!
 //! The same invariant checkers run as in the other randomized tests. `VOTERS_RUNS=1000` runs 1,000
 //! seeds of random changes under faults. `VOTERS_SEED=0x2a` runs a single seed and prints its
-//! timeline.
+//! timeline. Both need `--profile sweep`.
 
 use ringrift_proto::election::VoterChange;
 use ringrift_proto::rng::Rng;

@@ -5,6 +5,7 @@
 //! it is dead, its links work in one direction or only to some hosts, or its disk fails.
 //!
 //! `SIM_RUNS` sets the number of seeds. `LOCKS_SEED=0x2a` runs one seed and prints its timeline.
+//! The seeded tests need `--profile sweep`.
 
 use ringrift_proto::locks::{FAILBACK_DELAY, StoredTable};
 use ringrift_wire::{Candidate, Health, Invocation, Outcome};

@@ -4,6 +4,7 @@
 //! Each seed draws the cluster's size, its round-trip time, the lock's TTL and grace period, the
 //! size of the lock table, and one fault. `SIM_RUNS` scales the number of seeds for each check.
 //! `LOCKS_SEED=0x2a` runs one seed and prints its timeline.
+//! The seeded tests need `--profile sweep`.
 
 use core::time::Duration;
 use ringrift_client::session::KILL_MARGIN;

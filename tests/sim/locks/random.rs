@@ -1,6 +1,7 @@
 //! Locks and jobs under the sweep's random faults, plus voter changes and damaged table files.
 //!
 //! `SIM_RUNS` scales the number of seeds. `LOCKS_SEED=0x2a` runs one seed and prints its timeline.
+//! The seeded tests need `--profile sweep`.
 
 use ringrift_proto::election::Reply;
 use ringrift_proto::locks::{LockCommand, StoredTable};
