@@ -157,7 +157,7 @@ fn missing_command_fails_startup() {
 
 #[test]
 fn key_mismatch_is_reported_on_both_sides() {
-    let mut cluster = on_loopback(3, Timing::STEADY);
+    let mut cluster = on_loopback(5, Timing::STEADY);
     cluster.encrypt();
     let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     let other_dir = cluster.dir.path().join("other");
@@ -171,18 +171,18 @@ fn key_mismatch_is_reported_on_both_sides() {
     let changed = format!("{}{}{}", &text[..start], key_file.display(), &text[end..]);
     let config = other_dir.join("config.yaml");
     std::fs::write(&config, changed).expect("write the configuration");
-    for node in ALL {
+    for node in ALL_FIVE {
         let mut command = cluster.command(node);
-        if node == 2 {
+        if node == 4 {
             command.args(["--config", &config.display().to_string()]);
         }
         cluster.start_with(node, command);
     }
     let problem = wait_problem(&cluster, 0, "other_key");
-    assert!(problem.starts_with(&format!("Gossip from {}", NAMES[2])), "{problem}");
+    assert!(problem.starts_with(&format!("Gossip from {}", NAMES[4])), "{problem}");
     // A node that disagrees with several others reports that its own key is wrong.
     wait_for("the node to blame its own key", || {
-        let problem = wait_problem(&cluster, 2, "other_key");
+        let problem = wait_problem(&cluster, 4, "other_key");
         problem.starts_with("This node's gossip key differs from").then_some(())
     });
 }
