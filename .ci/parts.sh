@@ -19,6 +19,8 @@ part_quick() {
 part_clippy() {
   run cargo fmt --all --check
   run cargo clippy --workspace --all-targets -- -D warnings
+  # `--all-targets` leaves out the suites with `test = false`.
+  run cargo clippy --workspace --test '*' -- -D warnings
 }
 
 # `clippy`, and the linters for the fuzzer, musl, the API docs, the workflows, Python, Ansible and the crates' packaging.

@@ -28,6 +28,7 @@ jobs:
       - run: cargo fmt --all --check
       - run: cargo fmt --manifest-path fuzz/Cargo.toml --check
       - run: cargo clippy --locked --workspace --all-targets -- -D warnings
+      - run: cargo clippy --locked --workspace --test '*' -- -D warnings
       - run: cargo clippy --locked --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
       - run: cargo doc --locked --workspace --no-deps
         env:

@@ -238,7 +238,7 @@ fn sample(hosts: &[Arc<Net>], ip: IpAddr, samples: &Samples) {
             [] => _ = samples.gaps.fetch_add(1, Ordering::Relaxed),
             // The address may have moved between the samples of the two hosts.
             [first, _, ..] if is_owner(&first) => {
-                _ = samples.overlaps.fetch_add(1, Ordering::Relaxed)
+                _ = samples.overlaps.fetch_add(1, Ordering::Relaxed);
             }
             _ => {}
         }

@@ -248,7 +248,7 @@ impl Cluster {
             Message::VoteRequest(request) => _ = core.vote(now, sender, nonce, request),
             Message::VoteReply(reply) => _ = core.on_vote_reply(now, sender, reply),
             Message::Heartbeat(heartbeat) => {
-                _ = core.acknowledge(now, sender, nonce, heartbeat, PRIORITY)
+                _ = core.acknowledge(now, sender, nonce, heartbeat, PRIORITY);
             }
             Message::HeartbeatReply(reply) => _ = core.on_heartbeat_reply(sender, reply),
             Message::Release(release) => _ = core.release(now, sender, release),
@@ -656,7 +656,7 @@ impl System for Cluster {
             }
             Step::Campaign(candidate, voters) => self.campaign(state, candidate, voters),
             Step::Recover { from, finds_uncommitted } => {
-                self.recover(state, from, finds_uncommitted)
+                self.recover(state, from, finds_uncommitted);
             }
             Step::Resign(recipients) => {
                 state.core(leader).resign();

@@ -181,7 +181,7 @@ fn ttl_starts_over_after_an_older_leader() {
 #[test]
 fn ttl_starts_over_if_a_voter_has_restarted_since_its_promise() {
     let took = lose_leading_holder(Mutation::None, |cluster| {
-        cluster.stop_for([2], CrashKind::Killed, 100 * MS)
+        cluster.stop_for([2], CrashKind::Killed, 100 * MS);
     });
     assert!(took > 4 * SECOND, "{:?}", duration(took));
 }
