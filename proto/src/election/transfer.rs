@@ -6,7 +6,9 @@
 //! ```text
 //! leader                                  target               other voters
 //!   |-- TransferRequest ------------------->|-- PreVote ------------->|
-//!   |<------------------ TransferReply -----|<------------------------|
+//!   |<------------------------ PreVote -----|                         |
+//!   |-- PreVoteReply ---------------------->|<-------- PreVoteReply --|
+//!   |<------------------ TransferReply -----|                         |
 //!   | stops its work, releases the term     |                         |
 //!   |-- TimeoutNow ------------------------>|-- VoteRequest --------->|
 //! ```
@@ -46,7 +48,7 @@ use crate::time::Instant;
 /// The longest time from a command that moves leadership to its reply, not counting the time that
 /// leader work takes to stop.
 pub const MAX_TRANSFER_DURATION: Duration = Timeouts { rtt: MAX_RTT }.forwarded();
-/// Bounds the search for a successor during shutdown.
+/// Bounds the search for a successor during shutdown. See [`Timeouts::shutdown_search`].
 const SHUTDOWN_SEARCH_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long leader work has to stop during shutdown.
 pub(super) const SHUTDOWN_WORK_TIMEOUT: Duration = Duration::from_millis(700);
@@ -84,6 +86,12 @@ impl Timeouts {
     /// if the first does not respond.
     const fn search(self) -> Duration {
         self.with_round_trips(4_000, 3)
+    }
+
+    /// Bounds the search during shutdown. It allows for the target's poll, as far as the process can
+    /// still exit within a second.
+    fn shutdown_search(self) -> Duration {
+        SHUTDOWN_SEARCH_TIMEOUT + self.rtt.min(SHUTDOWN_SEARCH_TIMEOUT)
     }
 
     /// How long the former leader waits for the successor's election and first heartbeat.
@@ -149,7 +157,7 @@ impl Transfer {
         reply_to: Option<u64>,
     ) -> Self {
         let search_timeout = if cause == LossCause::Stopped {
-            SHUTDOWN_SEARCH_TIMEOUT
+            Timeouts::of(cx).shutdown_search()
         } else {
             Timeouts::of(cx).search()
         };

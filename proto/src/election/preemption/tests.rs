@@ -333,6 +333,8 @@ fn restarted_voter_is_not_preferred_until_its_check_passes() {
     assert_eq!(net.leader(), Some(id("c")));
     net.run(DELAY * 3);
     assert_eq!(net.leader(), Some(id("c")));
+    // A successor needs its pre-votes.
+    net.drop_if = |_, _, _| false;
     pass_health_check(&mut net, "a");
     net.wait_for("failback", |net| net.leader() == Some(id("a")));
 }

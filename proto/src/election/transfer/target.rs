@@ -66,7 +66,8 @@ impl ReadinessCheck {
                 request: *request,
                 until: now + Timeouts::of(cx).quorum(),
                 poll: PreVotePoll::default(),
-                willing: BTreeSet::from([cx.setup.id, from]),
+                // The leader is polled like any other voter, because its store may have failed.
+                willing: BTreeSet::from([cx.setup.id]),
                 highest_term: request.term,
                 is_ready: false,
             }),

@@ -535,11 +535,12 @@ fn stopping_leader_resigns_quickly_without_successor() {
         TestNetwork::with_leader(&FIVE_VOTERS, |params| params.work_grace = Duration::from_secs(5));
     net.drop_if = |_, _, message| matches!(message, Message::TransferReply(_));
     let stopped_at = net.now;
+    let round_trip = net.nodes[&id("a")].cx.peers.slowest_rtt();
     net.with(id("a"), |node, now| node.command(now, 0, Command::Stop));
     net.wait_for("the request to stop work", |net| !net.end_work_requests.is_empty());
     let (_, _, term, deadline) = net.end_work_requests[0];
     assert!(
-        deadline.since(stopped_at) <= SHUTDOWN_SEARCH_TIMEOUT + SHUTDOWN_WORK_TIMEOUT,
+        deadline.since(stopped_at) <= SHUTDOWN_SEARCH_TIMEOUT + round_trip + SHUTDOWN_WORK_TIMEOUT,
         "{:?}",
         deadline.since(stopped_at)
     );
@@ -865,11 +866,14 @@ fn leader_with_failed_store_stays_until_successor_is_ready() {
         net.run(INTERVAL);
         assert_eq!((net.leader(), net.term()), (Some(id("a")), term));
     }
-    // Together with the leader, these two form a quorum.
+    // These two would need the leader's vote, which it cannot store.
     report_check(&mut net, "d", None);
     report_check(&mut net, "e", None);
+    net.run(INTERVAL * 60);
+    assert_eq!((net.leader(), net.term()), (Some(id("a")), term));
+    report_check(&mut net, "c", None);
     net.wait_for_new_leader("a");
-    assert_eq!(net.leader(), Some(id("d")));
+    assert!(["c", "d", "e"].map(id).contains(&net.leader().unwrap()));
 }
 
 /// A failed write must not stop the heartbeats, which would leave the cluster leaderless for a
