@@ -118,6 +118,14 @@ impl Peers {
         }
     }
 
+    /// Discards the voter sets that the other followers of `leader` have reported. Followers exchange
+    /// no election messages, so those reports would outlast the next change of the voters.
+    pub(super) fn forget_sets_of_followers(&mut self, leader: NodeId) {
+        for (_, peer) in self.by_id.iter_mut().filter(|(id, _)| **id != leader) {
+            peer.set = None;
+        }
+    }
+
     /// Forgets the priority of a voter that has restarted: the health of its last process says
     /// nothing about this one.
     pub(super) fn record_process(&mut self, id: NodeId, nonce: u64) {

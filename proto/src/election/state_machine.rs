@@ -1155,6 +1155,7 @@ impl Election {
             peer.term = Some(heartbeat.term);
             (peer.voted_for, peer.reports_leader) = (Some(from), Some(from));
         }
+        cx.peers.forget_sets_of_followers(from);
         if cx.is_plausible_lease(lease) {
             cx.auto_lease.on_heartbeat(now, from, nonce, lease);
             cx.record_quorum_contact(now);
