@@ -13,6 +13,7 @@
 //! 3. Messages name actual nodes, and every command in them can be copied as is.
 
 pub(crate) mod advice;
+mod disks;
 pub(crate) mod members;
 mod services;
 mod settings;
@@ -365,6 +366,10 @@ impl<'a> Problems<'a> {
         }
         self.check_lost_stores();
         for voter in &status.voters {
+            if let Some(text) = self.store_failure(voter) {
+                self.report_store_failure(voter, text);
+                continue;
+            }
             let (id, address) = (voter.id, self.context.gossip_address(voter.id));
             let (description, fix) = match voter.problem {
                 None => continue,

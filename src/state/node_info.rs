@@ -144,6 +144,7 @@ impl NodeInfo {
             broken_programs: self.broken_programs.load().iter().map(truncate).collect(),
             unhealthy: self.unhealthy.load().as_deref().map(|why| truncate(&why.to_string())),
             lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
+            store_error: status.election.store_problem.as_ref().map(truncate),
             stalls: status.stalls.iter().map(Into::into).collect(),
         }
     }

@@ -91,6 +91,9 @@ pub struct LocalFaults {
     pub unhealthy: Option<String>,
     /// Why the lock table cannot be written.
     pub lock_table_error: Option<String>,
+    /// Why the vote store cannot be written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_error: Option<String>,
     /// The recent stalls that have cost the node its leadership or a virtual IP.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stalls: Vec<StallReport>,

@@ -57,6 +57,18 @@ impl LastResponse {
         })
     }
 
+    /// Returns whether the voter refused because it cannot write its vote store.
+    #[must_use]
+    pub const fn is_store_failure(self) -> bool {
+        matches!(
+            self,
+            Self::PreVoteRejected(Refusal::Store)
+                | Self::Refused(Refusal::Store)
+                | Self::Unacknowledged(Refusal::Store)
+                | Self::Unready(TransferRejection::Store)
+        )
+    }
+
     /// Returns what the voter did.
     #[must_use]
     pub const fn summary(self) -> Reason {

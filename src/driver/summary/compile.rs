@@ -182,7 +182,9 @@ impl Compiler {
         let is_overdue = !has_acknowledged(now, status, voter);
         let unacknowledged_seconds =
             observed.unacknowledged.update(now, is_overdue, UNACKNOWLEDGED_AFTER);
-        if unacknowledged_seconds.is_some() {
+        let has_failed_store =
+            voter.last_response.is_some_and(|(_, response)| response.is_store_failure());
+        if unacknowledged_seconds.is_some() && !has_failed_store {
             // Whatever responds at its address may not be this voter.
             return VoterSummary { unacknowledged_seconds, ..VoterSummary::default() };
         }
