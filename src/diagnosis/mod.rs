@@ -93,7 +93,7 @@ kinds! {
     ServiceAddressLapsing = "service_address_lapsing" Critical:
         "late renewals have kept a held virtual IP down for five seconds, or interrupted it three times in a minute",
     ProgramFailing = "program_failing" Critical:
-        "an installed program has failed three times in five minutes on every machine that runs it",
+        "an installed program keeps failing within five minutes of its start, on every machine that runs it",
     ServiceClaimFailing = "service_claim_failing" Warning: "the `--claim` command of a service fails on a machine",
     ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
     ServiceUnreachable = "service_unreachable" Warning:

@@ -115,7 +115,7 @@ impl Problems<'_> {
 
     fn report_crash_loop(&mut self, lock: &str) {
         let text = format!(
-            "The program of {lock} has failed three times in five minutes on every machine that runs it"
+            "The program of {lock} keeps failing within five minutes of its start, on every machine that runs it"
         );
         let fix = format!("See its log there: `sudo journalctl -u ringrift-lock@{lock}.service`");
         self.add(Kind::ProgramFailing, text, fix);

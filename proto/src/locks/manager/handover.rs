@@ -73,18 +73,17 @@ impl LockManager {
 
     /// Records how the holder's program has fared, if `release` ends its tenure.
     pub(super) fn record_tenure(&mut self, cx: LeaderContext, table: &Table, release: &Request) {
-        if release.from.candidate.is_none() || requesters_grant(table, release).is_none() {
+        if requesters_grant(table, release).is_none() {
             return;
         }
-        let Some(lease) = self.leases.get(&release.lock) else { return };
+        let (lock, node) = (release.lock, release.from.node);
+        let Some(lease) = self.leases.get(&lock) else { return };
         let has_failed = reports_failed_program(release);
-        self.tenures.record_end(
-            cx.now,
-            release.lock,
-            release.from.node,
-            lease.has_passed,
-            has_failed,
-        );
+        // The release of a plain lock has a candidate only if its program has failed.
+        self.tenures.update_streak(cx.now, lock, node, lease.since, has_failed);
+        if release.from.candidate.is_some() {
+            self.tenures.record_end(cx.now, lock, node, lease.has_passed, has_failed);
+        }
     }
 
     /// Asks the holder to hand the lock to the node `to`, provided that the node is reachable

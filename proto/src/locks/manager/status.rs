@@ -61,7 +61,8 @@ impl LockManager {
     /// Returns the locks whose program keeps failing on every machine that runs it, sorted by name.
     #[must_use]
     pub fn crash_loops(&self, now: Instant, table: &Table) -> Vec<LockName> {
-        let mut failing = self.tenures.failing_nodes(now);
+        let mut failing =
+            self.tenures.failing_nodes(now, |lock| Some(self.leases.get(&lock)?.since));
         failing.retain(|&lock, nodes| {
             let holder = table.grant(lock).map(|grant| grant.node);
             let waiters = self.waiters.acquirers(lock).map(|waiter| waiter.from.node);

@@ -340,6 +340,31 @@ fn crash_loop_needs_three_recent_failures_on_every_machine() {
 }
 
 #[test]
+fn consecutive_failures_are_a_crash_loop_until_a_success_or_a_long_run() {
+    let is_failing = |leader: &Leader, seconds: u32| {
+        let now = leader.cx.now + SECOND * seconds;
+        !leader.manager.crash_loops(now, leader.replica.table()).is_empty()
+    };
+    let mut leader = Leader::new();
+    for node in ["a", "b", "c"] {
+        assert!(!is_failing(&leader, 0));
+        leader.crash(node, 9, Health::Unchecked);
+        leader.advance(SECOND * 200);
+    }
+    leader.report("a", program(Health::Unchecked), WAIT);
+    assert_eq!([0, 299, 300].map(|seconds| is_failing(&leader, seconds)), [true, true, false]);
+
+    leader.report("d", program(Health::Unchecked), WAIT);
+    assert!(!is_failing(&leader, 0), "d has not been tried");
+    leader.send("d", 1, LockOp::Withdraw);
+    assert!(is_failing(&leader, 0));
+
+    leader.candidate = None;
+    leader.send("a", 1, release(None));
+    assert!(!is_failing(&leader, 0));
+}
+
+#[test]
 fn short_ttl_without_an_address_must_be_requested() {
     for (short_ttl, expected_ms) in [(true, 3_400), (false, 15_000)] {
         let mut leader = Leader::new();
