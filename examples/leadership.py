@@ -58,6 +58,8 @@ _LEGACY_GRACE = 1.0  # the grace period of 0.2.0, which fits its short grants
 _STOP_MARGIN = 0.1  # the grace period ends this long before the lock expires
 _FAILOVER = 10.0  # the outage that a holder with the default TTL survives
 _LONG_POLL = 60.0
+_MIN_BACKOFF = 5.0  # after releasing a lock whose grants arrive too late
+_MAX_BACKOFF = 60.0
 _LEADER_TIMEOUT = 5.0  # how long the node keeps trying to reach a leader for one request
 _NODE_TIMEOUT = 2.0  # how much longer we wait for the node itself
 _RETRY_DELAY = 0.1
@@ -488,6 +490,7 @@ class _Attempt:
         self._deadline = 0.0  # when another holder may start
         self._stop_at = 0.0  # the deadline less the grace period
         self._renew_at = 0.0
+        self._backoff = 0.0
         self._stopping = False
         self._released = threading.Event()
 
@@ -518,11 +521,13 @@ class _Attempt:
         started = _now()
         give_up_at = started + (math.inf if wait is None else wait)
         poll, is_first = 0.0, True
+        is_granted = is_late = False
         while True:
             sent = _now()
             timeout = min(max(give_up_at - sent - poll, 1.0), _LEADER_TIMEOUT) if wait else _LEADER_TIMEOUT
             try:
-                reply = self._post(self._connection, timeout, wait_seconds=poll, waited_seconds=sent - started)
+                late = {"late": True} if is_late else {}
+                reply = self._post(self._connection, timeout, wait_seconds=poll, waited_seconds=sent - started, **late)
             except OSError as error:
                 if is_first:
                     raise
@@ -530,11 +535,20 @@ class _Attempt:
             state, code = reply.get("state"), reply.get("error_code", "")
             reason = reply.get("error", "no grant arrived in time")
 
+            if state and state != "yours":
+                is_granted = is_late = False
             if state == "yours":
+                # After a late grant, `yields` only means that another client is waiting.
+                has_waiter = is_late and reply.pop("yields", False)
                 if _Timing.of(reply, self._grace).is_usable(_now() - sent, long_poll=poll > 0):
                     self._accept(sent, reply)
                     return
-                if poll > 0:
+                # The first grant to a queued request needs a confirmation however fast the link is.
+                is_granted, is_late = True, is_granted or poll == 0
+                if has_waiter:
+                    self._back_off(give_up_at)
+                    started, is_granted, is_late = _now(), False, False
+                elif poll > 0:
                     # An immediate request confirms the grant, and gets the full TTL.
                     poll = 0.0
                     continue
@@ -552,6 +566,14 @@ class _Attempt:
             if not is_first:
                 time.sleep(max(0.0, sent + _RETRY_DELAY - _now()))
             poll, is_first = (0.0 if state == "yours" else min(remaining, _LONG_POLL)), False
+
+    def _back_off(self, give_up_at: float) -> None:
+        """Releases a lock whose grants arrive too late to be used, and stays out of its queue for a while."""
+        self._send_release(timeout=0)
+        self._id = secrets.randbits(53)
+        self._warn_once("late", "released to another client, because the round trip is too slow for the TTL")
+        self._backoff = min(max(2 * self._backoff, _MIN_BACKOFF), _MAX_BACKOFF)
+        time.sleep(max(0.0, min(self._backoff, give_up_at - _now())))
 
     def _keep_renewing(self) -> None:
         started = _now()

@@ -54,10 +54,12 @@ impl WaitDisplay {
     /// from cron.
     fn warning(&mut self, waiting: &Waiting) -> Option<String> {
         // These conditions persist until an operator acts, so warn immediately.
-        if matches!(
-            waiting.error_code(),
-            Some(ErrorCode::OldLeader | ErrorCode::OldVoter | ErrorCode::Quarantined)
-        ) {
+        if waiting.has_backed_off()
+            || matches!(
+                waiting.error_code(),
+                Some(ErrorCode::OldLeader | ErrorCode::OldVoter | ErrorCode::Quarantined)
+            )
+        {
             return Some(String::new());
         }
         // Waiting for the current run is normal however long it takes. A holder that acquired the

@@ -174,8 +174,16 @@ mod tests {
     /// Grants a lock for 4 s from `received_at`.
     fn grant(locks: &KnownLocks, lock: LockName, received_at: u64, token: u64, attempt: u64) {
         let (op, timeout) = (LockOp::Withdraw, Duration::ZERO);
-        let command =
-            LockCommand { lock, attempt, term: None, op, caller: None, candidate: None, timeout };
+        let command = LockCommand {
+            lock,
+            attempt,
+            term: None,
+            op,
+            caller: None,
+            candidate: None,
+            is_late: false,
+            timeout,
+        };
         locks.record_grant(
             at(received_at),
             at(received_at),

@@ -102,6 +102,18 @@ class Protocol(unittest.TestCase):
         self.assertEqual(len({request["attempt"] for request in requests}), 1)
         self.assertTrue(requests[-1]["ended"])
 
+    @unittest.mock.patch("leadership._MIN_BACKOFF", 0.01)
+    def test_late_grants_are_released_once_another_client_waits(self):
+        def script(_, number):
+            return grant(4, seconds_left=0, yields=number == 2) if number < 3 else grant(15)
+
+        with node(script) as (port, requests), self.assertLogs() as logs, Lock("x", port=port) as lock:
+            self.assertEqual(lock.token(), 7)
+        self.assertEqual([request.get("late") for request in requests[:5]], [None, True, True, None, None])
+        self.assertTrue(requests[3]["ended"])
+        self.assertNotEqual(requests[3]["attempt"], requests[4]["attempt"])
+        self.assertIn("too slow", logs.output[0])
+
     def test_giving_up_cancels_the_wait(self):
         with node(lambda *_: HELD) as (port, requests):
             self.assertRaisesRegex(TimeoutError, "b holds x", Lock("x", port=port, wait=0).__enter__)

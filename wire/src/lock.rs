@@ -17,12 +17,12 @@ use core::str::FromStr;
 
 use crate::{NodeId, NodeIdError};
 
-/// The revision of the lock protocol. Releases 0.3.0, 0.4.0 and 0.5.0 have revisions 0, 1 and 2. A
+/// The revision of the lock protocol. Releases 0.3.0 to 0.6.0 have revisions 0 to 3. A
 /// request that needs a later one is sent only to a leader that has announced it in
 /// [`TableSync::Revision`].
 ///
 /// [`TableSync::Revision`]: crate::TableSync::Revision
-pub const LOCK_REVISION: u8 = 3;
+pub const LOCK_REVISION: u8 = 4;
 
 /// The name of a lock, such as `nightly`. It has the same character set and length limit as a
 /// [`NodeId`].
@@ -241,6 +241,9 @@ pub enum LockOp {
     ForgetJob { user: Option<UserName> },
     /// Like `Move`, but a refusal gives its reason. Requires revision 2.
     Handover { to: NodeId },
+    /// Like `Acquire`, from a client whose last grant arrived too late to be used. The response has
+    /// `yields` set if another client is waiting. Requires revision 4.
+    Reacquire { ttl: Ttl, rank: u8, waited_ms: u64, wait_ms: u32 },
 }
 
 /// A request from a client's node to the leader. It is retransmitted until it is answered.

@@ -197,6 +197,21 @@ pub struct ExtendedLockRequest {
     pub service: Option<super::ServiceReport>,
 }
 
+/// The body of `POST /locks/NAME`: an [`ExtendedLockRequest`] with the fields added after 0.6.0,
+/// which earlier nodes ignore.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LockRequestBody {
+    /// The fields that 0.6.0 understands.
+    #[serde(flatten)]
+    pub request: ExtendedLockRequest,
+    /// This attempt's last grant arrived too late to be used. A `yours` response then has `yields`
+    /// set if another client is waiting. It has no effect on jobs.
+    #[serde(skip_serializing_if = "is_false")]
+    pub late: bool,
+}
+
 /// The response to `POST /locks/NAME`: a [`LockResponse`] with the fields added after 0.2.0.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -56,8 +56,8 @@ pub use election::{
 pub use jobs::{JobInfo, JobRun, JobsRequest, JobsResponse};
 pub use locks::{
     CandidateInfo, ExtendedLockInfo, ExtendedLockRequest, ExtendedLockResponse,
-    ExtendedLocksResponse, LockInfo, LockRequest, LockResponse, LocksRequest, LocksResponse,
-    ServiceInfo,
+    ExtendedLocksResponse, LockInfo, LockRequest, LockRequestBody, LockResponse, LocksRequest,
+    LocksResponse, ServiceInfo,
 };
 pub use members::{
     Accusation, ExtendedMemberInfo, ExtendedMembersResponse, LinkInfo, MemberInfo, MembersResponse,

@@ -3,12 +3,13 @@
 use core::time::Duration;
 
 use super::{
-    Condition, Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session, duration, elapsed,
-    pace,
+    ATTEMPT_LIMIT, Condition, Grant, LEADER_TIMEOUT, RETRY_INTERVAL, RequestError, Session,
+    duration, elapsed, pace,
 };
 use crate::api::{
     ErrorCode, ExtendedLockRequest, ExtendedLockResponse, Health, LockResponse, LockState,
 };
+use crate::attempt::Attempt;
 use crate::leadership::boot_clock;
 
 const LONG_POLL: Duration = Duration::from_secs(60);
@@ -19,6 +20,9 @@ const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a non-blocking acquire waits for a new leader to learn whether the lock is free, which
 /// takes up to 13 s.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The code of a [`Waiting`] that [has backed off](Waiting::has_backed_off). No node sends it.
+const BACKED_OFF: &str = "BACKED_OFF";
 
 /// Bounds on an acquisition.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +68,13 @@ pub struct Waiting {
 }
 
 impl Waiting {
+    /// Returns whether the lock was just released to another client, because its grants arrived too
+    /// late to be used.
+    #[must_use]
+    pub fn has_backed_off(&self) -> bool {
+        self.code.as_deref() == Some(BACKED_OFF)
+    }
+
     /// Returns the error code, if it is one that [`ErrorCode`] lists.
     #[must_use]
     pub fn error_code(&self) -> Option<ErrorCode> {
@@ -75,6 +86,8 @@ impl Waiting {
 struct Acquisition {
     limits: Limits,
     started_at: Duration,
+    /// When the client joined the queue, which determines its place there.
+    queued_at: Duration,
     /// Whether the node has replied to any request.
     has_replied: bool,
     /// Whether requests wait in the leader's queue.
@@ -119,6 +132,8 @@ enum Step {
     Finish(Acquired),
     /// Confirm a provisional grant with an immediate request, even if the time limit has passed.
     Confirm,
+    /// Release the lock, and stay out of its queue for this long.
+    BackOff(Duration),
     /// Send another request, unless the time limit has passed.
     Retry(Retry),
 }
@@ -144,8 +159,14 @@ impl Session {
         limits: Limits,
         mut on_wait: impl FnMut(&Waiting),
     ) -> Result<Acquired, AcquireError> {
-        let mut acquisition =
-            Acquisition { limits, started_at: boot_clock(), has_replied: false, long_poll: false };
+        let started_at = boot_clock();
+        let mut acquisition = Acquisition {
+            limits,
+            started_at,
+            queued_at: started_at,
+            has_replied: false,
+            long_poll: false,
+        };
         loop {
             let sent_at = boot_clock();
             let request = self.acquire_request(&acquisition);
@@ -174,6 +195,7 @@ impl Session {
             let retry = match step {
                 Step::Finish(acquired) => return Ok(acquired),
                 Step::Confirm => continue,
+                Step::BackOff(backoff) => self.back_off(&mut acquisition, sent_at, backoff).await,
                 Step::Retry(retry) => retry,
             };
             if acquisition.has_timed_out(&retry) {
@@ -182,6 +204,28 @@ impl Session {
             on_wait(&retry.waiting);
             pace(sent_at, retry.delay).await;
         }
+    }
+
+    /// Releases the lock, and starts a new attempt at the end of the queue.
+    async fn back_off(
+        &mut self,
+        acquisition: &mut Acquisition,
+        sent_at: Duration,
+        backoff: Duration,
+    ) -> Retry {
+        self.cancel().await;
+        self.attempt = Attempt::new((self.attempt.id() + 1) % ATTEMPT_LIMIT);
+        let mut retry = acquisition.retry(
+            "released the lock to another client, because the round trip to the leader is too slow \
+             for its TTL; use a longer TTL"
+                .to_owned(),
+        );
+        let limit = acquisition.limits.wait.unwrap_or(Duration::MAX);
+        let backoff = backoff.min(limit.saturating_sub(retry.waiting.waited));
+        acquisition.queued_at = boot_clock() + backoff;
+        retry.waiting.code = Some(BACKED_OFF.to_owned());
+        retry.delay = elapsed(sent_at) + backoff;
+        retry
     }
 
     fn on_response(
@@ -197,19 +241,38 @@ impl Session {
         if response.base.state() == Some(LockState::Done) {
             return Ok(Step::Finish(Acquired::Skipped(Box::new(response))));
         }
+        // A response without a state says only that no leader has answered in time.
+        if response.base.state().is_some() {
+            self.late_grants.reset();
+        }
         self.on_refusal(acquisition, response.base).map(Step::Retry)
     }
 
-    fn on_offer(&mut self, acquisition: &mut Acquisition, sent_at: Duration, offer: Grant) -> Step {
+    fn on_offer(
+        &mut self,
+        acquisition: &mut Acquisition,
+        sent_at: Duration,
+        mut offer: Grant,
+    ) -> Step {
+        // After a late grant, `yields` only means that another client is waiting. If the leader does
+        // want a handover, it says so again with the first renewal.
+        let has_waiter = self.late_grants.is_late() && core::mem::take(&mut offer.yields);
         if offer.is_usable(boot_clock(), acquisition.long_poll) {
             let is_held = self.accept(sent_at, offer.clone());
             if is_held {
                 self.acquired_at = boot_clock();
+                self.late_grants.reset();
                 return Step::Finish(Acquired::Held(offer));
             }
         }
-        if acquisition.long_poll {
-            acquisition.long_poll = false;
+        let long_poll = core::mem::take(&mut acquisition.long_poll);
+        // A job's release would count as a run that could not start.
+        if self.config.job.is_none()
+            && let Some(backoff) = self.late_grants.record(long_poll, has_waiter)
+        {
+            return Step::BackOff(backoff);
+        }
+        if long_poll {
             return Step::Confirm;
         }
         let reason = "the lock was granted, but the round trip is too slow for its TTL";
@@ -245,14 +308,14 @@ impl Session {
     }
 
     fn acquire_request(&mut self, acquisition: &Acquisition) -> ExtendedLockRequest {
-        let Acquisition { limits, started_at, long_poll, .. } = *acquisition;
+        let Acquisition { limits, started_at, queued_at, long_poll, .. } = *acquisition;
         let waited = elapsed(started_at);
         let remaining = limits.wait.map_or(Duration::MAX, |limit| limit.saturating_sub(waited));
         let wait = if long_poll { remaining.min(LONG_POLL) } else { Duration::ZERO };
         let mut request =
             self.request((remaining - wait).clamp(MIN_LEADER_TIMEOUT, LEADER_TIMEOUT));
         request.base.wait_seconds = Some(wait.as_secs_f64());
-        request.base.waited_seconds = Some(waited.as_secs_f64());
+        request.base.waited_seconds = Some(elapsed(queued_at).as_secs_f64());
         request.base.rank = self.config.rank;
         if let Some(job) = self.config.job {
             request.base.once_within_seconds = Some(job.within.as_secs_f64());

@@ -5,6 +5,7 @@
 //! not a stable API.
 
 mod acquire;
+mod late_grants;
 mod release;
 mod renew;
 mod service;
@@ -20,12 +21,15 @@ use std::io;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::api::{ExtendedLockRequest, ExtendedLockResponse, Health, RefusalResponse};
+use crate::api::{
+    ExtendedLockRequest, ExtendedLockResponse, Health, LockRequestBody, RefusalResponse,
+};
 use crate::attempt::Attempt;
 use crate::connection::{Connection, Error};
 use crate::leadership::boot_clock;
 use crate::token::Token;
 pub use acquire::{AcquireError, Acquired, Limits, Waiting};
+use late_grants::LateGrants;
 pub use release::{Outcome, RELEASE_TIMEOUT, Report};
 pub use renew::Status;
 use service::Reporter;
@@ -35,6 +39,9 @@ pub use timing::{FAILOVER, KILL_MARGIN};
 const MIN_TTL: Duration = Duration::from_secs(2);
 const MAX_TTL: Duration = Duration::from_secs(3_600);
 const DEFAULT_GRACE: Duration = Duration::from_secs(2);
+
+/// JSON numbers are exact below this.
+const ATTEMPT_LIMIT: u64 = 1 << 53;
 
 /// How long the node keeps trying to reach a leader for one request.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -181,6 +188,7 @@ pub struct Session {
     acquired_at: Duration,
     connection: Option<Connection>,
     reporter: Reporter,
+    late_grants: LateGrants,
 }
 
 impl Session {
@@ -190,8 +198,7 @@ impl Session {
     /// `config` is invalid, or the operating system provides no randomness.
     pub fn new(config: Config) -> io::Result<Self> {
         config.validate().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        // JSON numbers are exact below 2^53.
-        let attempt = Attempt::new(getrandom::u64()? >> 11);
+        let attempt = Attempt::new(getrandom::u64()? % ATTEMPT_LIMIT);
         Ok(Self {
             config,
             attempt,
@@ -199,6 +206,7 @@ impl Session {
             acquired_at: Duration::ZERO,
             connection: None,
             reporter: Reporter::default(),
+            late_grants: LateGrants::default(),
         })
     }
 
@@ -233,6 +241,7 @@ impl Session {
             acquired_at,
             connection: None,
             reporter: Reporter::default(),
+            late_grants: LateGrants::default(),
         }
     }
 
@@ -318,7 +327,8 @@ impl Session {
         &mut self,
         request: &ExtendedLockRequest,
     ) -> Result<ExtendedLockResponse, RequestError> {
-        let body = serde_json::to_string(request).map_err(malformed)?;
+        let body = LockRequestBody { request: request.clone(), late: self.late_grants.is_late() };
+        let body = serde_json::to_string(&body).map_err(malformed)?;
         let waits = [request.base.wait_seconds, request.timeout_seconds];
         let limit = REPLY_TIMEOUT + waits.into_iter().filter_map(duration).sum();
         let exchange = timeout(limit, self.post(body)).await;

@@ -155,6 +155,40 @@ async fn no_wait_outlasts_settling_but_not_quarantine() {
     assert!(matches!(node.session().acquire(NO_WAIT, |_| {}).await, Err(AcquireError::Timeout(_))));
 }
 
+/// A grant with no time left, as after a long round trip.
+fn late(yields: bool) -> Value {
+    json!({"state": "yours", "token": 7, "term": 1, "seconds_left": 0.0, "ttl_seconds": 4.0, "yields": yields})
+}
+
+#[tokio::test]
+async fn late_grants_are_released_once_another_client_waits() {
+    let node = FakeNode::start([late(false), late(false), late(true), state("free")]);
+    let mut session = node.session();
+    let (sender, mut has_backed_off) = watch::channel(false);
+    tokio::select! {
+        result = session.acquire(WAIT, |waiting| _ = sender.send(waiting.has_backed_off())) => panic!("{result:?}"),
+        result = timeout(Duration::from_secs(30), has_backed_off.wait_for(|value| *value)) => assert!(result.is_ok()),
+    }
+    assert_eq!(node.sent("late"), json!([null, true, true, null]));
+    assert_eq!(node.sent("ended"), json!([null, null, null, true]));
+    assert!(!session.attempt.is_over() && node.sent("attempt")[0] != session.attempt.id());
+}
+
+#[tokio::test]
+async fn timely_grant_after_a_late_one_is_kept_although_another_client_waits() {
+    let mut timely = yours(15.0, 0.0);
+    timely["yields"] = json!(true);
+    let node = FakeNode::start([late(false), timely]);
+    assert!(!hold(&mut node.session()).await.yields);
+}
+
+#[tokio::test]
+async fn job_keeps_late_grants() {
+    let node = FakeNode::start([late(true), late(true), yours(15.0, 0.0)]);
+    hold(&mut node.job()).await;
+    assert_eq!(node.sent("late"), json!([null, null, null]));
+}
+
 #[tokio::test]
 async fn limit_fails_immediately() {
     let refusal = json!({"state": "refused", "error_code": "TOO_MANY", "error": "too many"});

@@ -242,6 +242,7 @@ pub fn claim_from_request(request: &LockRequest) -> Option<LockClaim> {
         | LockOp::Watch { .. }
         | LockOp::EndQuarantine
         | LockOp::Handover { .. }
+        | LockOp::Reacquire { .. }
         | LockOp::Break { .. }
         | LockOp::ForgetJob { .. } => return None,
     };

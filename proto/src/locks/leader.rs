@@ -380,7 +380,9 @@ fn refusal(
 ) -> Option<LockResult> {
     match request.op {
         // If a voter without locks were elected, it would not know of any holder.
-        LockOp::Acquire { .. } => releases.any_without_locks().map(LockResult::LegacyVoter),
+        LockOp::Acquire { .. } | LockOp::Reacquire { .. } => {
+            releases.any_without_locks().map(LockResult::LegacyVoter)
+        }
         LockOp::Break { token } => {
             let by = table.grant(request.lock).filter(|grant| grant.token == token)?.node;
             let is_gone = cx.members.is_down(by, cx.now - STALE_AFTER) || cx.members.is_removed(by);

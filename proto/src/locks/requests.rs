@@ -54,6 +54,8 @@ pub struct LockCommand {
     pub caller: Option<Caller>,
     /// Set if the lock guards a service.
     pub candidate: Option<Candidate>,
+    /// Whether the client's last grant arrived too late to be used. See [`LockOp::Reacquire`].
+    pub is_late: bool,
     /// How long to keep trying to reach a leader, in addition to the time that the operation may
     /// wait in the leader's queue.
     pub timeout: Duration,
@@ -438,7 +440,7 @@ impl PendingRequest {
         availability: Availability,
     ) -> Result<Action, CommandResult> {
         let Target { leader, term, capability, revision, .. } = target;
-        let LockCommand { lock, attempt, mut op, caller, candidate, .. } = self.command;
+        let LockCommand { lock, attempt, mut op, caller, candidate, is_late, .. } = self.command;
         if self.command.term.is_some_and(|client_term| client_term != term) {
             return Err(Ok((term, None)));
         }
@@ -461,11 +463,18 @@ impl PendingRequest {
                 _ => {}
             }
         }
+        if is_late
+            && revision >= Some(4)
+            && let LockOp::Acquire { ttl, rank, waited_ms, wait_ms, job: None } = op
+        {
+            op = LockOp::Reacquire { ttl, rank, waited_ms, wait_ms };
+        }
         let age_ms = millis(now.since(self.received_at));
         let request = LockRequest { term, id, age_ms, lock, attempt, op };
         let is_new_op = matches!(op, LockOp::Break { .. } | LockOp::ForgetJob { .. });
         let needs_revision = is_new_op
             || matches!(op, LockOp::Move { .. })
+            || is_late
             || caller.is_some()
             || candidate.is_some();
         let message = match (capability, revision, caller, candidate) {

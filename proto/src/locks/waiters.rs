@@ -36,7 +36,10 @@ pub(super) struct Request {
     pub(super) id: u64,
     pub(super) lock: LockName,
     pub(super) attempt: u64,
+    /// A [`LockOp::Reacquire`] is stored as an `Acquire` with `is_late` set.
     pub(super) op: LockOp,
+    /// Whether the client's last grant arrived too late to be used.
+    pub(super) is_late: bool,
     received_at: Instant,
     /// When the request leaves the queue, unless it is retransmitted.
     queued_until: Instant,
@@ -51,6 +54,12 @@ pub(super) struct Request {
 impl Request {
     pub(super) fn new(now: Instant, from: Requester, request: &LockRequest) -> Self {
         let LockRequest { id, age_ms, lock, attempt, op, .. } = *request;
+        let (op, is_late) = match op {
+            LockOp::Reacquire { ttl, rank, waited_ms, wait_ms } => {
+                (LockOp::Acquire { ttl, rank, waited_ms, wait_ms, job: None }, true)
+            }
+            op => (op, false),
+        };
         let waited_ms = if let LockOp::Acquire { waited_ms, .. } = op { waited_ms } else { 0 };
         let invoked_ms =
             clock_ms(now).saturating_sub_unsigned(waited_ms.saturating_add(age_ms.into()));
@@ -60,6 +69,7 @@ impl Request {
             lock,
             attempt,
             op,
+            is_late,
             received_at: now,
             queued_until: now,
             sent_at: now - from_millis(age_ms),

@@ -452,6 +452,7 @@ fn lock_commands_neither_use_admin_capacity_nor_publish() {
         op,
         caller: None,
         candidate: None,
+        is_late: false,
         timeout,
     };
     let mut replies = Vec::new();

@@ -89,6 +89,7 @@ impl Server {
             timeout: TIMEOUT,
             caller: None,
             candidate: None,
+            is_late: false,
         };
         self.shared.lock_command(command).await.map_err(unavailable)
     }

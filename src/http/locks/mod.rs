@@ -15,7 +15,7 @@ mod withdraw;
 use core::time::Duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use ringrift_client::api::ExtendedLockRequest;
+use ringrift_client::api::LockRequestBody;
 use ringrift_client::user_namespace::identifies_user;
 use ringrift_proto::locks::{LockCommand, MAX_ATTEMPT};
 use ringrift_wire::{Caller, LockOp, LockResult, UserName};
@@ -53,7 +53,7 @@ impl Server {
     ) -> Result<HttpResponse, HttpResponse> {
         let shared = &self.shared;
         let lock = parse_name(parts.uri.path().strip_prefix(PATH_PREFIX))?;
-        let request: ExtendedLockRequest = operator::parse(body)?;
+        let LockRequestBody { request, late, .. } = operator::parse(body)?;
         let attempt = match request.base.attempt {
             Some(attempt) => attempt,
             None => (shared.random)().map(|random| random % MAX_ATTEMPT).map_err(|error| {
@@ -69,6 +69,7 @@ impl Server {
             false => None,
         };
         let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
+        let command = LockCommand { is_late: late, ..command };
         let command = service::describe(command, &request, shared.info.node)?;
         if matches!(command.op, LockOp::Move { .. }) {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;

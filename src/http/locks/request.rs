@@ -54,7 +54,16 @@ pub(super) fn command(
         // Allow at least 50 ms: a shorter timeout could expire before the node has sent the
         // request.
         let timeout = timeout.max(Duration::from_millis(50));
-        Ok(LockCommand { lock, attempt, term, op, timeout, caller, candidate: None })
+        Ok(LockCommand {
+            lock,
+            attempt,
+            term,
+            op,
+            timeout,
+            caller,
+            candidate: None,
+            is_late: false,
+        })
     };
     translate().map_err(HttpResponse::bad_request)
 }

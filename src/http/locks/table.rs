@@ -127,6 +127,7 @@ impl Shared {
                 op,
                 caller: None,
                 candidate: None,
+                is_late: false,
                 timeout: RECOVERY_TIMEOUT,
             };
             let _ = self.lock_command(command).await;

@@ -134,6 +134,7 @@ impl Shared {
             op,
             caller: None,
             candidate: None,
+            is_late: false,
             timeout: DEFAULT_TIMEOUT,
         };
         Some(match self.lock_command(command).await.ok()?.1? {

@@ -239,6 +239,7 @@ const fn op_kind(op: &LockOp) -> &'static str {
         LockOp::Release { report: None } => "release",
         LockOp::Release { report: Some(_) } => "release with a report",
         LockOp::Withdraw => "withdraw",
+        LockOp::Reacquire { .. } => "reacquire",
         LockOp::Move { .. } | LockOp::Handover { .. } => "move",
         LockOp::Watch { .. } => "watch",
         LockOp::EndQuarantine => "end the quarantine",

@@ -236,6 +236,7 @@ impl Client {
             op,
             caller: None,
             candidate: self.candidate,
+            is_late: false,
             timeout: TIMEOUT,
         };
         let request_id = world.command(self.host, Command::Lock(Box::new(command)));

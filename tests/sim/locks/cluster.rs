@@ -179,6 +179,7 @@ impl Cluster {
             op,
             caller: None,
             candidate: None,
+            is_late: false,
             timeout,
         };
         let id = self.world.command(self.leader(), Command::Lock(Box::new(command)));

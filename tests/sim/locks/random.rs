@@ -135,6 +135,7 @@ fn end_quarantine(world: &mut World, workload: &mut Workload) -> bool {
         op,
         caller: None,
         candidate: None,
+        is_late: false,
         timeout,
     };
     let request_id = world.command(leader, Command::Lock(Box::new(command)));

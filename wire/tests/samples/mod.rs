@@ -394,7 +394,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The messages that revisions 1 and 2 of the lock protocol have added.
-fn lock_revisions() -> [(&'static str, Message); 15] {
+fn lock_revisions() -> [(&'static str, Message); 16] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -447,6 +447,15 @@ fn lock_revisions() -> [(&'static str, Message); 15] {
         ("lock_drained", response(LockResult::Drained)),
         ("service_request_lapsing", Message::ServiceRequest(Box::new(lapsing_request))),
         ("service_request_marks", Message::ServiceRequest(Box::new(marked_request))),
+        (
+            "lock_reacquire",
+            message(LockOp::Reacquire {
+                ttl: Ttl::Fixed { ms: 4_000 },
+                rank: 1,
+                waited_ms: 3_000,
+                wait_ms: 0,
+            }),
+        ),
     ]
 }
 

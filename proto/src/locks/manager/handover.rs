@@ -21,6 +21,11 @@ impl LockManager {
         request: &Request,
     ) -> bool {
         let is_blocked = self.handover_obstacle(cx, replica.table()).is_some();
+        if request.is_late {
+            // The client has started no work, so any waiter that can be granted the lock is better.
+            let mut waiters = self.waiters.acquirers(request.lock);
+            return !is_blocked && waiters.any(|waiter| !Standing::of(waiter).fitness.is_unable);
+        }
         if !is_blocked {
             self.arrange_return(cx, request);
         }

@@ -139,12 +139,12 @@ impl LockManager {
         if !(self.first_term..=cx.term).contains(&request.term) {
             return;
         }
+        let request = Request::new(cx.now, from, request);
         // Only these show that the node also hears this leader.
         if matches!(request.op, LockOp::Acquire { .. } | LockOp::Watch { .. }) {
             self.set_reachable(from.node, true);
         }
         self.tick(cx, replica);
-        let request = Request::new(cx.now, from, request);
         let Request { lock, op, .. } = request;
         if self.is_outdated(replica.table(), &request) {
             // If the client is in fact still waiting, it retries.
@@ -156,7 +156,7 @@ impl LockManager {
         }
         let mut successor = None;
         let decision = match op {
-            LockOp::Acquire { .. } | LockOp::Watch { .. } => {
+            LockOp::Acquire { .. } | LockOp::Reacquire { .. } | LockOp::Watch { .. } => {
                 self.waiters.remove(&request);
                 self.evaluate(cx, replica, &request)
             }

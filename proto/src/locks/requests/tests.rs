@@ -31,16 +31,32 @@ impl Node {
 
     fn submit(&mut self, number: u64, op: LockOp, caller: Option<Caller>) {
         let (lock, timeout) = (LockName::ANY, SECOND);
-        let command =
-            LockCommand { lock, attempt: 1, term: None, op, caller, candidate: None, timeout };
+        let command = LockCommand {
+            lock,
+            attempt: 1,
+            term: None,
+            op,
+            caller,
+            candidate: None,
+            is_late: false,
+            timeout,
+        };
         self.requests.submit(self.now, number, command);
     }
 
     fn report(&mut self, number: u64, op: LockOp, health: Health) {
         let candidate = Some(Candidate { health, has_program: true, ..Candidate::default() });
         let (lock, timeout) = (LockName::ANY, SECOND);
-        let command =
-            LockCommand { lock, attempt: 1, term: None, op, caller: None, candidate, timeout };
+        let command = LockCommand {
+            lock,
+            attempt: 1,
+            term: None,
+            op,
+            caller: None,
+            candidate,
+            is_late: false,
+            timeout,
+        };
         self.requests.submit(self.now, number, command);
     }
 
@@ -198,8 +214,16 @@ fn unreachable_address_is_sent_only_to_a_leader_that_can_decode_it() {
         node.target.revision = Some(revision);
         let candidate = Some(Candidate { addresses: marked, ..Candidate::default() });
         let (lock, op, timeout) = (LockName::ANY, acquire(0, None), SECOND);
-        let command =
-            LockCommand { lock, attempt: 1, term: None, op, caller: None, candidate, timeout };
+        let command = LockCommand {
+            lock,
+            attempt: 1,
+            term: None,
+            op,
+            caller: None,
+            candidate,
+            is_late: false,
+            timeout,
+        };
         node.requests.submit(node.now, 1, command);
         let sent = node.run(1);
         let [Action::Send(Message::ServiceRequest(service))] = &sent[..] else {

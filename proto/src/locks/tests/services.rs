@@ -377,3 +377,19 @@ fn short_ttl_without_an_address_must_be_requested() {
         assert_eq!(leader.service().ttl, Some(Duration::from_millis(expected_ms)));
     }
 }
+
+#[test]
+fn late_client_learns_whether_a_waiter_could_take_over() {
+    let ttl = Ttl::Auto { grace_ms: 2_000 };
+    let reacquire = LockOp::Reacquire { ttl, rank: 0, waited_ms: 0, wait_ms: 0 };
+    let yields = |leader: &mut Leader, op| match leader.report("a", with(Health::Passing), op) {
+        LockResult::Granted { yields, .. } => yields,
+        other => panic!("{other:?}"),
+    };
+    let mut leader = Leader::with_holder();
+    leader.report("b", with(Health::Unable), WAIT);
+    assert!(!yields(&mut leader, reacquire));
+    leader.report("c", with(Health::Passing), WAIT);
+    assert!(yields(&mut leader, reacquire));
+    assert!(!yields(&mut leader, WAIT));
+}
