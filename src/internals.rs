@@ -16,6 +16,19 @@ pub mod config {
     };
 }
 
+pub mod diagnosis {
+    pub use crate::diagnosis::problems;
+    pub use crate::driver::summary::Compiler;
+    pub use crate::state::Snapshot;
+    pub use crate::state::summary::LatestSummary;
+}
+
+pub mod holder {
+    pub use crate::holder::candidate::{Action, Candidate, Event, Parts};
+    pub use crate::http::candidate_from_report;
+    pub use crate::process::virtual_ip::AddressState;
+}
+
 pub mod http {
     pub use crate::diagnosis::problem_codes;
     pub use crate::http::{Handle, Limits, ReloadRequest, Request, Shared, feed, routes, spawn};

@@ -295,9 +295,9 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: 'A service of {{ $labels.job }} has no healthy machine'
-          description: '`ringrift-p2p status` names the service, and says whether it is stopped or why each machine fails.'
-          runbook: docs/runbook.md#a-service-has-no-healthy-machine
+          summary: 'A service of {{ $labels.job }} is down'
+          description: '`ringrift-p2p status` names the service, and says why it is down.'
+          runbook: docs/runbook.md#a-service-is-down
       - alert: RingriftServiceAddressLapsing
         expr: max by (job) (ringrift_p2p_problem{problem="service_address_lapsing"}) == 1
         for: 1m

@@ -172,6 +172,9 @@ fn candidate(bytes: &mut Bytes<'_>) -> Candidate {
         has_program: bytes.bool(),
         marks: ringrift_wire::Marks { short_ttl: bytes.bool(), claim_failing: false },
         addresses: Addresses::new(&addresses[..bytes.below(2)]).unwrap_or_default(),
+        evidence: bytes
+            .bool()
+            .then(|| ringrift_wire::Evidence { is_penalized: bytes.bool(), ..Default::default() }),
     }
 }
 

@@ -89,12 +89,12 @@ kinds! {
         "the leader grants no locks, because the record of earlier grants may be incomplete",
     HolderSilent = "holder_silent" Critical: "the holder of a lock has not renewed it for 15 seconds",
     ServiceDown = "service_down" Critical:
-        "a service has had no healthy machine for ten seconds, or is installed but has been stopped everywhere for 30",
+        "a service has not been served for its allowance, has had no healthy machine for ten seconds, or is installed but has been stopped everywhere for 30",
     ServiceAddressLapsing = "service_address_lapsing" Critical:
         "late renewals have kept a held virtual IP down for five seconds, or interrupted it three times in a minute",
     ProgramFailing = "program_failing" Critical:
         "an installed program keeps failing within five minutes of its start, on every machine that runs it",
-    ServiceClaimFailing = "service_claim_failing" Warning: "the `--claim` command of a service fails on a machine",
+    ServiceClaimFailing = "service_claim_failing" Warning: "the `--claim` command of a service has failed on a machine, and not succeeded there since",
     ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
     ServiceUnreachable = "service_unreachable" Warning:
         "a machine that waits for a service gets no reply from the holder's virtual IP",
@@ -177,7 +177,7 @@ struct Problems<'a> {
 }
 
 /// Returns the current problems, most severe first.
-pub(crate) fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
+pub fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
     let latest = context.info.summary.load();
     let summary = latest.get(context.view.leader, context.view.now);
     let mut problems = Problems { context, latest: &latest, summary, entries: Vec::new() };

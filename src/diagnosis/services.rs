@@ -1,6 +1,8 @@
 //! Reports problems with services, from the leader's summary.
 
+use core::time::Duration;
 use ringrift_client::api::{CandidateInfo, ServiceInfo};
+use ringrift_proto::time::format_duration;
 use ringrift_wire::{Health, NodeId};
 
 use super::advice::{admin_command, command, keepalived_hint};
@@ -8,22 +10,27 @@ use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
 use crate::state::summary::{
-    Affected, FailingClaim, LapsingService, ServicesSummary, SharedAddress, StoppedService,
-    TiedPreference, UnreachableAddress,
+    Affected, FailingClaim, LapsingService, Outage, ServicesSummary, SharedAddress, StoppedService,
+    TiedPreference, UnreachableAddress, Unserved, duration,
 };
 
 const CHANGE_OPTIONS: &str =
     "To change the options of an installed service, repeat its command with --install";
 
 impl Problems<'_> {
-    pub(super) fn check_services(&mut self, services: &ServicesSummary) {
+    pub(super) fn check_services(&mut self, services: &ServicesSummary, age: Duration) {
         let named = |affected: &Affected<String>| -> Vec<&ServiceInfo> {
             services.listed.iter().filter(|info| affected.first.contains(&info.lock)).collect()
         };
-        for service in named(&services.down) {
-            self.report_down(service);
+        for lock in &services.down.first {
+            let service = services.listed.iter().find(|info| info.lock == *lock);
+            match (services.outages.iter().find(|outage| outage.lock == *lock), service) {
+                (Some(outage), _) => self.report_outage(outage, service, age),
+                (None, Some(service)) => self.report_no_healthy_machine(service),
+                (None, None) => {}
+            }
         }
-        self.report_rest(Kind::ServiceDown, &services.down, "Services with no healthy machine");
+        self.report_rest(Kind::ServiceDown, &services.down, "Services that are down");
         self.report_stopped(&services.stopped);
         for lock in &services.crash_loops.first {
             self.report_crash_loop(lock);
@@ -75,7 +82,39 @@ impl Problems<'_> {
         }
     }
 
-    fn report_down(&mut self, service: &ServiceInfo) {
+    /// Reports a service that has not been served for its allowance. `service` is `None` if it has no
+    /// candidate left.
+    fn report_outage(&mut self, outage: &Outage, service: Option<&ServiceInfo>, age: Duration) {
+        let Outage { lock, seconds, cause } = outage;
+        let candidates = service.map_or(&[][..], |service| &service.candidates);
+        let holder = service.and_then(|service| service.holder.as_deref()).unwrap_or("its holder");
+        let mut text = format!(
+            "The service {lock} has been down for {}: {}",
+            format_duration(duration(*seconds) + age),
+            describe_cause(*cause, holder)
+        );
+        let faults = faults(candidates.iter());
+        if !faults.is_empty() {
+            text += &format!(". {faults}");
+        }
+        let log = format!(
+            "If it was started with --install, its log is `sudo journalctl -u ringrift-lock@{lock}.service`"
+        );
+        let fix = match cause {
+            Unserved::NoAddress | Unserved::NoClaim => {
+                format!("Use the same options on every machine. {CHANGE_OPTIONS}")
+            }
+            Unserved::Claiming => format!("{}. {log}", claim_remedy(holder)),
+            Unserved::Unused => format!(
+                "If the link from {holder} to the leader is slow, use a longer --ttl. {CHANGE_OPTIONS}"
+            ),
+            _ if candidates.iter().any(is_faulty) => self.repair_or_resume(lock, candidates),
+            _ => log,
+        };
+        self.add(Kind::ServiceDown, text, fix);
+    }
+
+    fn report_no_healthy_machine(&mut self, service: &ServiceInfo) {
         let ServiceInfo { lock, candidates, .. } = service;
         let place = match &service.holder {
             Some(holder) => format!("It stays on {holder} for now"),
@@ -83,6 +122,11 @@ impl Problems<'_> {
         };
         let faults = faults(candidates.iter());
         let text = format!("The service {lock} has no healthy machine: {faults}. {place}");
+        self.add(Kind::ServiceDown, text, self.repair_or_resume(lock, candidates));
+    }
+
+    /// Returns how to give a service a healthy machine that is not drained.
+    fn repair_or_resume(&self, lock: &str, candidates: &[CandidateInfo]) -> String {
         let mut fix = repair(lock, candidates.iter());
         let drained = candidates.iter().find(|c| c.drained && is_healthy_name(&c.health));
         if let Some(node) = drained.and_then(|drained| drained.node.parse::<NodeId>().ok()) {
@@ -90,7 +134,7 @@ impl Problems<'_> {
             let separator = if resume.starts_with('`') { ':' } else { '.' };
             fix += &format!(". Or end the drain of {node}{separator} {resume}");
         }
-        self.add(Kind::ServiceDown, text, fix);
+        fix
     }
 
     fn report_stopped(&mut self, stopped: &Affected<StoppedService>) {
@@ -123,8 +167,11 @@ impl Problems<'_> {
 
     fn report_claim(&mut self, FailingClaim { lock, node }: &FailingClaim) {
         let text = format!("The --claim command of the service {lock} has failed on {node}");
+        let move_lock = admin_command(self.context, &format!("locks move {lock} {node}"));
+        let unit = format!("ringrift-lock@{lock}.service");
         let fix = format!(
-            "Check the provider, and the credentials on {node}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}.service`"
+            "{}. If it was started with --install, its log there is `sudo journalctl -u {unit}`. This clears when a claim succeeds on {node}, for example after {move_lock}, or when its lock command restarts: `sudo systemctl restart {unit}`",
+            claim_remedy(node)
         );
         self.add(Kind::ServiceClaimFailing, text, fix);
     }
@@ -219,6 +266,33 @@ impl Problems<'_> {
     }
 }
 
+fn describe_cause(cause: Unserved, holder: &str) -> String {
+    let state = match cause {
+        Unserved::NoHolder => return "no machine holds it".to_owned(),
+        Unserved::Silent => "has stopped renewing the lock",
+        Unserved::NoAddress => "lacks the --address that another machine has",
+        Unserved::NoClaim => "lacks the --claim that another machine has",
+        Unserved::Unhealthy => "is not healthy",
+        Unserved::Unused => "has not begun to use the lock",
+        Unserved::Assigning => "has not assigned the address",
+        Unserved::Starting => "its program has not passed a check yet",
+        Unserved::Claiming => "its --claim command has not succeeded",
+        Unserved::Stopping => "its program is stopping",
+        Unserved::Other => "does not provide it",
+    };
+    format!("{holder} holds it, but {state}")
+}
+
+fn claim_remedy(node: &str) -> String {
+    format!(
+        "Check the provider, and the credentials on {node}. If the calls time out, raise --claim-timeout"
+    )
+}
+
+fn is_faulty(candidate: &CandidateInfo) -> bool {
+    !is_healthy_name(&candidate.health) || candidate.failed_recently
+}
+
 fn faults<'a>(candidates: impl Iterator<Item = &'a CandidateInfo>) -> String {
     candidates.filter_map(candidate_fault).collect::<Vec<_>>().join("; ")
 }
@@ -226,7 +300,7 @@ fn faults<'a>(candidates: impl Iterator<Item = &'a CandidateInfo>) -> String {
 /// Returns how to make one of `candidates` healthy.
 fn repair<'a>(lock: &str, candidates: impl Iterator<Item = &'a CandidateInfo>) -> String {
     let mut faulty: Vec<&CandidateInfo> =
-        candidates.filter(|c| !is_healthy_name(&c.health) || c.failed_recently).collect();
+        candidates.filter(|candidate| is_faulty(candidate)).collect();
     faulty.dedup_by_key(|candidate| &candidate.node);
     let is_network = faulty.iter().all(|candidate| candidate.health == Health::Unable.as_str());
     let subject = if is_network { "network link or the address" } else { "service" };

@@ -30,7 +30,7 @@ impl Problems<'_> {
             self.report_quarantine(quarantine, age);
         }
         self.check_holders(table, age);
-        self.check_services(&table.services);
+        self.check_services(&table.services, age);
         self.check_jobs(table);
         if let Some(usage) = &table.full_history {
             self.report_full_history(usage);

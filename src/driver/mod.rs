@@ -24,7 +24,7 @@ pub mod engine;
 pub mod key_reload;
 pub mod receive;
 pub mod start;
-mod summary;
+pub mod summary;
 
 use core::net::SocketAddr;
 use ringrift_wire::NodeId;

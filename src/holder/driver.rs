@@ -18,6 +18,7 @@ use super::claim::ClaimRunner;
 use super::monitor::{AddressMonitor, probe};
 use super::relay;
 use super::task::Task;
+use super::watchdog::MOVE_GRACE;
 use crate::compat::log_targets::{CANDIDATE, CLAIM};
 use crate::exit::Failure;
 use crate::process::health_check::ServiceCheck;
@@ -50,15 +51,10 @@ impl<'a> Driver<'a> {
     /// Starts a helper for each address. A lock that is not a service has nothing to start.
     pub(super) async fn start(config: &'a Config, options: &'a Options) -> Result<Self, Failure> {
         let addresses = AddressMonitor::start(ips_of(config)).await?;
-        let parts = Parts {
-            has_command: !options.command.is_empty(),
-            has_check: options.check.is_some(),
-            has_claim: options.claim.is_some(),
-        };
         let (publisher, results) = mpsc::unbounded_channel();
         let mut driver = Self {
             config,
-            candidate: Candidate::new(parts),
+            candidate: Candidate::new(parts(config, options)),
             timer: Timer::new()?,
             check: options.check.as_ref(),
             checks: Task::default(),
@@ -75,6 +71,10 @@ impl<'a> Driver<'a> {
         driver.handle(Event::AddressProblem(driver.addresses.problem()));
         driver.show_status();
         Ok(driver)
+    }
+
+    pub(super) const fn report(&self) -> &CandidateReport {
+        self.candidate.report()
     }
 
     pub(super) const fn condition(&self) -> &Condition {
@@ -204,6 +204,25 @@ impl<'a> Driver<'a> {
         });
         self.probes.start(first_of(probes));
     }
+}
+
+fn parts(config: &Config, options: &Options) -> Parts {
+    let mut parts = Parts {
+        has_command: !options.command.is_empty(),
+        has_check: options.check.is_some(),
+        has_claim: options.claim.is_some(),
+        ..Parts::default()
+    };
+    if parts.has_claim {
+        parts.start_timeout = options.claim_timeout;
+    }
+    if parts.has_command {
+        parts.stop_timeout = config.grace.unwrap_or(MOVE_GRACE);
+        if let Some(check) = &options.check {
+            parts.start_timeout = check.first_run_after(relay::START_PERIOD);
+        }
+    }
+    parts
 }
 
 fn log(lock: &str, notice: Notice) {

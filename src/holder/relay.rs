@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
-use ringrift_client::session::{Condition, Outcome, RELEASE_TIMEOUT, Report, Session};
+use ringrift_client::session::{CandidateReport, Outcome, RELEASE_TIMEOUT, Report, Session};
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -21,7 +21,6 @@ use crate::config::token;
 use crate::exit::{Exit, Failure};
 use crate::process::SELF_EXE;
 use crate::process::descendants::{self, REAPER, exit_code};
-use crate::process::virtual_ip::AddressState;
 use crate::system::json_lines::{LineReader, to_line};
 use crate::system::lock_unit::{STATUS_VARIABLE, missing_home};
 use ringrift_proto::time::Instant as BootInstant;
@@ -50,7 +49,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How long a command has to pass its health check for the first time.
-const START_PERIOD: Duration = Duration::from_secs(60);
+pub(super) const START_PERIOD: Duration = Duration::from_secs(60);
 
 /// Returns whether `lock` reports its status to systemd.
 pub(super) fn reports_status() -> bool {
@@ -65,6 +64,7 @@ pub(super) struct Launch {
     /// See [`Assignment::fails_fast`].
     pub(super) fails_fast: bool,
     pub(super) kill_mode: KillMode,
+    pub(super) has_check: bool,
 }
 
 /// Runs the command until it has exited and the lock has been released. Also returns the termination
@@ -75,7 +75,7 @@ pub(super) async fn run(
     driver: &mut Driver<'_>,
     signals: &SignalQueue,
 ) -> Result<(Ending, SigSet), Failure> {
-    let mut relay = match Relay::start(&mut session, launch, driver.condition().clone(), signals) {
+    let mut relay = match Relay::start(&mut session, launch, driver.report().clone(), signals) {
         Ok(relay) => relay,
         Err(error) => {
             session.cancel().await;
@@ -185,8 +185,8 @@ struct Relay {
     stream: UnixStream,
     observer: SignalObserver,
     inherited: Vec<Pid>,
-    /// The latest condition that the watchdog has been told.
-    condition: Condition,
+    /// The latest report that the watchdog has been given.
+    report: CandidateReport,
     /// Signals that are held back for [`BROADCAST_SKEW`], until `relay_at`.
     pending: Vec<ReceivedSignal>,
     relay_at: Instant,
@@ -197,8 +197,8 @@ struct Relay {
 impl Relay {
     fn start(
         session: &mut Session,
-        Launch { command, spare, fails_fast, kill_mode }: Launch,
-        condition: Condition,
+        Launch { command, spare, fails_fast, kill_mode, has_check }: Launch,
+        report: CandidateReport,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
         let SpareWatchdog { watchdog, stream: mut ours, observer, stdin, inherited } =
@@ -210,7 +210,8 @@ impl Relay {
             stdin,
             blocked: signals.blocked().to_vec(),
             parent: std::process::id(),
-            condition: session.config().service.as_ref().map(|_| condition.clone()),
+            report: session.config().service.as_ref().map(|_| report.clone()),
+            has_check,
             fails_fast,
             kill_mode,
             reports_failure: is_installed || session.config().service.is_some(),
@@ -229,14 +230,14 @@ impl Relay {
             stream,
             observer,
             inherited,
-            condition,
+            report,
             pending,
             relay_at,
             received: SigSet::empty(),
         })
     }
 
-    /// Relays signals and this machine's condition until the watchdog exits. Returns what it
+    /// Relays signals and the candidate's report until the watchdog exits. Returns what it
     /// reported.
     async fn serve(&mut self, driver: &mut Driver<'_>, signals: &SignalQueue) -> Option<Ending> {
         let mut lines = LineReader::default();
@@ -252,11 +253,11 @@ impl Relay {
             self.collect(signals);
             for message in messages {
                 match message {
-                    FromWatchdog::AddressProblem(problem) => {
-                        let state = problem.map_or(AddressState::Pending, AddressState::Failed);
-                        driver.handle(Event::Assignment(state));
+                    FromWatchdog::Addresses(state) => driver.handle(Event::Assignment(state)),
+                    FromWatchdog::Started => {
+                        driver.handle(Event::CommandStarted);
+                        driver.start_checks(START_PERIOD);
                     }
-                    FromWatchdog::Started => driver.start_checks(START_PERIOD),
                     FromWatchdog::Flush => self.send(&ToWatchdog::Flushed),
                     FromWatchdog::Ended(reported) => ending = Some(reported),
                 }
@@ -264,9 +265,9 @@ impl Relay {
             if !is_open {
                 return ending;
             }
-            if self.condition != *driver.condition() {
-                self.condition = driver.condition().clone();
-                self.send(&ToWatchdog::Condition(self.condition.clone()));
+            if self.report != *driver.report() {
+                self.report = driver.report().clone();
+                self.send(&ToWatchdog::Report(self.report.clone()));
             }
         }
     }

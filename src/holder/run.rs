@@ -31,6 +31,7 @@ pub struct Options {
     pub check: Option<ServiceCheck>,
     /// The shell code of `--claim`.
     pub claim: Option<String>,
+    pub claim_timeout: Duration,
     /// The shell code of `--notify`.
     pub notify: Option<String>,
 }
@@ -102,6 +103,7 @@ async fn run_command(
             let launch = Launch {
                 command: options.command.clone(),
                 kill_mode: options.kill_mode,
+                has_check: options.check.is_some(),
                 spare,
                 fails_fast: wait.is_some(),
             };

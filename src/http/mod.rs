@@ -99,6 +99,7 @@ mod work;
 pub use access::NO_EXPLANATION;
 pub use feed::{Feed, feed};
 pub use limits::{Limits, MAX_CONNECTIONS, MAX_UNIX_CONNECTIONS};
+pub use locks::candidate as candidate_from_report;
 pub use logins::recorded_user;
 pub use route::routes;
 pub use server::{Handle, spawn};

@@ -67,6 +67,13 @@ pub enum ServiceProbe {
 }
 
 impl ServiceCheck {
+    /// Returns when the first run starts that is not within `start_period`. With a long interval, a
+    /// service that has come up in time may not be seen to work before then.
+    #[must_use]
+    pub fn first_run_after(&self, start_period: Duration) -> Duration {
+        self.interval.mul_f64(start_period.div_duration_f64(self.interval).ceil())
+    }
+
     /// Runs the check until this future is dropped, and publishes each result that determines the
     /// service's health.
     ///

@@ -16,4 +16,4 @@ pub use installation::{DEMO_VARIABLE, Installation};
 pub use node_info::{
     ActiveKeys, ForwardLimit, NodeInfo, UnreadablePeer, UnreadablePeers, plaintext_warning,
 };
-pub(crate) use snapshot::Snapshot;
+pub use snapshot::Snapshot;

@@ -127,7 +127,7 @@ pub fn plaintext_warning(keys: &GossipKeys) -> Option<String> {
 
 impl NodeInfo {
     /// Returns what the leader collects from this node.
-    pub(crate) fn local_report(&self, status: &Status) -> SummaryResponse {
+    pub fn local_report(&self, status: &Status) -> SummaryResponse {
         let enabled_locks = Vec::clone(&self.summary.enabled_locks.load());
         SummaryResponse {
             faults: self.local_faults(status),

@@ -9,10 +9,10 @@ use ringrift_proto::locks::{
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::Health as MemberHealth;
 use ringrift_proto::time::Instant;
-use ringrift_wire::{Eligibility, Health, LAST_RANK, NodeId};
+use ringrift_wire::{Eligibility, Health, LAST_RANK, NodeId, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::summary::{FailingClaim, LapsingService, TiedPreference, UnreachableAddress};
+use super::summary::{FailingClaim, LapsingService, TiedPreference, UnreachableAddress, Unserved};
 use crate::telemetry::View;
 
 /// The preference of the machines that `--prefer` does not list.
@@ -40,11 +40,22 @@ pub(crate) fn describe_all(view: &View<'_>) -> Option<Vec<ServiceInfo>> {
     Some(services.map(|service| Service::new(view.now, view.status, service).describe()).collect())
 }
 
+/// Whether a service works, according to the latest request of its holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Served,
+    Unserved(Unserved),
+    /// There is no evidence, because a client or its node runs an earlier release.
+    Unknown,
+}
+
 /// A service at one instant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Service<'a> {
     status: &'a Status,
     pub(crate) record: &'a ServiceStatus,
+    pub(crate) held: Option<&'a LockStatus>,
+    is_silent: bool,
     /// The holder's report. `None` also if it has none, or has stopped renewing.
     holder: Option<&'a CandidateStatus>,
 }
@@ -53,14 +64,58 @@ impl<'a> Service<'a> {
     /// Evaluates `record` against the leader's `status`.
     pub(crate) fn new(now: Instant, status: &'a Status, record: &'a ServiceStatus) -> Self {
         let index = status.locks.binary_search_by_key(&record.lock, |held| held.lock);
-        let is_silent =
-            index.is_ok_and(|index| is_holder_silent(now, status, &status.locks[index]));
+        let held = index.ok().map(|index| &status.locks[index]);
+        let is_silent = held.is_some_and(|held| is_holder_silent(now, status, held));
         let holder = record.candidates.iter().find(|entry| entry.is_holder && !is_silent);
-        Self { status, record, holder }
+        Self { status, record, held, is_silent, holder }
     }
 
-    /// Returns whether the service neither works nor is about to move to a machine where it would.
-    pub(crate) fn is_down(self) -> bool {
+    /// Returns whether the holder renews the lock and reports that every part of the service works.
+    pub(crate) fn verdict(self) -> Verdict {
+        // The first candidate is the holder, or else the next one.
+        let Some(first) = self.record.candidates.first() else {
+            return Verdict::Unserved(Unserved::NoHolder);
+        };
+        let Some(evidence) = first.candidate.evidence else { return Verdict::Unknown };
+        if self.record.holder.is_none() {
+            return Verdict::Unserved(Unserved::NoHolder);
+        }
+        if self.is_silent {
+            return Verdict::Unserved(Unserved::Silent);
+        }
+        if let Some(cause) = self.missing_option() {
+            return Verdict::Unserved(cause);
+        }
+        if !first.is_holder {
+            // The holder has none of the options of a service, or has yet to renew with this leader.
+            return Verdict::Unknown;
+        }
+        let is_healthy = first.candidate.health.is_healthy() || evidence.is_penalized;
+        Verdict::Unserved(match evidence.stage {
+            _ if !is_healthy => Unserved::Unhealthy,
+            Stage::Waiting => Unserved::Unused,
+            Stage::Assigning => Unserved::Assigning,
+            Stage::Starting => Unserved::Starting,
+            Stage::Claiming => Unserved::Claiming,
+            Stage::Stopping => Unserved::Stopping,
+            Stage::Serving => return Verdict::Served,
+        })
+    }
+
+    /// Returns the option without which the holder gets no traffic, if another candidate has it.
+    fn missing_option(self) -> Option<Unserved> {
+        let candidates = &self.record.candidates;
+        if candidates.iter().any(has_address) && !self.holder.is_some_and(has_address) {
+            return Some(Unserved::NoAddress);
+        }
+        if candidates.iter().any(has_claim) && !self.holder.is_some_and(has_claim) {
+            return Some(Unserved::NoClaim);
+        }
+        None
+    }
+
+    /// Returns whether no healthy machine has the service, or is about to get it.
+    pub(crate) fn has_no_healthy_machine(self) -> bool {
         // A program that fails everywhere keeps moving, and is unchecked whenever it starts.
         let is_promising = |entry: &CandidateStatus| {
             entry.candidate.health.is_healthy() && !entry.candidate.failed_recently
@@ -109,9 +164,7 @@ impl<'a> Service<'a> {
 
     /// Returns how long it would take to replace the holder's machine.
     fn failover_time(self) -> Option<Duration> {
-        let index =
-            self.status.locks.binary_search_by_key(&self.record.lock, |held| held.lock).ok()?;
-        let held = &self.status.locks[index];
+        let held = self.held?;
         let lease = if held.grant.node == self.status.node {
             self.status.election.lease_length
         } else {
@@ -224,6 +277,14 @@ impl Obstacle {
             Self::NoLeader => "no voter but its holder may lead",
         }
     }
+}
+
+fn has_address(entry: &CandidateStatus) -> bool {
+    !entry.candidate.addresses.is_empty()
+}
+
+fn has_claim(entry: &CandidateStatus) -> bool {
+    entry.candidate.evidence.is_some_and(|evidence| evidence.has_claim)
 }
 
 fn addresses(entry: &CandidateStatus) -> BTreeSet<IpAddr> {

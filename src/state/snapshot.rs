@@ -9,7 +9,7 @@ use crate::telemetry::View;
 
 /// The protocol's status, the process's state and the host's usage at one instant.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Snapshot<'a> {
+pub struct Snapshot<'a> {
     pub(crate) view: View<'a>,
     /// The wall-clock time, used only for display.
     pub(crate) wall: SystemTime,
@@ -17,7 +17,13 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) usage: HostUsage,
 }
 
-impl Snapshot<'_> {
+impl<'a> Snapshot<'a> {
+    /// Creates a snapshot of a simulated node, which has neither a host nor a wall clock.
+    #[must_use]
+    pub fn simulated(view: View<'a>, info: &'a NodeInfo) -> Self {
+        Self { view, wall: SystemTime::UNIX_EPOCH, info, usage: HostUsage::default() }
+    }
+
     /// Returns a node's gossip address, or `None` until its host name is resolved.
     pub(crate) fn gossip_address(&self, id: NodeId) -> Option<SocketAddr> {
         if id == self.view.status.node {

@@ -169,6 +169,9 @@ impl Summary {
         if let Some(quarantine) = &mut table.quarantine {
             update(&mut quarantine.seconds_left, Trend::Falling);
         }
+        for outage in &mut table.services.outages {
+            rise(&mut outage.seconds);
+        }
         for held in &mut table.locks {
             rise(&mut held.since_seconds);
             held.silent_seconds.iter_mut().for_each(rise);
@@ -246,15 +249,18 @@ pub struct TableSummary {
 }
 
 /// The services, and their faults. Transient faults are left out.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServicesSummary {
     pub count: usize,
     /// The first services, those with a fault first. They include all that the next three fields
-    /// name.
+    /// name, except one that has just lost its last candidate.
     pub listed: Vec<ServiceInfo>,
-    /// The services that have no healthy machine.
+    /// The services that have no healthy machine, or have not been served for their allowance.
     pub down: Affected<String>,
+    /// The details of the latter, as far as `down` names them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<Outage>,
     /// The services that work, but that no other machine could take over.
     pub no_failover: Affected<String>,
     /// The services whose candidates disagree about the addresses.
@@ -282,6 +288,40 @@ pub struct ServicesSummary {
 pub struct Affected<T> {
     pub count: usize,
     pub first: Vec<T>,
+}
+
+/// A service that has not been served for its allowance.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outage {
+    pub lock: String,
+    /// Counted from the election at the earliest.
+    pub seconds: f64,
+    pub cause: Unserved,
+}
+
+/// Why a service is not served at the moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unserved {
+    NoHolder,
+    /// The holder has stopped renewing.
+    Silent,
+    /// The holder has no address, although another candidate has one.
+    NoAddress,
+    /// The holder has no claim, although another candidate has one.
+    NoClaim,
+    Unhealthy,
+    /// The holder has not received a grant in time to use it.
+    Unused,
+    Assigning,
+    Starting,
+    Claiming,
+    Stopping,
+    /// A cause that only a later release knows.
+    #[default]
+    #[serde(other)]
+    Other,
 }
 
 /// A machine on which the claim of a service fails.
@@ -497,6 +537,10 @@ mod tests {
         let table = TableSummary {
             quarantine: Some(Quarantine { seconds_left: falling, cause: String::new() }),
             locks: vec![silent, renewed],
+            services: ServicesSummary {
+                outages: vec![Outage { seconds: rising, ..Outage::default() }],
+                ..ServicesSummary::default()
+            },
             ..TableSummary::default()
         };
         Summary {

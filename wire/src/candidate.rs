@@ -44,6 +44,38 @@ pub struct Candidate {
     pub has_program: bool,
     pub marks: Marks,
     pub addresses: Addresses,
+    /// `None` unless the client, its node and the leader all support revision 4.
+    pub evidence: Option<Evidence>,
+}
+
+/// What the leader needs to tell whether a service is up, and how long it may take to come up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct Evidence {
+    pub stage: Stage,
+    pub has_claim: bool,
+    /// The candidate is [`Health::Failing`] only because its claim has failed.
+    pub is_penalized: bool,
+    /// How long its claim, or the first check of its program, may take.
+    pub start_timeout_ms: u32,
+    /// How long its program may take to stop in a handover.
+    pub stop_timeout_ms: u32,
+}
+
+/// How far a candidate has come in providing the service. Its health is reported separately.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum Stage {
+    /// It has no grant that it could use.
+    #[default]
+    Waiting,
+    /// Its addresses are not assigned.
+    Assigning,
+    /// Its program has not started, or has no verdict from its check yet.
+    Starting,
+    /// Its claim has not succeeded in this tenure.
+    Claiming,
+    Serving,
+    /// Its program has been told to stop.
+    Stopping,
 }
 
 /// The flags of a [`Candidate`] that require revision 3 if they are set.
@@ -59,14 +91,18 @@ pub struct Marks {
 const HAS_PROGRAM: u8 = 1;
 const SHORT_TTL: u8 = 1 << 1;
 const CLAIM_FAILING: u8 = 1 << 2;
+const HAS_EVIDENCE: u8 = 1 << 3;
 
 impl Encode for Candidate {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let flags = (u8::from(self.has_program) * HAS_PROGRAM)
             | (u8::from(self.marks.short_ttl) * SHORT_TTL)
-            | (u8::from(self.marks.claim_failing) * CLAIM_FAILING);
+            | (u8::from(self.marks.claim_failing) * CLAIM_FAILING)
+            | (u8::from(self.evidence.is_some()) * HAS_EVIDENCE);
         let Self { health, reason, healthy_ms, failed_recently, preference, addresses, .. } = *self;
-        (health, reason, healthy_ms, failed_recently, preference, flags, addresses).encode(encoder)
+        (health, reason, healthy_ms, failed_recently, preference, flags, addresses)
+            .encode(encoder)?;
+        self.evidence.map_or(Ok(()), |evidence| evidence.encode(encoder))
     }
 }
 
@@ -74,7 +110,7 @@ impl<Context> Decode<Context> for Candidate {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (health, reason, healthy_ms, failed_recently, preference) = Decode::decode(decoder)?;
         let flags = u8::decode(decoder)?;
-        if flags & !(HAS_PROGRAM | SHORT_TTL | CLAIM_FAILING) != 0 {
+        if flags & !(HAS_PROGRAM | SHORT_TTL | CLAIM_FAILING | HAS_EVIDENCE) != 0 {
             return Err(DecodeError::Other(BAD_FLAG));
         }
         Ok(Self {
@@ -89,6 +125,7 @@ impl<Context> Decode<Context> for Candidate {
                 claim_failing: flags & CLAIM_FAILING != 0,
             },
             addresses: Addresses::decode(decoder)?,
+            evidence: (flags & HAS_EVIDENCE != 0).then(|| Evidence::decode(decoder)).transpose()?,
         })
     }
 }

@@ -121,7 +121,9 @@ mod update;
 mod voter_set;
 
 pub use bulletin::{Bulletin, MAX_REMOVALS, MAX_SECTIONS, Removal, RemovalState};
-pub use candidate::{Addresses, Candidate, Health, MAX_ADDRESSES, Marks, Reason, ServiceRequest};
+pub use candidate::{
+    Addresses, Candidate, Evidence, Health, MAX_ADDRESSES, Marks, Reason, ServiceRequest, Stage,
+};
 pub use codec::{decode, encode, encode_as};
 pub use compat::{LegacyLockOp, LockClaim, LockReply, LockState};
 pub use envelope::{Envelope, OLDEST_VERSION, UPGRADE_NOTICE, VERSION, cluster_tag};

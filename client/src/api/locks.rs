@@ -210,6 +210,9 @@ pub struct LockRequestBody {
     /// set if another client is waiting. It has no effect on jobs.
     #[serde(skip_serializing_if = "is_false")]
     pub late: bool,
+    /// With `service`: whether the client provides it. Without this, a healthy holder is assumed to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<super::Evidence>,
 }
 
 /// The response to `POST /locks/NAME`: a [`LockResponse`] with the fields added after 0.2.0.

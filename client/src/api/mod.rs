@@ -71,7 +71,7 @@ pub use operator::{
     TriggerResponse,
 };
 pub use probes::{HealthResponse, LeaderResponse, ReadyResponse, StateEvent, TargetGroup};
-pub use services::{Health, ServiceReport};
+pub use services::{Evidence, Health, ServiceReport, Stage};
 pub use status::{
     AdvertisedAddress, CommandExit, ComparedField, ConfigVersion, GossipKeys, KnownPeer,
     LeaderConsensus, LeadershipConsistency, LostLeader, NextLeader, NodeSummary, PartitionInfo,

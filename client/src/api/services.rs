@@ -1,4 +1,4 @@
-//! The `service` object of `POST /locks/NAME`.
+//! The `service` and `evidence` objects of `POST /locks/NAME`.
 
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
@@ -56,4 +56,41 @@ pub struct ServiceReport {
     /// warning. A holder lists the addresses that it has removed, which suppresses that warning.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<IpAddr>,
+}
+
+/// How far a client has come in providing its service. Its [`Health`] is reported separately.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// It has no grant that it could use.
+    #[default]
+    Waiting,
+    /// Its addresses are not assigned.
+    Assigning,
+    /// Its program has not started, or has no verdict from its check yet.
+    Starting,
+    /// Its claim has not succeeded since it acquired the lock.
+    Claiming,
+    /// It provides the service, as long as it is healthy.
+    Serving,
+    /// Its program has been told to stop.
+    Stopping,
+}
+
+/// What the leader needs to tell whether a service is up, and how long it may take to come up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Evidence {
+    /// The client's stage.
+    pub stage: Stage,
+    /// Whether the client points an outside resource at its machine when it holds the lock.
+    pub has_claim: bool,
+    /// The client is failing only because its claim has failed, and so ranks above other failing
+    /// clients.
+    pub penalized: bool,
+    /// How long its claim, or the first check of its program, may take. At least a minute is allowed.
+    pub start_timeout_ms: u32,
+    /// How long its program may take to stop in a handover.
+    pub stop_timeout_ms: u32,
 }

@@ -245,8 +245,8 @@ impl Session {
         }
     }
 
-    /// Sends the latest value of `report` with each request from now on. A change of the health or
-    /// of the unreachable addresses is sent immediately.
+    /// Sends the latest value of `report` with each request from now on. A change of the health, the
+    /// penalty or the unreachable addresses is sent immediately.
     ///
     /// [`Session::report`], [`Session::report_unreachable`] and [`Session::report_claim`] each
     /// override their part of it.
@@ -327,7 +327,11 @@ impl Session {
         &mut self,
         request: &ExtendedLockRequest,
     ) -> Result<ExtendedLockResponse, RequestError> {
-        let body = LockRequestBody { request: request.clone(), late: self.late_grants.is_late() };
+        let body = LockRequestBody {
+            request: request.clone(),
+            late: self.late_grants.is_late(),
+            evidence: self.reporter.reported_evidence(),
+        };
         let body = serde_json::to_string(&body).map_err(malformed)?;
         let waits = [request.base.wait_seconds, request.timeout_seconds];
         let limit = REPLY_TIMEOUT + waits.into_iter().filter_map(duration).sum();

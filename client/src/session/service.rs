@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::elapsed;
-use crate::api::{Health, ServiceReport};
+use crate::api::{Evidence, Health, ServiceReport};
 use crate::leadership::boot_clock;
 
 /// The maximum number of virtual IPs of one service.
@@ -33,7 +33,7 @@ pub struct Condition {
 }
 
 /// Everything that a machine reports about its part in a service, whether it holds the lock or waits.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CandidateReport {
     /// The health of the service on this machine.
@@ -42,6 +42,23 @@ pub struct CandidateReport {
     pub unreachable: Vec<IpAddr>,
     /// Whether this machine's claim is failing.
     pub is_claim_failing: bool,
+    /// Whether this machine provides the service.
+    pub evidence: Option<Evidence>,
+}
+
+impl CandidateReport {
+    /// Returns whether the change from `last` must be sent immediately, instead of with the next
+    /// renewal or long poll.
+    #[must_use]
+    pub fn is_urgent_after(&self, last: &Self) -> bool {
+        self.condition.health != last.condition.health
+            || self.unreachable != last.unreachable
+            || self.is_penalized() != last.is_penalized()
+    }
+
+    fn is_penalized(&self) -> bool {
+        self.evidence.is_some_and(|evidence| evidence.penalized)
+    }
 }
 
 /// Follows the report that the owner of a session publishes.
@@ -112,8 +129,13 @@ impl Reporter {
         }
     }
 
-    /// Completes when the health or the unreachable addresses differ from the last report. A new
-    /// reason alone waits for the next request.
+    /// Returns the evidence that belongs to the last report.
+    pub(super) const fn reported_evidence(&self) -> Option<Evidence> {
+        self.reported_candidate.evidence
+    }
+
+    /// Completes when there is an [urgent](CandidateReport::is_urgent_after) change to the last
+    /// report.
     pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
         let (updates, reported) = (self.updates.clone(), self.reported);
         let unreachable = self.unreachable.clone();
@@ -123,11 +145,7 @@ impl Reporter {
         let unreachable_changed = async move { unreachable?.changed().await.ok() };
         let (candidate, last) = (self.candidate.clone(), self.reported_candidate.clone());
         let candidate_changed = async move {
-            let differs = |latest: &CandidateReport| {
-                latest.condition.health != last.condition.health
-                    || latest.unreachable != last.unreachable
-            };
-            candidate?.wait_for(differs).await.ok().map(drop)
+            candidate?.wait_for(|latest| latest.is_urgent_after(&last)).await.ok().map(drop)
         };
         async move {
             tokio::select! {

@@ -151,6 +151,8 @@ pub struct ServiceStatus {
     pub ttl: Option<Duration>,
     /// Why the default TTL of a virtual IP exceeds its minimum.
     pub ttl_cause: Option<TtlCause>,
+    /// When a program last ended a tenure successfully. A short one appears in no other status.
+    pub completed_at: Option<Instant>,
 }
 
 /// A client of a service, as of its latest request.

@@ -23,7 +23,27 @@ pub const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 pub(super) struct Fitness {
     pub(super) is_unable: bool,
     pub(super) is_drained: bool,
-    is_failing: bool,
+    condition: Condition,
+}
+
+/// How likely a client is to provide the service. The lowest is best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Condition {
+    #[default]
+    Healthy,
+    /// Its server works, and the provider that refused its claim may have recovered.
+    Penalized,
+    Failing,
+}
+
+impl Condition {
+    fn of(candidate: &Candidate) -> Self {
+        match (candidate.health, candidate.evidence) {
+            (Health::Failing, Some(evidence)) if evidence.is_penalized => Self::Penalized,
+            (Health::Failing, _) => Self::Failing,
+            _ => Self::Healthy,
+        }
+    }
 }
 
 /// A client's claim to a lock. The lowest is served first.
@@ -47,7 +67,7 @@ impl Standing {
             fitness: Fitness {
                 is_unable: health == Health::Unable,
                 is_drained,
-                is_failing: health == Health::Failing,
+                condition: candidate.map(Condition::of).unwrap_or_default(),
             },
             failed_recently: candidate.is_some_and(|candidate| candidate.failed_recently),
             rank: preference(request).unwrap_or(rank),
@@ -75,7 +95,7 @@ pub(super) fn can_move(holder: Option<&Request>, waiter: &Request) -> bool {
     if waiter.is_unable || waiter.is_drained {
         return false;
     }
-    !waiter.is_failing || holder.is_failing || holder.is_unable
+    waiter.condition <= holder.condition || holder.is_unable
 }
 
 /// Returns whether the holder that has sent the request `holder` should hand over to one of
@@ -109,7 +129,9 @@ pub(super) fn should_yield<'a>(
     let Standing { mut fitness, failed_recently, .. } = Standing::of(next);
     // The holder may just be slow to start, as the waiter was. Moving back and forth would keep
     // both from ever finishing.
-    fitness.is_failing |= failed_recently && own.fitness.is_failing && !has_passed;
+    if failed_recently && own.fitness.condition == Condition::Failing && !has_passed {
+        fitness.condition = Condition::Failing;
+    }
     if fitness.is_unable {
         return false;
     }

@@ -492,6 +492,9 @@ impl PendingRequest {
                 if revision < 3 {
                     candidate.marks = Marks::default();
                 }
+                if revision < 4 {
+                    candidate.evidence = None;
+                }
                 Message::ServiceRequest(Box::new(ServiceRequest { candidate, request }))
             }
             (Some(Capability::Table), ..) => Message::LockRequest(Box::new(request)),

@@ -21,6 +21,8 @@ const CRASH_WINDOW: Duration = Duration::from_secs(300);
 pub(super) struct Tenures {
     records: BTreeMap<(LockName, NodeId), Record>,
     streaks: BTreeMap<LockName, Streak>,
+    /// When a program last released each lock while it was serving.
+    completions: BTreeMap<LockName, Instant>,
     /// When each lock last returned to a machine because its program had worked there.
     returns: BTreeMap<LockName, Instant>,
 }
@@ -108,6 +110,17 @@ impl Tenures {
             return false;
         }
         self.records.get(&(lock, node)).is_some_and(|record| record.has_passed)
+    }
+
+    pub(super) fn record_completion(&mut self, now: Instant, lock: LockName) {
+        self.completions.retain(|&other, at| other != lock && now.since(*at) < FAILURE_MEMORY);
+        if self.completions.len() < MAX_LOCKS {
+            self.completions.insert(lock, now);
+        }
+    }
+
+    pub(super) fn completed_at(&self, lock: LockName) -> Option<Instant> {
+        self.completions.get(&lock).copied()
     }
 
     pub(super) fn record_return(&mut self, now: Instant, lock: LockName) {

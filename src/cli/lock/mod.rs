@@ -204,7 +204,9 @@ impl LockArgs {
     const fn newest_option(&self) -> &'static str {
         let Self { job, service, .. } = self;
         let holds_only_lock = job.command.is_empty() && service.addresses.is_empty();
-        if holds_only_lock || service.claim.is_some() || job.kill_mode.is_some() {
+        if service.claim_timeout.is_some() {
+            "--claim-timeout=1m"
+        } else if holds_only_lock || service.claim.is_some() || job.kill_mode.is_some() {
             "--claim=:"
         } else if service.notify.is_some() {
             "--notify=:"
@@ -246,6 +248,7 @@ impl JobArgs {
 pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
     let service = args.service.service(&args.job).map_err(Failure::usage)?;
     let check = args.service.check(&args.job).map_err(Failure::usage)?;
+    let claim_timeout = args.service.claim_timeout().map_err(Failure::usage)?;
     let config = Config { rank: args.rank, service, ..args.job.config()? };
     config.validate().map_err(Failure::usage)?;
     for warning in args.service.warnings(&config.node) {
@@ -256,7 +259,10 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
     }
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let ServiceArgs { claim, notify, .. } = args.service;
-    holder::run(&config, &Options { check, claim, notify, ..args.job.into_options(wait) })
+    holder::run(
+        &config,
+        &Options { check, claim, claim_timeout, notify, ..args.job.into_options(wait) },
+    )
 }
 
 /// `once`: runs the command on one of the machines that invoke it.

@@ -17,6 +17,10 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(3_600);
 
+const DEFAULT_CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+const MIN_CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_CLAIM_TIMEOUT: Duration = Duration::from_secs(3_600);
+
 /// The shortest TTL that leaves an address a kernel lifetime of one second. The rest covers the
 /// kernel's delay in removing it, clock drift and a round trip.
 const MIN_ADDRESS_TTL: Duration = Duration::from_secs(3);
@@ -56,10 +60,15 @@ pub struct ServiceArgs {
     /// Point a floating IP, a route or a DNS record at the holder with this shell command
     ///
     /// It runs once the lock is acquired, with RINGRIFT_LOCK, RINGRIFT_NODE_ID and RINGRIFT_TOKEN,
-    /// and is repeated, so it must be idempotent. After three failures, or 60s without success, the
-    /// lock moves to a healthy machine. It cannot be combined with a command after `--`.
+    /// and is repeated, so it must be idempotent. After three failures, or --claim-timeout without
+    /// success, the lock moves to a healthy machine. It cannot be combined with a command after `--`.
     #[arg(long, value_name = "COMMAND")]
     pub claim: Option<String>,
+    /// How long --claim may take to succeed, from 1s to 1h (default: 60s)
+    ///
+    /// A run that takes this long is killed, so allow more than your provider's slowest call.
+    #[arg(long, value_name = "DURATION", requires = "claim", value_parser = parse_duration)]
+    pub claim_timeout: Option<Duration>,
     /// Run this shell command at startup, and whenever this machine gains or loses the service
     ///
     /// RINGRIFT_STATE is `holding` or `standby`; RINGRIFT_LOCK, RINGRIFT_NODE_ID and RINGRIFT_CAUSE
@@ -151,6 +160,15 @@ impl ServiceArgs {
         // As PID 1 of a container, this process would inherit the orphans and never reap them.
         let keeps_descendants = job.command.is_empty() && std::process::id() != 1;
         Ok(Some(ServiceCheck { probe, interval, keeps_descendants }))
+    }
+
+    pub(super) fn claim_timeout(&self) -> Result<Duration, String> {
+        let timeout = self.claim_timeout.unwrap_or(DEFAULT_CLAIM_TIMEOUT);
+        if !(MIN_CLAIM_TIMEOUT..=MAX_CLAIM_TIMEOUT).contains(&timeout) {
+            let timeout = format_duration(timeout);
+            return Err(format!("--claim-timeout must be between 1s and 1h, got {timeout}"));
+        }
+        Ok(timeout)
     }
 
     /// Returns warnings about options that are valid but probably mistaken.

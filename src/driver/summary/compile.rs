@@ -41,7 +41,7 @@ const NEARLY_FULL_PERCENT: usize = 90;
 
 /// Compiles the summaries of one leadership.
 #[derive(Debug, Default)]
-pub(super) struct Compiler {
+pub struct Compiler {
     leader: LeaderSetup,
     started: Condition,
     voters: BTreeMap<NodeId, Observed>,
@@ -95,7 +95,7 @@ impl Compiler {
     }
 
     /// Records the result of fetching a voter's faults.
-    pub(super) fn record_fetch(&mut self, voter: NodeId, fetched: Fetched) {
+    pub fn record_fetch(&mut self, voter: NodeId, fetched: Fetched) {
         let Some(observed) = self.voters.get_mut(&voter) else { return };
         observed.fetch_error = None;
         match fetched {
@@ -106,7 +106,7 @@ impl Compiler {
     }
 
     /// Compiles a summary. `is_assigned` is whether this machine has the leader's virtual IP.
-    pub(super) fn compile(
+    pub fn compile(
         &mut self,
         now: Instant,
         status: &Status,
@@ -275,7 +275,7 @@ fn names<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<String> {
 }
 
 /// Converts to seconds, truncated to milliseconds.
-fn seconds(duration: Duration) -> f64 {
+pub(super) fn seconds(duration: Duration) -> f64 {
     duration.as_millis() as f64 / 1e3
 }
 

@@ -6,6 +6,7 @@
 //! ten seconds.
 
 mod compile;
+mod outage;
 mod services;
 mod stopped;
 mod subscription;
@@ -23,7 +24,8 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use self::compile::{Compiler, LeaderSetup};
+pub use self::compile::Compiler;
+use self::compile::LeaderSetup;
 use self::subscription::Subscription;
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;

@@ -11,11 +11,17 @@ use ringrift_wire::LockName;
 use std::collections::BTreeMap;
 
 use super::compile::{Condition, LeaderSetup};
-use crate::state::services::Service;
+use super::outage::OutageClock;
+use super::stopped::STOPPED_AFTER;
+use crate::state::services::{Service, Verdict};
 use crate::state::summary::{Affected, MAX_LISTED_LOCKS, ServicesSummary, SharedAddress};
 
 /// How long a service may be without a healthy machine, as while its first checks run.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
+
+/// A holder that serves after this long has disproved its machine's recent failure. Every node then
+/// knows that within a minute.
+const PROVEN_AFTER: Duration = Duration::from_secs(45);
 
 /// How long the other faults may last, as while a former holder restarts and queues again.
 const DEGRADED_AFTER: Duration = Duration::from_secs(15);
@@ -53,6 +59,12 @@ pub(super) struct Tracker {
 struct Tracked {
     record: ServiceStatus,
     recorded_at: Instant,
+    outage: OutageClock,
+    faults: Faults,
+}
+
+#[derive(Debug, Default)]
+struct Faults {
     down: Condition,
     no_failover: Condition,
     addresses_differ: Condition,
@@ -69,25 +81,26 @@ impl Tracker {
         leader: LeaderSetup,
     ) -> ServicesSummary {
         self.record(now, records);
-        let mut summary = ServicesSummary { count: self.services.len(), ..Default::default() };
-        let mut services = Vec::with_capacity(summary.count);
-        for Tracked {
-            record,
-            down,
-            no_failover,
-            addresses_differ,
-            unreachable,
-            tied_preference,
-            ..
-        } in self.services.values_mut()
-        {
+        let mut summary = ServicesSummary::default();
+        let mut services = Vec::with_capacity(self.services.len());
+        for Tracked { record, outage, faults, .. } in self.services.values_mut() {
+            let Faults { down, no_failover, addresses_differ, unreachable, tied_preference } =
+                faults;
             let service = Service::new(now, status, record);
-            let is_down = service.is_down();
+            let outage = outage.update(now, status.election.lease_length, service);
+            // Without a healthy machine, there is no reason to wait for the whole allowance.
+            let is_unhealthy = service.has_no_healthy_machine() && !is_proven(now, service);
+            let is_down = is_unhealthy || outage.is_some();
+            let has_lasted =
+                down.update(now, is_unhealthy, DOWN_AFTER).is_some() || outage.is_some();
+            let mut is_named = has_lasted && add(&mut summary.down, || record.lock.to_string());
+            summary.outages.extend(outage.filter(|_| is_named));
+            if record.candidates.is_empty() {
+                continue;
+            }
             let is_alone = !is_down && service.has_live_holder() && service.successor().is_err();
             let differs = service.first_disagreement().is_some();
-            let mut is_named = false;
             for (lasted, affected) in [
-                (down.update(now, is_down, DOWN_AFTER), &mut summary.down),
                 (no_failover.update(now, is_alone, DEGRADED_AFTER), &mut summary.no_failover),
                 (
                     addresses_differ.update(now, differs, DEGRADED_AFTER),
@@ -114,6 +127,7 @@ impl Tracker {
             }
             services.push(((!is_named, !is_down, !is_alone && !differs), service));
         }
+        summary.count = services.len();
         services.sort_by_key(|(rank, _)| *rank);
         let services = services.iter().map(|(_, service)| *service);
         summary.listed = services.clone().take(MAX_LISTED_LOCKS).map(describe_briefly).collect();
@@ -127,11 +141,8 @@ impl Tracker {
             let tracked = self.services.entry(record.lock).or_insert_with(|| Tracked {
                 record: record.clone(),
                 recorded_at: now,
-                down: Condition::default(),
-                no_failover: Condition::default(),
-                addresses_differ: Condition::default(),
-                unreachable: Condition::default(),
-                tied_preference: Condition::default(),
+                outage: OutageClock::new(now),
+                faults: Faults::default(),
             });
             let has_lost_waiter = record.holder == tracked.record.holder
                 && record.candidates.len() < tracked.record.candidates.len();
@@ -139,8 +150,22 @@ impl Tracker {
                 (tracked.record, tracked.recorded_at) = (record.clone(), now);
             }
         }
-        self.services.retain(|_, tracked| now.since(tracked.recorded_at) < POLL_GAP);
+        self.services.retain(|_, tracked| now.since(tracked.recorded_at) < STOPPED_AFTER);
+        // Only the clock outlives the candidates, so that a restart of the unit does not reset it.
+        for tracked in self.services.values_mut() {
+            if now.since(tracked.recorded_at) >= POLL_GAP {
+                tracked.record.holder = None;
+                tracked.record.candidates.clear();
+                tracked.faults = Faults::default();
+            }
+        }
     }
+}
+
+/// Returns whether the service is served by a holder that has kept it for a while.
+fn is_proven(now: Instant, service: Service<'_>) -> bool {
+    service.verdict() == Verdict::Served
+        && service.held.is_some_and(|held| now.since(held.since) >= PROVEN_AFTER)
 }
 
 /// Counts one more item, and returns whether there was room to name it.

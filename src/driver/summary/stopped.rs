@@ -13,7 +13,7 @@ use super::services::add;
 use crate::state::summary::{Affected, StoppedService};
 
 /// Long enough for a restart of the unit, and for its clients to find a new leader.
-const STOPPED_AFTER: Duration = Duration::from_secs(30);
+pub(super) const STOPPED_AFTER: Duration = Duration::from_secs(30);
 
 /// Records since when each enabled lock has had no client.
 #[derive(Debug, Default)]

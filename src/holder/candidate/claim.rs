@@ -8,11 +8,8 @@ use ringrift_proto::time::Instant;
 use super::{Action, Notice};
 use crate::process::timed_command::RunError;
 
-/// A machine counts as failing after this many failures, or after [`TIME_LIMIT`] without success.
+/// A machine counts as failing after this many failures, or after the timeout without success.
 const MAX_FAILURES: u32 = 3;
-
-/// This also limits each run.
-const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -25,6 +22,8 @@ const MAX_PENALTY: Duration = Duration::from_secs(600);
 const FIRST_REPEATS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(50)];
 const REPEAT_INTERVAL: Duration = Duration::from_secs(300);
 
+const TIMEOUT_HINT: &str = "; if the provider needs longer, raise --claim-timeout";
+
 /// How `--claim` has fared on this machine.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum ClaimState {
@@ -36,12 +35,6 @@ pub(super) enum ClaimState {
     Failed(String),
     /// The claim has succeeded, but a repeat has failed for this reason. That moves nothing.
     RepeatFailed(String),
-}
-
-impl ClaimState {
-    pub(super) const fn is_failing(&self) -> bool {
-        matches!(self, Self::Failed(_) | Self::RepeatFailed(_))
-    }
 }
 
 /// What the claim is waiting for.
@@ -61,7 +54,7 @@ enum Stage {
     /// For the time of its next run.
     Scheduled { at: Instant },
     /// For the result of a run.
-    Running,
+    Running { since: Instant },
 }
 
 /// The runs of the current tenure.
@@ -78,7 +71,12 @@ struct Runs {
 
 #[derive(Debug, Default)]
 pub(super) struct Claim {
+    /// Limits each run, and the time until the first success.
+    timeout: Duration,
     state: ClaimState,
+    /// Whether the claim has failed since it last succeeded. Unlike `state`, this outlasts the tenure
+    /// and the penalty, because wrong credentials do too.
+    is_failing: bool,
     stage: Stage,
     runs: Runs,
     /// The latest penalty, or zero if a claim has succeeded since.
@@ -86,6 +84,19 @@ pub(super) struct Claim {
 }
 
 impl Claim {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, ..Self::default() }
+    }
+
+    pub(super) const fn is_failing(&self) -> bool {
+        self.is_failing
+    }
+
+    /// Returns whether a run has succeeded in this tenure.
+    pub(super) const fn has_succeeded(&self) -> bool {
+        self.runs.successes > 0
+    }
+
     pub(super) const fn state(&self) -> &ClaimState {
         &self.state
     }
@@ -121,28 +132,31 @@ impl Claim {
 
     pub(super) fn on_prepared(&mut self, now: Instant) {
         if let Stage::Preparing = self.stage {
-            self.runs.overdue_at = Some(now + TIME_LIMIT);
+            self.runs.overdue_at = Some(now + self.timeout);
             self.stage = Stage::Scheduled { at: now };
         }
     }
 
     pub(super) fn on_exit(&mut self, now: Instant, result: Result<(), RunError>) -> Option<Action> {
-        let is_running = matches!(self.stage, Stage::Running);
-        match result {
-            Ok(()) => {
+        match (result, &self.stage) {
+            (Ok(()), stage) => {
                 // A success counts even if the tenure has ended in the meantime.
                 (self.state, self.penalty) = (ClaimState::Idle, Duration::ZERO);
-                if is_running {
+                self.is_failing = false;
+                if let Stage::Running { .. } = stage {
                     self.schedule_repeat(now);
                 }
                 Some(Action::Log(Notice::ClaimSucceeded))
             }
-            Err(error) if is_running => {
+            (Err(mut error), &Stage::Running { since }) => {
+                if now.since(since) >= self.timeout {
+                    error.reason += TIMEOUT_HINT;
+                }
                 self.on_failure(now, &error);
                 Some(Action::Log(Notice::ClaimFailed(error)))
             }
             // The run was killed, which says nothing about this machine.
-            Err(_) => None,
+            (Err(_), _) => None,
         }
     }
 
@@ -152,14 +166,17 @@ impl Claim {
             self.state = ClaimState::Idle;
         }
         let stage = core::mem::take(&mut self.stage);
-        matches!(stage, Stage::Preparing | Stage::Running).then_some(Action::StopClaim)
+        matches!(stage, Stage::Preparing | Stage::Running { .. }).then_some(Action::StopClaim)
     }
 
     /// Takes the step that is due. The caller must have ended a tenure that has expired.
     pub(super) fn advance(&mut self, now: Instant) -> Option<Action> {
         if self.runs.overdue_at.take_if(|at| now >= *at).is_some() && !self.has_failed() {
-            let reason = format!("--claim has not succeeded in {} s", TIME_LIMIT.as_secs());
-            self.state = ClaimState::Failed(reason);
+            let reason = format!(
+                "--claim has not succeeded in {} s{TIMEOUT_HINT}",
+                self.timeout.as_secs_f32()
+            );
+            (self.state, self.is_failing) = (ClaimState::Failed(reason), true);
         }
         match self.stage {
             Stage::Penalized { until } if now >= until => {
@@ -168,10 +185,10 @@ impl Claim {
             }
             Stage::Assigned { token } => {
                 self.stage = Stage::Preparing;
-                Some(Action::PrepareClaim { token, time_limit: TIME_LIMIT })
+                Some(Action::PrepareClaim { token, time_limit: self.timeout })
             }
             Stage::Scheduled { at } if now >= at => {
-                self.stage = Stage::Running;
+                self.stage = Stage::Running { since: now };
                 Some(Action::StartClaim)
             }
             _ => None,
@@ -194,9 +211,9 @@ impl Claim {
         self.stage = Stage::Scheduled { at: now + self.runs.backoff };
         let reason = format!("--claim: {}", error.reason);
         if self.runs.successes > 0 {
-            self.state = ClaimState::RepeatFailed(reason);
+            (self.state, self.is_failing) = (ClaimState::RepeatFailed(reason), true);
         } else if self.runs.failures >= MAX_FAILURES {
-            self.state = ClaimState::Failed(reason);
+            (self.state, self.is_failing) = (ClaimState::Failed(reason), true);
         }
     }
 }

@@ -11,6 +11,7 @@
 //!    revoked or the leader asks it to yield.
 //! 2. A claim starts only while the lock is held, and after its addresses have been assigned.
 //! 3. An unhealthy holder only reports its health. The leader decides whether the lock moves.
+//! 4. It reports [`Stage::Serving`] only once each part has been seen to work in this tenure.
 
 mod claim;
 #[cfg(test)]
@@ -19,9 +20,9 @@ mod tests;
 use core::net::IpAddr;
 use core::time::Duration;
 use nix::sys::signal::Signal;
-use ringrift_client::api::Health;
+use ringrift_client::api::{Evidence, Health, Stage};
 use ringrift_client::session::{CandidateReport, Condition};
-use ringrift_proto::time::Instant;
+use ringrift_proto::time::{Instant, millis_u32};
 use std::collections::BTreeMap;
 
 use self::claim::{Claim, ClaimState};
@@ -42,6 +43,10 @@ pub struct Parts {
     pub has_command: bool,
     pub has_check: bool,
     pub has_claim: bool,
+    /// How long the claim may take, or the command until its check must have passed.
+    pub start_timeout: Duration,
+    /// How long the command may take to stop in a handover.
+    pub stop_timeout: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -64,6 +69,8 @@ pub enum Event {
     Revoked(String),
     /// The holder's addresses, taken together, are in this state.
     Assignment(AddressState),
+    /// The watchdog has started the command.
+    CommandStarted,
     /// The reply to [`Action::PrepareClaim`].
     ClaimPrepared,
     /// The run of [`Action::StartClaim`] has exited. This must precede the next [`Event::Waiting`].
@@ -138,7 +145,7 @@ enum Phase {
     /// It holds the lock without a command. `failure` is why the latest renewal failed.
     Holding { deadline: Instant, failure: Option<String> },
     /// It has acquired the lock for a command, whose watchdog renews and releases it.
-    Delegated,
+    Delegated { has_started: bool },
 }
 
 #[derive(Debug)]
@@ -148,8 +155,8 @@ pub struct Candidate {
     /// The health check's verdict, or `None` before the first one.
     verdict: Option<Result<(), RunError>>,
     address_problem: Option<String>,
-    /// Why the holder's attempt to assign an address has failed.
-    assignment_problem: Option<String>,
+    /// The state of the holder's addresses. A failure outlasts the tenure.
+    assignment: AddressState,
     /// The addresses for which this machine gets no reply while it waits. They do not affect its
     /// health, because either machine may be at fault.
     unreachable: Vec<IpAddr>,
@@ -165,9 +172,9 @@ impl Candidate {
             phase: Phase::Idle,
             verdict: None,
             address_problem: None,
-            assignment_problem: None,
+            assignment: AddressState::Pending,
             unreachable: Vec::new(),
-            claim: Claim::default(),
+            claim: Claim::new(parts.start_timeout),
             report: CandidateReport::default(),
             actions: Vec::new(),
         }
@@ -194,6 +201,11 @@ impl Candidate {
             }
             Event::Revoked(reason) => self.give_up(End::Lost(reason)),
             Event::Assignment(state) => self.on_assignment(state),
+            Event::CommandStarted => {
+                if let Phase::Delegated { has_started } = &mut self.phase {
+                    *has_started = true;
+                }
+            }
             Event::ClaimPrepared => self.claim.on_prepared(now),
             Event::ClaimExited(result) => self.actions.extend(self.claim.on_exit(now, result)),
             Event::Signalled(signal) => self.give_up(End::Signalled(signal)),
@@ -224,7 +236,7 @@ impl Candidate {
         let of_phase = match self.phase {
             Phase::Waiting { retry_at } => Some(retry_at),
             Phase::Holding { deadline, .. } => Some(deadline),
-            Phase::Idle | Phase::Probing { .. } | Phase::Delegated => None,
+            Phase::Idle | Phase::Probing { .. } | Phase::Delegated { .. } => None,
         };
         of_phase.into_iter().chain(self.claim.next_deadline()).min()
     }
@@ -262,12 +274,15 @@ impl Candidate {
     fn on_granted(&mut self, now: Instant, token: u64, deadline: Instant, yields: bool) {
         match self.phase {
             // A late renewal must not revive a tenure that has ended.
-            Phase::Idle | Phase::Delegated => return,
+            Phase::Idle | Phase::Delegated { .. } => return,
             Phase::Holding { .. } => {}
             Phase::Waiting { .. } | Phase::Probing { .. } => {
                 self.unreachable.clear();
+                if self.assignment == AddressState::Assigned {
+                    self.assignment = AddressState::Pending;
+                }
                 if self.parts.has_command {
-                    return self.enter(Phase::Delegated);
+                    return self.enter(Phase::Delegated { has_started: false });
                 }
                 if self.parts.has_claim {
                     self.claim.on_acquired(token);
@@ -285,16 +300,13 @@ impl Candidate {
         if state == AddressState::Assigned {
             self.claim.on_assigned();
         }
-        self.assignment_problem = match state {
-            AddressState::Failed(problem) => Some(problem),
-            AddressState::Pending | AddressState::Assigned => None,
-        };
+        self.assignment = state;
     }
 
     fn advance_phase(&mut self, now: Instant) {
         match &mut self.phase {
             Phase::Waiting { retry_at } if now >= *retry_at => {
-                self.assignment_problem = None;
+                self.assignment = AddressState::Pending;
                 self.enter(Phase::Probing { misses: BTreeMap::new() });
                 self.actions.push(Action::StartProbes);
             }
@@ -319,7 +331,8 @@ impl Candidate {
         let mut report = CandidateReport::default();
         report.condition = self.condition();
         report.unreachable.clone_from(&self.unreachable);
-        report.is_claim_failing = self.claim.state().is_failing();
+        report.is_claim_failing = self.claim.is_failing();
+        report.evidence = Some(self.evidence(report.condition.health));
         if report == self.report {
             return;
         }
@@ -334,9 +347,34 @@ impl Candidate {
         self.actions.push(Action::Report(report));
     }
 
+    fn evidence(&self, health: Health) -> Evidence {
+        let mut evidence = Evidence::default();
+        evidence.stage = self.stage();
+        evidence.has_claim = self.parts.has_claim;
+        evidence.penalized = health == Health::Failing && !matches!(self.verdict, Some(Err(_)));
+        evidence.start_timeout_ms = millis_u32(self.parts.start_timeout);
+        evidence.stop_timeout_ms = millis_u32(self.parts.stop_timeout);
+        evidence
+    }
+
+    /// Returns the first part of the service that has yet to work. Only a command's watchdog knows
+    /// of [`Stage::Stopping`].
+    fn stage(&self) -> Stage {
+        match self.phase {
+            Phase::Idle | Phase::Waiting { .. } | Phase::Probing { .. } => Stage::Waiting,
+            _ if self.assignment != AddressState::Assigned => Stage::Assigning,
+            Phase::Delegated { has_started: false } => Stage::Starting,
+            _ if self.parts.has_check && self.verdict.is_none() => Stage::Starting,
+            _ if self.parts.has_claim && !self.claim.has_succeeded() => Stage::Claiming,
+            Phase::Holding { .. } | Phase::Delegated { has_started: true } => Stage::Serving,
+        }
+    }
+
     /// Returns the condition, in which an address outranks the check, and the check the claim.
     fn condition(&self) -> Condition {
-        if let Some(problem) = self.address_problem.as_ref().or(self.assignment_problem.as_ref()) {
+        if let (Some(problem), _) | (_, AddressState::Failed(problem)) =
+            (&self.address_problem, &self.assignment)
+        {
             return Condition { health: Health::Unable, reason: Some(problem.clone()) };
         }
         let checked = match &self.verdict {

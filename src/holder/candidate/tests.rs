@@ -5,7 +5,13 @@ const TOKEN: u64 = 7;
 const IP: IpAddr = IpAddr::V4(core::net::Ipv4Addr::new(192, 0, 2, 1));
 const OTHER_IP: IpAddr = IpAddr::V4(core::net::Ipv4Addr::new(192, 0, 2, 2));
 
-const PLAIN: Parts = Parts { has_command: false, has_check: false, has_claim: false };
+const PLAIN: Parts = Parts {
+    has_command: false,
+    has_check: false,
+    has_claim: false,
+    start_timeout: Duration::from_secs(60),
+    stop_timeout: Duration::ZERO,
+};
 const WITH_CLAIM: Parts = Parts { has_check: true, has_claim: true, ..PLAIN };
 
 /// A time in seconds that no test reaches.
@@ -101,6 +107,10 @@ impl Machine {
         (self.report.condition.health, self.report.condition.reason.as_deref())
     }
 
+    fn evidence(&self) -> Evidence {
+        self.report.evidence.unwrap()
+    }
+
     fn start_tenure(&mut self) {
         self.handle(grant(FAR, false));
         self.handle(Event::Assignment(AddressState::Assigned));
@@ -165,7 +175,7 @@ fn minute_without_success_makes_the_holder_failing() {
     machine.now = at(5);
     machine.handle(Event::ClaimPrepared);
     assert_eq!(machine.seconds_until(Health::Failing), 60);
-    assert_eq!(machine.condition().1, Some("--claim has not succeeded in 60 s"));
+    assert!(machine.condition().1.unwrap().starts_with("--claim has not succeeded in 60 s"));
     assert!(machine.report.is_claim_failing);
 }
 
@@ -193,7 +203,7 @@ fn penalty_doubles_with_each_handover() {
         machine.hand_over();
         assert!(machine.report.is_claim_failing);
         assert_eq!(machine.seconds_until(Health::Passing), penalty);
-        assert!(!machine.report.is_claim_failing);
+        assert!(machine.report.is_claim_failing, "the warning outlasts the penalty");
     }
 }
 
@@ -261,7 +271,7 @@ fn failed_repeat_is_retried_and_reported_but_moves_nothing() {
     machine.fail();
     machine.hand_over();
     assert_eq!(machine.condition(), (Health::Passing, None));
-    assert!(!machine.report.is_claim_failing);
+    assert!(machine.report.is_claim_failing && !machine.evidence().penalized);
 }
 
 #[test]
@@ -450,4 +460,64 @@ fn lock_of_a_command_is_left_to_its_watchdog() {
     assert_eq!(machine.candidate.next_deadline(), None);
     machine.handle(Event::Assignment(AddressState::Failed("duplicate".to_owned())));
     assert_eq!(machine.condition(), (Health::Unable, Some("duplicate")));
+}
+
+#[test]
+fn timeout_is_configurable_and_its_messages_name_the_option() {
+    let time_limit = Duration::from_secs(120);
+    let mut machine = Machine::holding(Parts { start_timeout: time_limit, ..WITH_CLAIM }, FAR);
+    let actions = machine.handle(Event::Assignment(AddressState::Assigned));
+    assert_eq!(actions, [PrepareClaim { token: TOKEN, time_limit }]);
+    machine.handle(Event::ClaimPrepared);
+    assert_eq!(machine.seconds_until(Health::Failing), 120);
+    assert!(machine.condition().1.unwrap().contains("--claim-timeout"));
+    let actions = machine.handle(Event::ClaimExited(Err(error("timed out"))));
+    let [Log(Notice::ClaimFailed(logged))] = &actions[..] else { panic!("{actions:?}") };
+    assert!(logged.reason.contains("--claim-timeout"));
+}
+
+#[test]
+fn penalized_waiter_whose_server_fails_tells_the_leader_at_once() {
+    let mut machine = Machine::claiming();
+    machine.fail_three_times();
+    machine.hand_over();
+    assert!(machine.evidence().penalized);
+    let before = machine.report.clone();
+    machine.handle(Event::Checked(Err(error("refused"))));
+    assert!(!machine.evidence().penalized && machine.report.is_urgent_after(&before));
+}
+
+#[test]
+fn each_tenure_needs_its_own_assignment_and_claim_to_serve() {
+    let mut machine = Machine::waiting(WITH_CLAIM);
+    for _ in 0..2 {
+        assert_eq!(machine.evidence().stage, Stage::Waiting);
+        machine.handle(grant(FAR, false));
+        assert_eq!(machine.evidence().stage, Stage::Assigning);
+        machine.start_tenure();
+        assert_eq!(machine.evidence().stage, Stage::Claiming);
+        machine.succeed();
+        machine.seconds_until_run();
+        machine.fail();
+        assert_eq!(machine.evidence().stage, Stage::Serving);
+        machine.hand_over();
+    }
+}
+
+#[test]
+fn command_serves_once_it_runs_and_has_passed_its_check() {
+    for (has_check, once_started) in [(false, Stage::Serving), (true, Stage::Starting)] {
+        let mut machine = Machine::new(Parts { has_command: true, has_check, ..PLAIN });
+        for (event, stage) in [
+            (Event::Waiting, Stage::Waiting),
+            (grant(FAR, false), Stage::Assigning),
+            (Event::Assignment(AddressState::Assigned), Stage::Starting),
+            (Event::CommandStarted, once_started),
+            (Event::Checked(Ok(())), Stage::Serving),
+            (Event::Assignment(AddressState::Pending), Stage::Assigning),
+        ] {
+            machine.handle(event);
+            assert_eq!(machine.evidence().stage, stage);
+        }
+    }
 }

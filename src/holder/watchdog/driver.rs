@@ -3,6 +3,7 @@
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{getpgid, getpgrp};
+use ringrift_client::api::Stage;
 use ringrift_client::session::{Config, Grant, Status};
 use rustix::process::Pid;
 use std::collections::HashSet;
@@ -109,9 +110,10 @@ impl<'a> Driver<'a> {
             // machine.
             if self.supervision.is_serving() {
                 addresses.hold(self.supervision.grant());
-                inbox.exchange_condition(addresses);
+                inbox.exchange_report(addresses);
             } else {
                 addresses.remove();
+                inbox.report_stage(Stage::Stopping);
             }
             let due = self.supervision.next_deadline(checked_at).unwrap_or(Duration::MAX);
             tokio::select! {

@@ -26,8 +26,9 @@ mod warnings;
 
 use core::time::Duration;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use ringrift_client::api::Stage;
 use ringrift_client::session::{
-    Condition, Grant, Handover, Outcome, RELEASE_TIMEOUT, Report, Session, Status,
+    CandidateReport, Grant, Handover, Outcome, RELEASE_TIMEOUT, Report, Session, Status,
 };
 use serde::{Deserialize, Serialize};
 use std::ffi::{CString, OsString};
@@ -39,9 +40,11 @@ use tokio::time::{sleep, timeout};
 
 use self::driver::{Driver, now};
 use self::signals::SignalQueue;
+pub(super) use self::supervision::MOVE_GRACE;
 use self::warnings::Warnings;
 use super::addresses::Addresses;
 use crate::process::descendants::{self, REAPER};
+use crate::process::virtual_ip::AddressState;
 use crate::system::clock::{MAX_SLEEP, Timer};
 use crate::system::json_lines::{LineReader, to_line};
 use crate::telemetry::work::describe_exit;
@@ -73,8 +76,10 @@ pub struct Assignment {
     pub blocked: Vec<i32>,
     /// The process ID of `lock`.
     pub parent: u32,
-    /// This machine's condition, if the lock is a service.
-    pub condition: Option<Condition>,
+    /// The candidate's report, if the lock is a service.
+    pub report: Option<CandidateReport>,
+    /// Whether the service has a health check.
+    pub has_check: bool,
     /// Whether to give up if an address cannot be assigned, rather than keep trying.
     pub fails_fast: bool,
     pub kill_mode: KillMode,
@@ -97,8 +102,8 @@ pub enum KillMode {
 pub enum ToWatchdog {
     /// The first message.
     Start(Box<Assignment>),
-    /// This machine's condition has changed.
-    Condition(Condition),
+    /// The candidate's report has changed.
+    Report(CandidateReport),
     /// `lock` has received this signal, which asks it to terminate. [`ToWatchdog::Signal`] follows.
     Terminating(i32),
     /// `lock` has received a signal.
@@ -115,8 +120,8 @@ pub enum ToWatchdog {
 /// A message from the watchdog to `lock`.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum FromWatchdog {
-    /// An address cannot be assigned for this reason, or that problem has ended.
-    AddressProblem(Option<String>),
+    /// The state of a service's addresses has changed.
+    Addresses(AddressState),
     /// The command of a service has started.
     Started,
     /// Asks for [`ToWatchdog::Terminating`] now, if such a signal is pending.
@@ -205,8 +210,8 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     let mut session = Session::resume(assignment.session.clone());
     let config = session.config().clone();
     let mut warnings = Warnings::default();
-    if let Some(condition) = assignment.condition.clone() {
-        session.report(inbox.condition.insert(watch::Sender::new(condition)).subscribe());
+    if let Some(report) = assignment.report.clone() {
+        session.report_candidate(inbox.published.insert(watch::Sender::new(report)).subscribe());
     }
     let mut addresses = Addresses::of(&config);
     // While the command stops, the leader must not blame the network for the missing addresses.
@@ -240,6 +245,10 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         // The release carries this, so that the leader notices a command that keeps crashing, and
         // `--prefer` does not keep returning to it.
         session.report_failure(format!("the command failed with {}", describe_exit(status)));
+    }
+    if ending == Ending::Exited(0) && !assignment.has_check {
+        // A short command ends before its first renewal, so only the release can show that it ran.
+        inbox.report_stage(Stage::Serving);
     }
     let report = ending.report();
     inbox.send(&FromWatchdog::Ended(ending));
@@ -312,7 +321,7 @@ async fn prepare(
             return Err(not_started(75, "the lock expired immediately"));
         }
         addresses.hold(&grant);
-        inbox.exchange_condition(addresses);
+        inbox.exchange_report(addresses);
         if addresses.are_assigned() {
             return Ok(grant);
         }
@@ -344,12 +353,12 @@ struct Inbox {
     relayed: Vec<(i32, bool)>,
     /// The first termination signal that `lock` or the watchdog has received.
     termination: Option<i32>,
-    /// The condition that the session reports, if the lock is a service.
-    condition: Option<watch::Sender<Condition>>,
-    /// A newer condition from `lock`.
-    next_condition: Option<Condition>,
-    /// The problem with an address that `lock` has been told about.
-    address_problem: Option<String>,
+    /// The report that the session sends, if the lock is a service.
+    published: Option<watch::Sender<CandidateReport>>,
+    /// The report to publish next, unless the command is stopping.
+    next_report: Option<CandidateReport>,
+    /// The state of the addresses that `lock` has been told.
+    address_state: AddressState,
     is_flushed: bool,
     is_open: bool,
 }
@@ -365,9 +374,9 @@ impl Inbox {
             signals: SignalQueue::new(&signals::TERMINATION)?,
             relayed: Vec::new(),
             termination: None,
-            condition: None,
-            next_condition: None,
-            address_problem: None,
+            published: None,
+            next_report: None,
+            address_state: AddressState::Pending,
             is_flushed: false,
             is_open: true,
         })
@@ -403,17 +412,29 @@ impl Inbox {
         self.termination.is_some()
     }
 
-    /// Passes the state of the addresses to `lock`, and the condition that `lock` derives to the
-    /// session.
-    fn exchange_condition(&mut self, addresses: &Addresses) {
-        let problem = addresses.problem();
-        if problem != self.address_problem {
-            self.send(&FromWatchdog::AddressProblem(problem.clone()));
-            self.address_problem = problem;
+    /// Passes the state of the addresses to `lock`, and the report that `lock` derives to the session.
+    fn exchange_report(&mut self, addresses: &Addresses) {
+        let Some(published) = &self.published else { return };
+        let state = addresses.state();
+        if state != self.address_state {
+            self.send(&FromWatchdog::Addresses(state.clone()));
+            self.address_state = state;
         }
-        if let (Some(condition), Some(next)) = (&self.condition, self.next_condition.take()) {
-            condition.send_replace(next);
+        if let Some(next) = self.next_report.take() {
+            published.send_replace(next);
         }
+    }
+
+    /// Overrides the candidate's stage, until the next [`Self::exchange_report`].
+    fn report_stage(&mut self, stage: Stage) {
+        let Some(published) = &self.published else { return };
+        published.send_modify(|report| {
+            // A command that outlives the warning of an expiring lock serves again.
+            self.next_report.get_or_insert_with(|| report.clone());
+            if let Some(evidence) = &mut report.evidence {
+                evidence.stage = stage;
+            }
+        });
     }
 
     fn read_messages(&mut self) -> Option<Box<Assignment>> {
@@ -423,7 +444,7 @@ impl Inbox {
         for message in messages {
             match message {
                 ToWatchdog::Start(start) => assignment = Some(start),
-                ToWatchdog::Condition(condition) => self.next_condition = Some(condition),
+                ToWatchdog::Report(report) => self.next_report = Some(report),
                 ToWatchdog::Terminating(number) => _ = self.termination.get_or_insert(number),
                 ToWatchdog::Signal { number, broadcast } => self.relayed.push((number, broadcast)),
                 ToWatchdog::Flushed => self.is_flushed = true,

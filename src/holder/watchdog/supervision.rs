@@ -17,7 +17,7 @@ use super::Ending;
 use super::signals::TERMINATION;
 
 /// How long a command may take to stop for `locks move` or a drain, unless `--grace` is given.
-const MOVE_GRACE: Duration = Duration::from_secs(15);
+pub const MOVE_GRACE: Duration = Duration::from_secs(15);
 
 /// How long a killed process may take to disappear before it is reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);

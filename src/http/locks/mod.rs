@@ -30,6 +30,7 @@ use super::response::HttpResponse;
 use super::state::Server;
 use request::{PATH_PREFIX, parse_name};
 use response::unavailable;
+pub use service::candidate;
 use submit::LockReply;
 pub(super) use table::held_locks;
 use withdraw::Arrival;
@@ -53,7 +54,7 @@ impl Server {
     ) -> Result<HttpResponse, HttpResponse> {
         let shared = &self.shared;
         let lock = parse_name(parts.uri.path().strip_prefix(PATH_PREFIX))?;
-        let LockRequestBody { request, late, .. } = operator::parse(body)?;
+        let LockRequestBody { request, late, evidence, .. } = operator::parse(body)?;
         let attempt = match request.base.attempt {
             Some(attempt) => attempt,
             None => (shared.random)().map(|random| random % MAX_ATTEMPT).map_err(|error| {
@@ -70,7 +71,7 @@ impl Server {
         };
         let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
         let command = LockCommand { is_late: late, ..command };
-        let command = service::describe(command, &request, shared.info.node)?;
+        let command = service::describe(command, &request, evidence, shared.info.node)?;
         if matches!(command.op, LockOp::Move { .. }) {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
         }

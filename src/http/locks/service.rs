@@ -1,9 +1,11 @@
-//! Translates the `service` object of a lock request.
+//! Translates the `service` and `evidence` objects of a lock request.
 
 use ringrift_client::api::{self, ExtendedLockRequest, ServiceReport};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::time::millis_u32;
-use ringrift_wire::{Addresses, Candidate, Health, LockOp, MAX_ADDRESSES, Marks, NodeId, Reason};
+use ringrift_wire::{
+    Addresses, Candidate, Evidence, Health, LockOp, MAX_ADDRESSES, Marks, NodeId, Reason, Stage,
+};
 
 use super::request::{concerns_job, parse_seconds};
 use crate::http::response::HttpResponse;
@@ -16,6 +18,7 @@ use crate::state::services::UNLISTED;
 pub(super) fn describe(
     mut command: LockCommand,
     request: &ExtendedLockRequest,
+    evidence: Option<api::Evidence>,
     me: NodeId,
 ) -> Result<LockCommand, HttpResponse> {
     let Some(service) = &request.service else { return Ok(command) };
@@ -25,7 +28,7 @@ pub(super) fn describe(
     if request.base.rank != 0 && !service.prefer.is_empty() {
         return Err(HttpResponse::bad_request("`service.prefer` cannot be combined with `rank`"));
     }
-    let candidate = candidate(service, me).map_err(HttpResponse::bad_request)?;
+    let candidate = candidate(service, evidence, me).map_err(HttpResponse::bad_request)?;
     // A leader of an earlier release sees only the rank.
     if let (LockOp::Acquire { rank, .. }, Some(preference)) =
         (&mut command.op, candidate.preference)
@@ -35,7 +38,15 @@ pub(super) fn describe(
     Ok(LockCommand { candidate: Some(candidate), ..command })
 }
 
-fn candidate(service: &ServiceReport, me: NodeId) -> Result<Candidate, String> {
+/// Translates the report of a client on the node `me`.
+///
+/// # Errors
+/// Describes the invalid field.
+pub fn candidate(
+    service: &ServiceReport,
+    evidence: Option<api::Evidence>,
+    me: NodeId,
+) -> Result<Candidate, String> {
     let addresses = Addresses::new(&service.addresses)
         .ok_or_else(|| format!("`service.addresses` can have at most {MAX_ADDRESSES} entries"))?;
     let healthy_for = parse_seconds("service.healthy_seconds", Some(service.healthy_seconds))?;
@@ -55,7 +66,25 @@ fn candidate(service: &ServiceReport, me: NodeId) -> Result<Candidate, String> {
         has_program: service.has_program,
         marks: Marks { short_ttl: service.short_ttl, claim_failing: service.claim_failing },
         addresses: addresses.with_unreachable(&service.unreachable),
+        evidence: evidence.map(translate_evidence),
     })
+}
+
+const fn translate_evidence(evidence: api::Evidence) -> Evidence {
+    Evidence {
+        stage: match evidence.stage {
+            api::Stage::Waiting => Stage::Waiting,
+            api::Stage::Assigning => Stage::Assigning,
+            api::Stage::Starting => Stage::Starting,
+            api::Stage::Claiming => Stage::Claiming,
+            api::Stage::Serving => Stage::Serving,
+            api::Stage::Stopping => Stage::Stopping,
+        },
+        has_claim: evidence.has_claim,
+        is_penalized: evidence.penalized,
+        start_timeout_ms: evidence.start_timeout_ms,
+        stop_timeout_ms: evidence.stop_timeout_ms,
+    }
 }
 
 #[cfg(test)]
@@ -69,7 +98,7 @@ mod tests {
     fn parse(body: &str) -> Result<LockCommand, HttpResponse> {
         let request: ExtendedLockRequest = operator::parse(body.as_bytes())?;
         let command = command(LockName::ANY, 1, &request, None, UNIX_EPOCH)?;
-        describe(command, &request, "b".parse().unwrap())
+        describe(command, &request, None, "b".parse().unwrap())
     }
 
     #[test]

@@ -59,7 +59,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether a [`HeldAddress`] is assigned, as of the latest renewal.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum AddressState {
     /// The helper has not responded yet or is restarting, or too little of the lease is left.
     Pending,

@@ -394,7 +394,7 @@ fn lock_messages() -> Vec<(&'static str, Message)> {
 }
 
 /// The messages that revisions 1 and 2 of the lock protocol have added.
-fn lock_revisions() -> [(&'static str, Message); 16] {
+fn lock_revisions() -> [(&'static str, Message); 17] {
     let (term, request_id, by) = (1_766_000_003, 0x1122_3344_5566_7788, id("cpu2"));
     let (lock, user) = ("nightly".parse().expect("valid name"), UserName::from_uid(5_001));
     let request = |op| LockRequest { term, id: request_id, age_ms: 250, lock, attempt: 9, op };
@@ -415,6 +415,7 @@ fn lock_revisions() -> [(&'static str, Message); 16] {
             has_program: true,
             marks: ringrift_wire::Marks::default(),
             addresses: Addresses::new(&addresses).expect("few enough addresses"),
+            evidence: None,
         },
         request: request(LockOp::Release { report: None }),
     };
@@ -428,6 +429,14 @@ fn lock_revisions() -> [(&'static str, Message); 16] {
     let mut marked_request = service_request;
     marked_request.candidate.marks.short_ttl = true;
     marked_request.candidate.marks.claim_failing = true;
+    let mut request_with_evidence = marked_request;
+    request_with_evidence.candidate.evidence = Some(ringrift_wire::Evidence {
+        stage: ringrift_wire::Stage::Claiming,
+        has_claim: true,
+        is_penalized: true,
+        start_timeout_ms: 120_000,
+        stop_timeout_ms: 0,
+    });
     [
         ("table_revision", Message::TableSync(TableSync::Revision(1))),
         ("job_request", Message::JobRequest(Box::new(job_request))),
@@ -456,6 +465,7 @@ fn lock_revisions() -> [(&'static str, Message); 16] {
                 wait_ms: 0,
             }),
         ),
+        ("service_request_evidence", Message::ServiceRequest(Box::new(request_with_evidence))),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! Asks a holder to hand its lock to a waiter, provided that the waiter could be granted it.
 
-use ringrift_wire::{Health, LockName, LockResult, NodeId};
+use ringrift_wire::{Health, LockName, LockResult, NodeId, Stage};
 
 use super::lease::append_no_op;
 use super::{LockManager, requesters_grant};
@@ -86,8 +86,12 @@ impl LockManager {
         let has_failed = reports_failed_program(release);
         // The release of a plain lock has a candidate only if its program has failed.
         self.tenures.update_streak(cx.now, lock, node, lease.since, has_failed);
-        if release.from.candidate.is_some() {
-            self.tenures.record_end(cx.now, lock, node, lease.has_passed, has_failed);
+        let Some(candidate) = release.from.candidate else { return };
+        self.tenures.record_end(cx.now, lock, node, lease.has_passed, has_failed);
+        let is_serving =
+            candidate.evidence.is_some_and(|evidence| evidence.stage == Stage::Serving);
+        if is_serving && candidate.health.is_healthy() {
+            self.tenures.record_completion(cx.now, lock);
         }
     }
 

@@ -73,8 +73,14 @@ impl LockManager {
 
     fn service(&self, now: Instant, table: &Table, lock: LockName) -> ServiceStatus {
         let holder = table.grant(lock).map(|grant| grant.node);
-        let mut service =
-            ServiceStatus { lock, holder, candidates: Vec::new(), ttl: None, ttl_cause: None };
+        let mut service = ServiceStatus {
+            lock,
+            holder,
+            candidates: Vec::new(),
+            ttl: None,
+            ttl_cause: None,
+            completed_at: self.tenures.completed_at(lock),
+        };
         if let Some((request, duration)) = self.service_holders.get(&lock) {
             service
                 .candidates

@@ -393,3 +393,17 @@ fn late_client_learns_whether_a_waiter_could_take_over() {
     assert!(yields(&mut leader, reacquire));
     assert!(!yields(&mut leader, WAIT));
 }
+
+#[test]
+fn failed_claim_ranks_between_healthy_and_failing() {
+    let evidence = Some(ringrift_wire::Evidence { is_penalized: true, ..Default::default() });
+    let penalized = Candidate { evidence, ..with(Health::Failing) };
+    let ranking = [with(Health::Passing), penalized, with(Health::Failing)];
+    for (holder_rank, holder) in ranking.into_iter().enumerate() {
+        for (waiter_rank, waiter) in ranking.into_iter().enumerate() {
+            let mut leader = Leader::with_holder();
+            leader.report("b", waiter, WAIT);
+            assert_eq!(leader.yields(holder, false), waiter_rank < holder_rank);
+        }
+    }
+}

@@ -292,6 +292,11 @@ fn candidate() -> wire::Candidate {
         has_program: true,
         marks: wire::Marks { short_ttl: true, claim_failing: true },
         addresses: wire::Addresses::new(&[ADDRESS.ip(); wire::MAX_ADDRESSES]).unwrap(),
+        evidence: Some(wire::Evidence {
+            start_timeout_ms: u32::MAX,
+            stop_timeout_ms: u32::MAX,
+            ..wire::Evidence::default()
+        }),
     }
 }
 

@@ -1,8 +1,11 @@
 use super::*;
+use crate::state::summary::Unserved;
 use crate::telemetry::fixtures::{self, NOW, VOTERS, id};
-use ringrift_proto::locks::{CandidateStatus, MAX_LOCKS};
+use ringrift_proto::locks::{CandidateStatus, LockStatus, MAX_LOCKS};
 use ringrift_wire::Health::{Failing, Passing, Unable, Unchecked};
-use ringrift_wire::{Addresses, Candidate, Eligibility, Health, Reason};
+use ringrift_wire::{
+    Addresses, Candidate, Eligibility, Evidence, Grant, Health, Reason, Stage, Ttl,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -22,6 +25,7 @@ fn service(lock: &str, healths: &[Health]) -> ServiceStatus {
         candidates: healths.iter().enumerate().map(candidate).collect(),
         ttl: None,
         ttl_cause: None,
+        completed_at: None,
     }
 }
 
@@ -195,4 +199,124 @@ fn suggested_lease_respects_its_floors() {
     assert!(advice(11_000, 1, true).contains("`election.lease: 4s`"));
     assert!(advice(3_800, 1, true).contains("`lock --address`"));
     assert!(!advice(2_000, 300, false).contains("election.lease"));
+}
+
+/// A leader with a lease of 1 s, whose holder has a TTL of 4 s and renews every second.
+#[derive(Default)]
+struct Timeline {
+    tracker: Tracker,
+    elapsed: Duration,
+}
+
+impl Timeline {
+    /// Lets `seconds` pass with these records, and returns the last summary.
+    fn run(&mut self, seconds: u32, records: &[ServiceStatus]) -> ServicesSummary {
+        let mut status = fixtures::leader();
+        status.election.lease_length = SECOND;
+        let mut summary = ServicesSummary::default();
+        for _ in 0..seconds {
+            self.elapsed += SECOND;
+            let now = NOW + self.elapsed;
+            status.locks = records.iter().map(|record| held(record, now)).collect();
+            summary = self.tracker.summarize(now, &status, records, LeaderSetup::default());
+        }
+        summary
+    }
+
+    /// Returns the length and the cause of the outage when it is first reported, within five minutes.
+    fn first_outage(&mut self, record: ServiceStatus) -> Option<(f64, Unserved)> {
+        let records = [record];
+        let outage = (0..300).find_map(|_| self.run(1, &records).outages.pop())?;
+        Some((outage.seconds, outage.cause))
+    }
+}
+
+fn held(record: &ServiceStatus, now: Instant) -> LockStatus {
+    let (node, ttl) = (record.holder.unwrap(), Ttl::Fixed { ms: 4_000 });
+    LockStatus {
+        lock: record.lock,
+        grant: Grant { node, attempt: 1, token: 1, ttl, bound_ms: 4_000, is_short: true },
+        ttl: SECOND * 4,
+        since: NOW,
+        renewed_at: now,
+        expires: now + SECOND * 4,
+        job_finished: false,
+        holder_removed: false,
+        waiting: Vec::new(),
+    }
+}
+
+fn with_evidence(holder: Option<Evidence>, waiter: Option<Evidence>) -> ServiceStatus {
+    with(service("web", &[Unchecked; 2]), |index, entry| {
+        entry.candidate.evidence = [holder, waiter][index];
+    })
+}
+
+fn in_stage(stage: Stage) -> ServiceStatus {
+    with_evidence(Some(Evidence { stage, stop_timeout_ms: 100_000, ..Evidence::default() }), None)
+}
+
+#[test]
+fn unserved_service_is_down_after_its_allowance() {
+    let serving = Evidence { stage: Stage::Serving, ..Evidence::default() };
+    let claimant = Evidence { has_claim: true, start_timeout_ms: 120_000, ..Evidence::default() };
+    let claiming = Evidence { stage: Stage::Claiming, ..claimant };
+    let lacks_address =
+        with(with_evidence(Some(serving), Some(Evidence::default())), |index, entry| {
+            entry.candidate.addresses = Addresses::new(&[[10, 0, 0, 100].into()][..index]).unwrap();
+        });
+    let mut plain_lock = lacks_address.clone();
+    plain_lock.candidates.remove(0);
+    for (record, expected) in [
+        (in_stage(Stage::Serving), None),
+        (in_stage(Stage::Waiting), Some((65.0, Unserved::Unused))),
+        (in_stage(Stage::Assigning), Some((65.0, Unserved::Assigning))),
+        (in_stage(Stage::Stopping), Some((165.0, Unserved::Stopping))),
+        (with_evidence(Some(claiming), None), Some((125.0, Unserved::Claiming))),
+        (with_evidence(Some(serving), Some(claimant)), Some((65.0, Unserved::NoClaim))),
+        (lacks_address, Some((65.0, Unserved::NoAddress))),
+        (plain_lock, Some((65.0, Unserved::NoAddress))),
+        (with_evidence(None, Some(claimant)), None),
+    ] {
+        assert_eq!(Timeline::default().first_outage(record.clone()), expected, "{record:?}");
+    }
+}
+
+#[test]
+fn finished_handover_extends_the_allowance_by_the_time_it_took() {
+    let mut timeline = Timeline::default();
+    timeline.run(1, &[in_stage(Stage::Serving)]);
+    timeline.run(80, &[in_stage(Stage::Stopping)]);
+    assert_eq!(timeline.first_outage(in_stage(Stage::Starting)), Some((145.0, Unserved::Starting)));
+    assert_eq!(timeline.run(1, &[in_stage(Stage::Stopping)]).down.first, ["web"]);
+    assert_eq!(timeline.run(1, &[in_stage(Stage::Serving)]).down.count, 0);
+}
+
+#[test]
+fn clock_outlives_the_candidates_for_30_seconds() {
+    for (gap, expected) in [(29, 1), (30, 0)] {
+        let mut timeline = Timeline::default();
+        timeline.run(60, &[in_stage(Stage::Starting)]);
+        assert_eq!(timeline.run(gap, &[]).down.count, expected);
+        assert_eq!(timeline.run(1, &[in_stage(Stage::Starting)]).down.count, expected);
+    }
+}
+
+#[test]
+fn program_that_keeps_running_is_up_despite_recent_failures() {
+    let records =
+        [with(in_stage(Stage::Serving), |_, entry| entry.candidate.failed_recently = true)];
+    let mut timeline = Timeline::default();
+    assert_eq!(timeline.run(44, &records).down.count, 1);
+    assert_eq!(timeline.run(1, &records).down.count, 0);
+}
+
+#[test]
+fn run_that_is_too_short_to_be_seen_resets_the_clock() {
+    let mut timeline = Timeline::default();
+    assert_eq!(timeline.run(70, &[in_stage(Stage::Waiting)]).down.count, 1);
+    let completed_at = Some(NOW + timeline.elapsed);
+    let records = [ServiceStatus { completed_at, ..in_stage(Stage::Waiting) }];
+    assert_eq!(timeline.run(64, &records).down.count, 0);
+    assert_eq!(timeline.run(1, &records).down.count, 1);
 }
