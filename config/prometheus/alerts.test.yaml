@@ -645,6 +645,28 @@ tests:
       - expr: 'count(ALERTS)'
         eval_time: 17m
         exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftLockTakeoverPending fires instead of the page, until the waiter is gone too
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="holder_silent"}', values: '1x40'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="holder_silent"}', values: '0x40'}
+      - {series: 'ringrift_p2p_lock_takeover_pending{job="ringrift",instance="a"}', values: '1x20 0x20'}
+      - {series: 'ringrift_p2p_lock_takeover_pending{job="ringrift",instance="b"}', values: '0x40'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 4m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftLockTakeoverPending",alertstate="firing",job="ringrift",severity="warning"}', value: 1}]
+      - expr: 'ALERTS'
+        eval_time: 8m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftLockHolderSilent",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftLockTakeoverPending is quiet after a prompt takeover
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_lock_takeover_pending{job="ringrift",instance="a"}', values: '1x1 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLockTakeoverPending"}'
+        eval_time: 1m
+        exp_samples: []
   - name: RingriftLockHolderSilent is quiet after a repair
     interval: 15s
     input_series:

@@ -283,12 +283,23 @@ groups:
 
       # The work. Every node reports these problems, so the rules drop `instance` and fire once per cluster.
       - alert: RingriftLockHolderSilent
-        expr: max by (job) (ringrift_p2p_problem{problem="holder_silent"}) == 1
+        # A node that lacks the second metric pages for every silent holder.
+        expr: >-
+          max by (job) (ringrift_p2p_problem{problem="holder_silent"}
+          unless on (job, instance) ringrift_p2p_lock_takeover_pending == 1) == 1
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: 'A lock in {{ $labels.job }} is held by a machine that has stopped renewing it'
           description: Its work may be running nowhere. `ringrift-p2p status` names the lock, the machine and the time until it expires.
+          runbook: docs/runbook.md#a-lock-is-stuck
+      - alert: RingriftLockTakeoverPending
+        expr: max by (job) (ringrift_p2p_lock_takeover_pending) == 1
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: 'A lock in {{ $labels.job }} is held by a non-voting worker that has been lost'
+          description: A waiter takes over when the lock expires. `ringrift-p2p status` says when that is.
           runbook: docs/runbook.md#a-lock-is-stuck
       - alert: RingriftServiceDown
         expr: max by (job) (ringrift_p2p_problem{problem="service_down"}) == 1

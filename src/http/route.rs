@@ -319,7 +319,10 @@ fn discovery_page(request: &PageRequest<'_>) -> HttpResponse {
 fn render_metrics(request: &PageRequest<'_>) -> HttpResponse {
     let context = request.context;
     let services = summary::services(context);
-    let text = request.metrics.render(&context.view, &diagnosis::codes(context), &services);
+    let table = summary::current(context).and_then(|summary| summary.table);
+    let is_takeover_pending = table.is_some_and(|table| table.takeover_pending);
+    let problems = diagnosis::codes(context);
+    let text = request.metrics.render(&context.view, &problems, &services, is_takeover_pending);
     HttpResponse::text(StatusCode::OK, metrics::CONTENT_TYPE, text)
 }
 

@@ -238,6 +238,9 @@ pub struct TableSummary {
     pub quarantine: Option<Quarantine>,
     pub lock_count: usize,
     pub silent_lock_count: usize,
+    /// Whether there are silent locks, and each has a dead non-voting holder and a reachable waiter.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub takeover_pending: bool,
     /// The held locks, those with a silent holder first.
     pub locks: Vec<HeldLock>,
     pub failed_job_count: usize,

@@ -130,6 +130,13 @@ impl Standbys {
         }
     }
 
+    /// Returns the non-voters that declined to be standbys when they were last probed, other than
+    /// those that an operator has removed.
+    pub(super) fn non_voting(&self, voters: &VoterSet) -> Vec<NodeId> {
+        let retired = self.retired.iter().copied();
+        retired.filter(|&id| !voters.contains(id) && !self.removals.excludes(id)).collect()
+    }
+
     /// Returns the standbys, regardless of their health.
     pub(super) fn candidates<'a>(
         &'a self,

@@ -7,7 +7,7 @@ use ringrift_proto::locks::{
     Jobs, MAX_JOBS, MAX_JOBS_PER_USER, MAX_UNPRIVILEGED_JOBS, STALE_AFTER,
 };
 use ringrift_proto::node::status::{
-    LastResponse, LockStatus, LockTableStatus, Status, VoteProblem, VoterStatus,
+    Health, LastResponse, LockStatus, LockTableStatus, Status, VoteProblem, VoterStatus,
 };
 use ringrift_proto::time::Instant;
 use ringrift_wire::{NodeId, UserName};
@@ -237,22 +237,41 @@ fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> Ta
         outcome: run.outcome.as_str().to_owned(),
         exit_status: run.exit_status,
     });
+    let mut stale = silent.iter().filter(|held| now.since(held.renewed_at) >= STALE_AFTER);
+    let silent_lock_count = stale.clone().count();
     TableSummary {
         quarantine: table.quarantined_until.filter(|until| now < *until).map(|until| Quarantine {
             seconds_left: seconds(now.until(until)),
             cause: table.quarantine_cause.as_ref().map(ToString::to_string).unwrap_or_default(),
         }),
         lock_count: silent.len() + renewed.len(),
-        silent_lock_count: silent
-            .iter()
-            .filter(|held| now.since(held.renewed_at) >= STALE_AFTER)
-            .count(),
+        silent_lock_count,
+        takeover_pending: silent_lock_count > 0
+            && stale.all(|held| is_takeover_pending(status, table, held)),
         locks: silent.iter().chain(&renewed).take(MAX_LISTED_LOCKS).map(held_lock).collect(),
         failed_job_count: failed.len(),
         failed_jobs: failed_jobs.collect(),
         full_history: full_history(&table.jobs),
         ..TableSummary::default()
     }
+}
+
+/// Returns whether a lock was lost with a worker, as when a spot machine is reclaimed, and will pass
+/// to a waiter when it expires.
+fn is_takeover_pending(status: &Status, table: &LockTableStatus, held: &LockStatus) -> bool {
+    let holder = held.grant.node;
+    // At shutdown, a node may leave before its client has released the lock.
+    let is_gone = status
+        .member(holder)
+        .is_some_and(|member| matches!(member.health, Health::Dead | Health::Left));
+    let has_waiter = match table.services.iter().find(|service| service.lock == held.lock) {
+        Some(service) => service
+            .candidates
+            .iter()
+            .any(|entry| entry.node != holder && entry.candidate.health.is_healthy()),
+        None => held.waiting.iter().any(|&waiter| waiter != holder),
+    };
+    is_gone && has_waiter && status.non_voting_members.contains(&holder)
 }
 
 /// Returns the limit of the job history that is nearly reached, if any.
@@ -297,13 +316,10 @@ mod tests {
         status.voters.iter().position(|voter| !voter.is_self && status.can_vote(voter)).unwrap()
     }
 
-    #[test]
-    fn suspected_holder_is_silent_once_it_has_missed_renewals() {
-        use ringrift_proto::node::status::Health::{Alive, Suspect};
-        let mut status = fixtures::leader();
-        let node = status.voters[follower(&status)].id;
+    /// Returns a lock that `node` has just renewed for a minute.
+    fn held_by(node: NodeId) -> LockStatus {
         let ttl = Ttl::Fixed { ms: 60_000 };
-        let held = LockStatus {
+        LockStatus {
             lock: "web".parse().unwrap(),
             grant: Grant { node, attempt: 1, token: 1, ttl, bound_ms: 60_000, is_short: false },
             ttl: SECOND * 60,
@@ -313,7 +329,34 @@ mod tests {
             job_finished: false,
             holder_removed: false,
             waiting: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn takeover_is_pending_only_if_every_silent_lock_has_a_dead_worker_and_a_waiter() {
+        let is_pending = |edit: fn(&mut Status)| {
+            let mut status = fixtures::leader();
+            let worker = status.members[0].id;
+            status.members[0].health = Health::Dead;
+            status.non_voting_members = vec![worker];
+            status.locks = vec![LockStatus { waiting: vec![status.node], ..held_by(worker) }];
+            edit(&mut status);
+            summarize_table(NOW + STALE_AFTER, &status, &LockTableStatus::default())
+                .takeover_pending
         };
+        assert!(is_pending(|_| {}));
+        assert!(!is_pending(|status| status.members[0].health = Health::Alive));
+        assert!(!is_pending(|status| status.non_voting_members.clear()));
+        assert!(!is_pending(|status| status.locks[0].waiting.clear()));
+        assert!(!is_pending(|status| status.locks.push(held_by(status.node))));
+        assert!(!is_pending(|status| status.locks.clear()));
+    }
+
+    #[test]
+    fn suspected_holder_is_silent_once_it_has_missed_renewals() {
+        use Health::{Alive, Suspect};
+        let mut status = fixtures::leader();
+        let held = held_by(status.voters[follower(&status)].id);
         for (health, seconds, expected) in
             [(Alive, 14, false), (Suspect, 1, false), (Suspect, 2, true)]
         {

@@ -71,6 +71,7 @@ pub(crate) struct Scrape<'a> {
     /// Every problem code, and whether it is active.
     pub(super) problems: &'a [(&'static str, bool)],
     pub(super) services: &'a [ServiceInfo],
+    pub(super) is_takeover_pending: bool,
     pub(super) process: process::ProcStatus,
 }
 
@@ -331,6 +332,8 @@ families! {
         "Advertised peer addresses rejected as unusable, such as loopback addresses.";
     GAUGE ringrift_p2p_problem{problem} = |s| samples_by_label(s.problems.iter().copied()),
         "1 if this node's /status lists a problem with this code.";
+    GAUGE ringrift_p2p_lock_takeover_pending = |s| s.is_takeover_pending,
+        "1 if there are silent locks, and each has a dead non-voting holder and a reachable waiter.";
     // This process.
     HISTOGRAM ringrift_p2p_loop_delay_seconds = |s| &s.metrics.loop_delay,
         "Delay between the protocol loop's deadline and when it actually ran.";

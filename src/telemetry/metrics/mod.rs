@@ -182,6 +182,7 @@ impl Metrics {
         view: &View<'_>,
         problems: &[(&'static str, bool)],
         services: &[ServiceInfo],
+        is_takeover_pending: bool,
     ) -> String {
         let scrape = Scrape {
             view,
@@ -190,6 +191,7 @@ impl Metrics {
             totals: &self.totals,
             problems,
             services,
+            is_takeover_pending,
             process: process::ProcStatus::now(),
         };
         let current = FAMILIES.iter().map(|family| {
