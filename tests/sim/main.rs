@@ -36,6 +36,7 @@ mod ranking;
 mod run;
 mod scenarios;
 mod script;
+mod services;
 mod supervisor;
 mod table_disk;
 mod timeline;

@@ -429,6 +429,7 @@ impl World {
             ElectionEvent::LeadershipLost { cause, .. } => {
                 self.leading[host] = None;
                 self.losses[host] += 1;
+                self.last_loss = Some(*cause);
                 self.on_leadership_lost(host, *cause);
                 match cause {
                     LossCause::LeaseExpired => {

@@ -396,7 +396,7 @@ impl World {
         let now = self.now;
         let disk: &mut Disk = &mut self.hosts[host].disk;
         let Some(pending) = disk.in_progress.take() else { return };
-        let done = now >= disk.failing_until;
+        let done = now >= disk.failing_until && !(disk.is_broken && pending.is_durable());
         if !done {
             self.coverage.hit(CoveragePoint::WriteFailed);
             let kept = chance(&mut self.rng, 500);

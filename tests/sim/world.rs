@@ -4,7 +4,7 @@
 //! is the simulator's own clock; each host reads a local clock that drifts from it. `process` feeds
 //! inputs to nodes, and `observe` passes the resulting state to the checkers.
 
-use ringrift_proto::election::Reply;
+use ringrift_proto::election::{LossCause, Reply};
 use ringrift_proto::node::{CrashRelease, Fact, Input};
 use ringrift_proto::rng::Rng;
 use ringrift_wire::{Boot, Envelope, NodeId, VoterSet};
@@ -87,6 +87,8 @@ pub(crate) struct World {
     pub(crate) leading: Vec<Option<u64>>,
     /// How often each host has lost leadership.
     pub(crate) losses: Vec<u64>,
+    /// Why the latest leader lost leadership.
+    pub(crate) last_loss: Option<LossCause>,
     /// The leader work running on each host.
     pub(crate) leader_work: Vec<Option<Work>>,
     /// The crash release held by each supervisor.
@@ -154,6 +156,7 @@ impl World {
             lease_before_change: None,
             leading: vec![None; count],
             losses: vec![0; count],
+            last_loss: None,
             leader_work: vec![None; count],
             crash_releases: vec![None; count],
             supervisor_until: vec![0; count],

@@ -139,6 +139,19 @@ impl Client {
         }
     }
 
+    /// Returns whether the next poll may send a request.
+    pub(crate) fn may_send(&self, world: &World) -> bool {
+        match self.outstanding {
+            Some(request) => world.lock_replies.contains_key(&request.request_id),
+            None => world.now >= self.next_send_at,
+        }
+    }
+
+    /// Abandons any outstanding request, so that the next poll sends the current candidate.
+    pub(crate) const fn resend(&mut self) {
+        (self.outstanding, self.next_send_at) = (None, 0);
+    }
+
     /// Completes the work now, and releases the lock.
     pub(crate) const fn finish(&mut self) {
         self.stop(Outcome::Finished);

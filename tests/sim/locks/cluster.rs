@@ -204,7 +204,7 @@ pub(super) fn lock_name(name: &str) -> LockName {
     name.parse().expect("invalid lock name")
 }
 
-pub(super) fn status(world: &World, host: usize) -> Status {
+pub(crate) fn status(world: &World, host: usize) -> Status {
     let host = &world.hosts[host];
     let process = host.process.as_ref().expect("the node should be running");
     process.node.status(host.clock.local(world.now))

@@ -20,7 +20,7 @@ const SEEDS: core::ops::Range<u64> = 1..9;
 const ADDRESS_TAKEOVER: Nanos = 3_600 * MS;
 
 /// Two servers and a witness, and two observers.
-pub(super) fn options(seed: u64) -> Options {
+pub(crate) fn options(seed: u64) -> Options {
     Options {
         shortest_lease: Some(700 * MS),
         lease: 10 * SECOND,

@@ -2,11 +2,11 @@
 //! overlap, that a new leader waits for every holder's deadline, that fencing tokens increase, and that a job is not granted again once its completion
 //! is confirmed.
 
-mod client;
-mod cluster;
+pub(crate) mod client;
+pub(crate) mod cluster;
 mod congestion;
 mod draining;
-mod failover;
+pub(crate) mod failover;
 mod lasting_faults;
 mod liveness;
 mod random;

@@ -1,0 +1,108 @@
+//! If a connected quorum can write, the machines have the same options, and one of them could serve,
+//! the service works within the documented time, counted from the latest fault or repair.
+
+use super::Timing;
+use crate::options::{Nanos, SECOND};
+use crate::services::provider::Mode;
+use crate::services::service::{Environment, Kind, Machine, START_PERIOD, Server, Service};
+use crate::services::site::Site;
+
+/// docs/timing.md, "Several faults at once": the slowest election, and the lease that may precede it.
+const ELECTION: Nanos = 14 * SECOND;
+
+/// docs/failover.md: three checks or a restart of the unit, and then the renewals of a handover.
+const HANDOVER: Nanos = 6 * SECOND;
+
+/// docs/timing.md, "Claims".
+const MAX_RETRY_DELAY: Nanos = 30 * SECOND;
+const REPEAT_INTERVAL: Nanos = 300 * SECOND;
+
+/// docs/timing.md, "Claims" and "Services with a command": the longest that a failure counts against
+/// a machine.
+const FAILURE_MEMORY: Nanos = 600 * SECOND;
+
+#[derive(Debug, Default)]
+pub(super) struct Live {
+    /// When the service should begin to recover, at the latest.
+    due_at: Nanos,
+}
+
+impl Live {
+    pub(super) fn check(
+        &mut self,
+        site: &Site,
+        service: &Service,
+        timing: Timing,
+    ) -> Result<(), String> {
+        let (now, spec) = (site.world.now, &service.spec);
+        if service.worked_at == now {
+            return Ok(());
+        }
+        let could_serve = site.has_writable_quorum()
+            && service.provider.mode == Mode::Works
+            && service.machines.iter().all(|machine| !machine.environment.lacks_option)
+            && service.machines.iter().any(|machine| is_able(site, machine));
+        let since =
+            service.worked_at.max(service.changed_at).max(site.changed_at + ELECTION + timing.ttl);
+        self.due_at = self.due_at.max(since);
+        if !could_serve || now < since + documented_delay(site, service) {
+            self.due_at = self.due_at.max(now);
+        }
+        // docs/services.md, "Which machine holds the lock": a machine that has become healthier or more
+        // preferred takes the lock even from one that is still starting.
+        let handovers = service.machines.len() as Nanos;
+        if now > self.due_at + handovers * (HANDOVER + spec.stop_time + spec.start_time) {
+            let seconds = (now - self.due_at) / SECOND;
+            return Err(format!(
+                "live: {} is down, although it could have worked for {seconds} s",
+                spec.name
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// docs/services.md, "Which machine holds the lock": a drained machine relieves no unhealthy one, and
+/// a removed one queues in the same way.
+fn is_able(site: &Site, machine: &Machine) -> bool {
+    site.is_connected(machine.host)
+        && machine.environment == Environment::default()
+        && !site.world.is_drained(machine.host)
+        && !crate::locks::cluster::status(&site.world, machine.host).removed
+}
+
+/// Returns how long the current holder may keep the service down before a handover or a working
+/// claim begins.
+fn documented_delay(site: &Site, service: &Service) -> Nanos {
+    let Some(holder) = service.holder() else { return 0 };
+    let (spec, tenure) = (&service.spec, holder.tenure.unwrap_or_default());
+    let mut able = service.machines.iter().filter(|machine| is_able(site, machine));
+    match (spec.kind, holder.environment.server) {
+        // docs/timing.md, "Services with a command": a program is known to be broken only once it has
+        // been tried, and keeps the lock while the others have failed recently too.
+        (Kind::Program, Server::Hangs | Server::CrashesAfter(_)) => {
+            let trials =
+                service.machines.len() as Nanos * (START_PERIOD + HANDOVER + spec.stop_time);
+            trials + if able.all(|machine| machine.has_failed) { FAILURE_MEMORY } else { 0 }
+        }
+        // docs/timing.md, "Claims": a failing claim does not move the lock to a penalized machine.
+        (Kind::FloatingIp, Server::Works) if holder.environment.has_wrong_credentials => {
+            match able.all(|machine| machine.has_failed) || holder.has_claimed() {
+                true => FAILURE_MEMORY,
+                false => spec.start_timeout,
+            }
+        }
+        // docs/cloud.md, "Move a floating IP": a late call is undone by the next repeat.
+        (Kind::FloatingIp, Server::Works) if service.is_misdirected() => {
+            REPEAT_INTERVAL + spec.start_timeout
+        }
+        // docs/timing.md, "Claims": a call from before the repair has to end, and the retry has a delay.
+        (Kind::FloatingIp, Server::Works)
+            if tenure.has_failed_call
+                || tenure.call.is_some_and(|(_, since)| since <= service.changed_at) =>
+        {
+            spec.start_timeout + MAX_RETRY_DELAY
+        }
+        _ => 0,
+    }
+}

@@ -1,0 +1,62 @@
+//! The properties of services. They are checked once a second, against what users experience and
+//! never against a holder's report. Each exemption cites the part of the manual that allows it.
+
+mod disks;
+mod live;
+pub(super) mod quiet;
+mod truthful;
+
+use ringrift_proto::node::Status;
+
+use self::disks::Disks;
+use self::live::Live;
+use self::quiet::Quiet;
+use self::truthful::Truthful;
+use super::service::Service;
+use super::site::Site;
+use crate::options::Nanos;
+
+/// The TTL of a service's latest holder, and the leader's lease.
+#[derive(Clone, Copy, Debug, Default)]
+struct Timing {
+    ttl: Nanos,
+    lease: Nanos,
+}
+
+impl Timing {
+    fn update(&mut self, leader: &Status, service: &Service) {
+        self.lease = leader.election.lease_length.as_nanos() as Nanos;
+        if let Some(held) = leader.locks.iter().find(|held| held.lock.as_str() == service.spec.name)
+        {
+            self.ttl = held.ttl.as_nanos() as Nanos;
+        }
+    }
+}
+
+pub(super) struct Checkers {
+    disks: Disks,
+    services: Vec<(Timing, Truthful, Quiet, Live)>,
+}
+
+impl Checkers {
+    pub(super) fn new(site: &Site) -> Self {
+        let services = site.services.iter().map(|_| Default::default()).collect();
+        Self { disks: Disks::default(), services }
+    }
+
+    pub(super) fn check(&mut self, site: &mut Site) -> Result<(), String> {
+        let loss = site.world.last_loss.take();
+        self.disks.check(site, loss)?;
+        for (service, (timing, truthful, quiet, live)) in
+            site.services.iter().zip(&mut self.services)
+        {
+            if let Some(leader) = &site.monitor.leader_status {
+                timing.update(leader, service);
+            }
+            truthful.check(site, service, *timing)?;
+            quiet.check(site, service)?;
+            live.check(site, service, *timing)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! Services under random faults, judged by whether a simulated user reaches a working server.
+//!
+//! Each machine runs the production [`Candidate`](ringrift_p2p::internals::holder::Candidate), and
+//! each node's problems come from the production summary and diagnosis. Servers, programs, checks,
+//! the watchdog and the provider are models.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `site.rs` | the cluster and its services, and what is really true of them |
+//! | `service.rs` | one service: its machines, and where its users arrive |
+//! | `unit.rs` | the `lock` process of one machine |
+//! | `provider.rs` | the floating IP that claims move |
+//! | `monitor.rs` | what `status` reports on each node |
+//! | `faults.rs` | the faults that a seed draws, and their repair |
+//! | `checkers/` | the properties |
+//!
+//! `SIM_RUNS` scales the number of seeds. `SERVICES_SEED=0x2a` runs one seed and prints its timeline.
+
+mod checkers;
+mod faults;
+mod monitor;
+mod provider;
+mod service;
+mod site;
+mod unit;
+
+use self::checkers::Checkers;
+use self::faults::Faults;
+use self::site::Site;
+use crate::env_u64;
+use crate::options::{Nanos, SECOND};
+
+/// A seed covers about ten minutes, so `SIM_RUNS` is divided by this.
+const SWEEP_RUNS_PER_SEED: u64 = 20;
+
+const FAULT_SPAN: Nanos = 420 * SECOND;
+
+/// The longest penalty or memory of a failure, and the time for a handover after it.
+const RECOVERY_TIMEOUT: Nanos = 780 * SECOND;
+
+/// How long all must be well before a run ends. Every warning has a shorter delay.
+const CALM_PERIOD: Nanos = 20 * SECOND;
+
+/// Runs one seed, and returns the first violation.
+fn run(site: &mut Site) -> Result<(), String> {
+    let (mut faults, mut checkers) = (Faults::new(site), Checkers::new(site));
+    while site.world.now < FAULT_SPAN {
+        faults.advance(site);
+        site.run_for_a_second()?;
+        checkers.check(site)?;
+    }
+    faults.repair_all(site);
+    // docs/runbook.md, "A claim fails": this warning waits for an operator.
+    wait_for_calm(site, &mut checkers, &["service_claim_failing"])?;
+    site.restart_failed_claims();
+    wait_for_calm(site, &mut checkers, &[])
+}
+
+/// Runs until all services work, and no node has a warning other than the `allowed` ones.
+fn wait_for_calm(site: &mut Site, checkers: &mut Checkers, allowed: &[&str]) -> Result<(), String> {
+    let started_at = site.world.now;
+    let mut calm_since = started_at;
+    while site.world.now < calm_since + CALM_PERIOD {
+        site.run_for_a_second()?;
+        checkers.check(site)?;
+        if let Err(violation) = checkers::quiet::check_calm(site, allowed) {
+            calm_since = site.world.now;
+            if site.world.now > started_at + RECOVERY_TIMEOUT {
+                return Err(violation);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn services_sweep() {
+    let single_seed = env_u64("SERVICES_SEED");
+    let runs = env_u64("SIM_RUNS").map_or(1, |runs| runs.div_ceil(SWEEP_RUNS_PER_SEED));
+    let first = env_u64("SIM_FIRST").unwrap_or(1);
+    let mut failures = 0;
+    for seed in single_seed.map_or(first..first + runs, |seed| seed..seed + 1) {
+        let mut site = Site::new(seed, single_seed.is_some());
+        let result = run(&mut site);
+        site.timeline.lines().iter().for_each(|line| println!("{line}"));
+        if let Err(violation) = result {
+            println!("SERVICES_SEED={seed:#x} at {} s: {violation}", site.world.now / SECOND);
+            failures += 1;
+        }
+    }
+    assert_eq!(failures, 0, "the output lists the seeds that have failed");
+}

@@ -1,0 +1,131 @@
+//! What `status` reports on each node. This replaces only the transport of the summary.
+
+use ringrift_client::api::Problem;
+use ringrift_p2p::internals::config;
+use ringrift_p2p::internals::diagnosis::{Compiler, LatestSummary, Snapshot, problems};
+use ringrift_p2p::internals::http::NodeInfo;
+use ringrift_p2p::internals::telemetry::View;
+use ringrift_proto::node::Status;
+use std::sync::Arc;
+
+use crate::host::address;
+use crate::locks::cluster::status;
+use crate::options::{Nanos, SECOND};
+use crate::world::World;
+
+/// The interval at which nodes fetch a summary that keeps changing.
+pub(super) const FETCH_INTERVAL: Nanos = 2 * SECOND;
+
+/// The output of `status` on one node.
+#[derive(Clone, Debug)]
+pub(super) struct Diagnosis {
+    pub(super) node: String,
+    /// Whether the node has just fetched the summary of the current leader.
+    pub(super) is_current: bool,
+    pub(super) problems: Vec<Problem>,
+}
+
+impl Diagnosis {
+    pub(super) fn critical(&self) -> impl Iterator<Item = &Problem> {
+        self.problems.iter().filter(|problem| problem.severity == "critical")
+    }
+}
+
+pub(super) struct Monitor {
+    infos: Vec<NodeInfo>,
+    compiler: Compiler,
+    /// The leader, and the number of leaderships that it had lost before this one.
+    leadership: Option<(usize, u64)>,
+    /// When there was last no leader, or another one.
+    pub(super) elected_at: Nanos,
+    pub(super) leader_status: Option<Status>,
+    /// One entry for each running node, as of the latest fetch.
+    pub(super) diagnoses: Vec<Diagnosis>,
+}
+
+impl Monitor {
+    pub(super) fn new(world: &World) -> Self {
+        Self {
+            infos: (0..world.hosts.len()).map(|host| node_info(world, host)).collect(),
+            compiler: Compiler::default(),
+            leadership: None,
+            elected_at: 0,
+            leader_status: None,
+            diagnoses: Vec::new(),
+        }
+    }
+
+    fn status(&self, world: &World, host: usize) -> Status {
+        let mut status = status(world, host);
+        self.infos[host].summary.load().mark_unacknowledged(&mut status);
+        status
+    }
+
+    /// Lets the leader compile its summary.
+    pub(super) fn compile(&mut self, world: &World) {
+        let leadership = world.leader().map(|host| (host, world.losses[host]));
+        if leadership.is_none() || leadership != self.leadership {
+            (self.leadership, self.elected_at) = (leadership, world.now);
+            (self.compiler, self.leader_status) = (Compiler::default(), None);
+            self.infos.iter().for_each(|info| info.summary.store(LatestSummary::default()));
+        }
+        let Some((leader, _)) = leadership else { return };
+        let (status, info) = (self.status(world, leader), &self.infos[leader]);
+        let now = status.taken_at;
+        let summary = self.compiler.compile(now, &status, info.local_report(&status), false);
+        info.summary
+            .store(LatestSummary { summary: Some((summary, now)), ..LatestSummary::default() });
+        self.leader_status = Some(status);
+    }
+
+    /// Exchanges the summary and the voters' faults, and runs the diagnosis on every node.
+    pub(super) fn diagnose(&mut self, world: &World) {
+        self.diagnoses.clear();
+        for host in (0..world.hosts.len()).filter(|&host| world.hosts[host].process.is_some()) {
+            let (status, info) = (self.status(world, host), &self.infos[host]);
+            let now = status.taken_at;
+            let source = world.leader().filter(|&leader| {
+                status.leader_at(now) == Some(world.hosts[leader].id)
+                    && world.network.is_open(world.now, leader, host)
+            });
+            if let Some(leader) = source.filter(|&leader| leader != host) {
+                self.compiler.record_fetch(status.node, Ok(info.local_report(&status)));
+                let summary = self.infos[leader].summary.load().summary.clone();
+                let summary = summary.map(|(summary, _)| (summary, now));
+                info.summary.store(LatestSummary { summary, ..LatestSummary::default() });
+            }
+            self.diagnoses.push(Diagnosis {
+                node: status.node.to_string(),
+                is_current: source.is_some(),
+                problems: problems(&Snapshot::simulated(View::new(&status, now), info)),
+            });
+        }
+    }
+}
+
+fn node_info(world: &World, host: usize) -> NodeInfo {
+    let config = config::parse("voters: [v1]\nhosts: {v1: {address: 10.0.0.1}}\n");
+    NodeInfo {
+        node: world.hosts[host].id,
+        config: Arc::new(config.expect("the configuration should be valid").config),
+        address: address(host),
+        http_port: 8_770,
+        data_dir: "/var/lib/ringrift-p2p".into(),
+        installation: Default::default(),
+        work: Default::default(),
+        unhealthy: Default::default(),
+        lock_table_error: Default::default(),
+        broken_programs: Default::default(),
+        summary: Default::default(),
+        tailscale: Default::default(),
+        keys: Default::default(),
+        unreadable: Default::default(),
+        forward_limit: Default::default(),
+        tcp_peers: Default::default(),
+        supervisor_pid: None,
+        warnings: Vec::new(),
+        token: None,
+        read_token: None,
+        shadow: None,
+    }
+}

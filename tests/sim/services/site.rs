@@ -1,0 +1,162 @@
+//! The cluster and its services, and the facts about them that only the simulator knows.
+
+use ringrift_proto::node::{Fact, Input};
+use ringrift_proto::rng::Rng;
+use ringrift_wire::VoterSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::monitor::{FETCH_INTERVAL, Monitor};
+use super::service::{Kind, Service};
+use crate::locks::failover;
+use crate::mutator::Mutation;
+use crate::options::{FaultKind, LinkQuality, MS, Nanos, Options, SECOND, between, chance};
+use crate::timeline::Timeline;
+use crate::world::World;
+
+const STEP: Nanos = 100 * MS;
+const COMPILE_INTERVAL: Nanos = 500 * MS;
+
+pub(super) struct Site {
+    pub(super) world: World,
+    pub(super) services: Vec<Service>,
+    pub(super) monitor: Monitor,
+    /// Whether each machine has lost power.
+    pub(super) is_off: Vec<bool>,
+    /// Whether each machine is cut off from the other nodes. Users still reach it.
+    pub(super) is_isolated: Vec<bool>,
+    /// When the probe of each failed disk reports the failure.
+    pub(super) disk_failures: BTreeMap<usize, Nanos>,
+    /// When a fault of the cluster last began or ended.
+    pub(super) changed_at: Nanos,
+    pub(super) timeline: Timeline,
+    /// The latest entry of the timeline for each service and node.
+    logged: BTreeMap<String, String>,
+}
+
+impl Site {
+    pub(super) fn new(seed: u64, keep_timeline: bool) -> Self {
+        let mut rng = Rng::new(seed ^ 0x5e41_1ce5);
+        let options = Options {
+            voters: if chance(&mut rng, 750) { 3 } else { 5 },
+            observers: 1,
+            ineligible: rng.below(2) as usize,
+            voter_changes: true,
+            quality: LinkQuality::reliable(between(&mut rng, MS, 10 * MS)),
+            fault_kinds: vec![FaultKind::Disk, FaultKind::Operator, FaultKind::Cut],
+            ..failover::options(seed)
+        };
+        let mut world = World::new(options, Mutation::None, false);
+        let hosts = world.hosts.len();
+        (0..hosts).for_each(|host| world.start(host));
+        let services =
+            [("shop", Kind::FloatingIp), ("wiki", Kind::VirtualIp), ("billing", Kind::Program)];
+        let services = services.map(|(name, kind)| Service::draw(name, kind, &world, &mut rng));
+        let mut timeline = Timeline::new(keep_timeline);
+        for service in &services {
+            timeline.note(0, "", || format!("{:?}", service.spec));
+        }
+        Self {
+            monitor: Monitor::new(&world),
+            world,
+            services: services.into(),
+            is_off: vec![false; hosts],
+            is_isolated: vec![false; hosts],
+            disk_failures: BTreeMap::new(),
+            changed_at: 0,
+            timeline,
+            logged: BTreeMap::new(),
+        }
+    }
+
+    /// Advances everything, and returns any violation of the election's own rules.
+    pub(super) fn run_for_a_second(&mut self) -> Result<(), String> {
+        for (&host, &known_at) in &self.disk_failures {
+            if self.world.now >= known_at {
+                let problem = Some("the probe failed".to_owned());
+                self.world.feed(host, Input::Fact(Fact::StoreChecked { problem }));
+            }
+        }
+        for _ in 0..SECOND / STEP {
+            self.world.run_for(STEP);
+            if let Some(violation) = &self.world.violation {
+                return Err(format!("{violation:?}"));
+            }
+            for service in &mut self.services {
+                service.step(&mut self.world, &self.is_off);
+            }
+            if self.world.now.is_multiple_of(COMPILE_INTERVAL) {
+                self.monitor.compile(&self.world);
+            }
+        }
+        if self.world.now.is_multiple_of(FETCH_INTERVAL) {
+            self.monitor.diagnose(&self.world);
+        }
+        if self.timeline.is_enabled() {
+            self.log_changes();
+        }
+        Ok(())
+    }
+
+    /// Restarts each unit whose claim has failed, as the warning advises.
+    pub(super) fn restart_failed_claims(&mut self) {
+        let now = self.world.now;
+        for service in &mut self.services {
+            let units = service.machines.iter_mut().filter_map(|machine| machine.unit.as_mut());
+            for unit in units.filter(|unit| unit.report.is_claim_failing) {
+                unit.terminate(now);
+                service.changed_at = now;
+            }
+        }
+    }
+
+    pub(super) fn is_connected(&self, host: usize) -> bool {
+        self.world.hosts[host].process.is_some() && !self.is_isolated[host]
+    }
+
+    pub(super) fn voters(&self) -> Arc<VoterSet> {
+        self.world.newest_voters(&Vec::from_iter(0..self.world.hosts.len()))
+    }
+
+    /// Returns whether the voters for which `is_usable` holds could elect one of their number.
+    pub(super) fn can_elect(&self, is_usable: impl Fn(usize) -> bool) -> bool {
+        let (voters, world) = (self.voters(), &self.world);
+        let witnesses = world.options.voters - world.options.ineligible..world.options.voters;
+        let mut usable = Vec::from_iter(0..world.hosts.len());
+        usable.retain(|&host| world.is_voter_of(&voters, host) && is_usable(host));
+        usable.len() >= voters.quorum()
+            && usable.iter().any(|host| !witnesses.contains(host) && !world.is_drained(*host))
+    }
+
+    /// Returns whether a connected quorum can write, and includes a voter that may lead.
+    pub(super) fn has_writable_quorum(&self) -> bool {
+        self.can_elect(|host| self.is_connected(host) && !self.disk_failures.contains_key(&host))
+    }
+
+    fn log_changes(&mut self) {
+        let now = self.world.now;
+        let voters: Vec<_> = self.voters().ids().collect();
+        let leader = self.world.leader().map(|host| self.world.hosts[host].id);
+        let mut states = vec![("cluster".to_owned(), format!("{leader:?} leads {voters:?}"))];
+        for service in &self.services {
+            let mut state = if service.worked_at == now { "up" } else { "DOWN" }.to_owned();
+            for unit in service.units() {
+                let stage = unit.report.evidence.unwrap_or_default().stage;
+                let (node, health) =
+                    (&self.world.hosts[unit.host].name, unit.report.condition.health);
+                state += &format!("; {node} {stage:?} {health:?}");
+            }
+            states.push((service.spec.name.to_owned(), state));
+        }
+        for diagnosis in &self.monitor.diagnoses {
+            let codes: Vec<&str> =
+                diagnosis.problems.iter().map(|problem| &*problem.code).collect();
+            states.push((diagnosis.node.clone(), format!("reports {codes:?}")));
+        }
+        for (source, state) in states {
+            if self.logged.insert(source.clone(), state.clone()).as_ref() != Some(&state) {
+                self.timeline.note(now, &source, || state);
+            }
+        }
+    }
+}
