@@ -2,6 +2,7 @@
 
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
+use ringrift_proto::tailscale::in_tailscale_range;
 use ringrift_wire::NodeId;
 
 use super::diagnostics::Diagnostics;
@@ -66,15 +67,6 @@ pub(super) fn read(raw: &str) -> Result<Address, (String, &'static str)> {
     Ok(Address::Name(text.to_owned()))
 }
 
-/// Returns whether `ip` is in Tailscale's ranges, 100.64.0.0/10 and fd7a:115c:a1e0::/48.
-#[must_use]
-pub const fn is_tailscale(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => matches!(ip.octets(), [100, 64..=127, ..]),
-        IpAddr::V6(ip) => matches!(ip.segments(), [0xfd7a, 0x115c, 0xa1e0, ..]),
-    }
-}
-
 /// Returns whether `ip` is unreachable from the internet: a private, link-local, loopback or
 /// Tailscale address.
 #[must_use]
@@ -84,7 +76,7 @@ pub fn is_private(ip: IpAddr) -> bool {
         IpAddr::V4(ip) => ip.is_private() || ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
     };
-    is_local || is_tailscale(ip) || ip.is_loopback() || ip.is_unspecified()
+    is_local || in_tailscale_range(ip) || ip.is_loopback() || ip.is_unspecified()
 }
 
 /// Returns whether `ip` is the IPv4 broadcast address.

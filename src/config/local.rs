@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ConfigErrors;
 use super::local_addrs::machine_has;
-use super::{Address, Bind, Config, Host, HostPriority, is_tailscale, local_addrs, text};
+use super::{Address, Bind, Config, Host, HostPriority, in_tailscale_range, local_addrs, text};
 
 const FILE_NAME: &str = "node.json";
 const MAX_BYTES: u64 = 64 << 10;
@@ -139,7 +139,7 @@ impl LocalNode {
     /// Returns whether `ip`, at which the node was once known, is no longer its address.
     #[must_use]
     pub fn is_former_address(&self, ip: IpAddr) -> bool {
-        let is_gone = !self.nat && !is_tailscale(ip) && !machine_has(ip);
+        let is_gone = !self.nat && !in_tailscale_range(ip) && !machine_has(ip);
         ip != self.address && (is_gone || self.former_addresses.contains(&ip))
     }
 
@@ -153,7 +153,7 @@ impl LocalNode {
     /// Adopts the address that has replaced the saved one, for example after a new DHCP lease.
     pub fn follow_address_change(&mut self) {
         // Tailscale's address is stable, and merely absent until tailscaled has started.
-        if self.nat || is_tailscale(self.address) || machine_has(self.address) {
+        if self.nat || in_tailscale_range(self.address) || machine_has(self.address) {
             return;
         }
         // Only accept an address of the same kind, private or public. While a private interface is

@@ -77,7 +77,7 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub use address::{is_private, is_tailscale};
+pub use address::is_private;
 pub use bind::Bind;
 pub use convert::parse;
 pub use election::ElectionConfig;
@@ -102,6 +102,7 @@ pub use params::{derived_params, node_params, static_ranks};
 pub use readers::Readers;
 pub use ringrift_client::DEFAULT_PORT;
 pub use ringrift_client::text;
+pub use ringrift_proto::tailscale::in_tailscale_range;
 pub use scheduling::Scheduling;
 pub use schema::{documented_keys, known_keys};
 pub use trust::{SERVICE_USER, may_run_hooks, uid_and_gid};

@@ -5,7 +5,7 @@ use core::time::Duration;
 use ringrift_wire::{Boot, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Config, ElectionConfig, Host, HostPriority, is_tailscale};
+use super::{Config, ElectionConfig, Host, HostPriority, in_tailscale_range};
 use ringrift_proto::election::auto_lease::{LeaseMemory, LeaseRange};
 use ringrift_proto::election::{self, Hysteresis, StaticRank};
 use ringrift_proto::{membership, node};
@@ -179,7 +179,7 @@ pub fn derived_params(config: &Config) -> DerivedParams {
     let grace = if has_work && !range.is_fixed() { hooks.grace } else { Duration::ZERO };
     let mut addresses = config.voters.iter().filter_map(|id| config.hosts.get(id)?.address.ip());
     let wants_long_lease = has_work || config.wants_long_lease_on_tailscale();
-    let expects_outages = wants_long_lease && voters > 1 && addresses.any(is_tailscale);
+    let expects_outages = wants_long_lease && voters > 1 && addresses.any(in_tailscale_range);
     let min = if expects_outages { range.max } else { range.min };
     let max = match election.lease_memory {
         LeaseMemory::Short => range.conservative(election.heartbeat_interval).min.max(min),

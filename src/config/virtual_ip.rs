@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
-use super::address::is_tailscale;
+use super::in_tailscale_range;
 use super::raw::Value;
 use super::scalar::{strip_quotes, trimmed};
 use super::section::Section;
@@ -192,7 +192,7 @@ fn is_immovable(ip: IpAddr) -> bool {
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
     is_link_local
-        || is_tailscale(ip)
+        || in_tailscale_range(ip)
         || ip.is_loopback()
         || ip.is_unspecified()
         || ip.is_multicast()

@@ -9,7 +9,7 @@ use super::context::{RequestContext, millis, name, names};
 use crate::compat::http::orchestrator;
 use crate::diagnosis::members::{address_refused, conflict};
 use ringrift_proto::node::status::{MemberStatus, VoterStatus};
-use ringrift_proto::tailscale::is_tailscale;
+use ringrift_proto::tailscale::in_tailscale_range;
 
 /// Builds the `self` object.
 pub(super) fn self_summary(context: &RequestContext<'_>) -> NodeSummary {
@@ -50,7 +50,8 @@ fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
 
 /// Returns whether a member counts as alive even if it is unresponsive, as it is in a path change.
 fn is_alive_on_tailscale(member: &MemberStatus) -> bool {
-    member.health.is_reachable() && member.address.is_some_and(|address| is_tailscale(address.ip()))
+    member.health.is_reachable()
+        && member.address.is_some_and(|address| in_tailscale_range(address.ip()))
 }
 
 fn alive_or_dead(reachable: bool) -> String {

@@ -21,7 +21,7 @@ use tracing::info;
 use super::resolver::BlockingResolver;
 use super::tailscale::{self, QueryError};
 use crate::config::local_addrs::{machine_has, source_address};
-use crate::config::{Address, Config, DEFAULT_PORT, is_tailscale};
+use crate::config::{Address, Config, DEFAULT_PORT, in_tailscale_range};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -169,15 +169,16 @@ fn may_replace(old: IpAddr, new: IpAddr) -> bool {
         Ok(status) => status.addresses.contains(&new),
         Err(error) => error == QueryError::NotInstalled,
     };
-    !is_tailscale(old) || (is_tailscale(new) && is_confirmed())
+    !in_tailscale_range(old) || (in_tailscale_range(new) && is_confirmed())
 }
 
 /// Returns the address at which `hosts` see this machine. If they are on the tailnet, this is the
 /// machine's Tailscale address, even if the kernel's route has another source address.
 fn source_addr_towards(hosts: &[(Address, u16)], resolver: &BlockingResolver) -> Option<IpAddr> {
     let routed = local_addr_towards(hosts, resolver);
-    let peer = hosts.iter().find_map(|(address, _)| address.ip()).filter(|ip| is_tailscale(*ip));
-    let tailscale_ip = peer.filter(|_| !routed.is_some_and(is_tailscale)).and_then(|peer| {
+    let peer =
+        hosts.iter().find_map(|(address, _)| address.ip()).filter(|ip| in_tailscale_range(*ip));
+    let tailscale_ip = peer.filter(|_| !routed.is_some_and(in_tailscale_range)).and_then(|peer| {
         let own_ips = resolver.tailscale()?.addresses.iter();
         own_ips.copied().find(|own| own.is_ipv4() == peer.is_ipv4())
     });

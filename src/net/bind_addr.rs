@@ -19,7 +19,7 @@ use tracing::info;
 use super::tailscale::{self, Tailscale};
 use crate::config::identity::{self, IdentityError};
 use crate::config::local_addrs::machine_has;
-use crate::config::{Address, Bind, Config, Env, Host, is_tailscale};
+use crate::config::{Address, Bind, Config, Env, Host, in_tailscale_range};
 use crate::system::systemd::ServiceManager;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -163,7 +163,7 @@ pub fn identify_now(
     acceptable: impl Fn(&Tailscale) -> bool,
 ) -> Result<NodeId, IdentityError> {
     let result = identity::identify(flag, env, config, machine_has);
-    let may_be_tailscale = |host: &Host| host.address.ip().is_none_or(is_tailscale);
+    let may_be_tailscale = |host: &Host| host.address.ip().is_none_or(in_tailscale_range);
     if matches!(result, Err(IdentityError::NotFound { .. }))
         && config.hosts.values().any(may_be_tailscale)
         && let Some(tailscale) = tailscale::query_blocking(false).filter(acceptable)
@@ -257,7 +257,7 @@ fn resolve_bind(
 pub(crate) fn tailscale_addr(host: &Host) -> Option<IpAddr> {
     let literal = host.tailscale_ip.as_ref().and_then(|text| text.parse().ok());
     literal.or(match host.address {
-        Address::Ip(ip) if is_tailscale(ip) => Some(ip),
+        Address::Ip(ip) if in_tailscale_range(ip) => Some(ip),
         Address::Ip(_) | Address::Name(_) => None,
     })
 }

@@ -19,7 +19,7 @@ use std::process::Stdio;
 use std::time::SystemTime;
 use tokio::io::AsyncReadExt as _;
 
-use crate::config::{Address, Config, Host, is_tailscale};
+use crate::config::{Address, Config, Host, in_tailscale_range};
 use crate::telemetry::tailscale::Outage;
 
 /// Shorter than the five seconds for which the command waits for a daemon that is down.
@@ -92,7 +92,7 @@ pub async fn try_query(with_peers: bool) -> Result<Tailscale, QueryError> {
 #[must_use]
 pub fn own_address(config: &Config, me: NodeId, advertised: IpAddr) -> Option<IpAddr> {
     let configured = config.hosts.get(&me).and_then(super::bind_addr::tailscale_addr);
-    configured.or(Some(advertised).filter(|ip| is_tailscale(*ip)))
+    configured.or(Some(advertised).filter(|ip| in_tailscale_range(*ip)))
 }
 
 /// Like [`try_query`], on a thread that may block.

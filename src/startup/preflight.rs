@@ -7,7 +7,7 @@ use ringrift_wire::{NodeId, VoterSet};
 use crate::config::local_addrs::machine_has;
 use crate::config::member_options::MemberOptions;
 use crate::config::programs::why_denied;
-use crate::config::{self, Bind, Config, Env, Host, is_private, is_tailscale, token};
+use crate::config::{self, Bind, Config, Env, Host, in_tailscale_range, is_private, token};
 use crate::driver::key_reload::read_keyring;
 use crate::net::ports;
 use crate::store;
@@ -91,7 +91,7 @@ pub fn unreachable_api(host: &Host) -> Option<String> {
     let binds_loopback = matches!(host.http_bind, Some(Bind::Ip(ip)) if ip.is_loopback());
     // Tailscale in userspace mode delivers connections to localhost.
     let arrives_on_loopback =
-        |ip: IpAddr| ip.is_loopback() || (is_tailscale(ip) && !machine_has(ip));
+        |ip: IpAddr| ip.is_loopback() || (in_tailscale_range(ip) && !machine_has(ip));
     (binds_loopback && !host.address.ip().is_some_and(arrives_on_loopback)).then(|| {
         "`http.bind` is loopback, so other nodes cannot connect to this one: `forward`, joining, \
          forwarded commands and lock listings fail. To keep the API private, remove it and set \

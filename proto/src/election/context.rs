@@ -24,7 +24,7 @@ use super::store_health::StoreHealth;
 use super::{ElectionCause, Event, LastResponse, Output, Params, PeerHealth, Reply, limits};
 use crate::setup::Setup;
 use crate::stalls::{Outage, StallLog};
-use crate::tailscale::is_tailscale;
+use crate::tailscale::in_tailscale_range;
 use crate::time::{Deadline, Instant};
 
 /// Upper bound on the delay between pre-vote retries.
@@ -175,7 +175,7 @@ impl Context {
     /// Returns whether any other voter has a Tailscale address.
     fn is_over_tailscale(&self) -> bool {
         let mut others = self.voters().voters().iter().filter(|voter| voter.id != self.setup.id);
-        others.any(|voter| is_tailscale(voter.address.ip()))
+        others.any(|voter| in_tailscale_range(voter.address.ip()))
     }
 
     /// Explains why the leader's `lease` exceeds the minimum. `lease` includes the grace period for

@@ -5,7 +5,7 @@ use ringrift_wire::NodeId;
 use std::net::{TcpListener, ToSocketAddrs as _, UdpSocket};
 
 use crate::config::local_addrs::{self, LocalAddr};
-use crate::config::{DEFAULT_PORT, is_tailscale};
+use crate::config::{DEFAULT_PORT, in_tailscale_range};
 use crate::exit::Failure;
 use crate::net::{ports, tailscale};
 
@@ -124,7 +124,7 @@ fn only_address(addresses: &[LocalAddr]) -> Option<IpAddr> {
 /// Exit status 69 if either port is in use.
 pub(super) fn reserve_ports(address: IpAddr) -> Result<(UdpSocket, TcpListener), Failure> {
     let ip = ports::address_to_bind(address, None);
-    let tailscale_ip = Some(address).filter(|ip| is_tailscale(*ip));
+    let tailscale_ip = Some(address).filter(|ip| in_tailscale_range(*ip));
     let bound = tailscale::userspace::bind_gossip(ip, (address, DEFAULT_PORT).into(), tailscale_ip)
         .and_then(|udp| Ok((udp, ports::bind_tcp(ip, DEFAULT_PORT)?)));
     bound.map_err(|error| Failure::unavailable(format!("{error}. Nothing has changed")))

@@ -14,7 +14,7 @@ use super::replace;
 use super::steps::{Manifest, Step};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
-use crate::config::{Config, SERVICE_USER, is_tailscale, uid_and_gid};
+use crate::config::{Config, SERVICE_USER, in_tailscale_range, uid_and_gid};
 
 /// The inputs that every planner reads.
 #[derive(Clone, Copy)]
@@ -47,7 +47,7 @@ impl Plan {
         let is_new = |ip: &IpAddr| *ip != address && !local.former_addresses.contains(ip);
         local.former_addresses.extend(in_file.filter(is_new));
         local.nat = !machine_has(address);
-        if local.nat && !is_tailscale(address) {
+        if local.nat && !in_tailscale_range(address) {
             self.notes += &format!(
                 "No interface has {address}, so it has to be forwarded to this machine (NAT).\n"
             );

@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use std::env;
 use std::sync::LazyLock;
 
-use crate::config::is_tailscale;
+use crate::config::in_tailscale_range;
 use crate::exit::Failure;
 use crate::net::tailscale;
 use crate::peer::dial::Proxy;
@@ -56,7 +56,7 @@ pub(super) fn bootstrap_address(has_proxy: bool) -> Option<Result<IpAddr, String
 /// # Errors
 /// Exit status 64 if that address is needed but there is no proxy.
 pub(super) fn joiner_address(inviter: &str, has_proxy: bool) -> Result<Option<IpAddr>, Failure> {
-    let ip = inviter.trim_matches(['[', ']']).parse().ok().filter(|ip| is_tailscale(*ip));
+    let ip = inviter.trim_matches(['[', ']']).parse().ok().filter(|ip| in_tailscale_range(*ip));
     let own_ip = ip.and_then(|ip| {
         userspace_addresses().iter().copied().find(|own_ip| own_ip.is_ipv4() == ip.is_ipv4())
     });

@@ -24,7 +24,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::time::{sleep, timeout};
 
-use crate::config::is_tailscale;
+use crate::config::in_tailscale_range;
 use crate::peer::dial::at_any_address;
 use crate::peer::{Channel, Incoming, Peers, Protocol, Purpose, Refusal, StreamOrigin};
 use crate::system::entropy;
@@ -121,8 +121,9 @@ impl Origins {
         let is_known = self.peers.is_known_address(claimed);
         let mut addresses = if is_known { dialer.hosts.addresses_of(claimed) } else { Vec::new() };
         let source = incoming.source.ip().to_canonical();
-        let is_from_tailnet =
-            source.is_loopback() && is_tailscale(dialer.address.ip()) && is_tailscale(claimed.ip());
+        let is_from_tailnet = source.is_loopback()
+            && in_tailscale_range(dialer.address.ip())
+            && in_tailscale_range(claimed.ip());
         let source =
             if is_from_tailnet { claimed } else { SocketAddr::new(source, claimed.port()) };
         let tries_source =

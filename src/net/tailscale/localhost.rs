@@ -11,7 +11,7 @@ use core::time::Duration;
 use std::sync::{Arc, mpsc};
 use std::{env, io, thread};
 
-use crate::config::is_tailscale;
+use crate::config::in_tailscale_range;
 use crate::config::local_addrs::{self, LocalAddr, machine_has};
 
 /// Bounds the time for which a daemon that starts after the node goes unnoticed.
@@ -51,10 +51,11 @@ pub fn watch(own_ip: Option<IpAddr>) -> io::Result<Arc<AtomicBool>> {
 /// Returns whether Tailscale runs in userspace mode, or `None` if there is no evidence either way.
 fn is_userspace(own_ip: Option<IpAddr>) -> Option<bool> {
     let assigned_ip = own_ip.filter(|ip| machine_has(*ip));
-    let is_tun =
-        |local: &LocalAddr| local.interface.starts_with("tailscale") && is_tailscale(local.ip);
+    let is_tun = |local: &LocalAddr| {
+        local.interface.starts_with("tailscale") && in_tailscale_range(local.ip)
+    };
     // Most machines need no process: they have either a tun device or no command.
-    if assigned_ip.is_some_and(is_tailscale)
+    if assigned_ip.is_some_and(in_tailscale_range)
         || (own_ip.is_none() && local_addrs::all().iter().any(is_tun))
     {
         return Some(false);
