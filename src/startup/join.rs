@@ -133,6 +133,9 @@ impl JoinSettings {
     fn parse(&self, text: &str) -> Result<LoadedConfig, String> {
         let mut text: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if let Some(file) = &self.key_file {
+            // A configuration accepts only an absolute path.
+            let file = std::path::absolute(file).map_err(|error| format!("--key-file: {error}"))?;
+            let file = file.to_str().ok_or("--key-file: the path is not valid UTF-8")?;
             text["gossip"] = json!({ "key_file": file });
         }
         config::parse(&text.to_string()).map_err(|error| error.to_string())
@@ -219,4 +222,16 @@ fn config_from_status(status: &StatusResponse, inherited: Inherited) -> Value {
         "hosts": hosts,
         "http": inherited.http,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_file_is_relative_to_the_working_directory() {
+        let join = JoinSettings { nodes: Vec::new(), key_file: Some("keys".into()), proxy: None };
+        let config = join.parse(r#"{"voters": ["a"]}"#).unwrap().config;
+        assert_eq!(config.gossip.key_file, Some(env::current_dir().unwrap().join("keys")));
+    }
 }
