@@ -25,7 +25,7 @@ pub struct MembersArgs {
     pub reachability: bool,
     /// List only members with this label; a key alone matches any value (repeatable)
     ///
-    /// If several labels are given, all of them must match.
+    /// If several labels are given, or listed as in a=1,b=2, all of them must match.
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub label: Vec<LabelSelector>,
     /// List only members in this state: alive, suspect, dead, left or unknown (repeatable)

@@ -419,16 +419,20 @@ impl Section<'_> {
         self.text(name).map(ToOwned::to_owned)
     }
 
-    /// Takes a GPU model. Values such as `none` and `cpu` mean that there is no GPU.
+    /// Takes a GPU model.
     fn gpu(&mut self, name: &str) -> Option<String> {
-        const NO_GPU: [&str; 12] = [
-            "", "-", "0", "none", "null", "no", "off", "false", "n/a", "cpu", "cpu-only",
-            "cpu only",
-        ];
         let text = trimmed(self.any_scalar(name)?);
-        let has_gpu = !NO_GPU.contains(&strip_quotes(text).to_lowercase().as_str());
-        has_gpu.then(|| if text.eq_ignore_ascii_case("true") { "yes" } else { text }.to_owned())
+        names_a_gpu(text)
+            .then(|| if text.eq_ignore_ascii_case("true") { "yes" } else { text }.to_owned())
     }
+}
+
+/// Returns whether a `gpu` setting or label stands for a GPU, unlike `none` or `cpu`.
+#[must_use]
+pub fn names_a_gpu(text: &str) -> bool {
+    const NO_GPU: [&str; 12] =
+        ["", "-", "0", "none", "null", "no", "off", "false", "n/a", "cpu", "cpu-only", "cpu only"];
+    !NO_GPU.contains(&strip_quotes(trimmed(text)).to_lowercase().as_str())
 }
 
 #[cfg(test)]

@@ -92,7 +92,7 @@ pub(crate) use health::check_port;
 pub use health::{HealthCheck, Probe, missing_scheme};
 pub use health_url::HealthUrl;
 pub use hooks::Hooks;
-pub use hosts::Host;
+pub use hosts::{Host, names_a_gpu};
 pub use http::{ADMIN_GROUP, HttpConfig};
 pub use lease_memory::ExplicitKeys;
 pub use local::add_seeds;

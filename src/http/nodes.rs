@@ -7,6 +7,7 @@ use ringrift_wire::NodeId;
 
 use super::context::{RequestContext, millis, name, names};
 use crate::compat::http::orchestrator;
+use crate::config::names_a_gpu;
 use crate::diagnosis::members::{address_refused, conflict};
 use ringrift_proto::node::status::{MemberStatus, VoterStatus};
 use ringrift_proto::tailscale::in_tailscale_range;
@@ -28,7 +29,7 @@ pub(super) fn self_summary(context: &RequestContext<'_>) -> NodeSummary {
 fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
     let view = &context.view;
     let configured = context.info.config.hosts.get(&id);
-    let gpu_label = view.status.labels_of(id).get("gpu").filter(|name| !name.is_empty());
+    let gpu_label = view.status.labels_of(id).get("gpu").filter(|name| names_a_gpu(name));
     let gpu = configured.and_then(|host| host.gpu.as_ref()).or(gpu_label).cloned();
     NodeSummary {
         node_id: id.to_string(),

@@ -6,6 +6,7 @@
 //! | [`lock`] | `lock --install`: runs a `lock` command line as a unit |
 //! | [`restart`] | predicts for `check` whether the installed node would start |
 
+mod command_line;
 pub mod lock;
 pub mod restart;
 pub mod setup;

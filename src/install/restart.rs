@@ -4,18 +4,21 @@
 //! So the checks of [`preflight`] are repeated with the service's view of the machine.
 
 use core::net::{Ipv6Addr, SocketAddr};
-use ringrift_wire::NodeId;
+use ringrift_wire::{Labels, NodeId};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use super::command_line;
 use super::setup::environment_file;
 use super::setup::service::property;
+use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, Probe, SEARCH_PATHS};
+use crate::exit::Failure;
 use crate::net::bind_addr;
 use crate::net::ports::{self, Transport};
-use crate::startup::preflight;
+use crate::startup::{labels, preflight};
 use crate::store::{self, StoreError};
 
 /// The systemd service of this machine.
@@ -26,6 +29,8 @@ pub struct Service {
     words: Vec<String>,
     /// The service's environment variables, unless this user may not read them.
     variables: Option<BTreeMap<String, String>>,
+    /// The values of `--label` on the service's command line.
+    label_flags: Vec<String>,
 }
 
 impl Service {
@@ -42,14 +47,17 @@ impl Service {
         let is_denied =
             defaults.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
         let (defaults, environment) = (defaults.unwrap_or_default(), property("Environment"));
-        let assignments = environment.split(' ').chain(defaults.lines());
+        let unit_variables = command_line::split(&environment);
+        let assignments = unit_variables.iter().map(String::as_str).chain(defaults.lines());
         let variables = (!is_denied).then(|| environment_file::parse(assignments));
+        let arguments = command_line::expand(&command, &variables.clone().unwrap_or_default());
+        let label_flags = command_line::values_of("--label", &arguments);
         let defaults: Vec<&str> = defaults.lines().filter(|line| !line.starts_with('#')).collect();
         let text = format!("{environment} {} {command}", defaults.join(" "));
         let words = text.split([' ', '=', '"', '\'']).filter(|word| !word.is_empty());
         let user =
             Some(property("User")).filter(|user| !["", "root", "0"].contains(&user.as_str()));
-        Some(Self { user, words: words.map(str::to_owned).collect(), variables })
+        Some(Self { user, words: words.map(str::to_owned).collect(), variables, label_flags })
     }
 
     fn value_of(&self, key: &str) -> Option<&str> {
@@ -75,11 +83,21 @@ impl Service {
             token_file: own.token_file.filter(|file| !file.starts_with("/run/credentials")),
             has_empty_token_variable: own.has_empty_token_variable,
             read_token: own.read_token,
+            labels: own.labels,
             node: node.map(str::to_owned),
             home: Some(if self.user.is_some() { "/var/lib/ringrift-p2p" } else { "/root" }.into()),
             state_home: Some("/var/lib".into()),
             ..shell_env.clone()
         }
+    }
+
+    /// Returns the setting that makes the service start with other labels than the `saved` ones.
+    pub fn label_override(&self, saved: &Labels) -> Option<&'static str> {
+        let given = labels::given(&self.label_flags, &self.env(&Env::default()));
+        if given.is_ok_and(|given| given.is_none_or(|labels| labels == *saved)) {
+            return None;
+        }
+        Some(if self.label_flags.is_empty() { "RINGRIFT_LABELS" } else { "--label" })
     }
 
     /// Reports `path` if the unit's sandbox hides it.
@@ -135,6 +153,8 @@ pub struct Prediction {
     pub program_errors: Vec<String>,
     /// A note on each file that this user lacks the permission to check.
     pub unchecked: Vec<String>,
+    /// The warnings about labels that the node would log.
+    pub label_warnings: Vec<String>,
 }
 
 /// Checks whether node `me` would start on this machine. If `is_deployed`, also checks that no
@@ -196,6 +216,10 @@ pub fn predict(
     if !is_other_user {
         prediction.program_errors.extend(permission_errors);
     }
+    match startup_labels(&config, env, service) {
+        Ok(labels) => prediction.label_warnings = labels::warnings(&labels),
+        Err(failure) => prediction.startup_errors.push(failure.message),
+    }
     match bind_addr::resolve(&config, me) {
         Err(error) => prediction.startup_errors.push(error.to_string()),
         Ok(bind) if is_deployed => {
@@ -204,6 +228,21 @@ pub fn predict(
         Ok(_) => {}
     }
     prediction
+}
+
+/// Returns the labels with which the node would start.
+fn startup_labels(
+    config: &Config,
+    env: &Env,
+    service: Option<&Service>,
+) -> Result<Labels, Failure> {
+    let (flags, config_path) = match service {
+        // The file being checked may be a replacement that is not installed yet.
+        Some(service) => (service.label_flags.as_slice(), Some(Path::new(SEARCH_PATHS[1]))),
+        None => (&[][..], config.path.as_deref()),
+    };
+    let saved = MemberOptions::load(config_path)?.labels;
+    Ok(labels::given(flags, env)?.unwrap_or(saved))
 }
 
 /// Reports the node's ports that another program has bound.
@@ -253,7 +292,7 @@ mod tests {
             ("/bin/sh -c exec ringrift-p2p run", false),
         ] {
             let words = command.split(' ').map(str::to_owned).collect();
-            let service = Service { user: None, words, variables: None };
+            let service = Service { user: None, words, variables: None, label_flags: Vec::new() };
             assert_eq!(service.runs_exec(), expected, "{command}");
         }
     }

@@ -31,6 +31,34 @@ fn parse<'a>(assignments: impl Iterator<Item = &'a str>) -> Result<Labels, Strin
     Labels::new(pairs).map_err(|error| error.to_string())
 }
 
+/// Returns a warning for each label that is valid, but probably mistyped.
+pub fn warnings(labels: &Labels) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (key, value) in labels.as_map() {
+        if let Some(mistake) = likely_mistake(value) {
+            warnings.push(format!("the label `{key}` has the value {value:?}, {mistake}"));
+        }
+    }
+    warnings
+}
+
+fn likely_mistake(value: &str) -> Option<&'static str> {
+    let is_label =
+        |word: &str| word.split_once('=').is_some_and(|(key, _)| Labels::check_key(key).is_ok());
+    if value.split([',', ';', ' ']).skip(1).any(is_label) {
+        Some(
+            "which seems to contain another label: repeat --label for each, or separate them with \
+             commas in RINGRIFT_LABELS",
+        )
+    } else if value.trim() != value {
+        Some("including the outer spaces")
+    } else if strip_quotes(value) != value {
+        Some("including the quotes")
+    } else {
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,5 +83,17 @@ mod tests {
         assert!(error.starts_with("--label") && error.contains("gpu"), "{error}");
         let error = read(&[], Some("a=1,gpu-type=x")).unwrap_err().message;
         assert!(error.starts_with("RINGRIFT_LABELS") && error.contains("gpu-type"), "{error}");
+    }
+
+    #[test]
+    fn only_likely_mistakes_draw_a_warning() {
+        for value in
+            ["h100,role=worker", "h100 role=worker", "\"h100\"", "'h100'", "h100 ", " h100"]
+        {
+            assert!(likely_mistake(value).is_some(), "{value:?}");
+        }
+        for value in ["", "0,1", "RTX 4090", "YQ==", "http://a/?b=c", "19\""] {
+            assert_eq!(likely_mistake(value), None, "{value:?}");
+        }
     }
 }

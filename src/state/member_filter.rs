@@ -43,17 +43,21 @@ fn decode(value: &str) -> Result<String, String> {
     }
 }
 
-/// `KEY=VALUE`, or `KEY` for any value.
+/// A comma-separated list of `KEY`, `KEY=VALUE` or `KEY==VALUE`.
+///
+/// A value may itself contain `,` and `=`, as in `gpus=0,1`, so the text can have two readings. The
+/// selector matches if either of them does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LabelSelector {
-    key: String,
-    value: Option<String>,
+    literal: Option<Requirement>,
+    list: Option<Vec<Requirement>>,
 }
 
 impl LabelSelector {
     fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        let Some(actual) = labels.get(&self.key) else { return false };
-        self.value.as_ref().is_none_or(|value| value == actual)
+        let is_met = |requirement: &Requirement| requirement.matches(labels);
+        self.literal.as_ref().is_some_and(is_met)
+            || self.list.as_ref().is_some_and(|list| list.iter().all(is_met))
     }
 }
 
@@ -61,12 +65,40 @@ impl FromStr for LabelSelector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let list = text.split(',').map(Requirement::parse_list_item).collect();
+        match (Requirement::parse(text), list) {
+            (Err(_), Err(error)) => Err(error),
+            (literal, list) => Ok(Self { literal: literal.ok(), list: list.ok() }),
+        }
+    }
+}
+
+/// `KEY=VALUE`, or `KEY` for any value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Requirement {
+    key: String,
+    value: Option<String>,
+}
+
+impl Requirement {
+    fn parse(text: &str) -> Result<Self, String> {
         let (key, value) = match text.split_once('=') {
             Some((key, value)) => (key, Some(value.to_owned())),
             None => (text, None),
         };
         Labels::check_key(key).map_err(|error| error.to_string())?;
         Ok(Self { key: key.to_owned(), value })
+    }
+
+    fn parse_list_item(text: &str) -> Result<Self, String> {
+        let Self { key, value } = Self::parse(text.trim_start())?;
+        let value = value.map(|value| value.strip_prefix('=').unwrap_or(&value).to_owned());
+        Ok(Self { key, value })
+    }
+
+    fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
+        let Some(actual) = labels.get(&self.key) else { return false };
+        self.value.as_ref().is_none_or(|value| value == actual)
     }
 }
 
@@ -123,6 +155,19 @@ mod tests {
     fn invalid_query_is_rejected() {
         for query in ["label", "label=", "label=a-b", "label=a=%ff", "state=", "state=up"] {
             assert!(MemberFilter::from_query(query).is_err(), "{query}");
+        }
+    }
+
+    #[test]
+    fn selector_matches_as_a_list_or_literally() {
+        let pairs = [("a", "1"), ("b", "2"), ("gpus", "0,1"), ("dn", "x,ou=y"), ("op", "=1")];
+        let labels = Labels::new(pairs).unwrap();
+        let matches = |text: &str| text.parse::<LabelSelector>().unwrap().matches(labels.as_map());
+        for text in ["a=1,b=2", "a==1", "a==1, b", "a,b=2", "gpus=0,1", "dn=x,ou=y", "op==1"] {
+            assert!(matches(text), "{text}");
+        }
+        for text in ["a=1,b=3", "a==2", "a,c", "a=1,2", "gpus=0", "dn=x"] {
+            assert!(!matches(text), "{text}");
         }
     }
 }

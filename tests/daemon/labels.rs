@@ -56,3 +56,16 @@ fn labels_are_listed_and_filtered() {
     assert_eq!(peers[NAMES[4]]["gpu_name"], "h100");
     assert_eq!(peers[NAMES[1]]["gpu_name"], "yes, one", "the file takes precedence");
 }
+
+#[test]
+fn doubtful_labels_are_kept_as_typed() {
+    let mut cluster = on_loopback(5, Timing::LONG);
+    let mut command = cluster.command(4);
+    command.args(["--label", "gpu=False", "--label", "role=worker,zone=a"]);
+    cluster.start_with(4, command);
+    assert_eq!(cluster.status(4).0["self"]["has_gpu"], false);
+    let list = cluster.request(4, "GET", "/members?label=gpu==False,role").unwrap().body;
+    let list: Value = serde_json::from_str(&list).unwrap();
+    assert_eq!(list["members"][0]["labels"], json!({ "gpu": "False", "role": "worker,zone=a" }));
+    wait_for("the warning", || cluster.process(4).log().contains("the label `role`").then_some(()));
+}

@@ -347,8 +347,9 @@ fn warnings(
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     let may_vote = me.filter(|me| cluster.may_vote(config, *me));
     let program_errors = match prediction {
-        Some(Prediction { unchecked, program_errors, .. }) => {
+        Some(Prediction { unchecked, label_warnings, program_errors, .. }) => {
             warnings.extend(unchecked);
+            warnings.extend(label_warnings);
             program_errors
         }
         // The file is meant for other machines, which may have what this one lacks.

@@ -2,6 +2,7 @@
 
 use ringrift_wire::Labels;
 
+use super::environment_file;
 use super::layout::Layout;
 use super::options::SetupOptions;
 use super::steps::{DesiredFile, Manifest, Step};
@@ -9,6 +10,7 @@ use crate::config::Env;
 use crate::config::local::LocalNode;
 use crate::config::member_options::MemberOptions;
 use crate::exit::Failure;
+use crate::install::restart::Service;
 use crate::startup::labels;
 use crate::startup::role::{Role, RoleError};
 
@@ -47,6 +49,23 @@ impl Member {
     pub(super) fn role(&self, previous: Option<&LocalNode>) -> Role {
         let was_witness = previous.is_some_and(|local| local.witness);
         self.role.unwrap_or(if was_witness { Role::Witness } else { Role::Ordinary })
+    }
+
+    /// Returns warnings about labels that seem mistyped, or that the service will not use.
+    pub(super) fn label_warnings(&self, options: &SetupOptions, layout: &Layout) -> Vec<String> {
+        if options.label.is_empty() && Env::from_process().labels.is_none() {
+            return Vec::new();
+        }
+        let mut warnings = labels::warnings(&self.labels);
+        let service = layout.is_service().then(Service::find).flatten();
+        if let Some(setting) = service.and_then(|service| service.label_override(&self.labels)) {
+            warnings.push(format!(
+                "these labels have no effect, because the service starts with {setting}: remove \
+                 that from {} or from the unit, and restart the service",
+                environment_file::PATH
+            ));
+        }
+        warnings
     }
 
     /// Returns the step that writes `member.json`, or `None` if its options are unchanged.

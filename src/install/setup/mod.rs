@@ -167,6 +167,9 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
 
     let started = SystemTime::now();
     execute(steps, &mut manifest, options.dry_run)?;
+    for warning in member.label_warnings(options, &layout) {
+        eprintln!("warning: {warning}");
+    }
     if options.dry_run {
         let replace = plan.replaces.map(|old| format!("replace {old} with {}\n", plan.name));
         return print(&format!("{}Dry run: nothing has changed.\n", replace.unwrap_or_default()));

@@ -174,3 +174,22 @@ fn one_command_replaces_a_leader_renames_a_voter_or_adds_a_clone() {
     a.run("systemd-sysusers - <<<'u ringrift-p2p -'; chown ringrift-p2p /etc/ringrift/keys");
     assert!(a.run(&join(&b)).contains("f has joined. The voters are b, c and e:"));
 }
+
+#[test(part = "systemd")]
+fn check_and_setup_see_the_labels_of_the_service() {
+    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
+    let a = Machine::boot("a", &nets[0], binaries.path());
+    let set = |line: &str| a.run(&format!("echo '{line}' >>/etc/default/ringrift-p2p"));
+    set("RINGRIFT_LABELS=role=old zone=x");
+    let output = a.run(&format!("{SETUP} --new-cluster --label role=new 2>&1"));
+    assert!(output.contains("starts with RINGRIFT_LABELS"), "{output}");
+    assert!(a.run("RINGRIFT_LABELS=in-shell ringrift-p2p check").contains("the label `role`"));
+
+    set("RINGRIFT_LABELS=gpu-type=a100");
+    a.assert_fails("ringrift-p2p check", "gpu-type");
+    set("RINGRIFT_OPTIONS=--label role=new");
+    a.run("ringrift-p2p check");
+    assert!(!a.run(&format!("{SETUP} --label role=new 2>&1")).contains("no effect"));
+    set("RINGRIFT_OPTIONS=--label cpu-type=arm");
+    a.assert_fails("ringrift-p2p check", "cpu-type");
+}

@@ -1,0 +1,78 @@
+//! Reads a unit's command line from the output of `systemctl show`.
+
+use std::collections::BTreeMap;
+
+/// Splits `text` into words, and removes quotes and backslashes as systemd does.
+pub(super) fn split(text: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => word.get_or_insert_default().extend(characters.next()),
+            _ if quote == Some(character) => quote = None,
+            '"' | '\'' if quote.is_none() => {
+                quote = Some(character);
+                word.get_or_insert_default();
+            }
+            ' ' | '\t' if quote.is_none() => words.extend(word.take()),
+            _ => word.get_or_insert_default().push(character),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Returns the words of an `ExecStart` property, in which `$NAME` stands for the words of a
+/// variable, and `${NAME}` for its whole value.
+pub(super) fn expand(command: &str, variables: &BTreeMap<String, String>) -> Vec<String> {
+    let value = |name: &str| variables.get(name).map_or("", String::as_str);
+    let mut arguments = Vec::new();
+    for word in split(command) {
+        if let Some(name) = word.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) {
+            arguments.push(value(name).to_owned());
+        } else if let Some(name) = word.strip_prefix('$') {
+            arguments.extend(split(value(name)));
+        } else {
+            arguments.push(word);
+        }
+    }
+    arguments
+}
+
+/// Returns the values of a repeatable option. Arguments after `--` belong to another program.
+pub(super) fn values_of(option: &str, arguments: &[String]) -> Vec<String> {
+    let mut values = Vec::new();
+    let mut arguments = arguments.iter().take_while(|argument| *argument != "--").peekable();
+    while let Some(argument) = arguments.next() {
+        if argument == option {
+            // `systemctl show` omits an empty argument, and ends the command line with `;`.
+            let value = arguments.next_if(|next| !next.starts_with(['-', ';']));
+            values.push(value.cloned().unwrap_or_default());
+        } else if let Some((name, value)) = argument.split_once('=')
+            && name == option
+        {
+            values.push(value.to_owned());
+        }
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_options_in_the_command_and_its_variables() {
+        let variables = [("OPTIONS", r#"--label "a=x y" --label=b=it\'s"#), ("ONE", "c=1 2")];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        for (command, expected) in [
+            ("run $OPTIONS $UNSET --label ${ONE} ;", &["a=x y", "b=it's", "c=1 2"][..]),
+            ("run --label  ; ignore_errors=no", &[""]),
+            ("exec -- docker run --label org.example=1 ;", &[]),
+        ] {
+            assert_eq!(values_of("--label", &expand(command, &variables)), expected, "{command}");
+        }
+    }
+}
