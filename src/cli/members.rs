@@ -37,7 +37,8 @@ pub struct MembersArgs {
     ///
     /// A change is a difference in the members' names, addresses, labels or liveness; suspicion is
     /// not one. Runs never overlap, and a failed run is retried after 1s, doubling up to 30s. After
-    /// the node restarts, members and labels are kept for 15s while it learns them again.
+    /// the node restarts, members and labels are kept for at least 15s, and until it has reached
+    /// another member or leads. On SIGTERM, the current run gets 10s to finish.
     #[arg(long, requires = "command", conflicts_with = "reachability")]
     pub watch: bool,
     /// With --watch, the command and its arguments, after `--`
@@ -63,7 +64,7 @@ impl MembersArgs {
 }
 
 /// Fetches the membership table and returns the text to print. With `--watch`, it returns only on
-/// an error.
+/// an error or after SIGTERM.
 ///
 /// # Errors
 /// Exit status 64 for an invalid URL, and 69 if the node is unreachable or its response is invalid.
@@ -73,8 +74,8 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
     if args.watch
         && let [program, arguments @ ..] = args.command.as_slice()
     {
-        let Err(failure) = watch::run(&node, &filter, program, arguments);
-        return Err(failure);
+        watch::run(&node, &filter, program, arguments)?;
+        return Ok(String::new());
     }
     if args.show.json && filter != MemberFilter::default() {
         return Ok(MemberList::fetch(&node)?.filtered(&filter).into_json());

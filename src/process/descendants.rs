@@ -81,6 +81,18 @@ pub fn children_of(process: &str) -> Vec<Pid> {
     text.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
 }
 
+/// Returns `roots` and all their descendants, parents first.
+#[must_use]
+pub fn with_descendants(roots: Vec<Pid>) -> Vec<Pid> {
+    let mut pids = roots;
+    let mut next = 0;
+    while let Some(&parent) = pids.get(next) {
+        pids.extend(children_of(&parent.to_string()));
+        next += 1;
+    }
+    pids
+}
+
 /// Sends a signal to a child and its process group, or only to the child if it is in our own group.
 pub fn signal(child: Pid, signal: Signal) {
     // The child may already have exited.

@@ -7,17 +7,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
 
-/// Returns `roots` and all their descendants, parents first.
-#[must_use]
-pub fn with_descendants(roots: Vec<Pid>) -> Vec<Pid> {
-    let mut pids = roots;
-    let mut next = 0;
-    while let Some(&parent) = pids.get(next) {
-        pids.extend(crate::process::descendants::children_of(&parent.to_string()));
-        next += 1;
-    }
-    pids
-}
+pub use crate::process::descendants::with_descendants;
 
 /// Sends a signal to each process that still exists and may be signalled.
 pub fn signal(processes: &[Pid], signal: Signal) {

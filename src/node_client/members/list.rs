@@ -41,6 +41,12 @@ impl MemberList {
         Ok(Self { body, members })
     }
 
+    /// Returns whether the node has heard from another member since it started.
+    pub(super) fn has_contact(&self) -> bool {
+        let mut members = self.members.iter().map(|member| &member.info.base);
+        members.any(|member| !member.is_self && member.last_seen_seconds.is_some())
+    }
+
     pub fn filtered(mut self, filter: &MemberFilter) -> Self {
         self.members.retain(|member| filter.matches(&member.info.base.state, &member.info.labels));
         self

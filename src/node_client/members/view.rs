@@ -9,8 +9,11 @@ use std::collections::BTreeMap;
 use super::list::{Member, MemberList};
 use crate::state::member_filter::StateSelector;
 
-/// The uptime from which a node's list is taken to be complete, in seconds.
+/// The lowest uptime at which a node's list is taken to be complete, in seconds.
 const GRACE_SECONDS: f64 = 15.0;
+
+/// How long a node gets to learn the members and labels after its first contact, in seconds.
+const CATCH_UP_SECONDS: f64 = 5.0;
 
 /// How long the first list must be unchanged to count as complete before that, in seconds.
 const SETTLE_SECONDS: f64 = 2.0;
@@ -40,18 +43,26 @@ pub(super) struct View {
     previous: Option<Vec<Member>>,
     /// Until there are any: the node's latest list, and its uptime when that list last changed.
     settling: (Vec<WatchedFields>, f64),
+    /// The node's uptime when it was last seen isolated.
+    isolated_at: f64,
 }
 
 impl View {
     /// Takes the node's unfiltered list, and returns the one to act on. Returns `None` if the list
     /// may be incomplete and there is no earlier one to complete it from.
-    pub(super) fn update(&mut self, mut list: MemberList) -> Option<MemberList> {
+    ///
+    /// A node is isolated if it has yet to hear from another member, and does not lead.
+    pub(super) fn update(&mut self, mut list: MemberList, is_isolated: bool) -> Option<MemberList> {
         let local = list.members.iter().find(|member| member.info.base.is_self)?;
         let uptime = local.info.base.since_seconds;
-        if uptime < GRACE_SECONDS {
+        let has_restarted = uptime < self.isolated_at;
+        if is_isolated || has_restarted {
+            self.isolated_at = uptime;
+        }
+        if uptime < GRACE_SECONDS.max(self.isolated_at + CATCH_UP_SECONDS) {
             if let Some(previous) = self.previous.take() {
                 list.members = fill_gaps(list.members, previous);
-            } else if !self.settle(&list, uptime) {
+            } else if is_isolated || !self.settle(&list, uptime) {
                 return None;
             }
         }
@@ -122,7 +133,7 @@ mod tests {
 
     /// Returns the fields in the JSON that the command would get.
     fn update(view: &mut View, uptime: f64, others: &[&str]) -> Option<Vec<WatchedFields>> {
-        let json = view.update(list(uptime, others))?.into_json();
+        let json = view.update(list(uptime, others), false)?.into_json();
         Some(watched_fields(&MemberList::parse(serde_json::from_str(&json).unwrap()).unwrap()))
     }
 
@@ -168,5 +179,31 @@ mod tests {
             assert_eq!(update(&mut view, uptime, others), None, "after {uptime} s");
         }
         assert!(update(&mut view, 11.0, &["a alive x"]).is_some());
+    }
+
+    #[test]
+    fn isolated_node_yields_no_first_list() {
+        let mut view = View::default();
+        for uptime in [1.0, 15.0, 600.0] {
+            assert!(view.update(list(uptime, &["a dead"]), true).is_none());
+        }
+        assert_eq!(update(&mut view, 600.5, &["a alive"]), None);
+        assert_eq!(update(&mut view, 601.0, &["a alive x"]), None);
+        assert_eq!(update(&mut view, 603.0, &["a alive x"]), Some(fields(&["a alive x"])));
+    }
+
+    #[test]
+    fn isolated_node_drops_nothing_until_it_has_caught_up() {
+        let mut view = View::default();
+        let complete = ["a alive x", "b alive x"];
+        update(&mut view, 100.0, &complete);
+        let kept = view.update(list(600.0, &["a unknown"]), true).unwrap();
+        assert_eq!(watched_fields(&kept), fields(&complete));
+        assert_eq!(update(&mut view, 604.0, &["a alive"]), Some(fields(&complete)));
+        assert_eq!(update(&mut view, 605.0, &["a alive"]), Some(fields(&["a alive"])));
+
+        // The extension does not carry over to the node's next start.
+        update(&mut view, 1.0, &[]);
+        assert_eq!(update(&mut view, 15.0, &[]), Some(fields(&[])));
     }
 }
