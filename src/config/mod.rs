@@ -15,6 +15,7 @@
 //! | `error.rs`, `diagnostics.rs` | errors and warnings with their positions |
 //! | `file.rs`, `watch.rs` | locating the file and the data directory, and detecting changes |
 //! | `identity.rs`, `local.rs`, `local_addrs.rs` | the local node's name, `node.json` and IP addresses |
+//! | `shared_range.rs` | whether an address in 100.64.0.0/10 is on a LAN or on a tailnet |
 //! | `member_options.rs` | `member.json`: the local node's labels, and whether it is non-voting |
 //! | `token.rs`, `trust.rs`, `programs.rs` | API tokens, and checks that hooks are trusted and executable |
 //! | `params.rs`, `settings.rs` | protocol parameters, and digests for comparing configurations between nodes |
@@ -65,6 +66,7 @@ mod schema;
 mod section;
 mod serialize;
 pub mod settings;
+pub mod shared_range;
 pub mod token;
 mod trust;
 mod virtual_ip;
@@ -105,8 +107,9 @@ pub use ringrift_client::text;
 pub use ringrift_proto::tailscale::in_tailscale_range;
 pub use scheduling::Scheduling;
 pub use schema::{documented_keys, known_keys};
+pub use shared_range::is_tailscale;
 pub use trust::{SERVICE_USER, may_run_hooks, uid_and_gid};
-pub use virtual_ip::{ignores_virtual_ip, parse_virtual_ip};
+pub use virtual_ip::{ignores_virtual_ip, parse_virtual_ip, tailnet_virtual_ip_error};
 pub use watch::{FileState, FileWatch};
 
 /// A validated configuration and the diagnostics from loading it.

@@ -5,7 +5,7 @@ use core::time::Duration;
 use ringrift_wire::{Boot, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Config, ElectionConfig, Host, HostPriority, in_tailscale_range};
+use super::{Config, ElectionConfig, Host, HostPriority, is_tailscale};
 use ringrift_proto::election::auto_lease::{LeaseMemory, LeaseRange};
 use ringrift_proto::election::{self, Hysteresis, StaticRank};
 use ringrift_proto::{membership, node};
@@ -177,9 +177,12 @@ pub fn derived_params(config: &Config) -> DerivedParams {
     let has_work = hooks.has_work() || config.virtual_ip.is_some();
     let range = config.lease_range(has_work);
     let grace = if has_work && !range.is_fixed() { hooks.grace } else { Duration::ZERO };
-    let mut addresses = config.voters.iter().filter_map(|id| config.hosts.get(id)?.address.ip());
+    let mut hosts = config.voters.iter().filter_map(|id| config.hosts.get(id));
+    let is_on_tailnet = |host: &Host| {
+        host.address.ip().is_some_and(|ip| host.declares_tailscale(ip) || is_tailscale(ip))
+    };
     let wants_long_lease = has_work || config.wants_long_lease_on_tailscale();
-    let expects_outages = wants_long_lease && voters > 1 && addresses.any(in_tailscale_range);
+    let expects_outages = wants_long_lease && voters > 1 && hosts.any(is_on_tailnet);
     let min = if expects_outages { range.max } else { range.min };
     let max = match election.lease_memory {
         LeaseMemory::Short => range.conservative(election.heartbeat_interval).min.max(min),

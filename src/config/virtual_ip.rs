@@ -7,12 +7,11 @@ use ipnet::IpNet;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
-use super::in_tailscale_range;
 use super::raw::Value;
 use super::scalar::{strip_quotes, trimmed};
 use super::section::Section;
 use super::yaml::format_duration;
-use super::{Address, ElectionConfig, Host, Warning};
+use super::{Address, ElectionConfig, Host, Warning, in_tailscale_range, is_tailscale};
 use ringrift_proto::election::lease::{guard, under_drift};
 
 /// The longest time by which the address can expire ahead of the lease, with a slow round trip.
@@ -67,12 +66,29 @@ impl Invalid {
 /// # Errors
 /// Returns the problem and its remedy.
 pub fn parse_virtual_ip(text: &str) -> Result<IpAddr, String> {
-    match parse(text) {
+    let ip = match parse(text) {
         // The last address of a routed block is usable. The helper refuses the actual broadcast
         // address of an interface.
-        Ok(ip) | Err(Invalid::Broadcast(_, ip)) => Ok(ip),
-        Err(invalid) => Err(format!("{invalid}; {}", invalid.remedy("repeat --address for each"))),
-    }
+        Ok(ip) | Err(Invalid::Broadcast(_, ip)) => ip,
+        Err(invalid) => {
+            return Err(format!("{invalid}; {}", invalid.remedy("repeat --address for each")));
+        }
+    };
+    // A unit may start before its LAN is up, and then has to wait for an interface like any other.
+    let is_unit = std::env::var_os("INVOCATION_ID").is_some();
+    tailnet_virtual_ip_error(ip).filter(|_| !is_unit).map_or(Ok(ip), Err)
+}
+
+/// Returns an error if this machine takes `ip` for a Tailscale address. Parsing a configuration
+/// does not check this, because the file must also load on a witness in another network.
+#[must_use]
+pub fn tailnet_virtual_ip_error(ip: IpAddr) -> Option<String> {
+    is_tailscale(ip).then(|| {
+        format!(
+            "{ip} is on none of this machine's LANs, and a Tailscale address cannot move between \
+             machines; use `forward`, which works on any network"
+        )
+    })
 }
 
 fn parse(text: &str) -> Result<IpAddr, Invalid> {
@@ -185,14 +201,14 @@ pub(super) fn read(
     Some(ip)
 }
 
-/// Returns whether `ip` cannot be reassigned to another machine. This includes Tailscale addresses.
+/// Returns whether `ip` cannot be reassigned to another machine, whatever the network.
 fn is_immovable(ip: IpAddr) -> bool {
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
     is_link_local
-        || in_tailscale_range(ip)
+        || (ip.is_ipv6() && in_tailscale_range(ip))
         || ip.is_loopback()
         || ip.is_unspecified()
         || ip.is_multicast()
@@ -214,6 +230,7 @@ mod tests {
             let config = parse_with(&format!("address: {valid}")).unwrap();
             assert_eq!(config.virtual_ip, "10.0.0.100".parse().ok());
         }
+        assert!(parse_with("address: 100.100.1.1").is_ok());
         assert!(parse_with("address: 'fd00::5/64'").is_ok());
         assert!(parse_with("address: 10.0.0.100\nelection: {lease: 4s}").is_ok());
         for (invalid, expected) in [
@@ -222,7 +239,6 @@ mod tests {
             ("address: [10.0.0.100, 'fd00::5']", "lock NAME --address"),
             ("address: 10.0.0.100,10.0.0.101", "lock NAME --address"),
             ("address: 10.0.0.1", "the address of a"),
-            ("address: 100.100.1.1", "use `forward`"),
             ("address: 'fd7a:115c:a1e0::1'", "use `forward`"),
             ("address: 127.0.0.9", "use `forward`"),
             ("address: 'fe80::9'", "use `forward`"),
@@ -263,7 +279,7 @@ mod tests {
             ("10.0.0.100/24 dev eth0", "keepalived"),
             ("10.0.0.100,fd00::5", "repeat --address"),
             ("fd00::/64", "is a network"),
-            ("100.100.1.1", "cannot move"),
+            ("fd7a:115c:a1e0::1", "cannot move"),
         ] {
             let error = parse_virtual_ip(invalid).unwrap_err();
             assert!(error.contains(expected), "{invalid}: {error}");

@@ -8,6 +8,7 @@
 //! | `start.rs` | binds ports, opens the vote store, spawns threads and enters the loop |
 //! | `engine/` | feeds inputs to the node and executes its outputs |
 //! | `key_reload.rs` | loads the gossip keys at startup and on request |
+//! | `network_watch.rs` | reports changes of this machine's addresses and routes |
 //! | `receive.rs` | reads incoming datagrams, those from voters first |
 //! | `summary/` | compiles or fetches the state of the work in the whole cluster |
 //!
@@ -22,6 +23,7 @@
 
 pub mod engine;
 pub mod key_reload;
+mod network_watch;
 pub mod receive;
 pub mod start;
 pub mod summary;
@@ -47,7 +49,7 @@ use crate::work::RunnerReport;
 use crate::{store, work::supervisor};
 use engine::{Engine, Protocol};
 use receive::Receiver;
-use ringrift_proto::node::{Command, Reply};
+use ringrift_proto::node::{Command, Input, Reply};
 
 /// Maximum number of completed writes handled per turn.
 const WRITES_PER_TURN: usize = 64;
@@ -97,6 +99,8 @@ pub struct Sources {
     pub lock_calls: mpsc::Receiver<LockCall>,
     /// Resolved addresses of peers that are configured by host name.
     pub resolved: mpsc::Receiver<(NodeId, Vec<SocketAddr>)>,
+    /// Changes of this machine's addresses and routes.
+    pub network_changes: mpsc::Receiver<Input>,
     /// Reloaded key rings.
     pub keyrings: mpsc::Receiver<(Arc<Keyring>, PlaintextPolicy)>,
     /// SIGTERM and SIGINT.
@@ -119,6 +123,7 @@ enum Wakeup {
     DiskProbed(DiskProbeResult),
     LockCall(LockCall),
     Command((Command, oneshot::Sender<Reply>)),
+    NetworkChanged(Input),
     Resolved((NodeId, Vec<SocketAddr>)),
     Stop,
     KeysReloaded((Arc<Keyring>, PlaintextPolicy)),
@@ -166,6 +171,7 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             Wakeup::DiskProbed(result) => engine.on_disk_probed(result),
             Wakeup::Command((command, reply)) => engine.on_command(command, Some(reply)),
             Wakeup::Resolved(resolved) => on_resolved(&mut engine, &mut receiver, resolved),
+            Wakeup::NetworkChanged(change) => engine.on_network_change(change),
             Wakeup::Stop => {
                 info!("stopping");
                 sources.service_manager.stopping();
@@ -237,6 +243,7 @@ async fn wait(
             command.map_or_else(|| exited("HTTP"), Wakeup::Command)
         }
         Some(resolved) = sources.resolved.recv() => Wakeup::Resolved(resolved),
+        Some(change) = sources.network_changes.recv() => Wakeup::NetworkChanged(change),
         Some(keys) = sources.keyrings.recv() => Wakeup::KeysReloaded(keys),
         Some(call) = sources.lock_calls.recv() => Wakeup::LockCall(call),
         ready = receiver.readable() => match ready {

@@ -10,7 +10,7 @@ use crate::compat::http::orchestrator;
 use crate::config::names_a_gpu;
 use crate::diagnosis::members::{address_refused, conflict};
 use ringrift_proto::node::status::{MemberStatus, VoterStatus};
-use ringrift_proto::tailscale::in_tailscale_range;
+use ringrift_proto::tailscale::SharedLan;
 
 /// Builds the `self` object.
 pub(super) fn self_summary(context: &RequestContext<'_>) -> NodeSummary {
@@ -42,7 +42,11 @@ fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
         tailscale_ip: configured.and_then(|host| host.tailscale_ip.clone()),
         is_voter: view.voter(id).is_some(),
         status: alive_or_dead(
-            view.is_reachable(id) || view.status.member(id).is_some_and(is_alive_on_tailscale),
+            view.is_reachable(id)
+                || view
+                    .status
+                    .member(id)
+                    .is_some_and(|member| is_alive_on_tailscale(member, &view.status.shared_lan)),
         ),
         old: orchestrator::node_fields(context, id),
         ..NodeSummary::default()
@@ -50,9 +54,9 @@ fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
 }
 
 /// Returns whether a member counts as alive even if it is unresponsive, as it is in a path change.
-fn is_alive_on_tailscale(member: &MemberStatus) -> bool {
+fn is_alive_on_tailscale(member: &MemberStatus, lan: &SharedLan) -> bool {
     member.health.is_reachable()
-        && member.address.is_some_and(|address| in_tailscale_range(address.ip()))
+        && member.address.is_some_and(|address| lan.is_tailscale(address.ip()))
 }
 
 fn alive_or_dead(reachable: bool) -> String {

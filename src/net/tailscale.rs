@@ -13,12 +13,16 @@ pub mod userspace;
 
 use core::net::IpAddr;
 use core::time::Duration;
+use ringrift_proto::node::Status;
+use ringrift_proto::tailscale::SharedLan;
 use ringrift_wire::NodeId;
 use serde_json::Value;
 use std::process::Stdio;
 use std::time::SystemTime;
 use tokio::io::AsyncReadExt as _;
 
+use crate::config::local_addrs::machine_has;
+use crate::config::shared_range::SharedRange;
 use crate::config::{Address, Config, Host, in_tailscale_range};
 use crate::telemetry::tailscale::Outage;
 
@@ -91,8 +95,33 @@ pub async fn try_query(with_peers: bool) -> Result<Tailscale, QueryError> {
 /// Returns the Tailscale address of the node `me`, which advertises `advertised`.
 #[must_use]
 pub fn own_address(config: &Config, me: NodeId, advertised: IpAddr) -> Option<IpAddr> {
-    let configured = config.hosts.get(&me).and_then(super::bind_addr::tailscale_addr);
-    configured.or(Some(advertised).filter(|ip| in_tailscale_range(*ip)))
+    let host = config.hosts.get(&me);
+    let configured = host.and_then(super::bind_addr::tailscale_addr);
+    let ip = configured.or(Some(advertised).filter(|ip| in_tailscale_range(*ip)))?;
+    let is_declared = host.is_some_and(|host| host.declares_tailscale(ip));
+    (is_declared || !SharedRange::inspect().is_on_ethernet(ip)).then_some(ip)
+}
+
+/// Finds the members in Tailscale's range that a node at `own_ip` reaches over a LAN.
+#[must_use]
+pub fn shared_lan(config: &Config, status: &Status, own_ip: IpAddr) -> SharedLan {
+    let is_declared =
+        |id, ip| config.hosts.get(&id).is_some_and(|host| host.declares_tailscale(ip));
+    let members =
+        status.members.iter().filter_map(|member| Some((member.id, member.address?.ip())));
+    let voters = status.voter_set.voters().iter().map(|voter| (voter.id, voter.address.ip()));
+    let candidates =
+        members.chain(voters).filter(|&(id, ip)| in_tailscale_range(ip) && !is_declared(id, ip));
+    let candidates: Vec<IpAddr> = candidates.map(|(_, ip)| ip).collect();
+    // Next to Tailscale's container, a missing address is the only sign that its routes are missing.
+    if candidates.is_empty()
+        || is_declared(status.node, own_ip)
+        || (in_tailscale_range(own_ip) && !machine_has(own_ip))
+    {
+        return SharedLan::default();
+    }
+    let range = SharedRange::inspect();
+    candidates.into_iter().filter(|ip| range.is_on_lan(*ip)).collect()
 }
 
 /// Like [`try_query`], on a thread that may block.

@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use self::probe::{Responder, Target, VoterResult};
 use self::report::{LocalHost, Report};
 use self::socket::Prober;
-use crate::config::{self, Address, Config, DEFAULT_PORT, Env, Host, in_tailscale_range};
+use crate::config::{self, Address, Config, DEFAULT_PORT, Env, Host, is_tailscale};
 use crate::exit::Failure;
 use crate::net::bind_addr::{self, BindAddrUnavailable, BindAddrs};
 use crate::net::ports::{self, BindError};
@@ -75,7 +75,7 @@ pub fn run(
 /// lacks its Tailscale address.
 fn unidentified(config: &Config) -> Failure {
     let message = "cannot identify this machine as one of the hosts; name it with --node";
-    let may_be_tailscale = |host: &Host| host.address.ip().is_none_or(in_tailscale_range);
+    let may_be_tailscale = |host: &Host| host.address.ip().is_none_or(is_tailscale);
     let outage = config
         .hosts
         .values()

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::socket::{PADDING_PATH, Prober};
-use crate::config::{Address, in_tailscale_range};
+use crate::config::{Address, is_tailscale};
 use crate::net::check::MIN_LEN;
 use crate::net::peer_names::Resolver as _;
 use crate::net::resolver::SystemResolver;
@@ -72,7 +72,7 @@ impl Target {
     pub(super) fn needs_proxy(&self, tailscale: &Tailscale) -> bool {
         tailscale.is_userspace()
             && match &self.address {
-                Address::Ip(ip) => in_tailscale_range(*ip),
+                Address::Ip(ip) => is_tailscale(*ip),
                 Address::Name(name) => !tailscale.look_up(name).is_empty(),
             }
     }

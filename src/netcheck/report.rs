@@ -8,7 +8,7 @@ use std::io;
 
 use super::disk::WriteLatency;
 use super::probe::{Responder, SHORT_PROBES, VoterResult};
-use crate::config::{Config, in_tailscale_range};
+use crate::config::{Config, is_tailscale};
 use crate::diagnosis::advice::REBUILD_REMEDY;
 use crate::net::tailscale::{Tailscale, outage_advice};
 use crate::node_client::read_advice;
@@ -82,7 +82,7 @@ impl Report<'_> {
         self.local.outage.is_some()
             && !finding.has_tcp()
             && finding.inbound != Some(true)
-            && finding.address.is_none_or(|address| in_tailscale_range(address.ip()))
+            && finding.address.is_none_or(|address| is_tailscale(address.ip()))
     }
 
     /// Returns the reachable voters whose traffic Tailscale sends through a DERP relay.

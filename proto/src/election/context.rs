@@ -24,7 +24,7 @@ use super::store_health::StoreHealth;
 use super::{ElectionCause, Event, LastResponse, Output, Params, PeerHealth, Reply, limits};
 use crate::setup::Setup;
 use crate::stalls::{Outage, StallLog};
-use crate::tailscale::in_tailscale_range;
+use crate::tailscale::SharedLan;
 use crate::time::{Deadline, Instant};
 
 /// Upper bound on the delay between pre-vote retries.
@@ -40,6 +40,7 @@ pub(crate) struct Context {
     /// The node's startup parameters, with its current address.
     pub(crate) setup: Setup,
     pub(crate) params: Params,
+    pub(super) shared_lan: SharedLan,
     /// The interval between membership probes.
     pub(super) probe_interval: Duration,
     pub(crate) started_at: Instant,
@@ -175,7 +176,7 @@ impl Context {
     /// Returns whether any other voter has a Tailscale address.
     fn is_over_tailscale(&self) -> bool {
         let mut others = self.voters().voters().iter().filter(|voter| voter.id != self.setup.id);
-        others.any(|voter| in_tailscale_range(voter.address.ip()))
+        others.any(|voter| self.shared_lan.is_tailscale(voter.address.ip()))
     }
 
     /// Explains why the leader's `lease` exceeds the minimum. `lease` includes the grace period for

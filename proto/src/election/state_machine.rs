@@ -42,6 +42,7 @@ use super::transfer::{AwaitedSuccessor, Step, Timeouts, head_start, send_timeout
 use crate::sender::Sender;
 use crate::setup::Setup;
 use crate::stalls::{Outage, Stall, StallLog};
+use crate::tailscale::SharedLan;
 use crate::time::{Deadline, Instant, millis_u32};
 
 /// The minimum interval between successful forced elections.
@@ -130,6 +131,7 @@ impl Election {
         // request of this one.
         let out = Outbox { queue: VecDeque::new(), last_request_id: setup.boot.nonce, wake: None };
         let mut cx = Context {
+            shared_lan: SharedLan::default(),
             known_voters: Arc::default(),
             peers: Peers::new(params.max_rtt_budget()),
             leader: LeaderView::default(),
@@ -390,6 +392,11 @@ impl Election {
         if !matches!(self.role, Role::Candidate(_)) && self.cx.safety.tally().is_none() {
             self.cx.rank.centrality = bucket;
         }
+    }
+
+    /// Updates which addresses in Tailscale's range are on a LAN.
+    pub fn set_shared_lan(&mut self, lan: SharedLan) {
+        self.cx.shared_lan = lan;
     }
 
     /// Updates this node's own address.

@@ -12,6 +12,7 @@ use super::local_health::LocalHealth;
 use super::table::{Table, member_hash};
 use super::{LocalNode, Member, Params};
 use crate::rng::Rng;
+use crate::tailscale::SharedLan;
 use crate::time::Instant;
 
 /// State shared by all membership components.
@@ -21,6 +22,7 @@ pub(crate) struct Context {
     pub(super) now: Instant,
     pub(super) params: Params,
     pub(crate) me: LocalNode,
+    pub(crate) shared_lan: SharedLan,
     /// Whether this node has left the cluster. If so, it ignores all further inputs.
     pub(super) has_left: bool,
     pub(super) table: Table,

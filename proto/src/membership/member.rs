@@ -10,7 +10,7 @@ use super::addresses::Addresses;
 use super::precedence::Claim;
 use super::probe_stats::ProbeStats;
 use super::{Sender, Trust};
-use crate::tailscale::in_tailscale_range;
+use crate::tailscale::SharedLan;
 use crate::time::Instant;
 
 /// A member's state as this node sees it.
@@ -97,9 +97,9 @@ impl Member {
     }
 
     /// Returns whether a silence of several seconds may be routine for this member.
-    pub(super) fn may_be_changing_path(&self) -> bool {
+    pub(super) fn may_be_changing_path(&self, lan: &SharedLan) -> bool {
         let has_crashed = self.crashed.is_some_and(|boot| self.is_boot(boot));
-        !has_crashed && self.address().is_some_and(|address| in_tailscale_range(address.ip()))
+        !has_crashed && self.address().is_some_and(|address| lan.is_tailscale(address.ip()))
     }
 
     /// Returns the node that declared the member dead, if it is dead.

@@ -10,6 +10,7 @@ use crate::election::record::Write;
 use crate::election::{self, Command, Fact, LossCause, Reply};
 use crate::locks::TableWrite;
 use crate::membership;
+use crate::tailscale::SharedLan;
 use crate::time::Instant;
 
 /// The parameters of a node.
@@ -49,6 +50,8 @@ pub enum Input {
     Persisted(Persisted),
     /// The write of [`Output::StoreTable`] has completed.
     TableStored { succeeded: bool },
+    /// The set of addresses in Tailscale's range that are on a LAN has changed.
+    SharedLan(SharedLan),
     /// The host name of a peer was resolved.
     Resolved {
         peer: NodeId,

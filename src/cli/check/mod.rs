@@ -117,6 +117,12 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let ignored: Vec<String> = ignored.map(ToString::to_string).collect();
     fail_on(&ignored, "the leader would have no virtual IP")?;
     let cluster = Cluster::new(config, hooks, me, &env, running.filter(|_| running_id == me));
+    if prediction.is_some()
+        && me.is_some_and(|me| cluster.may_vote(config, me) && !never_leads(config, me))
+    {
+        let error = config.virtual_ip.and_then(config::tailnet_virtual_ip_error);
+        fail_on(error.as_slice(), "the leader would have no virtual IP")?;
+    }
     if let Some(Prediction { startup_errors, program_errors, .. }) = &prediction {
         let is_required = me.is_some_and(|me| cluster.requires_programs(config, me));
         let program_errors = if is_required { program_errors.as_slice() } else { &[] };

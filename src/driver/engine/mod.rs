@@ -399,6 +399,10 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.handle(Input::Resolved { peer, addresses });
     }
 
+    pub fn on_network_change(&mut self, change: Input) {
+        self.handle(change);
+    }
+
     /// Begins a graceful shutdown. Further calls have no effect.
     pub fn stop(&mut self) {
         if self.stopping_since.is_none() {

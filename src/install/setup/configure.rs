@@ -16,7 +16,7 @@ use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
 use crate::config::local_addrs::machine_has;
 use crate::config::{
-    self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER, in_tailscale_range,
+    self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER, is_tailscale,
 };
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
@@ -74,7 +74,7 @@ impl<'a> Bootstrap<'a> {
                  join inherit it;\na configuration file of your own needs `cluster: {cluster}`.\n"
             );
         }
-        if in_tailscale_range(address) {
+        if is_tailscale(address) {
             plan.notes += TAILSCALE_NOTE;
         }
         let endpoint = SocketAddr::new(address, DEFAULT_PORT);

@@ -9,10 +9,11 @@ use core::net::IpAddr;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::sync::{Arc, mpsc};
-use std::{env, io, thread};
+use std::{io, thread};
 
 use crate::config::in_tailscale_range;
-use crate::config::local_addrs::{self, LocalAddr, machine_has};
+use crate::config::local_addrs::machine_has;
+use crate::config::shared_range::{is_tailscale_installed, tun_addresses};
 
 /// Bounds the time for which a daemon that starts after the node goes unnoticed.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -51,23 +52,15 @@ pub fn watch(own_ip: Option<IpAddr>) -> io::Result<Arc<AtomicBool>> {
 /// Returns whether Tailscale runs in userspace mode, or `None` if there is no evidence either way.
 fn is_userspace(own_ip: Option<IpAddr>) -> Option<bool> {
     let assigned_ip = own_ip.filter(|ip| machine_has(*ip));
-    let is_tun = |local: &LocalAddr| {
-        local.interface.starts_with("tailscale") && in_tailscale_range(local.ip)
-    };
     // Most machines need no process: they have either a tun device or no command.
     if assigned_ip.is_some_and(in_tailscale_range)
-        || (own_ip.is_none() && local_addrs::all().iter().any(is_tun))
+        || (own_ip.is_none() && !tun_addresses().is_empty())
     {
         return Some(false);
     }
-    let status = is_installed().then(|| super::query_blocking(false)).flatten();
+    let status = is_tailscale_installed().then(|| super::query_blocking(false)).flatten();
     // `tailscale_ip` may be outside Tailscale's ranges, and is then only weak evidence.
     let has_interface =
         status.and_then(|status| status.has_interface).or(assigned_ip.map(|_| true));
     has_interface.map(|has_interface| !has_interface)
-}
-
-fn is_installed() -> bool {
-    let path = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-    env::split_paths(&path).any(|dir| dir.join("tailscale").exists())
 }

@@ -146,9 +146,10 @@ fn options_are_corrected_addresses_change_and_a_clone_joins() {
 fn founder_on_tailscale_is_told_about_the_lease_memory() {
     require_tools();
     let (_hub, nets) = bridged_hosts(1);
-    nets[0].ip("addr add 100.64.0.1/32 dev eth0");
+    nets[0].ip("addr add 100.64.0.1/32 dev lo");
+    nets[0].ip("addr add 100.70.0.1/24 dev eth0");
     let a = Machine::new("a", &nets[0]);
-    for (address, is_told) in [("10.99.0.1", false), ("100.64.0.1", true)] {
+    for (address, is_told) in [("10.99.0.1", false), ("100.70.0.1", false), ("100.64.0.1", true)] {
         let output = a.run_ok(&format!("./ringrift-p2p setup --new-cluster --address {address}"));
         assert_eq!(output.contains("`election.lease_memory: long`"), is_told, "{output}");
         a.run_ok("./ringrift-p2p setup --remove --purge");

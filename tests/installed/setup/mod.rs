@@ -2,6 +2,7 @@
 //! binary.
 
 mod access;
+mod addresses;
 mod booted;
 mod capture;
 mod cluster;

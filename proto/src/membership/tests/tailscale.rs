@@ -78,3 +78,15 @@ fn reported_crash_is_not_taken_for_a_path_change() {
     }
     assert!(detection_time(network) < SECOND * 4);
 }
+
+#[test]
+fn only_members_on_a_shared_lan_die_at_lan_speed() {
+    for (on_lan, is_quick) in [(0, true), (1, false)] {
+        let mut network = tailnet(3, params());
+        for viewer in 1..3 {
+            let lan = core::iter::once(tailscale_address(on_lan).ip()).collect();
+            network.with(viewer, |node, _| node.cx.shared_lan = lan);
+        }
+        assert_eq!(detection_time(network) < SECOND * 4, is_quick);
+    }
+}
