@@ -54,7 +54,8 @@ fn start() -> Handle {
     let info = NodeInfo {
         node: me,
         config,
-        address,
+        address: address.into(),
+        initial_ip: address.ip(),
         http_port: 8_770,
         data_dir: PathBuf::from("/"),
         installation: Default::default(),
@@ -75,7 +76,7 @@ fn start() -> Handle {
         shadow: None,
     };
     let status = Arc::new(ArcSwap::from_pointee(node.status(now)));
-    let dialer = Dialer { address, hosts: Arc::default(), proxy: None };
+    let dialer = Dialer { address: address.into(), hosts: Arc::default(), proxy: None };
     let peers = Peers::new(Arc::clone(&info.config), Arc::clone(&status), dialer.into(), None);
     let shared = Shared {
         status,

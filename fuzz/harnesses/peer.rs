@@ -59,7 +59,7 @@ fn node() -> Peers {
     let promise = RestoredPromise::Exact(None);
     let restored = Restored { store: 1, record: None, promise, may_release: false };
     let status = Node::new(params, restored, Instant::ZERO).status(Instant::ZERO);
-    let dialer = Dialer { address, hosts: Arc::default(), proxy: None };
+    let dialer = Dialer { address: address.into(), hosts: Arc::default(), proxy: None };
     let peers =
         Peers::new(config.into(), ArcSwap::from_pointee(status).into(), dialer.into(), None);
     peers.set_keys(&[key()], PlaintextPolicy::Deny);

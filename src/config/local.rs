@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ConfigErrors;
 use super::local_addrs::machine_has;
+use super::shared_range::{may_be_own_tailscale_address, tun_addresses};
 use super::{Address, Bind, Config, Host, HostPriority, in_tailscale_range, local_addrs, text};
 
 const FILE_NAME: &str = "node.json";
@@ -152,18 +153,16 @@ impl LocalNode {
 
     /// Adopts the address that has replaced the saved one, for example after a new DHCP lease.
     pub fn follow_address_change(&mut self) {
-        // Tailscale's address is stable, and merely absent until tailscaled has started.
-        if self.nat || in_tailscale_range(self.address) || machine_has(self.address) {
+        let old = self.address;
+        if self.nat || machine_has(old) {
             return;
         }
-        // Only accept an address of the same kind, private or public. While a private interface is
-        // still down, the route to its subnet uses the public address as its source.
-        let is_private = |ip: IpAddr| match ip {
-            IpAddr::V4(ip) => ip.is_private(),
-            IpAddr::V6(ip) => ip.is_unique_local(),
+        let new_address = if may_be_own_tailscale_address(old) {
+            // Until tailscaled has assigned an address, the saved one may merely be late.
+            tun_addresses().into_iter().find(|ip| ip.is_ipv4() == old.is_ipv4())
+        } else {
+            local_addrs::likely_successor(old)
         };
-        let new_address = local_addrs::stable_source(self.address)
-            .filter(|ip| !ip.is_loopback() && is_private(*ip) == is_private(self.address));
         if let Some(new_address) = new_address {
             self.move_to(new_address);
         }

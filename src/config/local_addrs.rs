@@ -1,10 +1,12 @@
 //! This machine's IP addresses, as the kernel lists them.
 
+use arc_swap::ArcSwap;
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::net::UdpSocket;
+use std::sync::Arc;
 use std::{fs, io};
 
-use super::DEFAULT_PORT;
+use super::{DEFAULT_PORT, in_tailscale_range};
 
 /// `IFA_F_TEMPORARY`.
 const TEMPORARY: u8 = 0x01;
@@ -17,6 +19,37 @@ const SHORT_LIVED: u8 = TEMPORARY | 0x20;
 pub struct LocalAddr {
     pub interface: String,
     pub ip: IpAddr,
+}
+
+/// A node's advertised gossip address, whose IP address can change. Clones share one value.
+#[derive(Clone, Debug)]
+pub struct OwnAddress(Arc<ArcSwap<SocketAddr>>);
+
+impl OwnAddress {
+    #[must_use]
+    pub fn get(&self) -> SocketAddr {
+        **self.0.load()
+    }
+
+    #[must_use]
+    pub fn ip(&self) -> IpAddr {
+        self.get().ip()
+    }
+
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.get().port()
+    }
+
+    pub fn set_ip(&self, ip: IpAddr) {
+        self.0.store(Arc::new(SocketAddr::new(ip, self.port())));
+    }
+}
+
+impl From<SocketAddr> for OwnAddress {
+    fn from(address: SocketAddr) -> Self {
+        Self(Arc::new(ArcSwap::from_pointee(address)))
+    }
 }
 
 /// Lists every address of every interface. The list is empty if the query fails.
@@ -40,6 +73,23 @@ pub fn stable_source(destination: IpAddr) -> Option<IpAddr> {
         IpAddr::V6(source) => Some(permanent_in_prefix(source, &if_inet6()).into()),
         source => Some(source),
     }
+}
+
+/// Guesses which address has replaced `old`, which this machine no longer has.
+#[must_use]
+pub fn likely_successor(old: IpAddr) -> Option<IpAddr> {
+    // Only accept an address of the same kind, private or public. While a private interface is
+    // still down, the route to its subnet uses the public address as its source.
+    stable_source(old).filter(|ip| !ip.is_loopback() && kind(*ip) == kind(old))
+}
+
+/// Returns whether `ip` is private, and whether it is in Tailscale's ranges.
+const fn kind(ip: IpAddr) -> (bool, bool) {
+    let is_private = match ip {
+        IpAddr::V4(ip) => ip.is_private(),
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    };
+    (is_private, in_tailscale_range(ip))
 }
 
 /// Returns whether `ip` is a temporary or deprecated IPv6 address.

@@ -42,8 +42,7 @@ impl SharedRange {
     }
 
     /// Returns whether `ip`, which this machine has or once had, is certain to be a LAN address.
-    #[must_use]
-    pub fn is_own_lan_address(&self, ip: IpAddr) -> bool {
+    fn is_own_lan_address(&self, ip: IpAddr) -> bool {
         self.is_on_ethernet(ip)
             || (!self.lacks_tailnet_routes && self.is_in_subnet(ip) && self.is_on_lan(ip))
     }
@@ -73,6 +72,12 @@ impl SharedRange {
 #[must_use]
 pub fn is_tailscale(ip: IpAddr) -> bool {
     in_tailscale_range(ip) && !SharedRange::inspect().is_on_lan(ip)
+}
+
+/// Returns whether `ip`, which this machine has or once had, may be its Tailscale address.
+#[must_use]
+pub fn may_be_own_tailscale_address(ip: IpAddr) -> bool {
+    in_tailscale_range(ip) && !SharedRange::inspect().is_own_lan_address(ip)
 }
 
 /// Returns whether the `tailscale` command is in the search path.

@@ -6,7 +6,9 @@ use ringrift_proto::node::{Input, Status};
 use std::sync::Arc;
 use std::{io, thread};
 use tokio::sync::mpsc;
+use tracing::info;
 
+use crate::net::address_tracker::{AddressTracker, Observer};
 use crate::net::tailscale;
 use crate::state::NodeInfo;
 
@@ -14,13 +16,15 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a thread that runs until the returned queue is dropped.
 pub(super) fn spawn(
+    mut tracker: AddressTracker,
     status: Arc<ArcSwap<Status>>,
     info: Arc<NodeInfo>,
 ) -> io::Result<mpsc::Receiver<Input>> {
     let (sender, changes) = mpsc::channel(1);
     thread::Builder::new().name("network".to_owned()).spawn(move || {
+        let mut observer = Observer::default();
         while !sender.is_closed() {
-            for change in poll(&status.load_full(), &info) {
+            for change in poll(&mut tracker, &mut observer, &status.load_full(), &info) {
                 let _may_have_stopped = sender.blocking_send(change);
             }
             thread::sleep(INTERVAL);
@@ -29,9 +33,23 @@ pub(super) fn spawn(
     Ok(changes)
 }
 
-fn poll(status: &Status, info: &NodeInfo) -> Vec<Input> {
+fn poll(
+    tracker: &mut AddressTracker,
+    observer: &mut Observer,
+    status: &Status,
+    info: &NodeInfo,
+) -> Vec<Input> {
     let mut changes = Vec::new();
-    let lan = tailscale::shared_lan(&info.config, status, info.address.ip());
+    let listed = status.voter_set.get(info.node).map(|own| own.address);
+    if let Some(address) = tracker.update(&mut observer.observe(&info.config, status), listed) {
+        changes.push(Input::Resolved { peer: info.node, addresses: vec![address] });
+    }
+    let (old, new) = (info.address.ip(), tracker.advertised_ip());
+    if new != old {
+        info!(%old, %new, "this node's address has changed");
+        info.address.set_ip(new);
+    }
+    let lan = tailscale::shared_lan(&info.config, status, tracker.current_ip());
     if lan != status.shared_lan {
         changes.push(Input::SharedLan(lan));
     }

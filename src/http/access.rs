@@ -232,7 +232,8 @@ fn is_member(ip: IpAddr, info: &NodeInfo, status: &Status) -> bool {
         .flat_map(|host| host.address.ip().into_iter().chain(host.more_addresses.iter().copied()));
     let voters = status.voter_set.voters().iter().map(|voter| voter.address);
     let members = status.members.iter().filter(|member| member.health != Health::Left);
-    let addresses = members.filter_map(|member| member.address).chain(voters).chain([info.address]);
+    let addresses =
+        members.filter_map(|member| member.address).chain(voters).chain([info.address.get()]);
     addresses
         .map(|address| address.ip())
         .chain(configured)

@@ -103,7 +103,7 @@ impl Server {
         let replaces = options.replaces.as_ref().map(parse).transpose()?;
         let address = self.find_reachable_address(request, options, source).await?;
         let applicant = Applicant { name, address, is_name_explicit, replaces };
-        join_conflicts::check(&applicant, &shared.status.load(), shared.info.address)?;
+        join_conflicts::check(&applicant, &shared.status.load(), shared.info.address.get())?;
         let seed_nodes = self.seeds(name, address);
         let config = self.config_for(&applicant, &seed_nodes, &request.key_file, options)?;
         self.reservations.reserve(&applicant, (shared.now)(), options.is_dry_run)?;
@@ -141,7 +141,7 @@ impl Server {
         let members =
             standbys.filter_map(|member| Some((member.id, member.address?))).take(MAX_SEEDS);
         let voters = status.voter_set.voters().iter().map(|voter| (voter.id, voter.address));
-        let seed_nodes = members.chain(voters).chain([(info.node, info.address)]);
+        let seed_nodes = members.chain(voters).chain([(info.node, info.address.get())]);
         seed_nodes
             .filter(|(id, seed_address)| {
                 *id != name && *seed_address != address && !paths::is_stream_address(*seed_address)

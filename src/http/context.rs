@@ -68,7 +68,7 @@ impl<'a> RequestContext<'a> {
 
     /// Returns the port of a node's HTTP server.
     pub(crate) fn http_port_of(&self, id: NodeId) -> u16 {
-        self.info.http_port_of(id, self.gossip_address(id).unwrap_or(self.info.address))
+        self.info.http_port_of(id, self.gossip_address(id).unwrap_or(self.info.address.get()))
     }
 
     /// Returns the address of a node's HTTP server as `host:port`.
@@ -76,7 +76,7 @@ impl<'a> RequestContext<'a> {
         if let Some(ip) = self.moved_to(id) {
             return SocketAddr::new(ip, self.http_port_of(id)).to_string();
         }
-        self.info.http_address(id, self.gossip_address(id).unwrap_or(self.info.address))
+        self.info.http_address(id, self.gossip_address(id).unwrap_or(self.info.address.get()))
     }
 
     /// Returns the address of the leader's HTTP server, if there is a leader.

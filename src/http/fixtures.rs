@@ -1,5 +1,6 @@
 //! Test fixtures: requests and their contexts.
 
+use core::net::SocketAddr;
 use hyper::http::request::Parts;
 use hyper::{Method, Request};
 use std::path::PathBuf;
@@ -27,7 +28,8 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
     };
     NodeInfo {
         node: status.node,
-        address: (address, host.port).into(),
+        address: SocketAddr::new(address, host.port).into(),
+        initial_ip: address,
         http_port: host.http_port,
         config: Arc::new(config),
         data_dir: PathBuf::from("/"),

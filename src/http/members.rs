@@ -24,7 +24,7 @@ pub(super) fn response(
         since_seconds: context.seconds_since(status.started_at),
         boot_sequence: Some(status.boot.sequence),
         incarnation: status.incarnation,
-        address: Some(context.info.address.to_string()),
+        address: Some(context.info.address.get().to_string()),
         last_seen_seconds: Some(0.0),
         ..MemberInfo::default()
     };

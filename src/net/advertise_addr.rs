@@ -1,4 +1,4 @@
-//! Determines the address that this node advertises to its peers.
+//! Determines the address that this node advertises at startup.
 //!
 //! Peers use the address only after the node has responded from it, so a wrong guess is harmless.
 //!
@@ -7,9 +7,8 @@
 //!    seconds. A missing or broken resolver does not prevent startup.
 //! 3. Otherwise the source address of the route to the other hosts is used. Without a route, the
 //!    node advertises the wildcard address, and peers use the source address of its datagrams.
-//! 4. A Tailscale address is only ever replaced by another Tailscale address. While `tailscaled`
-//!    restarts, and always in userspace mode, the route to the tailnet is the default route, whose
-//!    source address no peer can reach.
+//!
+//! [`address_tracker`](super::address_tracker) keeps the address up to date afterwards.
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
@@ -19,14 +18,10 @@ use std::thread;
 use tracing::info;
 
 use super::resolver::BlockingResolver;
-use super::tailscale::{self, QueryError};
 use crate::config::local_addrs::{machine_has, source_address};
-use crate::config::{Address, Config, DEFAULT_PORT, in_tailscale_range};
+use crate::config::{Address, Config, DEFAULT_PORT, is_tailscale};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How often this machine's addresses are checked for changes.
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of other hosts for which a route is looked up.
 const MAX_HOSTS: usize = 16;
@@ -54,7 +49,23 @@ impl core::str::FromStr for AdvertiseAddr {
     }
 }
 
-/// Returns the address to advertise, with a warning if the node's own host name does not resolve.
+/// The address with which a node starts.
+#[derive(Debug)]
+pub struct InitialAddress {
+    pub address: SocketAddr,
+    /// Whether only the routes suggest the address.
+    pub is_guess: bool,
+    /// Set if the node's own host name does not resolve.
+    pub warning: Option<String>,
+}
+
+impl InitialAddress {
+    const fn explicit(ip: IpAddr, port: u16) -> Self {
+        Self { address: SocketAddr::new(ip, port), is_guess: false, warning: None }
+    }
+}
+
+/// Returns the address to advertise.
 ///
 /// `flag` is the value of `--address`, and `bound` is the configured bind address.
 pub fn find(
@@ -62,14 +73,14 @@ pub fn find(
     me: NodeId,
     flag: Option<AdvertiseAddr>,
     bound: Option<IpAddr>,
-) -> (SocketAddr, Option<String>) {
+) -> InitialAddress {
     let host = config.hosts.get(&me);
     let port = host.map_or(DEFAULT_PORT, |host| host.port);
     if let Some(AdvertiseAddr { ip, port: flag_port }) = flag {
-        return (SocketAddr::new(ip, flag_port.unwrap_or(port)), None);
+        return InitialAddress::explicit(ip, flag_port.unwrap_or(port));
     }
     let name = match host.map(|host| &host.address) {
-        Some(Address::Ip(ip)) => return (SocketAddr::new(*ip, port), None),
+        Some(Address::Ip(ip)) => return InitialAddress::explicit(*ip, port),
         Some(Address::Name(name)) => Some(name.clone()),
         None => None,
     };
@@ -94,104 +105,32 @@ pub fn find(
     // resolve it.
     if is_loopback_name && !is_resolved {
         info!(name, advertised = %ip, "this node's host name resolves to a loopback address");
-        return (SocketAddr::new(ip, port), None);
     }
-    let warning = name.filter(|_| !is_resolved).map(|name| {
+    let warning = name.filter(|_| !is_resolved && !is_loopback_name).map(|name| {
         format!(
             "this node's host name {name} does not resolve to an address that other nodes can reach; \
              advertising {ip} instead"
         )
     });
-    (SocketAddr::new(ip, port), warning)
+    InitialAddress { address: SocketAddr::new(ip, port), is_guess: !is_resolved, warning }
 }
 
 /// Returns the addresses of up to [`MAX_HOSTS`] other hosts.
-pub fn other_hosts(config: &Config, me: NodeId) -> Vec<(Address, u16)> {
+fn other_hosts(config: &Config, me: NodeId) -> Vec<(Address, u16)> {
     let others = config.hosts.iter().filter(|(id, _)| **id != me);
     others.map(|(_, host)| (host.address.clone(), host.port)).take(MAX_HOSTS).collect()
-}
-
-/// Spawns a thread that reports a change of this machine's address on `changes`.
-///
-/// The address can change while the node runs. It can also have changed before startup, in which
-/// case it differs from the one that the cluster knows, which `known_address` returns.
-pub fn watch(
-    me: NodeId,
-    mut address: SocketAddr,
-    others: Vec<(Address, u16)>,
-    known_address: impl Fn() -> Option<SocketAddr> + Send + 'static,
-    changes: tokio::sync::mpsc::Sender<(NodeId, Vec<SocketAddr>)>,
-) {
-    let watch = move || {
-        let (initial, mut was_local, mut reported) = (address, false, None);
-        while !changes.is_closed() {
-            if address != initial && machine_has(initial.ip()) {
-                address = initial;
-                if changes.blocking_send((me, vec![address])).is_err() {
-                    return;
-                }
-            }
-            let is_local = machine_has(address.ip());
-            was_local |= is_local;
-            if is_local {
-                // The cluster may know an address that this machine no longer has. Ignore one in
-                // another network, which may belong to a NAT router.
-                let stale = known_address().filter(|old| *old != address && Some(*old) != reported);
-                let stale = stale.filter(|old| is_same_network(old.ip(), address.ip()));
-                if let Some(old) = stale.filter(|old| !machine_has(old.ip())) {
-                    reported = Some(old);
-                    if changes.blocking_send((me, vec![address])).is_err() {
-                        return;
-                    }
-                }
-            } else if let Some(ip) = local_addr_towards(&others, &BlockingResolver::default())
-                && !ip.is_loopback()
-                // An address that was never local may belong to a NAT router.
-                && (was_local || is_same_network(ip, address.ip()))
-                && may_replace(address.ip(), ip)
-            {
-                address.set_ip(ip);
-                if changes.blocking_send((me, vec![address])).is_err() {
-                    return;
-                }
-            }
-            thread::sleep(WATCH_INTERVAL);
-        }
-    };
-    // Best effort: without this thread, peers still find a running node.
-    let _ = thread::Builder::new().name("own-address".to_owned()).spawn(watch);
-}
-
-/// Returns whether `new` may replace `old`. A Tailscale address is only replaced by another one.
-/// Carrier-grade NAT uses the same range, so Tailscale has to confirm the new address.
-fn may_replace(old: IpAddr, new: IpAddr) -> bool {
-    let is_confirmed = || match tailscale::try_query_blocking(false) {
-        Ok(status) => status.addresses.contains(&new),
-        Err(error) => error == QueryError::NotInstalled,
-    };
-    !in_tailscale_range(old) || (in_tailscale_range(new) && is_confirmed())
 }
 
 /// Returns the address at which `hosts` see this machine. If they are on the tailnet, this is the
 /// machine's Tailscale address, even if the kernel's route has another source address.
 fn source_addr_towards(hosts: &[(Address, u16)], resolver: &BlockingResolver) -> Option<IpAddr> {
     let routed = local_addr_towards(hosts, resolver);
-    let peer =
-        hosts.iter().find_map(|(address, _)| address.ip()).filter(|ip| in_tailscale_range(*ip));
-    let tailscale_ip = peer.filter(|_| !routed.is_some_and(in_tailscale_range)).and_then(|peer| {
+    let peer = hosts.iter().find_map(|(address, _)| address.ip()).filter(|ip| is_tailscale(*ip));
+    let tailscale_ip = peer.filter(|_| !routed.is_some_and(is_tailscale)).and_then(|peer| {
         let own_ips = resolver.tailscale()?.addresses.iter();
         own_ips.copied().find(|own| own.is_ipv4() == peer.is_ipv4())
     });
     tailscale_ip.or(routed)
-}
-
-/// Returns whether the addresses share a /16 (IPv4) or /64 (IPv6) prefix, as those of one site do.
-fn is_same_network(a: IpAddr, b: IpAddr) -> bool {
-    match (a, b) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => a.octets()[..2] == b.octets()[..2],
-        (IpAddr::V6(a), IpAddr::V6(b)) => a.segments()[..4] == b.segments()[..4],
-        _ => false,
-    }
 }
 
 /// Chooses the address to advertise. Also returns whether the node's own host name resolved to it.
@@ -258,17 +197,18 @@ mod tests {
         let file = include_str!("../../config/loopback.yaml");
         let config = config::parse(file).unwrap().config;
         let unlisted = "unlisted".parse().unwrap();
-        let (own, warning) = find(&config, unlisted, None, None);
+        let InitialAddress { address: own, warning, .. } = find(&config, unlisted, None, None);
         assert!(own.ip().is_loopback() && own.port() == DEFAULT_PORT && warning.is_none());
         let flag = "10.9.9.9:7".parse().ok();
-        assert_eq!(find(&config, unlisted, flag, None).0, "10.9.9.9:7".parse().unwrap());
+        assert_eq!(find(&config, unlisted, flag, None).address, "10.9.9.9:7".parse().unwrap());
     }
 
     #[test]
     fn unresolvable_name_only_warns() {
         let text = "voters: [a]\nhosts:\n  a: {address: nowhere.invalid}\n";
         let config = config::parse(text).unwrap().config;
-        let (own, warning) = find(&config, "a".parse().unwrap(), None, None);
+        let InitialAddress { address: own, warning, .. } =
+            find(&config, "a".parse().unwrap(), None, None);
         assert!(own.ip().is_unspecified());
         assert!(warning.is_some_and(|text| text.contains("nowhere.invalid")));
     }
@@ -277,16 +217,10 @@ mod tests {
     fn own_name_on_loopback_draws_no_warning() {
         let config =
             config::parse("voters: [a]\nhosts:\n  a: {address: localhost}\n").unwrap().config;
-        let (own, warning) = find(&config, "a".parse().unwrap(), None, None);
+        let InitialAddress { address: own, warning, .. } =
+            find(&config, "a".parse().unwrap(), None, None);
         assert!(!own.ip().is_loopback());
         assert_eq!(warning, None);
-    }
-
-    #[test]
-    fn lan_address_never_replaces_tailscale_address() {
-        assert!(!may_replace(ip("100.64.0.2"), ip("192.168.2.10")));
-        assert!(!may_replace(ip("fd7a:115c:a1e0::2"), ip("fd00::2")));
-        assert!(may_replace(ip("192.168.2.9"), ip("192.168.2.10")));
     }
 
     #[test]

@@ -6,10 +6,12 @@
 //! | [`transport`], [`streams`] | the TCP fallback for peers that UDP does not reach |
 //! | [`encryption`] | gossip keys and datagram encryption |
 //! | [`bind_addr`], [`ports`], [`advertise_addr`] | the addresses that a node binds and advertises |
+//! | [`address_tracker`] | changes of the advertised address |
 //! | `check` | the probe datagrams of `check --net` |
 //! | [`peer_names`], [`resolver`] | resolution of peers' host names |
 //! | [`tailscale`] | the state of Tailscale on this machine |
 
+pub mod address_tracker;
 pub mod advertise_addr;
 pub mod bind_addr;
 pub(crate) mod check;

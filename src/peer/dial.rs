@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tower_service::Service as _;
 
 use super::known_hosts::KnownHosts;
+use crate::config::local_addrs::OwnAddress;
 
 /// The timeout for connecting to a host or a proxy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,7 +115,7 @@ pub(super) async fn race<T, E: core::fmt::Display>(
 #[derive(Debug)]
 pub struct Dialer {
     /// This node's gossip address.
-    pub address: SocketAddr,
+    pub address: OwnAddress,
     pub hosts: Arc<KnownHosts>,
     /// The proxy for outgoing connections.
     pub proxy: Option<Proxy>,

@@ -21,7 +21,8 @@ fn keys(bytes: &[u8]) -> Vec<Key> {
 
 fn node(status: Status, key_bytes: &[u8], token: Option<&str>) -> Peers {
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
-    let dialer = Dialer { address, hosts: Arc::new(KnownHosts::default()), proxy: None };
+    let dialer =
+        Dialer { address: address.into(), hosts: Arc::new(KnownHosts::default()), proxy: None };
     let (config, status) = (fixtures::config(), ArcSwap::from_pointee(status));
     let token = token.and_then(Token::new);
     let peers = Peers::new(config.into(), status.into(), dialer.into(), token.as_ref());

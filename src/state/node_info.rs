@@ -1,7 +1,7 @@
 //! Information about the local node that is not part of the protocol's status.
 //!
-//! The configuration, addresses and tokens are fixed at startup. The driver updates the `ArcSwap`
-//! fields.
+//! The configuration and the tokens are fixed at startup. The driver updates the address and the
+//! `ArcSwap` fields.
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use core::net::{IpAddr, SocketAddr};
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use super::Installation;
 use super::summary::{LocalFaults, SummaryFeed, SummaryResponse};
 use crate::compat::state::Shadow;
+use crate::config::local_addrs::OwnAddress;
 use crate::config::token::Token;
 use crate::config::{Address, Config};
 use crate::net::encryption::keyring::Keyring;
@@ -29,7 +30,9 @@ pub struct NodeInfo {
     pub node: NodeId,
     pub config: Arc<Config>,
     /// The advertised gossip address.
-    pub address: SocketAddr,
+    pub address: OwnAddress,
+    /// The IP address that the node advertised when it started.
+    pub initial_ip: IpAddr,
     /// The advertised HTTP port.
     pub http_port: u16,
     /// The data directory, whose disk usage `/health` reports.
@@ -149,9 +152,16 @@ impl NodeInfo {
         }
     }
 
+    /// Returns a node's address in the configuration, unless it is the one that this node has moved
+    /// away from. The configuration includes the address that `setup` detected.
+    fn configured_address(&self, id: NodeId) -> Option<&Address> {
+        let has_moved = id == self.node && self.address.ip() != self.initial_ip;
+        self.config.address_of(id).filter(|address| !has_moved || address.ip().is_none())
+    }
+
     /// Returns the configured IP address or host name of a node.
     pub(crate) fn host(&self, id: NodeId) -> Option<String> {
-        self.config.address_of(id).map(ToString::to_string)
+        self.configured_address(id).map(ToString::to_string)
     }
 
     /// Returns a node's HTTP port. For an unconfigured node this is its gossip port, since the two
@@ -166,7 +176,7 @@ impl NodeInfo {
     /// Returns the address of a node's HTTP server as `host:port`.
     pub(crate) fn http_address(&self, id: NodeId, gossip_address: SocketAddr) -> String {
         let port = self.http_port_of(id, gossip_address);
-        let configured = self.config.address_of(id).map(|address| address.with_port(port));
+        let configured = self.configured_address(id).map(|address| address.with_port(port));
         configured.unwrap_or_else(|| SocketAddr::new(gossip_address.ip(), port).to_string())
     }
 

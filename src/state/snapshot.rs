@@ -27,7 +27,7 @@ impl<'a> Snapshot<'a> {
     /// Returns a node's gossip address, or `None` until its host name is resolved.
     pub(crate) fn gossip_address(&self, id: NodeId) -> Option<SocketAddr> {
         if id == self.view.status.node {
-            return Some(self.info.address);
+            return Some(self.info.address.get());
         }
         self.view.status.member(id).and_then(|member| member.address)
     }

@@ -3,7 +3,8 @@
 use core::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::rig::Mode::Kernel;
+use crate::rig::Machine;
+use crate::rig::Mode::{Kernel, Userspace};
 
 #[test]
 #[ignore = "requires Tailscale: run tests/tailnet/build first"]
@@ -30,6 +31,10 @@ fn magic_dns_names_identify_nodes_and_get_the_long_lease() {
         "b" => "address: b.test.ts.net".to_owned(),
         _ => format!("address: {name}, bind: tailscale"),
     };
+    // A LAN in the same range must not hide the tailnet.
+    for machine in &cluster.tailnet.machines {
+        machine.net.ip("address add 100.64.9.9/16 dev eth0");
+    }
     cluster.configure(|machine| entry(machine.name), "");
     let leader = cluster.start_all();
     assert_eq!(cluster[leader].status()["lease_length"], 11.0);
@@ -52,4 +57,53 @@ fn bind_tailscale_waits_for_the_daemon_and_keeps_localhost_but_not_the_lan() {
     cluster[0].restart_tailscaled(Duration::from_secs(2));
     cluster[1].wait_until("curl -s -m 2 100.64.0.1:8770/health");
     cluster[0].run("curl -s localhost:8770/health; ! curl -s 192.168.1.10:8770/health");
+}
+
+/// Registers the machine as a new one, and returns the address that Tailscale assigns to it.
+fn register_again(machine: &mut Machine) -> String {
+    let old_ip = machine.run("tailscale ip -4");
+    machine.stop_tailscaled();
+    machine.run("rm -r /var/lib/tailscale");
+    machine.start_tailscaled();
+    machine.log_in();
+    let ip = machine.run("tailscale ip -4");
+    assert_ne!(ip, old_ip);
+    ip
+}
+
+/// Waits until a node gives `ip` as its address, and the voter set has it too.
+fn wait_advertised(cluster: &Cluster, node: usize, ip: &str) {
+    cluster[node].wait_until(&format!("ringrift-p2p invite --quiet | grep -F {ip}/"));
+    cluster.make_leader(node);
+    for route in ["leader", "members", "sd"] {
+        cluster[node].wait_until(&format!("curl -s localhost:8770/{route} | grep -F {ip}:8770"));
+    }
+    cluster[0].wait_until(&format!("ringrift-p2p voters export | grep -Fw {ip}"));
+}
+
+#[test]
+#[ignore = "requires Tailscale: run tests/tailnet/build first"]
+fn node_follows_a_new_tailscale_address() {
+    let mut cluster = Cluster::unconfigured(&[Kernel; 3]);
+    // Without tailscaled, the tailnet is routed from an Ethernet address in its own range.
+    cluster[2].net.ip("address add 100.64.9.9/10 dev eth0");
+    cluster.set_up();
+    let ip = register_again(&mut cluster[2]);
+    wait_advertised(&cluster, 2, &ip);
+    assert!(!cluster.log(2).contains("100.64.9.9"), "{}", cluster.log(2));
+
+    cluster.stop(2);
+    let ip = register_again(&mut cluster[2]);
+    cluster.start(2);
+    wait_advertised(&cluster, 2, &ip);
+    cluster[2].run(&format!("ringrift-p2p setup; grep -Fw {ip} /etc/ringrift/node.json"));
+}
+
+#[test]
+#[ignore = "requires Tailscale: run tests/tailnet/build first"]
+fn node_follows_a_new_tailscale_address_in_userspace_mode() {
+    let mut cluster = Cluster::unconfigured(&[Kernel, Kernel, Userspace]);
+    cluster.set_up();
+    let ip = register_again(&mut cluster[2]);
+    wait_advertised(&cluster, 2, &ip);
 }

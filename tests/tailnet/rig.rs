@@ -111,10 +111,7 @@ impl Tailnet {
         for ((number, name), &mode) in (1..).zip(["a", "b", "c", "d", "e"]).zip(modes) {
             let mut machine = tailnet.boot(number, name, mode);
             machine.start_tailscaled();
-            machine.run(&format!(
-                "tailscale up --login-server=http://{HUB}:{CONTROL_PORT} --accept-dns=false --advertise-tags=tag:server \
-                 --timeout=60s"
-            ));
+            machine.log_in();
             tailnet.machines.push(machine);
         }
         tailnet
@@ -193,7 +190,7 @@ fn set_filter(net: &Net, table: &str, hook: &str, rule: Option<&str>) {
 }
 
 impl Machine {
-    /// Returns the machine's Tailscale address.
+    /// Returns the Tailscale address of the machine's first registration.
     pub fn ip(&self) -> String {
         format!("100.64.0.{}", self.number)
     }
@@ -275,6 +272,14 @@ impl Machine {
         let command = format!("tailscaled --port=41641 --statedir=/var/lib/tailscale {mode}");
         self.tailscaled = Some(self.spawn("tailscaled", &command));
         self.wait_until("test -S /run/tailscale/tailscaled.sock");
+    }
+
+    /// Registers the machine with the coordination server.
+    pub fn log_in(&self) {
+        self.run(&format!(
+            "tailscale up --login-server=http://{HUB}:{CONTROL_PORT} --accept-dns=false --advertise-tags=tag:server \
+             --timeout=60s"
+        ));
     }
 
     pub fn stop_tailscaled(&mut self) {

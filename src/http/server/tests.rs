@@ -59,7 +59,7 @@ fn start(limits: Limits) -> TestServer {
     let (sender, commands) = mpsc::channel(1);
     let (lock_sender, lock_calls) = mpsc::channel(1);
     let (reloads, reload_requests) = mpsc::channel(1);
-    let dialer = Dialer { address: info.address, hosts: Arc::default(), proxy: None };
+    let dialer = Dialer { address: info.address.clone(), hosts: Arc::default(), proxy: None };
     let peers = Peers::new(Arc::clone(&info.config), Arc::clone(&status), dialer.into(), None);
     let shared = Shared {
         status: Arc::clone(&status),

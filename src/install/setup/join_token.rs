@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::SystemTime;
 use std::{env, fs};
 
-use crate::config::local::LocalNode;
 use crate::config::scalar::trimmed;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::exit::Failure;
@@ -39,12 +38,6 @@ pub fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, 
     }
     let id = status.node_id.parse().ok();
     id.into_iter().for_each(|id| config.merge_local_node(id));
-    // The node reports the address that it started with, which may have changed since.
-    let ip = config.local.clone().map_or(ip, |local| {
-        let mut local = LocalNode { address: ip, ..local };
-        local.follow_address_change();
-        local.address
-    });
     let host = id.and_then(|id| config.hosts.get(&id));
     if let Some(problem) = host.and_then(unreachable_api) {
         return Err(Failure::usage(problem));

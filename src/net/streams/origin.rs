@@ -71,7 +71,7 @@ impl Origins {
             }
             opened.push_back((nonce, to));
         }
-        let origin = StreamOrigin { address: self.peers.dialer().address, nonce };
+        let origin = StreamOrigin { address: self.peers.dialer().address.get(), nonce };
         self.peers.connect_gossip(to, origin).await
     }
 
@@ -155,7 +155,7 @@ async fn confirm_at(
     nonce: u64,
     reached: IpAddr,
 ) -> io::Result<()> {
-    let advertised = peers.dialer().address;
+    let advertised = peers.dialer().address.get();
     for dialed in [SocketAddr::new(reached, advertised.port()), advertised] {
         if peers.confirm_stream(protocol, address, nonce, dialed).await? {
             return Ok(());

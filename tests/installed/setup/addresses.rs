@@ -1,7 +1,7 @@
 //! How nodes interpret their machines' addresses.
 
 use super::super::hosts::bridged_hosts;
-use super::machine::Machine;
+use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
 use crate::support::process::Process;
 use crate::support::wait_for;
@@ -35,4 +35,46 @@ fn lan_in_the_shared_range_has_a_short_lease_and_virtual_ips() {
     a.run_ok("ringrift-p2p check");
     a.run_ok(&format!("sed -i s/100.70.0.101/100.99.0.101/ {CONFIG}"));
     assert!(a.run("ringrift-p2p check").1.contains("cannot move"));
+}
+
+/// Waits until a node gives `ip` as its own address.
+fn wait_advertised(machine: &Machine<'_>, ip: &str) {
+    machine.wait_output("curl -s localhost:8770/members", &format!("{ip}:8770"));
+    machine.wait_output("curl -s localhost:8770/sd", &format!("{ip}:8770"));
+}
+
+#[test]
+fn nodes_follow_a_late_network_and_a_new_address() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    for net in &nets {
+        net.ip("link add uplink up type veth peer name router");
+        net.ip("link set router up");
+        net.ip("addr add 192.168.0.5/24 dev uplink");
+        net.ip("route add default via 192.168.0.1");
+    }
+    let [a, b] = [("a", &nets[0]), ("b", &nets[1])].map(|(name, net)| Machine::new(name, net));
+    let mut node_a = a.set_up("--new-cluster --address 10.99.0.1");
+    stop(&mut b.set_up(&a.join_option()));
+    stop(&mut node_a);
+    // Without its saved address, `b` depends on the routes, as a node with `run --join` does.
+    b.run_ok("rm /etc/ringrift/node.json");
+    for net in &nets {
+        net.ip("-4 addr flush dev eth0");
+    }
+    let _node_a = a.start("ringrift-p2p run");
+    let _node_b = Process::start(b.command("ringrift-p2p run --node b"), &b.shared_path(""), "b");
+    wait_advertised(&a, "192.168.0.5");
+    wait_advertised(&b, "192.168.0.5");
+
+    nets[1].ip("addr add 10.99.0.2/24 dev eth0");
+    for ip in ["10.99.0.1", "10.99.0.77"] {
+        nets[0].ip("-4 addr flush dev eth0");
+        nets[0].ip(&format!("addr add {ip}/24 dev eth0"));
+        wait_advertised(&a, ip);
+        a.wait_output("curl -s localhost:8770/leader", &format!("{ip}:8770"));
+        a.wait_output("ringrift-p2p voters export", ip);
+        assert!(a.join_option().starts_with(&format!("--join {ip}/")));
+        wait_advertised(&b, "10.99.0.2");
+    }
 }

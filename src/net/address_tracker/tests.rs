@@ -1,0 +1,146 @@
+use core::net::Ipv4Addr;
+
+use super::*;
+use crate::config::local::LocalNode;
+
+const LAN: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 3));
+const NEW_LAN: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 0, 33));
+const TUNNEL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 8, 0, 3));
+const PUBLIC: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 3));
+const TAILNET: IpAddr = IpAddr::V4(Ipv4Addr::new(100, 64, 0, 3));
+const NEW_TAILNET: IpAddr = IpAddr::V4(Ipv4Addr::new(100, 99, 0, 3));
+
+struct FakeMachine {
+    /// The first address is the source of the default route.
+    addresses: Vec<IpAddr>,
+    routes: Vec<Route>,
+    tailscale_ip: Option<IpAddr>,
+    has_peers: bool,
+}
+
+impl Machine for FakeMachine {
+    fn has(&self, ip: IpAddr) -> bool {
+        self.addresses.contains(&ip)
+    }
+
+    fn may_be_tailscale(&self, own_ip: IpAddr) -> bool {
+        in_tailscale_range(own_ip)
+    }
+
+    fn tailscale_ip(&mut self, _like: IpAddr) -> Option<IpAddr> {
+        self.tailscale_ip
+    }
+
+    fn routes(&mut self) -> Vec<Route> {
+        self.routes.clone()
+    }
+
+    fn likely_successor(&self, _old: IpAddr) -> Option<IpAddr> {
+        self.addresses.first().copied()
+    }
+
+    fn has_peers(&self) -> bool {
+        self.has_peers
+    }
+}
+
+/// Returns a machine with `addresses`, whose peers respond to those in `used`.
+fn machine(addresses: &[IpAddr], used: &[IpAddr]) -> FakeMachine {
+    let routes = used.iter().map(|&source| Route { source, is_confirmed: true }).collect();
+    FakeMachine { addresses: addresses.to_vec(), routes, tailscale_ip: None, has_peers: true }
+}
+
+fn start(origin: Origin, ip: IpAddr) -> AddressTracker {
+    AddressTracker::new(origin, (ip, 8770).into(), None)
+}
+
+/// Returns the address that is announced, if the voter set has `listed`.
+fn update(
+    tracker: &mut AddressTracker,
+    mut machine: FakeMachine,
+    listed: IpAddr,
+) -> Option<IpAddr> {
+    tracker.update(&mut machine, Some((listed, 8770).into())).map(|address| address.ip())
+}
+
+#[test]
+fn saved_address_applies_whenever_the_machine_has_it() {
+    let tracker = &mut start(Origin::Saved(TUNNEL), LAN);
+    assert_eq!(update(tracker, machine(&[LAN], &[]), TUNNEL), None);
+    assert_eq!(update(tracker, machine(&[LAN, TUNNEL], &[]), TUNNEL), Some(TUNNEL));
+    assert_eq!(update(tracker, machine(&[LAN, TUNNEL], &[LAN]), TUNNEL), None);
+    assert_eq!(tracker.advertised_ip(), TUNNEL);
+}
+
+#[test]
+fn guess_is_kept_while_any_peer_uses_it() {
+    let tracker = &mut start(Origin::Guessed, LAN);
+    assert_eq!(update(tracker, machine(&[NEW_LAN, LAN], &[]), LAN), None);
+    assert_eq!(update(tracker, machine(&[LAN, TUNNEL], &[TUNNEL, LAN]), LAN), None);
+    assert_eq!(update(tracker, machine(&[LAN, TUNNEL], &[TUNNEL]), LAN), Some(TUNNEL));
+}
+
+#[test]
+fn another_network_needs_a_response_unless_the_node_is_alone() {
+    let routes = vec![Route { source: LAN, is_confirmed: false }];
+    for (machine, expected) in [
+        (FakeMachine { routes, ..machine(&[LAN], &[]) }, None),
+        (machine(&[LAN], &[LAN]), Some(LAN)),
+        (FakeMachine { has_peers: false, ..machine(&[LAN], &[]) }, Some(LAN)),
+    ] {
+        assert_eq!(update(&mut start(Origin::Saved(TUNNEL), TUNNEL), machine, TUNNEL), expected);
+    }
+}
+
+#[test]
+fn only_tailscale_replaces_its_address() {
+    let tracker = &mut start(Origin::Saved(TAILNET), TAILNET);
+    for other in [LAN, NEW_TAILNET] {
+        assert_eq!(update(tracker, machine(&[other], &[other]), TAILNET), None);
+    }
+    let confirmed = FakeMachine { tailscale_ip: Some(NEW_TAILNET), ..machine(&[LAN], &[]) };
+    assert_eq!(update(tracker, confirmed, TAILNET), Some(NEW_TAILNET));
+}
+
+#[test]
+fn explicit_address_is_still_advertised_after_a_move() {
+    for (origin, announced, advertised) in [
+        (Origin::Fixed, None, LAN),
+        (Origin::Configured(LAN), Some(NEW_LAN), LAN),
+        (Origin::Resolved(LAN), Some(NEW_LAN), NEW_LAN),
+    ] {
+        let tracker = &mut start(origin, LAN);
+        assert_eq!(update(tracker, machine(&[LAN], &[LAN]), LAN), None);
+        assert_eq!(update(tracker, machine(&[NEW_LAN], &[]), LAN), announced);
+        assert_eq!(tracker.advertised_ip(), advertised);
+    }
+}
+
+#[test]
+fn translated_address_is_kept() {
+    for origin in [Origin::Configured(PUBLIC), Origin::Resolved(PUBLIC)] {
+        assert_eq!(update(&mut start(origin, PUBLIC), machine(&[LAN], &[LAN]), PUBLIC), None);
+    }
+    // An observer behind NAT moves, and then becomes a voter at its router's address.
+    let tracker = &mut start(Origin::Guessed, LAN);
+    assert!(tracker.update(&mut machine(&[NEW_LAN], &[]), None).is_some());
+    assert_eq!(update(tracker, machine(&[NEW_LAN], &[NEW_LAN]), PUBLIC), Some(PUBLIC));
+}
+
+#[test]
+fn move_before_startup_is_announced_once() {
+    let tracker = &mut start(Origin::Fixed, NEW_LAN);
+    assert_eq!(update(tracker, machine(&[NEW_LAN], &[]), LAN), Some(NEW_LAN));
+    assert_eq!(update(tracker, machine(&[NEW_LAN], &[]), LAN), None);
+}
+
+#[test]
+fn only_an_untranslated_address_from_setup_counts_as_saved() {
+    let file = crate::config::parse("voters: [a]\nhosts: {a: 192.168.0.3}\n").unwrap().config;
+    let me = file.voters[0];
+    let origin = |local| Origin::of(&Config { local, ..file.clone() }, me, LAN, None);
+    assert_eq!(origin(None), Origin::Configured(LAN));
+    assert_eq!(origin(Some(LocalNode::new(me, TUNNEL))), Origin::Configured(LAN));
+    assert_eq!(origin(Some(LocalNode::new(me, LAN))), Origin::Saved(LAN));
+    assert_eq!(origin(Some(LocalNode { nat: true, ..LocalNode::new(me, LAN) })), Origin::Fixed);
+}
