@@ -23,6 +23,7 @@ fn is_voter(net: &Net, leader: usize, name: &str) -> bool {
 #[test]
 fn dead_voter_is_replaced_only_by_a_standby() {
     let (mut net, leader) = with_non_voting_node();
+    assert_eq!(net.node(leader).status(net.now).non_voting_members, [id("spot")]);
     net.kill((leader + 1) % 5);
     net.run(SECOND * 90);
     assert!(!is_voter(&net, leader, "spot"));

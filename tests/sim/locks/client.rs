@@ -64,6 +64,7 @@ pub(crate) struct Client {
     attempt: Attempt,
     boot_id: u128,
     invoked_at: Duration,
+    acquired_at: Duration,
     term: u64,
     outstanding: Option<PendingRequest>,
     last_sent_at: Nanos,
@@ -101,6 +102,7 @@ impl Client {
             attempt: Attempt::new(world.rng.next_u64() >> 11),
             boot_id: world.hosts[host].boot_id,
             invoked_at: local_time(world, host),
+            acquired_at: Duration::ZERO,
             term: 0,
             outstanding: None,
             last_sent_at: 0,
@@ -201,6 +203,7 @@ impl Client {
                 }
                 let holds = self.attempt.grant(now, request.local_sent_at, token, length);
                 if holds && self.phase == Phase::Waiting {
+                    self.acquired_at = now;
                     self.phase = Phase::Working {
                         token,
                         until: world.now.saturating_add(self.work_duration),
@@ -231,7 +234,8 @@ impl Client {
             }
             Phase::Working { token, .. } => {
                 let (ttl, report) = (Some(self.ttl), None);
-                (LockOp::Renew { token, ttl, worked_ms: 0, yields: false, report }, Some(self.term))
+                let worked_ms = (local_sent_at - self.acquired_at).as_millis() as u64;
+                (LockOp::Renew { token, ttl, worked_ms, yields: false, report }, Some(self.term))
             }
             Phase::Releasing(outcome) => {
                 let duration_ms = duration(self.work_duration).as_millis() as u64;

@@ -108,7 +108,8 @@ fn node_info(world: &World, host: usize) -> NodeInfo {
     NodeInfo {
         node: world.hosts[host].id,
         config: Arc::new(config.expect("the configuration should be valid").config),
-        address: address(host),
+        address: address(host).into(),
+        initial_ip: address(host).ip(),
         http_port: 8_770,
         data_dir: "/var/lib/ringrift-p2p".into(),
         installation: Default::default(),

@@ -266,3 +266,29 @@ fn acquire_is_sent_only_while_the_leader_is_heard() {
     node.target.heard_at = Some(node.now);
     assert!(matches!(node.sent(1)[..], [LockRequest { id: 3, .. }]));
 }
+
+#[test]
+fn evidence_and_lateness_are_sent_only_to_a_leader_that_can_decode_them() {
+    for (revision, is_sent) in [(3, false), (4, true)] {
+        let mut node = Node::new();
+        node.target.revision = Some(revision);
+        let evidence = Some(ringrift_wire::Evidence::default());
+        let command = LockCommand {
+            lock: LockName::ANY,
+            attempt: 1,
+            term: None,
+            op: acquire(0, None),
+            caller: None,
+            candidate: Some(Candidate { evidence, ..Candidate::default() }),
+            is_late: true,
+            timeout: SECOND,
+        };
+        node.requests.submit(node.now, 1, command);
+        let sent = node.run(1);
+        let [Action::Send(Message::ServiceRequest(service))] = &sent[..] else {
+            panic!("{sent:?}")
+        };
+        assert_eq!(service.candidate.evidence.is_some(), is_sent);
+        assert_eq!(matches!(service.request.op, LockOp::Reacquire { .. }), is_sent);
+    }
+}
