@@ -2,7 +2,8 @@
 //!
 //! 1. The address that `setup` saved, or that the configuration gives, applies whenever the machine
 //!    has it.
-//! 2. Any other address is kept while the machine has it, unless no reachable peer is routed from it.
+//! 2. Any other address is kept while the machine has it, unless no voter and no reachable peer is
+//!    routed from it.
 //! 3. A Tailscale address is replaced only by one that Tailscale confirms. While `tailscaled`
 //!    restarts, and always in userspace mode, the route to the tailnet is the default route, whose
 //!    source address no peer can reach.
@@ -62,10 +63,11 @@ impl Origin {
     }
 }
 
-/// The route to a reachable peer.
+/// The route to a voter or a reachable peer.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     source: IpAddr,
+    is_voter: bool,
     /// Whether the peer has been heard from since the route got this source address.
     is_confirmed: bool,
 }
@@ -173,7 +175,10 @@ impl AddressTracker {
         if is_assigned && routes.iter().any(|route| route.source == current) {
             return None;
         }
-        let confirmed = routes.iter().find(|route| route.is_confirmed).map(|route| route.source);
+        // Another member may be on a network that the voters cannot reach, such as a container bridge.
+        let has_voter = routes.iter().any(|route| route.is_voter);
+        let mut eligible = routes.iter().filter(|route| route.is_voter || !has_voter);
+        let confirmed = eligible.find(|route| route.is_confirmed).map(|route| route.source);
         if is_assigned || confirmed.is_some() {
             return confirmed;
         }

@@ -91,13 +91,21 @@ impl Machine for Observation<'_> {
     }
 
     fn tailscale_ip(&mut self, like: IpAddr) -> Option<IpAddr> {
+        // Beside a node in userspace mode, a tun device belongs to another tailscaled.
+        let local = self.config.local.as_ref();
+        if local.is_some_and(|local| local.nat && local.proxy.is_some())
+            && !tun_addresses().is_empty()
+        {
+            return None;
+        }
         self.observer.tailscale_addresses().into_iter().find(|ip| ip.is_ipv4() == like.is_ipv4())
     }
 
     fn routes(&mut self) -> Vec<Route> {
         let status = self.status;
-        let mut peers: Vec<_> =
-            status.members.iter().filter(|member| member.health.is_reachable()).collect();
+        let mut peers: Vec<_> = status.members.iter().collect();
+        // A voter that is cut off for a moment will use its route again.
+        peers.retain(|peer| peer.health.is_reachable() || status.voter_set.contains(peer.id));
         peers.sort_by_key(|peer| !status.voter_set.contains(peer.id));
         let mut routes = Vec::new();
         for peer in peers.into_iter().take(MAX_PEERS) {
@@ -110,8 +118,12 @@ impl Machine for Observation<'_> {
                 _ => SystemClock.now(),
             };
             self.observer.sources.insert(address, (source, since));
-            routes
-                .push(Route { source, is_confirmed: peer.last_heard.is_some_and(|at| at > since) });
+            routes.push(Route {
+                source,
+                is_voter: status.voter_set.contains(peer.id),
+                is_confirmed: peer.health.is_reachable()
+                    && peer.last_heard.is_some_and(|at| at > since),
+            });
         }
         routes
     }

@@ -46,7 +46,8 @@ impl Machine for FakeMachine {
 
 /// Returns a machine with `addresses`, whose peers respond to those in `used`.
 fn machine(addresses: &[IpAddr], used: &[IpAddr]) -> FakeMachine {
-    let routes = used.iter().map(|&source| Route { source, is_confirmed: true }).collect();
+    let routes =
+        used.iter().map(|&source| Route { source, is_voter: true, is_confirmed: true }).collect();
     FakeMachine { addresses: addresses.to_vec(), routes, tailscale_ip: None, has_peers: true }
 }
 
@@ -82,7 +83,7 @@ fn guess_is_kept_while_any_peer_uses_it() {
 
 #[test]
 fn another_network_needs_a_response_unless_the_node_is_alone() {
-    let routes = vec![Route { source: LAN, is_confirmed: false }];
+    let routes = vec![Route { source: LAN, is_voter: true, is_confirmed: false }];
     for (machine, expected) in [
         (FakeMachine { routes, ..machine(&[LAN], &[]) }, None),
         (machine(&[LAN], &[LAN]), Some(LAN)),
@@ -90,6 +91,16 @@ fn another_network_needs_a_response_unless_the_node_is_alone() {
     ] {
         assert_eq!(update(&mut start(Origin::Saved(TUNNEL), TUNNEL), machine, TUNNEL), expected);
     }
+}
+
+#[test]
+fn worker_does_not_decide_the_address_while_the_voters_are_cut_off() {
+    let routes = vec![
+        Route { source: PUBLIC, is_voter: true, is_confirmed: false },
+        Route { source: LAN, is_voter: false, is_confirmed: true },
+    ];
+    let machine = FakeMachine { routes, ..machine(&[PUBLIC, LAN], &[]) };
+    assert_eq!(update(&mut start(Origin::Guessed, TUNNEL), machine, TUNNEL), None);
 }
 
 #[test]
