@@ -72,11 +72,15 @@ impl<'a> Service<'a> {
 
     /// Returns whether the holder renews the lock and reports that every part of the service works.
     pub(crate) fn verdict(self) -> Verdict {
-        // The first candidate is the holder, or else the next one.
-        let Some(first) = self.record.candidates.first() else {
+        let candidates = &self.record.candidates;
+        let Some(first) = candidates.first() else {
             return Verdict::Unserved(Unserved::NoHolder);
         };
-        let Some(evidence) = first.candidate.evidence else { return Verdict::Unknown };
+        // The waiters matter only while there is no report from a holder.
+        let sources = if first.is_holder { &candidates[..1] } else { candidates };
+        let Some(evidence) = sources.iter().find_map(|entry| entry.candidate.evidence) else {
+            return Verdict::Unknown;
+        };
         if self.record.holder.is_none() {
             return Verdict::Unserved(Unserved::NoHolder);
         }

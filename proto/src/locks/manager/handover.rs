@@ -90,7 +90,8 @@ impl LockManager {
         self.tenures.record_end(cx.now, lock, node, lease.has_passed, has_failed);
         let is_serving =
             candidate.evidence.is_some_and(|evidence| evidence.stage == Stage::Serving);
-        if is_serving && candidate.health.is_healthy() {
+        // An address implies a server, which has not done its work by exiting.
+        if is_serving && candidate.health.is_healthy() && candidate.addresses.is_empty() {
             self.tenures.record_completion(cx.now, lock);
         }
     }

@@ -407,3 +407,24 @@ fn failed_claim_ranks_between_healthy_and_failing() {
         }
     }
 }
+
+#[test]
+fn successful_exit_counts_as_serving_only_without_an_address() {
+    use ringrift_wire::{Addresses, Evidence, Stage};
+    let ip = [10, 0, 0, 100].into();
+    for (stage, ips, expected) in [
+        (Stage::Serving, &[][..], true),
+        (Stage::Serving, &[ip], false),
+        (Stage::Starting, &[], false),
+    ] {
+        let mut leader = Leader::with_holder();
+        leader.report("b", program(Health::Unchecked), WAIT);
+        leader.candidate = Some(Candidate {
+            addresses: Addresses::new(ips).unwrap(),
+            evidence: Some(Evidence { stage, ..Evidence::default() }),
+            ..program(Health::Unchecked)
+        });
+        leader.hand_over();
+        assert_eq!(leader.service().completed_at.is_some(), expected);
+    }
+}

@@ -266,7 +266,9 @@ fn unserved_service_is_down_after_its_allowance() {
             entry.candidate.addresses = Addresses::new(&[[10, 0, 0, 100].into()][..index]).unwrap();
         });
     let mut plain_lock = lacks_address.clone();
-    plain_lock.candidates.remove(0);
+    // A plain lock sends no report as the holder, and has the default one as a waiter.
+    plain_lock.candidates[0].is_holder = false;
+    plain_lock.candidates[0].candidate = Candidate::default();
     for (record, expected) in [
         (in_stage(Stage::Serving), None),
         (in_stage(Stage::Waiting), Some((65.0, Unserved::Unused))),
