@@ -21,6 +21,9 @@ const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// takes up to 13 s.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long a preferred machine leaves the lock where it is, after it has backed off.
+const FAILBACK_PENALTY: Duration = Duration::from_secs(600);
+
 /// The code of a [`Waiting`] that [has backed off](Waiting::has_backed_off). No node sends it.
 const BACKED_OFF: &str = "BACKED_OFF";
 
@@ -214,6 +217,7 @@ impl Session {
         backoff: Duration,
     ) -> Retry {
         self.cancel().await;
+        self.reporter.postpone_failback(FAILBACK_PENALTY);
         self.attempt = Attempt::new((self.attempt.id() + 1) % ATTEMPT_LIMIT);
         let mut retry = acquisition.retry(
             "released the lock to another client, because the round trip to the leader is too slow \

@@ -129,6 +129,12 @@ impl Reporter {
         }
     }
 
+    /// Reports no healthy time for the next `delay`, which keeps a preferred machine from taking the
+    /// lock back.
+    pub(super) fn postpone_failback(&mut self, delay: Duration) {
+        self.healthy_since = Some(boot_clock() + delay);
+    }
+
     /// Returns the evidence that belongs to the last report.
     pub(super) const fn reported_evidence(&self) -> Option<Evidence> {
         self.reported_candidate.evidence

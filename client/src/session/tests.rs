@@ -172,6 +172,9 @@ async fn late_grants_are_released_once_another_client_waits() {
     assert_eq!(node.sent("late"), json!([null, true, true, null]));
     assert_eq!(node.sent("ended"), json!([null, null, null, true]));
     assert!(!session.attempt.is_over() && node.sent("attempt")[0] != session.attempt.id());
+    session.reporter.report(&Service::default());
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!(session.reporter.report(&Service::default()).healthy_seconds, 0.0);
 }
 
 #[tokio::test]
