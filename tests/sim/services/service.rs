@@ -62,8 +62,8 @@ pub(super) struct Machine {
     pub(super) host: usize,
     pub(super) environment: Environment,
     pub(super) unit: Option<Unit>,
-    /// Whether its program or its claim has ever failed.
-    pub(super) has_failed: bool,
+    /// See [`Unit::penalized_until`]. The node remembers a program's failure across restarts of `lock`.
+    pub(super) penalized_until: Nanos,
     restart_at: Nanos,
 }
 
@@ -99,7 +99,7 @@ impl Service {
             host,
             environment: Environment::default(),
             unit: None,
-            has_failed: false,
+            penalized_until: 0,
             restart_at: 0,
         });
         Self {
@@ -125,7 +125,7 @@ impl Service {
                 Unit::start(world, machine.host, self.spec.clone(), machine.environment)
             });
             unit.step(world, machine.environment, &mut self.provider);
-            machine.has_failed |= unit.has_failed;
+            machine.penalized_until = machine.penalized_until.max(unit.penalized_until);
             if unit.has_exited {
                 machine.restart_at = now + SECOND;
             }

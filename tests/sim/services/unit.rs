@@ -8,7 +8,7 @@ use ringrift_p2p::internals::holder::{
 };
 use ringrift_wire::Ttl;
 
-use super::provider::{Call, Mode, Provider};
+use super::provider::{Call, Provider};
 use super::service::{Environment, Kind, MOVE_GRACE, START_PERIOD, Server, Spec};
 use crate::host::duration;
 use crate::locks::client::{Client, Phase};
@@ -16,6 +16,10 @@ use crate::options::{Nanos, SECOND};
 use crate::world::World;
 
 const RELEASE_TIMEOUT: Nanos = 2 * SECOND;
+
+/// docs/timing.md, "Claims" and "Services with a command".
+const MIN_PENALTY: Nanos = 60 * SECOND;
+const MAX_PENALTY: Nanos = 600 * SECOND;
 
 /// What has happened since the lock was acquired.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,8 +50,9 @@ pub(super) struct Unit {
     pub(super) tenure: Option<Tenure>,
     /// The report that requests carry.
     pub(super) report: CandidateReport,
-    /// Whether the program has failed, or a claim has met with a fault.
-    pub(super) has_failed: bool,
+    /// Until when a failure of the program or the claim may count against this machine.
+    pub(super) penalized_until: Nanos,
+    claim_penalty: Nanos,
     pub(super) has_exited: bool,
     spec: Spec,
     candidate: Candidate,
@@ -85,7 +90,8 @@ impl Unit {
             environment: Environment { is_link_down: false, ..environment },
             tenure: None,
             report: CandidateReport::default(),
-            has_failed: false,
+            penalized_until: 0,
+            claim_penalty: 0,
             has_exited: false,
             candidate: Candidate::new(parts),
             client: new_client(world, host, &spec),
@@ -135,6 +141,10 @@ impl Unit {
     }
 
     fn release(&mut self, now: Nanos) {
+        if self.spec.kind == Kind::FloatingIp && self.tenure.is_some() && !self.has_claimed() {
+            self.claim_penalty = (self.claim_penalty * 2).clamp(MIN_PENALTY, MAX_PENALTY);
+            self.penalized_until = now + RELEASE_TIMEOUT + self.claim_penalty;
+        }
         (self.tenure, self.is_claim_due) = (None, false);
         self.released_at.get_or_insert(now);
         self.client.finish();
@@ -226,7 +236,6 @@ impl Unit {
         self.check.contradictions += 1;
         if self.check.contradictions >= needed {
             (self.check.verdict, self.check.contradictions) = (Some(passes), 0);
-            self.has_failed |= !passes && self.spec.kind == Kind::Program;
             let result = if passes { Ok(()) } else { Err("timed out".to_owned().into()) };
             self.handle(world, Event::Checked(result));
         }
@@ -273,12 +282,10 @@ impl Unit {
                 Some((provider.call(now, self.host, self.spec.start_time, is_authorized), now));
         }
         let timeout = self.spec.start_timeout;
-        self.has_failed |= tenure.call.is_some()
-            && (provider.mode != Mode::Works || self.environment.has_wrong_credentials);
         let ended = tenure.call.take_if(|(call, since)| now >= call.ends_at.min(*since + timeout));
         let Some((call, _)) = ended else { return };
         let result = if call.succeeds && now >= call.ends_at {
-            tenure.has_claimed = true;
+            (tenure.has_claimed, self.claim_penalty) = (true, 0);
             Ok(())
         } else {
             tenure.has_failed_call = true;
@@ -291,6 +298,11 @@ impl Unit {
     fn supervise(&mut self, world: &World) {
         let (now, is_assigned) = (world.now, self.address_problem().is_none());
         let Some(tenure) = &mut self.tenure else { return };
+        let is_failing =
+            self.environment.server != Server::Works || self.check.verdict == Some(false);
+        if is_failing {
+            self.penalized_until = now + MAX_PENALTY;
+        }
         let yields = self.client.was_asked_to_yield;
         match (tenure.started_at, self.environment.server) {
             (None, _) if is_assigned => {
@@ -307,7 +319,7 @@ impl Unit {
                 }
             }
             (Some(started_at), Server::CrashesAfter(time)) if now >= started_at + time => {
-                (self.report.condition.health, self.has_failed) = (Health::Failing, true);
+                self.report.condition.health = Health::Failing;
                 self.end_tenure(now);
             }
             _ => {}

@@ -17,10 +17,6 @@ const HANDOVER: Nanos = 6 * SECOND;
 const MAX_RETRY_DELAY: Nanos = 30 * SECOND;
 const REPEAT_INTERVAL: Nanos = 300 * SECOND;
 
-/// docs/timing.md, "Claims" and "Services with a command": the longest that a failure counts against
-/// a machine.
-const FAILURE_MEMORY: Nanos = 600 * SECOND;
-
 #[derive(Debug, Default)]
 pub(super) struct Live {
     /// When the service should begin to recover, at the latest.
@@ -45,7 +41,7 @@ impl Live {
         let since =
             service.worked_at.max(service.changed_at).max(site.changed_at + ELECTION + timing.ttl);
         self.due_at = self.due_at.max(since);
-        if !could_serve || now < since + documented_delay(site, service) {
+        if !could_serve || now < since + documented_delay(site, service, since) {
             self.due_at = self.due_at.max(now);
         }
         // docs/services.md, "Which machine holds the lock": a machine that has become healthier or more
@@ -71,26 +67,26 @@ fn is_able(site: &Site, machine: &Machine) -> bool {
         && !crate::locks::cluster::status(&site.world, machine.host).removed
 }
 
-/// Returns how long the current holder may keep the service down before a handover or a working
-/// claim begins.
-fn documented_delay(site: &Site, service: &Service) -> Nanos {
+/// Returns how long after `since` the current holder may keep the service down, before a handover or
+/// a working claim begins.
+fn documented_delay(site: &Site, service: &Service, since: Nanos) -> Nanos {
     let Some(holder) = service.holder() else { return 0 };
     let (spec, tenure) = (&service.spec, holder.tenure.unwrap_or_default());
-    let mut able = service.machines.iter().filter(|machine| is_able(site, machine));
+    let able = service.machines.iter().filter(|machine| is_able(site, machine));
+    let penalty =
+        able.map(|machine| machine.penalized_until.saturating_sub(since)).min().unwrap_or(0);
     match (spec.kind, holder.environment.server) {
         // docs/timing.md, "Services with a command": a program is known to be broken only once it has
         // been tried, and keeps the lock while the others have failed recently too.
         (Kind::Program, Server::Hangs | Server::CrashesAfter(_)) => {
             let trials =
                 service.machines.len() as Nanos * (START_PERIOD + HANDOVER + spec.stop_time);
-            trials + if able.all(|machine| machine.has_failed) { FAILURE_MEMORY } else { 0 }
+            trials + penalty
         }
-        // docs/timing.md, "Claims": a failing claim does not move the lock to a penalized machine.
+        // docs/timing.md, "Claims": a failing claim does not move the lock to a penalized machine, and
+        // a failed repeat moves nothing at all.
         (Kind::FloatingIp, Server::Works) if holder.environment.has_wrong_credentials => {
-            match able.all(|machine| machine.has_failed) || holder.has_claimed() {
-                true => FAILURE_MEMORY,
-                false => spec.start_timeout,
-            }
+            if holder.has_claimed() { Nanos::MAX - since } else { penalty + spec.start_timeout }
         }
         // docs/cloud.md, "Move a floating IP": a late call is undone by the next repeat.
         (Kind::FloatingIp, Server::Works) if service.is_misdirected() => {
