@@ -28,7 +28,7 @@ pub(crate) fn config_round_trips(bytes: &[u8]) {
     let heartbeat = election.lease.heartbeat_interval_for(shortest, election.heartbeat_interval);
     assert!(shortest >= heartbeat * 2, "{election:?}");
     assert!(election.lease.max.as_millis() <= u128::from(u32::MAX), "{election:?}");
-    let derived = config::derived_params(&loaded.config);
+    let derived = config::derived_params(&loaded.config, false);
     assert!(2 * derived.quorum > voters.len(), "{derived:?}");
     assert_eq!(config::static_ranks(&loaded.config).len(), hosts.len());
 }

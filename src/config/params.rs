@@ -158,6 +158,9 @@ pub struct DerivedParams {
     /// The mean time without a leader after the leader's machine crashes: the shortest lease minus
     /// half a heartbeat interval.
     pub mean_failover: Duration,
+    /// The longer lease that applies instead if the voters' host names resolve to Tailscale
+    /// addresses. `None` if that would make no difference.
+    pub lease_if_on_tailscale: Option<Duration>,
     /// The worst-case failover time while a quorum is connected and round trips take less than 25
     /// ms.
     ///
@@ -170,21 +173,23 @@ pub struct DerivedParams {
 
 /// Computes the derived figures. Failover times exclude the time for fsync.
 #[must_use]
-pub fn derived_params(config: &Config) -> DerivedParams {
+pub fn derived_params(config: &Config, runs_exec: bool) -> DerivedParams {
     let voters = config.voters.len();
     let quorum = voters / 2 + 1;
     let Config { election, hooks, .. } = config;
-    let has_work = hooks.has_work() || config.virtual_ip.is_some();
+    let has_work = runs_exec || hooks.has_work() || config.virtual_ip.is_some();
     let range = config.lease_range(has_work);
     let grace = if has_work && !range.is_fixed() { hooks.grace } else { Duration::ZERO };
     let mut hosts = config.voters.iter().filter_map(|id| config.hosts.get(id));
     let is_on_tailnet = |host: &Host| {
         host.address.ip().is_some_and(|ip| host.declares_tailscale(ip) || is_tailscale(ip))
     };
-    let wants_long_lease = has_work || config.wants_long_lease_on_tailscale();
-    let expects_outages = wants_long_lease && voters > 1 && hosts.any(is_on_tailnet);
-    let min = if expects_outages { range.max } else { range.min };
-    let max = match election.lease_memory {
+    let has_names = hosts.clone().any(|host| host.address.ip().is_none());
+    let wants_long_lease = voters > 1 && (has_work || config.wants_long_lease_on_tailscale());
+    let min = if wants_long_lease && hosts.any(is_on_tailnet) { range.max } else { range.min };
+    let depends_on_names = wants_long_lease && has_names && min < range.max;
+    let (memory, _) = config.lease_memory(runs_exec);
+    let max = match memory {
         LeaseMemory::Short => range.conservative(election.heartbeat_interval).min.max(min),
         LeaseMemory::Long => range.max,
     };
@@ -203,6 +208,7 @@ pub fn derived_params(config: &Config) -> DerivedParams {
         lease,
         heartbeats_per_lease: nanos(lease.min) / nanos(heartbeat).max(1),
         mean_failover: lease.min.saturating_sub(heartbeat / 2),
+        lease_if_on_tailscale: depends_on_names.then_some(range.max + grace),
         worst_failover_near: max_lease_with_drift + Duration::from_millis(50) * stagger_count,
         worst_failover_far: max_lease_with_drift + Duration::from_secs(1) * stagger_count,
     }

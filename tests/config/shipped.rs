@@ -192,13 +192,13 @@ hosts: {a: {address: 10.0.0.1}, b: {address: 10.0.0.2, port: 9}, c: {address: c.
 
 #[test]
 fn derived_figures() {
-    let derived = config::derived_params(&valid(ORCHESTRATOR_FILE).config);
+    let derived = config::derived_params(&valid(ORCHESTRATOR_FILE).config, false);
     assert_eq!((derived.quorum, derived.failures_tolerated), (3, 2));
     assert_eq!(derived.heartbeats_per_lease, 5);
     assert_eq!(derived.mean_failover, Duration::from_millis(630));
     // 11 s plus 2% drift, five staggers, and two round trips of half a stagger each.
     assert_eq!(derived.worst_failover_near, Duration::from_millis(11_220 + 6 * 50));
     assert_eq!(derived.worst_failover_far, Duration::from_millis(11_220 + 6 * 1_000));
-    let single_voter = config::derived_params(&valid("voters: [a]").config);
+    let single_voter = config::derived_params(&valid("voters: [a]").config, false);
     assert_eq!((single_voter.quorum, single_voter.failures_tolerated), (1, 0));
 }

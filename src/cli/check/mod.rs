@@ -298,7 +298,7 @@ fn summary(
     if !matches_file {
         out += &line("voters", &cluster.describe());
     }
-    let derived = config::derived_params(config);
+    let derived = config::derived_params(config, runs_exec);
     let (quorum, total) = (derived.quorum, config.voters.len());
     let tolerated = derived.failures_tolerated;
     out += &line("quorum", &format!("{quorum} of {total} voters; {tolerated} may be down"));
@@ -316,9 +316,16 @@ fn summary(
     let [mean, worst_near, worst_far] =
         [derived.mean_failover, derived.worst_failover_near, derived.worst_failover_far]
             .map(format_duration);
+    let usual = match derived.lease_if_on_tailscale.map(format_duration) {
+        Some(lease) => format!(
+            "about {lease} after the leader's machine fails if the voters' names resolve to \
+             Tailscale addresses, which the file does not show, and otherwise {mean} on average"
+        ),
+        None => format!("{mean} on average after the leader's machine fails"),
+    };
     let failover = format!(
-        "{mean} on average after the leader's machine fails; at worst {worst_near} with round-trip \
-         times below 25 ms, or {worst_far} with 500 ms"
+        "{usual}; at worst {worst_near} with round-trip times below 25 ms, or {worst_far} with \
+         500 ms"
     );
     let no_failover = "none (requires at least three voters)";
     out += &line("failover", if total < 3 { no_failover } else { &failover });
@@ -450,6 +457,32 @@ mod tests {
         assert!(text.contains("priority  c (L40S), b, a (votes, never leads)"), "{text}");
         assert!(text.contains("c (voter), c port 8770"), "{text}");
         assert!(text.contains("/var/lib/ringrift-p2p/c"), "{text}");
+    }
+
+    #[test]
+    fn failover_time_is_conditional_if_names_may_lead_to_tailscale() {
+        let timeout = "election: {peer_timeout: 60}";
+        for (election, hosts, expected) in [
+            (timeout, "", "about 10 s"),
+            (timeout, "a: 10.0.0.1, b: 10.0.0.2", "about 10 s"),
+            (timeout, "a: 10.0.0.1, b: 10.0.0.2, c: 10.0.0.3", "0.63 s"),
+            (timeout, "a: {tailscale_ip: 100.64.0.1}", "9.9 s"),
+            ("election: {peer_timeout: 60, lease_memory: short}", "", "0.63 s"),
+            ("election: {peer_timeout: 60, heartbeat_interval: 1, lease: 4}", "", "3.5 s"),
+            ("", "", "0.63 s"),
+        ] {
+            let yaml = format!("voters: [a, b, c]\nhosts: {{{hosts}}}\n{election}");
+            let text = summary_of(&yaml, None);
+            assert!(text.contains(&format!("failover  {expected}")), "{yaml}\n{text}");
+        }
+    }
+
+    #[test]
+    fn failover_time_allows_for_exec() {
+        let config = config::parse("voters: [a, b, c]").unwrap().config;
+        let derived = config::derived_params(&config, true);
+        assert_eq!(derived.lease.min.as_millis(), 3_800);
+        assert_eq!(derived.lease_if_on_tailscale.unwrap().as_millis(), 11_000);
     }
 
     #[test]
