@@ -8,6 +8,8 @@ use ringrift_client::session::Config;
 use ringrift_proto::locks::{ADDRESS_MARGIN, DEFAULT_GRACE};
 use ringrift_proto::time::format_duration;
 use serde::Deserialize;
+use std::env;
+use std::io::{self, IsTerminal as _};
 
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::telemetry::log_queue::write_before_exit;
@@ -23,9 +25,13 @@ struct Status {
 }
 
 /// Asks the node for the lease once, and then idles. Poll this beside the work, which it must not
-/// delay. Jobs are exempt, because cron would mail the warning after every run.
+/// delay. Jobs are exempt.
+///
+/// Cron mails any output, so the warning goes only to a terminal, to the journal, or to the log that
+/// a service writes anyway.
 pub(super) async fn warn(config: &Config) -> Infallible {
     if let (Some(ttl), None) = (config.ttl, config.job)
+        && (config.service.is_some() || io::stderr().is_terminal() || is_stderr_the_journal())
         && let Some(lease) = fetch_lease(&config.node).await
         && lease > MAX_TRANSIENT_LEASE
         && ttl <= lease + stopping_time(config, ttl)
@@ -39,6 +45,16 @@ pub(super) async fn warn(config: &Config) -> Infallible {
         ));
     }
     pending().await
+}
+
+/// A cron job can inherit `JOURNAL_STREAM` from cron's own unit, so the variable counts only if it
+/// has the device and inode of the stream, as `systemd.exec(5)` recommends.
+fn is_stderr_the_journal() -> bool {
+    let (Ok(stream), Ok(stat)) = (env::var("JOURNAL_STREAM"), rustix::fs::fstat(io::stderr()))
+    else {
+        return false;
+    };
+    stream == format!("{}:{}", stat.st_dev, stat.st_ino)
 }
 
 /// Returns how long before the end of the TTL the work is interrupted.

@@ -660,6 +660,19 @@ fn ttl_that_cannot_outlast_the_lease_draws_a_warning() {
     fixture.start(1, &["--ttl=6s"]);
     fixture.wait_for_log(1, "cannot outlast the leader's lease");
     assert!(!fixture.lock(0).log().contains("cannot outlast"));
+
+    // A plain lock warns in the journal, but not from cron, which may inherit the variable.
+    for (stream, warns) in [("$(stat -L -c %d:%i /dev/stderr)", true), ("8:1", false)] {
+        let script = format!(
+            "JOURNAL_STREAM={stream} \"$0\" lock --url {} --ttl 6s backup -- sleep 1",
+            fixture.cluster.http(2)
+        );
+        let mut shell = fixture.cluster.net(2).command("sh");
+        let output =
+            shell.args(["-c", &script, env!("CARGO_BIN_EXE_ringrift-p2p")]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("cannot outlast"), warns);
+    }
 }
 
 #[test]
