@@ -27,9 +27,7 @@ use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use self::advice::{
-    REBUILD_REMEDY, admin_command, command, keepalived_hint, rescue, sentence, unreachable_remedy,
-};
+use self::advice::{admin_command, command, keepalived_hint, rescue, sentence, unreachable_remedy};
 use crate::config::FileState;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
@@ -353,9 +351,6 @@ impl<'a> Problems<'a> {
         if view.quorum_ok && !missing.is_empty() && status.bootstrap.is_none() {
             let text = self.describe_silence(&missing) + self.bare_quorum_warning();
             let mut fix = unreachable_remedy(self.context, &missing);
-            if !self.context.info.installation.is_demo {
-                fix += &format!(". {REBUILD_REMEDY}");
-            }
             let standby = status.standbys.iter().find(|&&id| view.is_reachable(id));
             if let Some((dead_voter, standby)) = missing.first().zip(standby) {
                 let replace =
