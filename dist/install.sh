@@ -32,6 +32,17 @@ copy_checked() {
         refuse "$1 does not match SHA256SUMS: it is damaged or from another version"
 }
 
+# Fetches the template unit $1@.service. GitHub may rename assets that contain `@`, so releases after 0.6.0 also have
+# it under another name.
+copy_template() {
+    if grep -q "  $1.service.template\$" SHA256SUMS; then
+        copy_checked "$1.service.template"
+        mv "$1.service.template" "$1@.service"
+    else
+        copy_checked "$1@.service"
+    fi
+}
+
 # The package restarts a running node itself. Local changes to /etc/default/ringrift-p2p are kept.
 install_package() {
     copy_checked "$package"
@@ -45,9 +56,11 @@ install_files() {
     command -v systemd-sysusers >/dev/null ||
         refuse "systemd was not found; copy ringrift-p2p-$architecture to /usr/bin/ringrift-p2p manually"
     for file in "ringrift-p2p-$architecture" "ringrift-address-$architecture" \
-        ringrift-p2p.service ringrift-address@.service ringrift-lock@.service ringrift-p2p.sysusers; do
+        ringrift-p2p.service ringrift-p2p.sysusers; do
         copy_checked "$file"
     done
+    copy_template ringrift-address
+    copy_template ringrift-lock
     install -D -m 644 ringrift-p2p.sysusers /usr/lib/sysusers.d/ringrift-p2p.conf &&
         systemd-sysusers ringrift-p2p.conf &&
         install -D -m 644 -t /etc/systemd/system ringrift-p2p.service ringrift-address@.service \

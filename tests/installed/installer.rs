@@ -54,7 +54,9 @@ impl Machine {
             copy(&program, &address_program);
             for unit in fs::read_dir(repo_path("config/systemd")).unwrap() {
                 let unit = unit.unwrap();
-                copy(&unit.path(), &files.join(unit.file_name()));
+                let name = unit.file_name().into_string().unwrap();
+                copy(&unit.path(), &files.join(&name));
+                copy(&unit.path(), &files.join(name.replace("@.service", ".service.template")));
             }
             copy(&repo_path("dist/install.sh"), &files.join("install.sh"));
             build_package(&program, files);
@@ -164,15 +166,23 @@ fn assert_installs(machine: &Machine) {
     let success_message =
         format!("ringrift-p2p {} is installed but not started", env!("CARGO_PKG_VERSION"));
     assert!(output.contains(&success_message), "{output}");
-    let output = machine.succeeds(
-        "rm /etc/debian_version
-         sh /mnt/files/install.sh /mnt/files
-         ! dpkg -s ringrift-p2p || exit 1
-         getent passwd ringrift-p2p
-         [ $(systemctl is-enabled ringrift-p2p) = disabled ]
-         ringrift-p2p --version",
-    );
-    assert!(output.contains(&success_message), "{output}");
+    // GitHub may rename the assets that contain `@`, and earlier releases have only those.
+    for omission in ["rm *@*", "rm *.template; sed -i /template/d SHA256SUMS"] {
+        let output = machine.succeeds(&format!(
+            "rm /etc/debian_version
+             cd $(mktemp -d -p /mnt)
+             cp /mnt/files/* .
+             {omission}
+             sh install.sh .
+             ! dpkg -s ringrift-p2p || exit 1
+             getent passwd ringrift-p2p
+             [ $(systemctl is-enabled ringrift-p2p) = disabled ]
+             cmp /mnt/files/ringrift-lock@.service /etc/systemd/system/ringrift-lock@.service
+             cmp /mnt/files/ringrift-address@.service /etc/systemd/system/ringrift-address@.service
+             ringrift-p2p --version"
+        ));
+        assert!(output.contains(&success_message), "{output}");
+    }
 }
 
 #[test]
