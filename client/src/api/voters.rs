@@ -27,7 +27,7 @@ pub struct VotersResponse {
     /// The voters, sorted by name. While `waiting` is set, the configured voters that will
     /// bootstrap the cluster.
     pub voters: Vec<VoterEntry>,
-    /// The standbys: non-voting nodes that can be promoted to voters.
+    /// The standbys: observers that can be promoted to voters.
     pub standbys: Vec<StandbyEntry>,
     /// The nodes that must be declared lost to `voters rescue`, the command that recovers from
     /// quorum loss. Empty while a leader can still be elected.
@@ -87,7 +87,7 @@ impl VoterEntry {
     }
 }
 
-/// A standby: a non-voting node that can be promoted to a voter.
+/// A standby: an observer that can be promoted to a voter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StandbyEntry {
     /// The node's name.
