@@ -55,7 +55,7 @@ groups:
           description: >-
             Either every node is down, or Prometheus cannot reach or is not allowed to scrape any of them. If you have
             removed or renamed the scrape job, silence this alert: it ends after 7 days.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#prometheus-cannot-scrape-a-node
 
       - alert: RingriftQuorumThin
         expr: max by (job) (ringrift_quorum_margin) == 0
@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: If one more voter fails, no leader can be elected
           description: Only a bare majority of the voters of {{ $labels.job }} is reachable.
-          runbook: docs/runbook.md#no-leader
+          runbook: docs/runbook.md#a-node-is-down
       - alert: RingriftTwoLeaders
         expr: sum by (job) (ringrift_p2p_is_leader) > 1
         for: 1m
@@ -93,7 +93,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot reach a quorum of voters'
           description: The node cannot lead and knows of no leader. Check its network connectivity.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#nodes-cannot-reach-each-other
       - alert: RingriftLeaseThin
         # Two of four renewals were missed. A lease that is renewed in time stays above one half.
         # The long lease for Tailscale is exempt, because a routine path change is meant to use most of it.
@@ -134,7 +134,7 @@ groups:
           summary: Some voters have an outdated voter set
           description: >-
             They missed the latest change. `voter_config_mismatch` in GET /status lists them; check their connectivity.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#a-voter-has-an-outdated-voter-set
       - alert: RingriftVoterMissing
         expr: max by (job) (ringrift_p2p_voters_wanted) > max by (job) (ringrift_quorum_total_voters)
         for: 15m
@@ -142,7 +142,7 @@ groups:
         annotations:
           summary: The cluster has fewer voters than its target
           description: No standby of {{ $labels.job }} is ready to join. Add a voter with `ringrift-p2p voters add`.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#the-cluster-has-too-few-voters
       - alert: RingriftClockStepped
         expr: increase(ringrift_p2p_clock_steps_total[15m]) > 0
         labels: {severity: warning}
@@ -185,7 +185,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot be scraped'
           description: The process is down, or its port cannot be reached from Prometheus.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#prometheus-cannot-scrape-a-node
       - alert: RingriftNodeAbsent
         expr: max by (job, member) (ringrift_node_alive) == 0
         for: 5m
@@ -201,7 +201,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} was restarted {{ $value }} times in 15 minutes'
           description: Its log shows why it exited. docs/operations.md explains the exit statuses.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#a-node-keeps-restarting
       - alert: RingriftNameTaken
         expr: increase(ringrift_p2p_name_conflicts_total[10m]) > 0
         labels: {severity: critical}
@@ -209,7 +209,7 @@ groups:
           summary: Two processes use the same node name
           description: >-
             The second process is rejected. `conflict` in GET /members on {{ $labels.instance }} shows the name and both addresses.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#two-nodes-have-the-same-name
       - alert: RingriftForgery
         expr: >-
           increase(ringrift_p2p_foreign_addresses_total[10m]) > 0
@@ -245,7 +245,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot decrypt gossip from another node'
           description: The nodes have different gossip keys. `ringrift-p2p status` on that machine names the other node.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#gossip-keys-differ
       - alert: RingriftVotersUnconnected
         expr: max by (job) (ringrift_p2p_problem{problem="voters_unconnected"}) == 1
         for: 5m
@@ -254,7 +254,7 @@ groups:
           summary: Two voters cannot reach each other
           description: >-
             Other voters reach both, so a firewall between them is probably blocking port 8770. `ringrift-p2p status` names them.
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#nodes-cannot-reach-each-other
       - alert: RingriftProblem
         # The excluded problems either have their own alert, or reflect an operator's decision.
         expr: >-
@@ -264,7 +264,7 @@ groups:
         annotations:
           summary: 'A node of {{ $labels.job }} reports the problem {{ $labels.problem }}'
           description: '`ringrift-p2p status` describes the problem and its remedy.'
-          runbook: docs/runbook.md#a-node-is-down
+          runbook: docs/runbook.md#other-problems
       - alert: RingriftTailscaleKeyExpiring
         expr: (ringrift_p2p_tailscale_key_expiry_timestamp_seconds > 0) - time() < 14 * 86400
         labels: {severity: warning}
