@@ -10,7 +10,8 @@
 //! 3. *Disturbed*: like *Fresh*, but without restarts, on the cluster that has just been through
 //!    the short outages.
 //!
-//! A second part, `routine`, covers membership and alerts beside Serf; see [`routine`].
+//! The part [`routine`] covers membership and alerts beside Serf, and [`takeover`] times each kind of
+//! work.
 //!
 //! Needs root and `tests/tailnet/build`. `BENCH_RUNS` sets the number of failovers, by default 8.
 
@@ -24,6 +25,8 @@ mod routine;
 #[expect(dead_code, reason = "the tests use the rest")]
 #[path = "../tests/support/mod.rs"]
 mod support;
+#[path = "tailscale/takeover.rs"]
+mod takeover;
 
 use core::time::Duration;
 use rustix::process::Signal;
@@ -216,6 +219,9 @@ fn run() {
     }
     if is_selected("routine") {
         routine::run();
+    }
+    if is_selected("takeover") {
+        takeover::run();
     }
 }
 

@@ -17,8 +17,9 @@ use super::support::process::Process;
 use super::support::wait_for;
 use super::{Contender, OBSERVATION_TIME, Trial};
 
-const MACHINES: usize = 5;
-const SETTINGS: &str = "election: {heartbeat_interval: 15, peer_timeout: 60, election_timeout: 30}";
+pub const MACHINES: usize = 5;
+pub const SETTINGS: &str =
+    "election: {heartbeat_interval: 15, peer_timeout: 60, election_timeout: 30}";
 const RESTART_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
