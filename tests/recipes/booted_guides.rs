@@ -11,6 +11,13 @@ use crate::support::harness::{needs, needs_root};
 use crate::support::net::Net;
 use crate::support::wait_for;
 
+/// A provider that requires credentials, and rejects a redundant assignment.
+const PROVIDER_CLI: &str = r#"[ -n "$PROVIDER_TOKEN" ] || exit 1
+case $2 in
+    show) cut -d " " -f 4 /dev/shm/call ;;
+    assign) [ ! -e /dev/shm/call ] && echo "$*" >/dev/shm/call ;;
+esac"#;
+
 /// The machines a, b and c, of which only a has been set up.
 struct Site {
     machines: [Machine; 3],
@@ -56,17 +63,17 @@ fn wait_for_output(machine: &Machine, script: &str, expected: &str) {
 #[test(part = "systemd")]
 fn cloud_guide_sends_clients_to_the_healthy_holder() {
     needs(&["nginx"]);
-    let [create, forward, fetch, balancer_check, claim_script, add_claim, stop_server] =
+    let [create, forward, fetch, balancer_check, claim_script, credentials, add_claim, stop_server] =
         shell_blocks("docs/cloud.md");
     let site = Site::boot();
     for machine in &site.machines[1..] {
         machine.run(&format!("/tmp/dist/ringrift-p2p setup --join {}", site.join_token));
     }
     for machine in &site.machines {
-        machine.install("provider-cli", "echo \"$*\" >/dev/shm/call");
+        machine.install("provider-cli", PROVIDER_CLI);
         machine.install("assign-floating-ip", &claim_script);
     }
-    for step in [START_NGINX, &create, &forward, &add_claim] {
+    for step in [START_NGINX, &create, &forward, &credentials, &add_claim] {
         site.run_everywhere(step);
     }
 
@@ -76,6 +83,7 @@ fn cloud_guide_sends_clients_to_the_healthy_holder() {
         let holder = healthy.remove(wait_for("a healthy holder", find_holder));
         let call = format!("floating-ip assign web {}", holder.name);
         wait_for_output(holder, "cat /dev/shm/call", &call);
+        holder.run(&format!("RINGRIFT_NODE_ID={} assign-floating-ip", holder.name));
         for machine in &site.machines {
             wait_for_output(machine, &fetch, holder.name);
         }
