@@ -295,6 +295,13 @@ fn alert_table_matches_the_rules() {
 }
 
 #[test]
+fn readme_repeats_the_failover_table() {
+    let (readme, manual) = (text("README.md"), text("docs/failover.md"));
+    assert!(!rows(&manual, "failure").is_empty());
+    assert_eq!(rows(&readme, "failure"), rows(&manual, "failure"));
+}
+
+#[test]
 fn documented_cargo_targets_exist() {
     let mut count = 0;
     for document in documents() {
