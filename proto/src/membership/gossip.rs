@@ -110,12 +110,19 @@ impl GossipQueue {
             MemberState::Alive | MemberState::Dead { .. } | MemberState::Left => None,
         };
         let version = (update.sequence, update.incarnation);
-        self.queued.retain(|&(member, by), queued| {
+        let mut superseded = Vec::new();
+        let from_member = self.queued.range((update.member, None)..);
+        for (&(member, by), queued) in from_member.take_while(|(key, _)| key.0 == update.member) {
             let is_other_accusation = accuser.is_some()
                 && by.is_some()
                 && (queued.update.sequence, queued.update.incarnation) == version;
-            member != update.member || is_other_accusation
-        });
+            if !is_other_accusation {
+                superseded.push((member, by));
+            }
+        }
+        for key in superseded {
+            self.queued.remove(&key);
+        }
         let has_capacity = self.queued.len() < MAX_QUEUED;
         if !has_capacity {
             let most_transmitted = self.queued.iter().max_by_key(|(_, queued)| queued.transmits);
@@ -150,13 +157,8 @@ impl GossipQueue {
         if self.queued.is_empty() {
             return updates;
         }
-        let rank = |(&key, queued): (&Key, &QueuedUpdate)| {
-            (key.0 != to, queued.transmits, u64::MAX - queued.order, key)
-        };
-        let mut order: Vec<_> = self.queued.iter().map(rank).collect();
-        order.sort_unstable();
         let limit = retransmit_limit(members);
-        for (.., key) in order {
+        for key in self.most_urgent(to) {
             let Some(queued) = self.queued.get_mut(&key) else { continue };
             let size = size_of(&queued.update);
             if updates.len() >= MAX_UPDATES || size > remaining {
@@ -173,6 +175,20 @@ impl GossipQueue {
             }
         }
         updates
+    }
+
+    /// Returns as many queued updates as a message to `to` could carry, in the order of invariant 2.
+    fn most_urgent(&self, to: NodeId) -> Vec<Key> {
+        let queued = self.queued.iter();
+        let mut ranked: Vec<_> = queued
+            .map(|(key, queued)| (key.0 != to, queued.transmits, u64::MAX - queued.order, key))
+            .collect();
+        if ranked.len() > MAX_UPDATES {
+            ranked.select_nth_unstable(MAX_UPDATES);
+            ranked.truncate(MAX_UPDATES);
+        }
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(.., key)| *key).collect()
     }
 }
 
