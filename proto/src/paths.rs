@@ -26,6 +26,8 @@
 //!    load. So only the few *critical* peers, with which leases or locks are at stake, are dialled
 //!    freely. The others share a budget of dials, and their streams are closed as soon as one test
 //!    passes.
+//! 7. When many peers are lost, they must not use up what the others need. Half of the budget is
+//!    reserved for first dials, and gossip to silent peers is [expendable](Paths::is_expendable).
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 use core::time::Duration;
@@ -157,6 +159,11 @@ impl Peer {
         now < self.critical_until
     }
 
+    /// Returns whether TCP has already failed to get a response from the peer.
+    fn is_redial(&self) -> bool {
+        self.dials > 0 || !self.streams.is_empty()
+    }
+
     /// Returns the nonce for a test. It is reused until it has been echoed, so that a late response
     /// counts.
     fn test_nonce(&mut self, rng: &mut Rng) -> u64 {
@@ -185,12 +192,13 @@ impl Peer {
     }
 }
 
-/// Limits how often peers that are not critical are dialled, unless this node evidently depends on
-/// TCP.
+/// Limits how often peers that are not critical are dialled.
 #[derive(Clone, Copy, Debug, Default)]
 struct DialBudget {
     /// When the budget is full again.
     refilled_at: Instant,
+    /// The same for the larger budget that applies while this node evidently depends on TCP.
+    tcp_refilled_at: Instant,
     /// The last response from any peer over UDP, and over a stream.
     udp_response_at: Option<Instant>,
     stream_response_at: Option<Instant>,
@@ -200,18 +208,26 @@ impl DialBudget {
     /// The time in which the budget gains one dial.
     const INTERVAL: Duration = Duration::from_secs(1);
 
+    /// The same for a node that depends on TCP. Dials that time out then never occupy all of the
+    /// driver's 256 slots, which critical peers need too.
+    const TCP_INTERVAL: Duration = Duration::from_millis(54);
+
     /// The time in which an empty budget fills up.
     const BURST: Duration = Duration::from_secs(8);
 
     /// Spends one dial. Returns `false` if the budget is empty.
-    fn spend(&mut self, now: Instant) -> bool {
+    fn spend(&mut self, now: Instant, is_redial: bool) -> bool {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.since(at) < BLOCKED_AFTER);
-        if is_recent(self.stream_response_at) && !is_recent(self.udp_response_at) {
-            return true;
-        }
-        let is_available = now.until(self.refilled_at) < Self::BURST;
+        let (refilled_at, interval) =
+            if is_recent(self.stream_response_at) && !is_recent(self.udp_response_at) {
+                (&mut self.tcp_refilled_at, Self::TCP_INTERVAL)
+            } else {
+                (&mut self.refilled_at, Self::INTERVAL)
+            };
+        let burst = if is_redial { Self::BURST / 2 } else { Self::BURST };
+        let is_available = now.until(*refilled_at) < burst;
         if is_available {
-            self.refilled_at = self.refilled_at.max(now) + Self::INTERVAL;
+            *refilled_at = now.max(*refilled_at) + interval;
         }
         is_available
     }
@@ -331,6 +347,17 @@ impl Paths {
     pub fn is_unresponsive(&self, now: Instant, address: SocketAddr) -> bool {
         let unanswered_since = self.peers.get(&address).and_then(|peer| peer.unanswered_since);
         unanswered_since.is_some_and(|since| now.since(since) >= RESPONSE_TIMEOUT)
+    }
+
+    /// Returns whether a datagram should be dropped rather than fill the UDP send buffer (rule 7).
+    /// Call this before [`Paths::route`].
+    #[must_use]
+    pub fn is_expendable(&self, now: Instant, to: SocketAddr, kind: Kind) -> bool {
+        let is_silent = |peer: &Peer| {
+            peer.unanswered_since.is_some()
+                && peer.udp_response_at.is_none_or(|at| now.since(at) >= BLOCKED_AFTER)
+        };
+        kind.is_gossip() && !kind.is_reply() && self.peers.get(&to).is_some_and(is_silent)
     }
 
     /// Records an incoming datagram. Only responses have an effect (rule 1).
@@ -466,9 +493,11 @@ impl Paths {
                 peer.close_at = None;
                 self.closing.append(&mut peer.streams);
             }
-            Some(Step::Dial) if !peer.is_critical(now) && !self.budget.spend(now) => {
+            Some(Step::Dial)
+                if !peer.is_critical(now) && !self.budget.spend(now, peer.is_redial()) =>
+            {
                 // The budget is empty. Postpone the dial once: by then the first streams may have
-                // shown that this node depends on TCP, which lifts the limit.
+                // shown that this node depends on TCP, which raises the limit.
                 if core::mem::replace(&mut peer.is_postponed, true) {
                     peer.clear_pending();
                 }
@@ -660,6 +689,51 @@ mod tests {
         paths.on_received(at_ms(1_001), peer(), Kind::Ack, Transport::Stream(7));
         actions.extend(poll_until(&mut paths, 2_000));
         assert_eq!(dials(&actions).len(), 101);
+    }
+
+    fn lost_peers(count: u16) -> impl Iterator<Item = SocketAddr> {
+        (0..count).map(|port| SocketAddr::from(([10, 0, 0, 1], port)))
+    }
+
+    #[test]
+    fn node_that_depends_on_tcp_has_a_budget_too() {
+        let mut paths = Paths::new(1);
+        paths.on_stream_opened(at_ms(0), peer(), 7);
+        paths.on_received(at_ms(0), peer(), Kind::Ack, Transport::Stream(7));
+        let mut actions = Vec::new();
+        for ms in (0..5_500).step_by(250) {
+            lost_peers(1_000).for_each(|lost| _ = paths.route(at_ms(ms), lost, Kind::Ping));
+            actions.extend(poll_until(&mut paths, ms + 250));
+        }
+        let count = dials(&actions).len();
+        assert!((150..256).contains(&count), "{count} dials");
+    }
+
+    #[test]
+    fn lost_peers_do_not_use_up_the_dials() {
+        let mut paths = Paths::new(1);
+        for ms in (0..5_000).step_by(250) {
+            lost_peers(8).for_each(|lost| _ = paths.route(at_ms(ms), lost, Kind::Ping));
+            poll_until(&mut paths, ms + 250);
+        }
+        for to in lost_peers(8).chain([peer()]) {
+            paths.route(at_ms(5_000), to, Kind::Ping);
+        }
+        assert!(poll_until(&mut paths, 6_000).contains(&(5_900, Action::Dial(peer()))));
+    }
+
+    #[test]
+    fn only_gossip_to_a_silent_peer_is_expendable() {
+        let mut paths = Paths::new(1);
+        assert!(!paths.is_expendable(at_ms(0), peer(), Kind::Ping));
+        paths.route(at_ms(0), peer(), Kind::Ping);
+        assert!(paths.is_expendable(at_ms(250), peer(), Kind::Ping));
+        for kind in [Kind::Ack, Kind::Heartbeat, Kind::LockRequest] {
+            assert!(!paths.is_expendable(at_ms(250), peer(), kind), "{kind:?}");
+        }
+        paths.on_received(at_ms(300), peer(), Kind::Ack, Transport::Udp);
+        paths.route(at_ms(500), peer(), Kind::Ping);
+        assert!(!paths.is_expendable(at_ms(750), peer(), Kind::Ping));
     }
 
     #[test]

@@ -188,7 +188,9 @@ impl DatagramSink for PeerTransport {
         to: SocketAddr,
     ) -> io::Result<()> {
         let host = self.hosts.canonical(to);
+        let is_expendable = self.paths.is_expendable(now, host, kind);
         match self.paths.route(now, host, kind) {
+            Some(Transport::Udp) if is_expendable && self.socket.is_congested() => Ok(()),
             Some(Transport::Udp) => {
                 if kind.is_request()
                     && (self.pending_requests.len() < MAX_PENDING_REQUESTS
@@ -263,6 +265,9 @@ impl DatagramSink for PeerTransport {
                 // exceed the anti-amplification limit.
                 Action::Test(to, _) if !self.hosts.contains(to) && !self.paths.is_validated(to) => {
                 }
+                Action::Test(to, _)
+                    if self.paths.is_expendable(now, to, Kind::Ping)
+                        && self.socket.is_congested() => {}
                 Action::Test(to, nonce) => {
                     for address in self.hosts.addresses_of(to) {
                         let _lost = self.socket.send(&encode_probe(PROBE_REQUEST, nonce), address);

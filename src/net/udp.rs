@@ -10,11 +10,13 @@
 
 use core::net::{IpAddr, SocketAddr};
 use core::task::{Context, Poll};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ringrift_wire::MAX_DATAGRAM;
 use rustix::io::Errno;
 use socket2::SockRef;
 use std::io;
 use std::net;
+use std::os::fd::AsFd as _;
 
 /// The significance of a socket error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +168,16 @@ impl Socket {
     /// Converts a destination address to the form that this socket expects.
     pub(crate) fn map_destination(&self, to: SocketAddr) -> SocketAddr {
         self.families.map_destination(to)
+    }
+
+    /// Returns whether the send buffer is at least half full, which is when Linux stops reporting a
+    /// UDP socket as writable.
+    ///
+    /// A datagram for a lost machine on the local network occupies the buffer for up to 3 s, until
+    /// address resolution fails. A few hundred of them can block all sending.
+    pub(crate) fn is_congested(&self) -> bool {
+        let mut sockets = [PollFd::new(self.outgoing.as_fd(), PollFlags::POLLOUT)];
+        poll(&mut sockets, PollTimeout::ZERO) == Ok(0)
     }
 
     /// Sends one datagram without blocking.
