@@ -451,7 +451,12 @@ mod tests {
         let has_update = |network: &Network| {
             network.node(1).member(member).is_some_and(|member| member.incarnation == 1)
         };
-        network.run_until(SECOND * 60, has_update).expect("node 1 gets the update");
+        // Compare the digests before a roll call finds that the other members do not exist.
+        let digest = network.node(0).cx.digest();
+        for _ in 0..MAX_MISMATCH_THRESHOLD {
+            network.with(1, |node, _| _ = node.compare_tables(name(0), digest));
+        }
+        network.run_until(SECOND, has_update).expect("node 1 gets the update");
         network.run(SECOND);
         assert!(network.pulls - pulls <= 3, "{} pulls", network.pulls - pulls);
     }
