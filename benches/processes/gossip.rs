@@ -91,16 +91,28 @@ pub trait GossipCluster: Sized {
     /// Returns the seconds from `started_at` until every other member has declared `subject` dead.
     /// The times come from the logs, because polling hundreds of members would starve them of CPU.
     fn time_to_detect(&self, subject: usize, started_at: SystemTime) -> Option<f64> {
+        self.time_to_detect_all(&[subject], started_at, TIMEOUT)
+    }
+
+    /// Like [`Self::time_to_detect`], for several subjects.
+    fn time_to_detect_all(
+        &self,
+        subjects: &[usize],
+        started_at: SystemTime,
+        timeout: Duration,
+    ) -> Option<f64> {
         let waiting_since = Instant::now();
         let mut pending_observers: Vec<usize> =
-            (0..self.lab().len()).filter(|&node| node != subject).collect();
+            (0..self.lab().len()).filter(|node| !subjects.contains(node)).collect();
         let mut last_detection = started_at;
-        while !pending_observers.is_empty() && waiting_since.elapsed() < TIMEOUT {
+        while !pending_observers.is_empty() && waiting_since.elapsed() < timeout {
             thread::sleep(Duration::from_millis(100));
             pending_observers.retain(|&node| {
-                match self.declared_dead_at(node, subject, started_at) {
-                    Some(detected_at) => {
-                        last_detection = last_detection.max(detected_at);
+                let declared_at =
+                    |&subject: &usize| self.declared_dead_at(node, subject, started_at);
+                match subjects.iter().map(declared_at).collect::<Option<Vec<_>>>() {
+                    Some(times) => {
+                        last_detection = times.into_iter().fold(last_detection, SystemTime::max);
                         false
                     }
                     None => true,

@@ -12,15 +12,18 @@
 //! the logs of ringrift-p2p.
 //!
 //! Every part has its own cluster, and `BENCH_PARTS` selects a comma-separated list of them:
-//! `idle`, `kill`, `stop`, `partition`, `loss-20`, `loss-40` and `gray`. Serf runs at the same time
-//! in all but `partition` and `gray`. `BENCH_JOBS` clusters run at a time: by default 16, or two
-//! above [`MAX_CONCURRENT_SIZE`] members. Above [`MAX_FULL_SUITE_SIZE`], the loss and gray failure
+//! `idle`, `kill`, `stop`, `partition`, `mass-loss`, `loss-20`, `loss-40` and `gray`. Serf runs at the
+//! same time in all but `partition` and `gray`. `BENCH_JOBS` clusters run at a time: by default 16, or
+//! two above [`MAX_CONCURRENT_SIZE`] members. Above [`MAX_FULL_SUITE_SIZE`], the loss and gray failure
 //! parts are skipped.
+//!
+//! The part `mass-loss` kills a third, two thirds, and all but three of the members at once. It stops
+//! repeating each loss after `BENCH_SECONDS`, because one run can take Serf minutes.
 
 use core::time::Duration;
 use rustix::process::{Signal, geteuid};
 use std::thread;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use super::concurrent::run_trials;
 use super::gossip::GossipCluster;
@@ -36,6 +39,8 @@ const MAX_CONCURRENT_SIZE: usize = 32;
 /// Above this size, the 40/60 partition, loss and gray failures are skipped.
 const MAX_FULL_SUITE_SIZE: usize = 64;
 
+const MASS_LOSS_TIMEOUT: Duration = Duration::from_secs(120);
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A measurement's name, unit and samples.
@@ -45,11 +50,14 @@ type Row = (String, &'static str, Vec<f64>);
 type Scenario = fn(usize) -> Vec<Row>;
 
 /// Each part's name, its largest size, and its scenarios for ringrift-p2p and for Serf.
-const PARTS: [(&str, usize, Scenario, Option<Scenario>); 7] = [
+const PARTS: [(&str, usize, Scenario, Option<Scenario>); 10] = [
     ("idle", usize::MAX, idle::<Members>, Some(idle::<Serf>)),
     ("kill", usize::MAX, kill::<Members>, Some(kill::<Serf>)),
     ("stop", usize::MAX, stop::<Members>, Some(stop::<Serf>)),
     ("partition", usize::MAX, partition, None),
+    ("mass-loss", usize::MAX, mass_loss::<Members, 1>, Some(mass_loss::<Serf, 1>)),
+    ("mass-loss", usize::MAX, mass_loss::<Members, 2>, Some(mass_loss::<Serf, 2>)),
+    ("mass-loss", usize::MAX, mass_loss::<Members, 3>, Some(mass_loss::<Serf, 3>)),
     ("loss-20", MAX_FULL_SUITE_SIZE, loss::<Members, 20>, Some(loss::<Serf, 20>)),
     ("loss-40", MAX_FULL_SUITE_SIZE, loss::<Members, 40>, Some(loss::<Serf, 40>)),
     ("gray", MAX_FULL_SUITE_SIZE, gray, None),
@@ -138,6 +146,36 @@ fn kill<C: GossipCluster>(size: usize) -> Vec<Row> {
         cluster.wait_settled();
     }
     rows.add("kill -9, detected by all", "s", detection_times);
+    rows.rows
+}
+
+/// Kills `THIRDS` thirds of the members at once, but spares three voters.
+fn mass_loss<C: GossipCluster, const THIRDS: usize>(size: usize) -> Vec<Row> {
+    let mut cluster = C::start(size);
+    let mut rows = Rows::of(&cluster);
+    let survivors = (size - size * THIRDS / 3).max(3);
+    let victims: Vec<usize> = (survivors..size).collect();
+    let deadline = Instant::now() + Duration::from_secs(fault_seconds());
+    let mut detection_times = Vec::new();
+    let mut timeouts = 0.0;
+    for run in (0..runs()).take_while(|_| Instant::now() < deadline) {
+        if run > 0 {
+            victims.iter().for_each(|&victim| cluster.spawn(victim));
+            cluster.wait_settled();
+        }
+        sleep_phase_offset(run, SECOND);
+        let started_at = SystemTime::now();
+        // Killing waits for each process, so stop them all first.
+        victims.iter().for_each(|&victim| cluster.signal(victim, Signal::STOP));
+        victims.iter().for_each(|&victim| cluster.kill(victim));
+        match cluster.time_to_detect_all(&victims, started_at, MASS_LOSS_TIMEOUT) {
+            Some(seconds) => detection_times.push(seconds),
+            None => timeouts += 1.0,
+        }
+    }
+    let label = format!("{} killed at once", victims.len());
+    rows.add(&format!("{label}, detected by all"), "s", detection_times);
+    rows.add(&format!("{label}, undetected after {MASS_LOSS_TIMEOUT:?}"), "runs", vec![timeouts]);
     rows.rows
 }
 

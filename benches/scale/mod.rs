@@ -12,7 +12,9 @@
 //! `BENCH_LEAST` and `BENCH_MEMBERS` set the smallest and largest size, and `BENCH_KILLS` the
 //! number of kills per size.
 
-use core::net::{IpAddr, Ipv4Addr, SocketAddr};
+pub mod mass_loss;
+
+use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use ringrift_proto::membership::{
     Event, Health, LocalNode, Member, Membership, Output, Params, Seed,
@@ -122,7 +124,7 @@ struct Measured {
 
 fn measure(count: usize, kills: usize) -> Measured {
     let before = resident();
-    let mut cluster = Cluster::new(count, 7);
+    let mut cluster = Cluster::new(count, Network::Lan, 7);
     let began = cluster.now;
     if count > MAX_UNSEEDED {
         cluster.seed_tables();
@@ -211,9 +213,27 @@ fn index_of(name: NodeId) -> usize {
     name.as_str().trim_start_matches("member-").parse().unwrap_or(0)
 }
 
-fn address(index: usize) -> SocketAddr {
-    let [_, _, high, low] = (index as u32 + 1).to_be_bytes();
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, high, low)), 8770)
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Network {
+    Lan,
+    /// Round trips of 20 to 150 ms.
+    Wan,
+    /// The same, with Tailscale addresses.
+    Tailscale,
+}
+
+impl Network {
+    fn address(self, index: usize) -> SocketAddr {
+        let [_, _, high, low] = (index as u32 + 1).to_be_bytes();
+        let ip = if self == Self::Tailscale { [100, 64, high, low] } else { [10, 0, high, low] };
+        (ip, 8770).into()
+    }
+
+    /// Returns the one-way delay of a link, without jitter.
+    fn delay(self, from: usize, to: usize) -> Duration {
+        let link = ((from.min(to) << 16) | from.max(to)) as u64;
+        Duration::from_millis(if self == Self::Lan { 1 } else { 10 + Rng::new(link).below(65) })
+    }
 }
 
 fn index_at(address: SocketAddr) -> usize {
@@ -224,12 +244,17 @@ fn index_at(address: SocketAddr) -> usize {
 /// The time and sequence number of a queued action, ordered earliest first.
 type Due = core::cmp::Reverse<(Instant, u64)>;
 
+#[derive(Clone)]
 enum Action {
     Arrives { from: usize, to: usize, message: Message },
     Wakes { member: usize },
 }
 
+#[derive(Clone)]
 struct Cluster {
+    network: Network,
+    /// The members below this index are partitioned from the others.
+    split_at: usize,
     now: Instant,
     rng: Rng,
     count: usize,
@@ -249,8 +274,10 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(count: usize, seed: u64) -> Self {
+    fn new(count: usize, network: Network, seed: u64) -> Self {
         let mut cluster = Self {
+            network,
+            split_at: 0,
             now: Instant::ZERO + SECOND * 1_000,
             rng: Rng::new(seed),
             count,
@@ -276,13 +303,13 @@ impl Cluster {
         let seeds = (0..self.count).filter(|&seed| seed != member);
         let seeds = seeds.map(|seed| Seed {
             id: name(seed),
-            address: Some(address(seed)),
+            address: Some(self.network.address(seed)),
             voter: seed < VOTERS,
         });
         let me = LocalNode {
             id: name(member),
             boot: self.boots[member],
-            address: address(member),
+            address: self.network.address(member),
             incarnation: 0,
             voter: member < VOTERS,
         };
@@ -307,7 +334,7 @@ impl Cluster {
                 .filter(|&other| other != member)
                 .map(|other| Update {
                     member: name(other),
-                    address: address(other),
+                    address: self.network.address(other),
                     sequence: self.boots[other].sequence,
                     incarnation: 0,
                     state: MemberState::Alive,
@@ -400,7 +427,13 @@ impl Cluster {
     fn arrive(&mut self, from: usize, to: usize, message: &Message) {
         let now = self.now;
         if let Some(node) = &mut self.members[to] {
-            node.handle_message(now, address(from), name(from), self.boots[from], message);
+            node.handle_message(
+                now,
+                self.network.address(from),
+                name(from),
+                self.boots[from],
+                message,
+            );
             self.drain(to);
         }
     }
@@ -434,8 +467,8 @@ impl Cluster {
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
-        if to < self.count {
-            let delay = Duration::from_millis(1) + self.rng.duration_below(SECOND / 1_000);
+        if to < self.count && (from < self.split_at) == (to < self.split_at) {
+            let delay = self.network.delay(from, to) + self.rng.duration_below(SECOND / 1_000);
             let at = self.now + delay;
             self.push(at, Action::Arrives { from, to, message });
         }
