@@ -43,6 +43,7 @@ pub(crate) enum CoveragePoint {
     NoQuorum,
     MemberSuspected,
     MemberDied,
+    MassLoss,
     HealedAndLed,
     LedByOutsiderAfterHeal,
     ConvergenceChecked,
@@ -88,7 +89,7 @@ pub(crate) enum CoveragePoint {
 }
 
 /// Every coverage point with its description for the report.
-pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 80] = [
+pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 81] = [
     (CoveragePoint::LeaderElected, "a leader was elected"),
     (CoveragePoint::LeaderStopped, "a leader stopped on request"),
     (CoveragePoint::LeaseLapsed, "a lease lapsed"),
@@ -127,6 +128,7 @@ pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 80] = [
     (CoveragePoint::NoQuorum, "no leader for longer than two leases"),
     (CoveragePoint::MemberSuspected, "a member was suspected"),
     (CoveragePoint::MemberDied, "a member was declared dead"),
+    (CoveragePoint::MassLoss, "three or more hosts were lost together"),
     (CoveragePoint::HealedAndLed, "a healed quorum had a leader"),
     (CoveragePoint::LedByOutsiderAfterHeal, "a voter outside the healed quorum led"),
     (CoveragePoint::ConvergenceChecked, "a run lasted until membership had to converge"),

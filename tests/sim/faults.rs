@@ -31,6 +31,8 @@ pub(crate) enum Fault {
     Crash { target: Target, crash_kind: CrashKind, after: u64, down: Nanos },
     /// All processes crash simultaneously.
     CrashAll { crash_kind: CrashKind, down: Nanos },
+    /// These hosts are lost simultaneously, and return after `down`.
+    MassLoss { hosts: Vec<usize>, down: Nanos },
     /// A process shuts down gracefully and restarts after `down`.
     Stop { target: Target, down: Nanos },
     /// A process is paused after `after` more outputs.
@@ -74,6 +76,21 @@ pub(crate) fn schedule(options: &Options, rng: &mut Rng) -> Vec<(Nanos, Fault)> 
         let kind = options.fault_kinds[rng.below(options.fault_kinds.len() as u64) as usize];
         faults.push((at, draw(kind, options, rng)));
     }
+}
+
+/// Draws the simultaneous loss of at least three hosts, for some runs in which three can survive.
+pub(crate) fn mass_loss(options: &Options) -> Option<(Nanos, Fault)> {
+    let rng = &mut Rng::new(options.seed ^ 0x1055);
+    let count = options.voters + options.observers;
+    if count < 6 || options.observers == 0 || options.fault_kinds.is_empty() || chance(rng, 500) {
+        return None;
+    }
+    let mut hosts: Vec<usize> = (0..count).collect();
+    rng.shuffle(&mut hosts);
+    hosts.truncate(between(rng, 3, count as u64 - 3) as usize);
+    let at = between(rng, options.fault_span / 4, options.fault_span * 3 / 4);
+    let down = (options.probe_interval * between(rng, 2, 20)).min(options.fault_span - at);
+    Some((at, Fault::MassLoss { hosts, down }))
 }
 
 fn draw(kind: FaultKind, options: &Options, rng: &mut Rng) -> Fault {

@@ -484,6 +484,13 @@ impl World {
                     self.schedule_at(self.now + down, Action::Start { host });
                 }
             }
+            Fault::MassLoss { hosts, down } => {
+                self.coverage.hit(CoveragePoint::MassLoss);
+                for host in hosts {
+                    self.crash(host, CrashKind::Reboot);
+                    self.schedule_at(self.now + down, Action::Start { host });
+                }
+            }
             Fault::Stop { target, down } => {
                 let host = self.target(target);
                 self.mark_faulty(host, down);

@@ -24,6 +24,7 @@ mod gray;
 mod host;
 mod inject;
 mod locks;
+mod mass_loss;
 mod mutations;
 mod mutator;
 mod network;

@@ -128,7 +128,8 @@ pub(crate) fn run_without(
         let at = between(&mut world.rng, 0, options.start_spread);
         world.schedule_at(at, Action::Start { host });
     }
-    let schedule = faults::schedule(&options, &mut world.rng);
+    let mut schedule = faults::schedule(&options, &mut world.rng);
+    schedule.extend(faults::mass_loss(&options));
     let faults = schedule.len();
     for (index, (at, fault)) in schedule.into_iter().enumerate() {
         if !without.contains(&index) {
