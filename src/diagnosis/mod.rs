@@ -130,6 +130,7 @@ kinds! {
     OldLeaders = "old_leaders" Warning:
         "the legacy cluster that this node shadows has more than one leader",
     AddressRefused = "address_refused" Warning: "a node advertises an unusable address",
+    MembersFull = "members_full" Warning: "`membership.max_members` has kept a node from joining in the last minute",
     DiskFull = "disk_full" Warning: "the disk that holds the vote store is full",
     ForwardFull = "forward_full" Warning: "`forward` has reached its connection limit in the last minute",
     KeyFileUnusable = "key_file_unusable" Warning: "this node would fail to read its gossip keys on the next start",
@@ -647,6 +648,14 @@ impl<'a> Problems<'a> {
             if let Some(text) = members::address_refused(member) {
                 self.add(Kind::AddressRefused, sentence(context, &text), None);
             }
+        }
+        if let Some(limit) = context.view.status.exceeded_member_limit {
+            let text = format!(
+                "A node cannot join, because this node has reached its limit of {limit} members"
+            );
+            let fix =
+                "Raise `membership.max_members` on every node, and restart them one at a time";
+            self.add(Kind::MembersFull, text, fix.to_owned());
         }
         self.check_settings();
         self.check_key_mismatch();

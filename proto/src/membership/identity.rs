@@ -56,6 +56,8 @@ pub(super) enum ChallengeError {
     Unroutable(Unroutable),
     /// Too many challenges are outstanding.
     Full,
+    /// The name is unknown, and the table has no room for it.
+    MemberLimit,
     /// The name is being challenged at another address, or is not allowed to join.
     Refused,
 }
@@ -142,8 +144,8 @@ impl Identity {
         if self.challenges.len() >= MAX_CHALLENGES {
             return Err(ChallengeError::Full);
         }
-        if is_unknown && !cx.has_capacity() {
-            return Err(ChallengeError::Refused);
+        if is_unknown && !cx.has_capacity() && cx.table.next_to_evict().is_none() {
+            return Err(ChallengeError::MemberLimit);
         }
         let challenge = PathChallenge {
             address,

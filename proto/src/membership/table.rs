@@ -7,7 +7,8 @@
 //!
 //! 1. `dead_or_unknown` contains exactly the dead and unknown members, `left_but_configured` the
 //!    configured members that have left, and `relocated` the reachable members that are not at
-//!    their preferred address.
+//!    their preferred address. `disposable` contains the unconfigured members that are dead or have
+//!    left.
 //! 2. The digest depends only on the IDs, boot sequences and incarnations of this node and the
 //!    reachable members, so nodes with the same view have the same digest. It excludes suspicion,
 //!    which is transient, and dead and departed members, which nodes forget at different times.
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::member::{Health, Member};
 use super::probe_stats::ProbeStats;
 use crate::hash::fnv1a;
+use crate::time::Instant;
 
 /// All other nodes, keyed by node ID.
 #[derive(Clone, Debug, Default)]
@@ -36,17 +38,20 @@ struct IndexedFields {
     health: Health,
     is_away: bool,
     is_relocated: bool,
+    disposable_since: Option<Instant>,
     sequence: u64,
     incarnation: u32,
 }
 
 impl From<&Member> for IndexedFields {
     fn from(member: &Member) -> Self {
+        let is_gone = matches!(member.health, Health::Dead | Health::Left);
         Self {
             id: member.id,
             health: member.health,
             is_away: member.is_away(),
             is_relocated: member.health.is_reachable() && member.addrs.is_relocated(),
+            disposable_since: (is_gone && !member.is_configured()).then_some(member.since),
             sequence: member.sequence.unwrap_or(0),
             incarnation: member.incarnation,
         }
@@ -65,6 +70,7 @@ struct Indices {
     dead_or_unknown: BTreeSet<NodeId>,
     left_but_configured: BTreeSet<NodeId>,
     relocated: BTreeSet<NodeId>,
+    disposable: BTreeSet<(Instant, NodeId)>,
     reachable: usize,
     /// Wrapping sum of [`member_hash`] over the reachable members.
     hash_sum: u32,
@@ -112,6 +118,16 @@ impl Table {
     /// Returns the reachable members that are not at their preferred address.
     pub(super) const fn relocated(&self) -> &BTreeSet<NodeId> {
         &self.indices.relocated
+    }
+
+    /// Returns the unconfigured members that are dead or have left, longest gone first.
+    pub(super) fn disposable(&self) -> impl Iterator<Item = &Member> {
+        self.indices.disposable.iter().filter_map(|&(_, id)| self.get(id))
+    }
+
+    /// Returns the member to forget if a newcomer finds the table full.
+    pub(super) fn next_to_evict(&self) -> Option<NodeId> {
+        self.disposable().find(|member| !member.voter).map(|member| member.id)
     }
 
     /// Records that the cluster has a gossip key.
@@ -175,6 +191,9 @@ impl Indices {
             }
             Health::Left => {}
         }
+        if let Some(since) = member.disposable_since {
+            self.disposable.insert((since, member.id));
+        }
         if member.is_relocated {
             self.relocated.insert(member.id);
         }
@@ -188,6 +207,9 @@ impl Indices {
         self.dead_or_unknown.remove(&member.id);
         self.left_but_configured.remove(&member.id);
         self.relocated.remove(&member.id);
+        if let Some(since) = member.disposable_since {
+            self.disposable.remove(&(since, member.id));
+        }
     }
 }
 

@@ -442,6 +442,34 @@ fn max_members_is_enforced() {
     }
     network.run(SECOND * 10);
     assert!((0..3).all(|viewer| network.node(viewer).members().count() == 4));
+    assert_eq!(network.node(0).exceeded_limit(), Some(4));
+    (3..9).for_each(|host| network.kill(host));
+    network.run(SECOND * 90);
+    assert_eq!(network.node(0).exceeded_limit(), None);
+}
+
+#[test]
+fn newcomer_displaces_the_unconfigured_member_that_is_gone_longest() {
+    let mut network = Network::new(3, 2, Params { open: true, max_members: 4, ..params() }, 2);
+    let [departed, dead] = [(); 2].map(|()| network.add_unconfigured(&[0, 1]));
+    network.run(SECOND * 10);
+    for host in [2, dead] {
+        network.kill(host);
+        network.run(SECOND * 10);
+    }
+    network.with(departed, |node, now| node.leave(now));
+
+    // This node never receives its challenge.
+    let newcomer = network.add_unconfigured(&[0, 1]);
+    network.cut_links.extend([(0, newcomer), (1, newcomer)]);
+    network.run(SECOND * 5);
+    assert_eq!(network.health(0, dead), Some(Health::Dead));
+
+    network.cut_links.clear();
+    network.run(SECOND * 10);
+    let states = [2, dead, departed, newcomer].map(|host| network.health(0, host));
+    assert_eq!(states, [Some(Health::Dead), None, Some(Health::Left), Some(Health::Alive)]);
+    assert_eq!(network.node(0).exceeded_limit(), None);
 }
 
 #[test]
