@@ -18,6 +18,10 @@ use crate::world::World;
 /// No fault begins before the services have come up.
 const WARM_UP: Nanos = 15 * SECOND;
 
+/// How often a repair is followed at once by another incident, in permille. That incident meets the
+/// penalties and backoffs that the previous one has left behind.
+const AFTERSHOCK_RATE: u64 = 200;
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Host { host: usize, kind: HostFault },
@@ -62,7 +66,7 @@ pub(super) struct Faults {
 impl Faults {
     pub(super) fn new(site: &Site) -> Self {
         let mut rng = Rng::new(site.world.options.seed ^ 0xfa_0175);
-        let (host_rate, service_rate) = (between(&mut rng, 2, 12), between(&mut rng, 10, 30));
+        let (host_rate, service_rate) = (between(&mut rng, 2, 12), between(&mut rng, 6, 20));
         Self { rng, host_rate, service_rate, active: Vec::new() }
     }
 
@@ -70,7 +74,11 @@ impl Faults {
     /// three faults that begin together.
     pub(super) fn advance(&mut self, site: &mut Site) {
         let now = site.world.now;
+        let mut rates = vec![self.service_rate; site.services.len()];
         for (_, fault) in self.active.extract_if(.., |(until, _)| *until <= now) {
+            if let Fault::Service { service, .. } = fault {
+                rates[service] = AFTERSHOCK_RATE;
+            }
             set(site, fault, false);
         }
         if now < WARM_UP {
@@ -80,8 +88,8 @@ impl Faults {
             let fault = self.draw_host_fault(&site.world);
             self.inject(site, fault);
         }
-        for service in 0..site.services.len() {
-            for _ in 0..self.draw_count(self.service_rate) {
+        for (service, rate) in rates.into_iter().enumerate() {
+            for _ in 0..self.draw_count(rate) {
                 let machine = self.rng.below(site.services[service].machines.len() as u64) as usize;
                 let kind = self.draw_service_fault(&site.services[service]);
                 self.inject(site, Fault::Service { service, machine, kind });
@@ -133,12 +141,12 @@ impl Faults {
             (0, _) => ServiceFault::LacksOption,
             (1..4, _) => ServiceFault::Move,
             // docs/services.md, "When a service counts as down": only a check finds a hung program.
-            (4..10, _) if spec.has_check => ServiceFault::Server(Server::Hangs),
-            (10, Kind::FloatingIp) => ServiceFault::Provider(Mode::Hangs),
-            (11, Kind::FloatingIp) => {
+            (4..9, _) if spec.has_check => ServiceFault::Server(Server::Hangs),
+            (9, Kind::FloatingIp) => ServiceFault::Provider(Mode::Hangs),
+            (10, Kind::FloatingIp) => {
                 ServiceFault::Provider(Mode::Slow(between(rng, 20, 130) * SECOND))
             }
-            (12, Kind::FloatingIp) => ServiceFault::WrongCredentials,
+            (11..13, Kind::FloatingIp) => ServiceFault::WrongCredentials,
             (_, Kind::FloatingIp) => ServiceFault::Provider(Mode::Refuses),
             (..14, Kind::Program) => {
                 ServiceFault::Server(Server::CrashesAfter(between(rng, 1, 50) * SECOND))

@@ -49,8 +49,14 @@ impl Site {
         let mut world = World::new(options, Mutation::None, false);
         let hosts = world.hosts.len();
         (0..hosts).for_each(|host| world.start(host));
-        let services =
-            [("shop", Kind::FloatingIp), ("wiki", Kind::VirtualIp), ("billing", Kind::Program)];
+        // Claims have the most states, so they get the most services.
+        let services = [
+            ("shop", Kind::FloatingIp),
+            ("forum", Kind::FloatingIp),
+            ("blog", Kind::FloatingIp),
+            ("wiki", Kind::VirtualIp),
+            ("billing", Kind::Program),
+        ];
         let services = services.map(|(name, kind)| Service::draw(name, kind, &world, &mut rng));
         let mut timeline = Timeline::new(keep_timeline);
         for service in &services {

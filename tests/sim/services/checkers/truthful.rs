@@ -59,6 +59,8 @@ impl Truthful {
 /// Returns whether a problem concerns this service. Any other might as well be absent.
 fn explains(problem: &Problem, service: &Service) -> bool {
     problem.text.contains(service.spec.name)
+        // Beyond the first three, services are only counted.
+        || problem.text.ends_with(" more.")
         || matches!(&*problem.code, "no_quorum" | "commits_stalled")
 }
 
