@@ -332,6 +332,8 @@ fn latest_reply_of_each_voter_is_recorded() {
 #[test]
 fn history_records_how_leadership_ended() {
     let mut net = stable_cluster("", 17);
+    // A follower records whichever arrives first: `TimeoutNow`, or the release that follows it.
+    net.is_ordered = true;
     net.command(0, Command::StepDown);
     net.run(SECOND * 5);
     let ended = |index: usize| {

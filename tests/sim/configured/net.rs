@@ -70,6 +70,8 @@ pub(crate) struct Net {
     pub(crate) label_messages: usize,
     /// The share of those that is lost, in percent.
     pub(crate) label_loss: u64,
+    /// Whether every datagram takes equally long, so that none overtakes another.
+    pub(crate) is_ordered: bool,
     boots: u64,
     seed: u64,
 }
@@ -87,6 +89,7 @@ impl Net {
             vote_requests: BTreeSet::new(),
             label_messages: 0,
             label_loss: 0,
+            is_ordered: false,
             boots: 0,
             seed,
         }
@@ -221,7 +224,9 @@ impl Net {
         if self.cut.contains(&(address, to)) {
             return;
         }
-        let arrival = self.now + MILLISECOND + self.rng.duration_below(MILLISECOND * 2);
+        let jitter =
+            if self.is_ordered { Duration::ZERO } else { self.rng.duration_below(MILLISECOND * 2) };
+        let arrival = self.now + MILLISECOND + jitter;
         let envelope = Envelope { sender, boot, message };
         self.in_flight.insert((arrival, self.next_sequence), (to, address, envelope));
     }
