@@ -58,7 +58,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// How often [`monitor`] repeats its check while no link changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether a [`HeldAddress`] is assigned, as of the latest renewal.
+/// Whether the virtual IP is assigned, as of the latest renewal.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum AddressState {
     /// The helper has not responded yet or is restarting, or too little of the lease is left.
