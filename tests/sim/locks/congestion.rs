@@ -169,6 +169,23 @@ fn default_address_stays_up_under_congestion() {
     }
 }
 
+/// Late acks look like the loss of many members, to which only a larger cluster reacts with a roll call.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn default_address_stays_up_under_congestion_among_many_members() {
+    for (holder, slow) in PLACEMENTS {
+        for round_trip in [500 * MS, 1_000 * MS] {
+            let options = Options { observers: 9, drift_ppm: 10_000, ..options(1) };
+            let world = World::new(options, Mutation::None, false);
+            let mut trial = Trial::start(world, holder, Work::Address, DEFAULT_TTL);
+            let case = format!("holder {holder}, {:?} on {slow:?}", duration(round_trip));
+            let gap = trial.congest(slow, round_trip, RAMP);
+            assert!(gap <= 100 * MS, "{case}: down for {:?}", duration(gap));
+            assert_eq!(trial.downtime_within(45 * SECOND), 0, "{case}");
+        }
+    }
+}
+
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
 fn heavy_and_lasting_congestion_raises_the_ttl_to_six_seconds() {
