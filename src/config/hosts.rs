@@ -427,7 +427,7 @@ impl Section<'_> {
     }
 }
 
-/// Returns whether a `gpu` setting or label stands for a GPU, unlike `none` or `cpu`.
+/// Returns whether a `gpu` setting or label names a GPU, unlike `none` or `cpu`.
 #[must_use]
 pub fn names_a_gpu(text: &str) -> bool {
     const NO_GPU: [&str; 12] =

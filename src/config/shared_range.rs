@@ -118,7 +118,7 @@ impl Host {
     /// Tailscale. That takes precedence over the routes.
     #[must_use]
     pub fn declares_tailscale(&self, ip: IpAddr) -> bool {
-        // A host name stands for any address but the literal one in `address`.
+        // A host name may resolve to any address except the literal one in `address`.
         let names_ip = |text: &str| match text.parse::<IpAddr>() {
             Ok(declared) => declared == ip,
             Err(_) => self.address.ip() != Some(ip),

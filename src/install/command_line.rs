@@ -24,8 +24,8 @@ pub(super) fn split(text: &str) -> Vec<String> {
     words
 }
 
-/// Returns the words of an `ExecStart` property, in which `$NAME` stands for the words of a
-/// variable, and `${NAME}` for its whole value.
+/// Returns the words of an `ExecStart` property, in which `$NAME` expands to the words of a
+/// variable, and `${NAME}` to its whole value.
 pub(super) fn expand(command: &str, variables: &BTreeMap<String, String>) -> Vec<String> {
     let value = |name: &str| variables.get(name).map_or("", String::as_str);
     let mut arguments = Vec::new();
