@@ -326,8 +326,8 @@ impl Context {
     /// Updates the state that depends on the voter set to match the safety core.
     pub(super) fn apply_voter_set(&mut self) -> Arc<VoterSet> {
         let voters = Arc::clone(self.safety.voters());
+        self.peers.set_voters(&self.known_voters, &voters, self.setup.id);
         self.known_voters = Arc::clone(&voters);
-        self.peers.set_voters(&voters, self.setup.id);
         // Observers hear about the leader only occasionally, and would otherwise forget it briefly
         // between two short leases.
         let min_lifetime = if self.is_voter() { Duration::ZERO } else { self.params.max_lease };

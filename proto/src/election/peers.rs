@@ -85,10 +85,14 @@ impl Peers {
     }
 
     /// Tracks exactly the other voters in `set`, keeping the state of those that remain.
-    pub(super) fn set_voters(&mut self, set: &VoterSet, me: NodeId) {
+    pub(super) fn set_voters(&mut self, previous: &VoterSet, set: &VoterSet, me: NodeId) {
         self.by_id.retain(|&id, _| set.contains(id));
-        for id in set.ids().filter(|&id| id != me) {
-            self.by_id.entry(id).or_default();
+        for voter in set.voters().iter().filter(|voter| voter.id != me) {
+            let peer = self.by_id.entry(voter.id).or_default();
+            // A readmitted voter has a new store ID, and this node may have missed its removal.
+            if !previous.contains_store(voter.id, voter.store) {
+                peer.store = peer.store.filter(|&reported| reported == voter.store);
+            }
         }
     }
 
@@ -195,15 +199,32 @@ impl Peers {
 mod tests {
     use super::*;
     use crate::election::test_network::voter_set;
+    use ringrift_wire::Voter;
 
     fn budget_after(heartbeat_ms: u64, samples_ms: impl IntoIterator<Item = u64>) -> Duration {
         let [me, other] = ["a", "b"].map(|name| name.parse().unwrap());
         let mut peers = Peers::new(Duration::from_millis(heartbeat_ms) / 2);
-        peers.set_voters(&voter_set(&[me, other]), me);
+        peers.set_voters(&VoterSet::default(), &voter_set(&[me, other]), me);
         for rtt in samples_ms {
             peers.record_round_trip(Instant::ZERO, other, Duration::from_millis(rtt));
         }
         peers.rtt_budget()
+    }
+
+    #[test]
+    fn readmission_discards_a_stale_store_id() {
+        let [me, other] = ["a", "b"].map(|name| name.parse().unwrap());
+        let with_store = |store| {
+            let set = voter_set(&[me, other]);
+            VoterSet::new(set.id, set.voters().iter().map(|voter| Voter { store, ..*voter }))
+        };
+        for (reported, listed, expected) in [(1, 2, None), (2, 2, Some(2)), (2, 1, Some(2))] {
+            let mut peers = Peers::new(Duration::ZERO);
+            peers.set_voters(&VoterSet::default(), &with_store(1), me);
+            peers.get_mut(other).unwrap().store = Some(reported);
+            peers.set_voters(&with_store(1), &with_store(listed), me);
+            assert_eq!(peers.get(other).unwrap().store, expected);
+        }
     }
 
     #[test]
