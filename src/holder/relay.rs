@@ -118,7 +118,7 @@ async fn kill_orphans(inherited: &[Pid]) -> Vec<Pid> {
     loop {
         let mut orphans = descendants::children();
         orphans.retain(|pid| !inherited.contains(pid));
-        let processes = tree::with_descendants(orphans.clone());
+        let processes = descendants::with_descendants(orphans.clone());
         if processes.is_empty() || Instant::now() >= deadline {
             return processes;
         }

@@ -204,5 +204,5 @@ impl<'a> Driver<'a> {
 }
 
 fn processes() -> Vec<Pid> {
-    tree::with_descendants(descendants::children())
+    descendants::with_descendants(descendants::children())
 }

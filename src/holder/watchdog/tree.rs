@@ -1,4 +1,4 @@
-//! Finds and signals the processes of a command one by one.
+//! Signals the processes of a command one by one.
 //!
 //! The command shares its process group with `lock` and the rest of the pipeline, so that group
 //! must not be signalled.
@@ -6,8 +6,6 @@
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
-
-pub use crate::process::descendants::with_descendants;
 
 /// Sends a signal to each process that still exists and may be signalled.
 pub fn signal(processes: &[Pid], signal: Signal) {
