@@ -7,6 +7,19 @@ const CALLER: Caller = Caller { user: UserName::ROOT, uid: Some(0) };
 const JOB: Invocation =
     Invocation { user: UserName::ROOT, due_ms: 0, within_ms: 0, force: false, retry: true };
 
+fn command(op: LockOp) -> LockCommand {
+    LockCommand {
+        lock: LockName::ANY,
+        attempt: 1,
+        term: None,
+        op,
+        caller: None,
+        candidate: None,
+        is_late: false,
+        timeout: SECOND,
+    }
+}
+
 /// A node whose request IDs equal its command IDs.
 struct Node {
     requests: Requests,
@@ -30,33 +43,13 @@ impl Node {
     }
 
     fn submit(&mut self, number: u64, op: LockOp, caller: Option<Caller>) {
-        let (lock, timeout) = (LockName::ANY, SECOND);
-        let command = LockCommand {
-            lock,
-            attempt: 1,
-            term: None,
-            op,
-            caller,
-            candidate: None,
-            is_late: false,
-            timeout,
-        };
+        let command = LockCommand { caller, ..command(op) };
         self.requests.submit(self.now, number, command);
     }
 
     fn report(&mut self, number: u64, op: LockOp, health: Health) {
         let candidate = Some(Candidate { health, has_program: true, ..Candidate::default() });
-        let (lock, timeout) = (LockName::ANY, SECOND);
-        let command = LockCommand {
-            lock,
-            attempt: 1,
-            term: None,
-            op,
-            caller: None,
-            candidate,
-            is_late: false,
-            timeout,
-        };
+        let command = LockCommand { candidate, ..command(op) };
         self.requests.submit(self.now, number, command);
     }
 
@@ -213,17 +206,8 @@ fn unreachable_address_is_sent_only_to_a_leader_that_can_decode_it() {
         let mut node = Node::new();
         node.target.revision = Some(revision);
         let candidate = Some(Candidate { addresses: marked, ..Candidate::default() });
-        let (lock, op, timeout) = (LockName::ANY, acquire(0, None), SECOND);
-        let command = LockCommand {
-            lock,
-            attempt: 1,
-            term: None,
-            op,
-            caller: None,
-            candidate,
-            is_late: false,
-            timeout,
-        };
+        let op = acquire(0, None);
+        let command = LockCommand { candidate, ..command(op) };
         node.requests.submit(node.now, 1, command);
         let sent = node.run(1);
         let [Action::Send(Message::ServiceRequest(service))] = &sent[..] else {
@@ -274,14 +258,9 @@ fn evidence_and_lateness_are_sent_only_to_a_leader_that_can_decode_them() {
         node.target.revision = Some(revision);
         let evidence = Some(ringrift_wire::Evidence::default());
         let command = LockCommand {
-            lock: LockName::ANY,
-            attempt: 1,
-            term: None,
-            op: acquire(0, None),
-            caller: None,
             candidate: Some(Candidate { evidence, ..Candidate::default() }),
             is_late: true,
-            timeout: SECOND,
+            ..command(acquire(0, None))
         };
         node.requests.submit(node.now, 1, command);
         let sent = node.run(1);
