@@ -19,6 +19,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tower_service::Service as _;
 
+use super::bytewise::{BytewiseConnector, BytewiseStream};
 use super::known_hosts::KnownHosts;
 use crate::config::local_addrs::OwnAddress;
 
@@ -185,16 +186,17 @@ where
 /// Opens a connection to the host of a URL.
 pub(super) async fn connect(to: &Uri, proxy: Option<&Intercept>) -> io::Result<TcpStream> {
     let to = to.clone();
-    let stream = match proxy {
-        None => {
-            connector().call(to).await.map_err(|error| io::Error::other(error_chain(&error)))?
-        }
-        Some(proxy) if proxy.uri().scheme_str() == Some("http") => {
-            tunnel(proxy).call(to).await.map_err(|error| proxy_error(proxy, &error))?
-        }
-        Some(proxy) => socks(proxy).call(to).await.map_err(|error| proxy_error(proxy, &error))?,
+    let Some(proxy) = proxy else {
+        let stream = connector().call(to).await;
+        return Ok(stream.map_err(|error| io::Error::other(error_chain(&error)))?.into_inner());
     };
-    Ok(stream.into_inner())
+    let stream = if proxy.uri().scheme_str() == Some("http") {
+        tunnel(proxy).call(to).await.map_err(|error| proxy_error(proxy, &error))?
+    } else {
+        socks(proxy).call(to).await.map_err(|error| proxy_error(proxy, &error))?
+    };
+    let BytewiseStream(stream) = stream.into_inner();
+    Ok(stream)
 }
 
 fn connector() -> HttpConnector {
@@ -205,16 +207,16 @@ fn connector() -> HttpConnector {
     connector
 }
 
-fn socks(proxy: &Intercept) -> SocksV5<HttpConnector> {
-    let socks = SocksV5::new(proxy.uri().clone(), connector());
+fn socks(proxy: &Intercept) -> SocksV5<BytewiseConnector> {
+    let socks = SocksV5::new(proxy.uri().clone(), BytewiseConnector(connector()));
     match proxy.raw_auth() {
         Some((user, password)) => socks.with_auth(user.to_owned(), password.to_owned()),
         None => socks,
     }
 }
 
-fn tunnel(proxy: &Intercept) -> Tunnel<HttpConnector> {
-    let tunnel = Tunnel::new(proxy.uri().clone(), connector());
+fn tunnel(proxy: &Intercept) -> Tunnel<BytewiseConnector> {
+    let tunnel = Tunnel::new(proxy.uri().clone(), BytewiseConnector(connector()));
     match proxy.basic_auth() {
         Some(auth) => tunnel.with_auth(auth.clone()),
         None => tunnel,
@@ -223,6 +225,8 @@ fn tunnel(proxy: &Intercept) -> Tunnel<HttpConnector> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     #[test]
@@ -261,7 +265,6 @@ mod tests {
 
     #[tokio::test]
     async fn socks_proxy_receives_ipv6_address() {
-        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = format!("socks5://{}", listener.local_addr().unwrap());
         let serve = async {
@@ -279,5 +282,41 @@ mod tests {
         assert!(connected.is_ok(), "{connected:?}");
         // RFC 1928: version 5, CONNECT, reserved, an IPv6 address.
         assert_eq!((&request[..5], request[19]), (&[5, 1, 0, 4, 0xfd][..], 7));
+    }
+
+    /// Connects through a proxy that responds to each request with the next of `replies`, and
+    /// returns what can be read after the handshake.
+    async fn read_through_proxy(url_prefix: &str, replies: &[&[u8]]) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            for reply in replies {
+                assert_ne!(stream.read(&mut [0; 256]).await.unwrap(), 0);
+                stream.write_all(reply).await.unwrap();
+            }
+        };
+        let proxy = Proxy::new(&format!("{url_prefix}{address}"), "").unwrap();
+        let ((), stream) = tokio::join!(serve, proxy.connect(address));
+        let mut text = String::new();
+        stream.unwrap().read_to_string(&mut text).await.unwrap();
+        text
+    }
+
+    #[tokio::test]
+    async fn data_after_the_socks_reply_is_kept() {
+        let (ipv4, ipv6) = ([1, 0, 0, 0, 0], [4; 17]);
+        for bound_address in [&ipv4[..], &ipv6, b"\x03\x05proxy"] {
+            let reply = [&[5, 0, 0], bound_address, &[0, 0], b"hello"].concat();
+            assert_eq!(read_through_proxy("socks5://", &[&[5, 0], &reply]).await, "hello");
+            let with_password: [&[u8]; 3] = [&[5, 2], &[1, 0], &reply];
+            assert_eq!(read_through_proxy("socks5://user:secret@", &with_password).await, "hello");
+        }
+    }
+
+    #[tokio::test]
+    async fn data_after_the_connect_reply_is_kept() {
+        let reply = b"HTTP/1.1 200 OK\r\nVia: 1.1 proxy\r\n\r\nhello";
+        assert_eq!(read_through_proxy("http://", &[reply]).await, "hello");
     }
 }
