@@ -1,5 +1,6 @@
 //! Where UDP works, the only TCP connections that remain between nodes are the long polls for the
-//! summary, however the nodes were started or interrupted.
+//! summary, however the nodes were started or interrupted. Where it is blocked, the limit on dials
+//! costs no member its place in a large cluster.
 
 use core::fmt::Write as _;
 use core::time::Duration;
@@ -149,4 +150,36 @@ fn many_hosts_without_udp_join_and_recover() {
     wait_for("every node to reach every other", all_connected);
     cluster.interrupt(Duration::from_secs(5));
     wait_for("every node to reconnect after an outage", all_connected);
+}
+
+#[test]
+#[ignore = "43 nodes: cargo test --release --test slow netns::mesh -- --ignored --test-threads 1"]
+fn hosts_without_udp_survive_the_loss_of_most_others() {
+    let mut cluster = LoopbackCluster::start(43, 40);
+    let all_connected = || (0..43).all(|node| cluster.is_connected(node)).then_some(());
+    wait_for("every node to reach every other", all_connected);
+    let survivors = [0, 1, 2, 3, 4, 40, 41, 42];
+    let log_offsets = survivors.map(|node| (node, cluster.nodes[node].log().len()));
+
+    // A lost machine does not refuse connections, so dials to it must time out.
+    let lost = format!("{}-{} drop", address(5), address(39));
+    cluster.add_filter("loss", &format!("ip saddr {lost}\nip daddr {lost}"));
+    cluster.nodes[5..40].iter_mut().for_each(Process::kill);
+    let lost_at = Instant::now();
+
+    let has_declared_dead = |(viewer, offset): (usize, usize), member: usize| {
+        let field = format!("member=\"n{member}\"");
+        let log = cluster.nodes[viewer].log();
+        log[offset..].lines().any(|line| line.contains("member died") && line.contains(&field))
+    };
+    for viewer in log_offsets {
+        for member in 5..40 {
+            wait_for("a lost member to die", || has_declared_dead(viewer, member).then_some(()));
+        }
+    }
+    println!("detected everywhere after {:.1?}", lost_at.elapsed());
+    for viewer in log_offsets {
+        let false_death = survivors.into_iter().find(|&member| has_declared_dead(viewer, member));
+        assert_eq!(false_death, None, "{}", cluster.nodes[viewer.0].log());
+    }
 }
