@@ -114,7 +114,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} cannot write its vote store'
-          description: The node cannot vote or lead until writes succeed. Check the disk that holds data_dir, and the node's log.
+          description: The node cannot vote or be elected until writes succeed. Check the disk that holds data_dir, and the node's log.
           runbook: docs/runbook.md#the-vote-store-cannot-be-written
       - alert: RingriftVoteStoreSlow
         # Prometheus 3 normalises le="1" to "1.0", and both series exist for a while after an upgrade.

@@ -699,7 +699,7 @@ impl<'a> Problems<'a> {
         if !status.election.store_works {
             let reason = status.election.store_problem.as_deref().unwrap_or("see the log");
             let text = format!(
-                "This node cannot write its vote store, so it cannot vote or lead: {reason}"
+                "This node cannot write its vote store, so it cannot vote or be elected: {reason}"
             );
             let fix = format!("Check the disk that holds {}", context.info.data_dir.display());
             self.add(Kind::StoreFailed, text, fix);
