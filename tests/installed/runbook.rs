@@ -8,7 +8,7 @@ use crate::support::harness::needs;
 use crate::support::net::Net;
 
 /// Commands that are skipped because they need systemd or an installed system.
-const SYSTEM_COMMANDS: [&str; 3] = ["systemctl ", "journalctl ", "df "];
+const SYSTEM_COMMANDS: [&str; 3] = ["systemctl ", "sudo journalctl ", "df "];
 
 /// The legacy runbook's command for stopping a node.
 const PKILL: &str = "pkill -f p2p_orchestrator";
@@ -51,6 +51,7 @@ fn runbook_commands_work() {
             output.status
         );
         assert!(!stdout.contains("leader: none"), "{script}\n{stdout}");
+        assert!(!stdout.contains("leader: no response"), "{script}\n{stdout}");
         assert!(!script.starts_with("for ") || stdout.lines().count() == 5, "{script}\n{stdout}");
     }
 }
