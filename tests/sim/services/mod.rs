@@ -50,6 +50,12 @@ fn run(site: &mut Site) -> Result<(), String> {
         checkers.check(site)?;
     }
     faults.repair_all(site);
+    // A call that already hangs still fails at its timeout, so the faults have not ended before then.
+    let repaired_at = site.world.now;
+    while site.has_call_from(repaired_at) {
+        site.run_for_a_second()?;
+        checkers.check(site)?;
+    }
     // docs/runbook.md, "A claim fails": this warning waits for an operator.
     wait_for_calm(site, &mut checkers, &["service_claim_failing"])?;
     site.restart_failed_claims();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::monitor::{FETCH_INTERVAL, Monitor};
 use super::service::{Kind, Service};
+use super::unit::Unit;
 use crate::locks::failover;
 use crate::mutator::Mutation;
 use crate::options::{FaultKind, LinkQuality, MS, Nanos, Options, SECOND, between, chance};
@@ -114,6 +115,12 @@ impl Site {
                 service.changed_at = now;
             }
         }
+    }
+
+    /// Returns whether a call to a provider that began no later than `time` is still running.
+    pub(super) fn has_call_from(&self, time: Nanos) -> bool {
+        let units = self.services.iter().flat_map(Service::units);
+        units.filter_map(Unit::call_started_at).any(|started_at| started_at <= time)
     }
 
     pub(super) fn is_connected(&self, host: usize) -> bool {

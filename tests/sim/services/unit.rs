@@ -115,6 +115,10 @@ impl Unit {
         self.tenure.is_some_and(|tenure| tenure.has_claimed)
     }
 
+    pub(super) fn call_started_at(&self) -> Option<Nanos> {
+        self.tenure?.call.map(|(_, started_at)| started_at)
+    }
+
     /// Returns whether the server or the program answers a request that reaches this machine.
     pub(super) fn responds(&self, now: Nanos) -> bool {
         let is_up = self.spec.kind != Kind::Program
