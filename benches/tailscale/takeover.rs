@@ -101,6 +101,7 @@ fn measure(fault: Fault, kinds: &[Work], run: usize) -> BTreeMap<Work, f64> {
 
 pub fn run() {
     let mut samples: BTreeMap<_, Vec<f64>> = BTreeMap::new();
+    let mut report = Report::new("tailscale-takeover", &["fault", "work", "takeover, s"]);
     for run in 0..setting("BENCH_RUNS", 3) {
         for (fault, kinds) in CASES {
             for (work, seconds) in measure(fault, kinds, run) {
@@ -109,7 +110,6 @@ pub fn run() {
             }
         }
     }
-    let mut report = Report::new("tailscale-takeover", &["fault", "work", "takeover, s"]);
     for ((fault, work), seconds) in samples {
         let (fault, work) = (format!("{fault:?}"), format!("{work:?}"));
         report.line(json!({"fault": fault, "work": work, "seconds": seconds}));
