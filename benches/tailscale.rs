@@ -22,9 +22,6 @@ mod report;
 mod rig;
 #[path = "tailscale/routine.rs"]
 mod routine;
-#[expect(dead_code, reason = "the tests use the rest")]
-#[path = "../tests/support/mod.rs"]
-mod support;
 #[path = "tailscale/takeover.rs"]
 mod takeover;
 
@@ -250,6 +247,7 @@ fn run_failover() {
 }
 
 fn main() {
+    support::register_target!();
     support::net::exec_if_requested();
     if !std::env::args().any(|argument| argument == "--bench") {
         println!("run this benchmark with `cargo bench`");

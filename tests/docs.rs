@@ -5,12 +5,8 @@
 
 #![cfg(test)]
 
-#[path = "support/documents.rs"]
-mod documents;
-
 use clap::Parser as _;
 use clap::error::ErrorKind;
-use documents::{anchor, column, diagnostics, file, has_anchor, rows, text, with_key};
 use ringrift_p2p::Exit;
 use ringrift_p2p::internals::cli::Arguments;
 use ringrift_p2p::internals::config;
@@ -19,6 +15,7 @@ use ringrift_p2p::internals::telemetry::events::{self, EventKind};
 use ringrift_p2p::internals::telemetry::{FAMILIES, Family, MetricType};
 use ringrift_proto::election::LossCause;
 use std::collections::BTreeSet;
+use support::documents::{anchor, column, diagnostics, file, has_anchor, rows, text, with_key};
 
 /// Lists the files under a project directory that have this suffix.
 fn files(directory: &str, suffix: &str) -> Vec<String> {
@@ -165,7 +162,7 @@ fn every_configuration_key_is_documented_once_with_its_default() {
     let with_health_check = config::parse(&with_key("health.command", "[x]")).unwrap().config;
     for (key, row) in keys.iter().zip(&rows) {
         // `diagnostics` gives the key an invalid value. An error proves that the parser reads it.
-        let error = diagnostics(key);
+        let error = diagnostics(key, |text| config::parse(text).map(|loaded| loaded.warnings));
         assert!(error.contains(&key.replace("NAME", "a")), "{key} is not read: {error}");
         let default = row[1].strip_prefix('`').and_then(|cell| cell.strip_suffix('`'));
         if let Some(default) = default.filter(|cell| !cell.contains('`')) {

@@ -19,12 +19,11 @@ mod netns {
 mod observers;
 #[path = "installed/runbook.rs"]
 mod runbook;
-#[expect(dead_code, reason = "other tests and the benches use the rest")]
-mod support;
 mod terminal;
 mod work;
 
 fn main() {
+    support::register_target!();
     support::harness::run_only(|test| {
         assert!(test.part.is_none() || test.is_shared(), "slow.rs does not have {}", test.name);
         test.part.is_none()

@@ -17,10 +17,9 @@ mod netns;
 mod observers;
 mod page;
 mod recipes;
-#[expect(dead_code, reason = "other tests and the benches use the rest")]
-mod support;
 mod upgrade;
 
 fn main() {
+    support::register_target!();
     support::harness::run_only(|test| test.part.is_some() || !test.is_shared());
 }

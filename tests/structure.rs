@@ -133,7 +133,8 @@ fn layering_check_detects_upward_imports() {
 fn crates_forbid_unsafe_code_and_only_wire_uses_bincode() {
     let manifest = |directory: &str| fs::read_to_string(root().join(directory).join("Cargo.toml"));
     assert!(manifest(".").unwrap().contains("[workspace.lints.rust]\nunsafe_code = \"forbid\""));
-    for directory in [".", "address", "client", "proto", "tests/attribute", "wire"] {
+    for directory in [".", "address", "client", "proto", "tests/attribute", "tests/support", "wire"]
+    {
         let manifest = manifest(directory).unwrap();
         assert!(manifest.contains("[lints]\nworkspace = true"), "{directory}");
         assert_eq!(manifest.contains("\nbincode"), directory == "wire", "{directory}");

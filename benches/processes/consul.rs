@@ -4,9 +4,9 @@ use rustix::process::Pid;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::lab::Lab;
-use super::support::http::Client;
-use super::support::process::Process;
-use super::support::wait_for;
+use support::http::Client;
+use support::process::Process;
+use support::wait_for;
 
 const HTTP_PORT: u16 = 8500;
 

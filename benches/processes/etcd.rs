@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use super::lab::Lab;
-use super::support::http::Client;
-use super::support::wait_for;
+use support::http::Client;
+use support::wait_for;
 
 /// One etcd member per host. They are killed on drop.
 pub struct Etcd<'a> {

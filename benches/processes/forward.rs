@@ -17,8 +17,8 @@ use std::time::Instant;
 
 use super::lab::{ALL, Lab, TIMING, VOTERS};
 use super::metrics::{bench_duration, counts, lateness};
-use super::support::wait_for;
 use crate::report::{Report, Spread};
+use support::wait_for;
 
 const SERVICE_PORT: u16 = 6_379;
 const FORWARDED_PORT: u16 = 16_379;

@@ -13,8 +13,8 @@ use std::time::Instant;
 
 use super::lab::{Lab, TIMING, VOTERS};
 use super::metrics::{bench_duration, counts};
-use super::support::net::Net;
 use crate::report::{Report, is_selected};
+use support::net::Net;
 
 const STATUS_REQUEST: &[u8] = b"GET /status HTTP/1.1\r\nhost: localhost\r\n\r\n";
 const INCOMPLETE_REQUEST: &[u8] = b"GET /health HTTP/1.1\r\nhost: local";

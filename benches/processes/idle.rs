@@ -17,12 +17,12 @@ use super::etcd::Etcd;
 use super::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
 use super::lab::{ALL, Lab, program};
 use super::peers::{ETCD, KEEPALIVED};
-use super::support::harness::needs_root;
-use super::support::net::{Net, keep_mounts_private};
-use super::support::process::Process;
-use super::support::wait_for;
 use super::usage::Usage;
 use crate::report::{Report, setting};
+use support::harness::needs_root;
+use support::net::{Net, keep_mounts_private};
+use support::process::Process;
+use support::wait_for;
 
 /// Long enough for the leases to forget any stall during startup.
 const SETTLE_TIME: Duration = Duration::from_secs(60);

@@ -16,11 +16,11 @@ use std::env;
 use super::concurrent::run_trials;
 use super::lab::program;
 use super::peers::version_of;
-use super::support::harness::needs;
-use super::support::releases::{PREVIOUS_RELEASE, released_binary};
 use super::timeline::summarize;
 use crate::report::{Report, is_selected, setting};
 use condition::Condition;
+use support::harness::needs;
+use support::releases::{PREVIOUS_RELEASE, released_binary};
 use trial::Outcome;
 
 const CONDITIONS: [Condition; 10] = [

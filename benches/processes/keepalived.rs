@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 
 use super::lab::Lab;
-use super::support::process::Process;
+use support::process::Process;
 
 /// The VRRP priority of the preferred host.
 pub const MASTER_PRIORITY: u8 = 150;

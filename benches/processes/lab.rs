@@ -23,11 +23,11 @@ use std::sync::Arc;
 use std::thread;
 use tempfile::TempDir;
 
-use super::support::delay::PacketDelay;
-use super::support::http::{Client, Response};
-use super::support::net::Net;
-use super::support::process::{SUPERVISED_FLAG, supervise};
-use super::support::{NAMES, wait_for};
+use support::delay::PacketDelay;
+use support::http::{Client, Response};
+use support::net::Net;
+use support::process::{SUPERVISED_FLAG, supervise};
+use support::{NAMES, wait_for};
 
 use crate::report::other_program;
 

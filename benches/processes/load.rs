@@ -17,8 +17,8 @@ use std::time::Instant;
 
 use super::lab::{Lab, TIMING, VOTERS};
 use super::metrics::{Counts, bench_duration, counts, cpu_seconds, memory_mb};
-use super::support::flood::{self, Flood};
 use crate::report::{Report, is_selected, setting};
+use support::flood::{self, Flood};
 
 /// The cluster name that [`Lab`] configures.
 const CLUSTER: &str = "bench";

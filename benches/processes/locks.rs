@@ -14,8 +14,8 @@ mod testbed;
 use super::etcd::Etcd;
 use super::lab::Lab;
 use super::spread::SUMMARY_COLUMNS;
-use super::support::harness::needs;
 use crate::report::{Report, is_selected, setting};
+use support::harness::needs;
 
 /// Runs the benchmark.
 pub fn run() {

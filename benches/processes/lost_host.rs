@@ -14,9 +14,9 @@ use super::history::suffer_outages;
 use super::lab::{Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
-use super::support::WAIT_TIMEOUT;
-use super::support::harness::needs;
 use crate::report::{Report, is_selected};
+use support::WAIT_TIMEOUT;
+use support::harness::needs;
 
 const NAME: &str = "lost host";
 /// The duration of an outage.

@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime};
 
 use super::gossip::{GossipCluster, member_name};
 use super::lab::{Lab, PORT, Timing};
-use super::support::http::Client;
+use support::http::Client;
 
 /// The probe interval is the default. Heartbeats are much rarer than by default, so that the
 /// election barely contributes to the results.

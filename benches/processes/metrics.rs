@@ -6,9 +6,9 @@ use std::fs;
 use std::time::Instant;
 
 use super::lab::{Lab, VOTERS};
-use super::support::WAIT_TIMEOUT;
-use super::support::http::Client;
 use crate::report::setting;
+use support::WAIT_TIMEOUT;
+use support::http::Client;
 
 /// Counters summed over all voters.
 pub struct Counts {

@@ -32,9 +32,6 @@ mod serf;
 mod services;
 mod spread;
 mod supervisor;
-#[expect(dead_code, reason = "the tests use the rest")]
-#[path = "../../tests/support/mod.rs"]
-mod support;
 mod takeover;
 mod timeline;
 mod transfer;
@@ -44,6 +41,7 @@ mod writer;
 
 /// Runs the named benchmark.
 pub fn main(name: &str) {
+    support::register_target!();
     support::net::exec_if_requested();
     writer::run_if_requested();
     if !std::env::args().any(|argument| argument == "--bench") {

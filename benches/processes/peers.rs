@@ -1,6 +1,6 @@
 //! The third-party programs that the benchmarks compare with, and how to install them.
 
-use super::support::net::Net;
+use support::net::Net;
 
 /// A program that must be in `PATH` to take part in a benchmark.
 pub struct Peer {

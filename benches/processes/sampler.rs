@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Instant;
 
 use super::lab::Lab;
-use super::support::WAIT_TIMEOUT;
-use super::support::http::Client;
+use support::WAIT_TIMEOUT;
+use support::http::Client;
 
 /// A 200 response to `GET /leader`.
 #[derive(Clone, Copy, Debug)]

@@ -25,9 +25,9 @@ use serde_json::json;
 use super::concurrent::run_trials;
 use super::lab::{Lab, program};
 use super::peers::{self, KEEPALIVED};
-use super::support::harness::needs;
 use super::timeline::{Measurement, summarize};
 use crate::report::{Report, is_selected, setting};
+use support::harness::needs;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {

@@ -17,9 +17,9 @@ use serde_json::json;
 use super::concurrent::run_trials;
 use super::lab::{Lab, program};
 use super::peers::{self, CONSUL, ETCD, ETCDCTL, KEEPALIVED, Peer};
-use super::support::harness::needs;
 use super::timeline::{Outcome, summarize};
 use crate::report::{Report, Spread, is_selected, setting};
+use support::harness::needs;
 
 /// A tool, and the setting that trades its takeover time for tolerance.
 #[derive(Clone, Copy, Debug)]

@@ -15,8 +15,8 @@ use super::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::replace;
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
-use super::support::{NAMES, WAIT_TIMEOUT};
 use crate::report::{Report, is_selected, setting};
+use support::{NAMES, WAIT_TIMEOUT};
 
 pub fn run() {
     let runs = setting("BENCH_RUNS", 20);

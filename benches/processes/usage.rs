@@ -5,7 +5,7 @@ use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::Pid;
 use std::fs;
 
-use super::support::net::Net;
+use support::net::Net;
 
 /// The resources that a host's processes have used since they started.
 #[derive(Default)]

@@ -12,10 +12,10 @@ use std::{fs, thread};
 
 use super::report::Report;
 use super::rig::{Machine, Mode, Tailnet};
-use super::support::harness::needs;
-use super::support::process::Process;
-use super::support::wait_for;
 use super::{Contender, OBSERVATION_TIME, Trial};
+use support::harness::needs;
+use support::process::Process;
+use support::wait_for;
 
 pub const MACHINES: usize = 5;
 pub const SETTINGS: &str =

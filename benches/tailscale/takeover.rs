@@ -11,9 +11,9 @@ use std::time::Instant;
 use super::report::{Report, Spread, setting};
 use super::rig::{Machine, Mode, Tailnet};
 use super::routine::{MACHINES, SETTINGS};
-use super::support::process::Process;
-use super::support::wait_for;
 use super::{Contender, Trial};
+use support::process::Process;
+use support::wait_for;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -4,10 +4,6 @@
 
 mod tailscale;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::http::Client;
-use crate::support::process::{Process, SUPERVISED_FLAG, program};
-use crate::support::{NAMES, poll_until, wait_for};
 use core::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -15,6 +11,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::http::Client;
+use support::process::{Process, SUPERVISED_FLAG, program};
+use support::{NAMES, poll_until, wait_for};
 
 /// Every voter.
 const ALL: [usize; 3] = [0, 1, 2];

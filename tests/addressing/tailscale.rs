@@ -4,12 +4,6 @@
 //! A script replaces the `tailscale` command. It either fails or replays output that
 //! `tests/tailnet` recorded from the real daemon.
 
-use crate::support::NAMES;
-use crate::support::cluster::{Timing, on_loopback};
-use crate::support::http::Client;
-use crate::support::net::Net;
-use crate::support::process::{Process, SUPERVISED_FLAG, program};
-use crate::support::wait_for;
 use core::fmt::Write as _;
 use core::time::Duration;
 use rustix::process::Signal;
@@ -20,6 +14,12 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
+use support::NAMES;
+use support::cluster::{Timing, on_loopback};
+use support::http::Client;
+use support::net::Net;
+use support::process::{Process, SUPERVISED_FLAG, program};
+use support::wait_for;
 use tempfile::TempDir;
 
 /// Recorded on machine `a` at 100.64.0.1, whose peers are `b` and `c`.

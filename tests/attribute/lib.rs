@@ -33,7 +33,7 @@ pub fn test(arguments: TokenStream, mut function: TokenStream) -> TokenStream {
         _ => panic!("expected #[test] or #[test(part = \"NAME\")]"),
     };
     let registration = format!(
-        "::inventory::submit!(crate::support::harness::Test {{
+        "::support::harness::submit!(::support::harness::Test {{
             name: concat!(module_path!(), \"::{name}\"),
             ignored: {ignored},
             part: {part},

@@ -10,10 +10,10 @@ use std::thread;
 use std::time::Duration;
 
 use super::{ALL, five_voters};
-use crate::support::cluster::Cluster;
-use crate::support::harness::needs;
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::harness::needs;
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 /// A backend on every voter, which responds with the voter's name whether or not it is the leader.
 struct Backends {

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 
 use super::{ALL, five_voters};
-use crate::support::cluster::Cluster;
-use crate::support::harness::{needs, skip_for_lack_of};
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::harness::{needs, skip_for_lack_of};
+use support::net::Net;
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 /// Runs a command against a cluster and checks its output.
 type Check = fn(&Cluster, &str);

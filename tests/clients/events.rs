@@ -7,8 +7,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use super::{ALL, five_voters};
-use crate::support::cluster::{Cluster, PORT};
-use crate::support::{NAMES, WAIT_TIMEOUT, wait_for};
+use support::cluster::{Cluster, PORT};
+use support::{NAMES, WAIT_TIMEOUT, wait_for};
 
 /// A subscription to a node's event stream.
 struct Subscriber {

@@ -9,8 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::{ALL, five_voters};
-use crate::support::cluster::{Cluster, PORT};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, PORT};
+use support::{NAMES, wait_for};
 
 fn attach(cluster: &Cluster, node: usize) -> Leadership {
     let address = SocketAddr::new(cluster.address(node).into(), PORT);

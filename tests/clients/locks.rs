@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use super::{ALL, five_voters};
-use crate::support::harness::needs;
-use crate::support::{NAMES, wait_for};
+use support::harness::needs;
+use support::{NAMES, wait_for};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
 

@@ -12,7 +12,7 @@ mod outsiders;
 mod python;
 mod python_lock;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
+use support::cluster::{Cluster, Timing, on_loopback};
 
 /// The indices of all nodes.
 const ALL: [usize; 5] = [0, 1, 2, 3, 4];

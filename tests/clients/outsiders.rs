@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use crate::netns::network::Network;
-use crate::support::cluster::{Cluster, Host, PORT, Timing};
-use crate::support::harness::needs;
-use crate::support::net::Net;
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, documents, wait_for};
+use support::cluster::{Cluster, Host, PORT, Timing};
+use support::harness::needs;
+use support::net::Net;
+use support::process::{Process, program};
+use support::{NAMES, documents, wait_for};
 
 const READ_TOKEN: &str = "a-read-token-for-this-test";
 

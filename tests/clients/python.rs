@@ -3,10 +3,10 @@
 use rustix::process::Signal;
 
 use super::{ALL, five_voters};
-use crate::support::cluster::Cluster;
-use crate::support::harness::needs;
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::harness::needs;
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/leadership.py");
 

@@ -6,12 +6,12 @@ use std::process::Command;
 use std::time::Instant;
 
 use crate::netns::network::Network;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::documents::{file, text};
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::{NAMES, poll_until, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::documents::{file, text};
+use support::harness::{needs, needs_root};
+use support::net::Net;
+use support::process::Process;
+use support::{NAMES, poll_until, wait_for};
 
 /// Holds the lock `x`, with the keyword arguments in `argv[1]`, until its token is revoked. It then
 /// idles inside the `with` block, so that it never releases the lock.

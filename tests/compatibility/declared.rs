@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::{fs, io};
 
 use super::Surface;
-use crate::support::documents::{column, diagnostics, file, rows, text, with_key};
+use support::documents::{column, diagnostics, file, rows, text, with_key};
 
 /// Returns every item that can be collected without a running node.
 pub(super) fn items() -> Surface {
@@ -105,7 +105,7 @@ fn keys() -> Vec<String> {
 /// `KEY default VALUE` item, checks the default instead.
 pub(super) fn is_read(item: &str) -> bool {
     let Some((key, default)) = item.split_once(" default ") else {
-        let error = diagnostics(item);
+        let error = diagnostics(item, |text| config::parse(text).map(|loaded| loaded.warnings));
         let ignored_key_phrases = ["unknown key", "ignored here", "no longer has any effect"];
         return !error.is_empty()
             && ignored_key_phrases.iter().all(|phrase| !error.contains(phrase));

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use super::Surface;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::http::Response;
-use crate::support::process::program;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::http::Response;
+use support::process::program;
+use support::{NAMES, wait_for};
 
 /// A lease long enough to survive a busy machine.
 const STEADY: Timing = Timing { heartbeat_ms: 250, lease_ms: 3_000 };

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use crate::support::documents::file;
+use support::documents::file;
 
 /// A set of items, each prefixed with its topic: `metrics: ringrift_p2p_term gauge`.
 type Surface = BTreeSet<String>;

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-use crate::support::cluster::{Cluster, Host, PORT, Timing};
-use crate::support::harness::{needs_root, skip_for_lack_of};
-use crate::support::net::Net;
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, WAIT_TIMEOUT, wait_for};
+use support::cluster::{Cluster, Host, PORT, Timing};
+use support::harness::{needs_root, skip_for_lack_of};
+use support::net::Net;
+use support::process::{Process, program};
+use support::{NAMES, WAIT_TIMEOUT, wait_for};
 
 /// These addresses are all assigned to the test's own loopback interface.
 const NODE_IP: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);

@@ -13,12 +13,12 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 
 use super::{ALL, three_voters};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::{needs_root, skip_for_lack_of};
-use crate::support::journal::Journal;
-use crate::support::net::Net;
-use crate::support::process::program;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::{needs_root, skip_for_lack_of};
+use support::journal::Journal;
+use support::net::Net;
+use support::process::program;
+use support::{NAMES, wait_for};
 
 const TOKEN: &str = "a-token-of-this-test";
 

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-use crate::support::http::Client;
-use crate::support::net::Net;
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, wait_for};
+use support::http::Client;
+use support::net::Net;
+use support::process::{Process, program};
+use support::{NAMES, wait_for};
 
 /// A `cluster` process in its own namespace.
 struct DemoCluster {

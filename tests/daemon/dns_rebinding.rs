@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use super::three_voters;
-use crate::support::NAMES;
+use support::NAMES;
 
 /// A web page can make its own host name resolve to a node. The browser then treats the node as the
 /// page's origin, and would let the page read every response.

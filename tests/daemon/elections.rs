@@ -5,9 +5,9 @@ use rustix::process::Signal;
 use std::time::Instant;
 
 use super::{ALL, three_voters};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::watch::{Claim, Watch};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::watch::{Claim, Watch};
+use support::{NAMES, wait_for};
 
 /// Starts and watches a new cluster, and returns it with its first leader and term.
 fn bootstrap(mut cluster: Cluster) -> (Cluster, Watch, (usize, u64)) {

@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use super::{ALL, ALL_FIVE};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::journal::{Journal, TICKER};
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::journal::{Journal, TICKER};
+use support::process::{Process, program};
+use support::{NAMES, wait_for};
 
 /// Returns a key that repeats one hexadecimal digit.
 fn key(digit: char) -> String {

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::Path;
 
 use super::ALL;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs;
-use crate::support::journal::Journal;
-use crate::support::process::program;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs;
+use support::journal::Journal;
+use support::process::program;
+use support::{NAMES, wait_for};
 
 /// The escape methods, as the journal names them.
 const ESCAPE_METHODS: [&str; 5] = ["timeout", "setsid", "python", "daemon", "itself"];

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{ALL, ALL_FIVE, three_voters};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs_root;
-use crate::support::journal::{Journal, TICKER};
-use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs_root;
+use support::journal::{Journal, TICKER};
+use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 /// Creates three voters and their journal, without starting them.
 fn journaled_cluster() -> (Cluster, Journal) {
@@ -25,7 +25,7 @@ fn exec(
     options: &[&str],
     script: &str,
 ) -> Command {
-    let mut command = crate::support::process::program(cluster.net(node));
+    let mut command = support::process::program(cluster.net(node));
     command.args(["exec", "--node", NAMES[node]]).args(options);
     command.args(["--", "/bin/sh", "-c", script]).current_dir(cluster.dir.path());
     command.env("JOURNAL", journal.path());
@@ -203,7 +203,7 @@ fn hooks_guide_examples_work() {
     for node in ALL {
         let mut args = example.split_whitespace();
         assert_eq!(args.next(), Some("ringrift-p2p"));
-        let mut command = crate::support::process::program(cluster.net(node));
+        let mut command = support::process::program(cluster.net(node));
         command.args(args).current_dir(&dir).env("JOURNAL", journal.path());
         command.env("RINGRIFT_NODE_ID", NAMES[node]);
         cluster.start_with(node, command);

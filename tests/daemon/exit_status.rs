@@ -5,9 +5,9 @@ use std::fs;
 use std::sync::Arc;
 
 use super::three_voters;
-use crate::support::cluster::{Cluster, PORT, Timing, on_loopback};
-use crate::support::net::Net;
-use crate::support::process::{Process, program};
+use support::cluster::{Cluster, PORT, Timing, on_loopback};
+use support::net::Net;
+use support::process::{Process, program};
 
 /// Runs `node` until it exits, and returns its exit status and log.
 #[track_caller]

@@ -3,8 +3,8 @@
 use rustix::process::Signal;
 
 use super::{ALL, three_voters};
-use crate::support::cluster::Cluster;
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::{NAMES, wait_for};
 
 /// Runs a command on `node`, and returns its output on one line.
 fn output(cluster: &Cluster, node: usize, args: &[&str]) -> String {

@@ -9,8 +9,8 @@ use ringrift_wire::{
 use std::net::{SocketAddr, UdpSocket};
 
 use super::ALL;
-use crate::support::cluster::{Cluster, PORT, Timing, on_loopback};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, PORT, Timing, on_loopback};
+use support::{NAMES, wait_for};
 
 /// Terms far beyond the current one: near the unsigned limit, near the signed limit, and a
 /// plausible one.

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
 use super::{ALL, three_voters};
-use crate::support::clients::{self, Clients, Store, write};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs;
-use crate::support::{NAMES, wait_for};
+use support::clients::{self, Clients, Store, write};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs;
+use support::{NAMES, wait_for};
 
 /// A shorter lease than [`Timing::STEADY`], but still long enough for a busy machine.
 const SHORT_LEASE: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_000 };
@@ -219,7 +219,7 @@ fn key_rotation_resets_only_connections_of_the_removed_key() {
             cluster.request(node, "POST", "/keys/reload").expect("the node should respond");
         assert_eq!(reloaded.status, 200, "{}", reloaded.body);
     };
-    let (old, new) = (crate::support::cluster::KEY, 0x22);
+    let (old, new) = (support::cluster::KEY, 0x22);
     let mut old_clients = [1, 2].map(|node| connect_to_leader(&cluster, node, 0));
     for keys in [[old, new], [new, old]] {
         for node in ALL {

@@ -13,8 +13,8 @@ use std::thread;
 
 use super::ALL;
 use super::forward::{SERVICE, forward_ports, port};
-use crate::support::WAIT_TIMEOUT;
-use crate::support::cluster::{Cluster, KEY, Timing, on_loopback};
+use support::WAIT_TIMEOUT;
+use support::cluster::{Cluster, KEY, Timing, on_loopback};
 
 const SECRET: &[u8] = b"AUTH correct-horse";
 

@@ -7,8 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 
 use super::three_voters;
-use crate::support::cluster::{Cluster, PORT};
-use crate::support::{WAIT_TIMEOUT, wait_for};
+use support::cluster::{Cluster, PORT};
+use support::{WAIT_TIMEOUT, wait_for};
 
 /// Opens four streams to the first node from `source`, and confirms them when the node calls back.
 fn open_confirmed(cluster: &Cluster, source: Ipv4Addr) -> [TcpStream; 4] {

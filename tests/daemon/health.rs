@@ -1,9 +1,9 @@
 //! Health checks: an unhealthy leader transfers leadership, and leads only if no healthy voter can.
 
 use super::{ALL, ALL_FIVE};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::process::program;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::process::program;
+use support::{NAMES, wait_for};
 
 /// Adds a health check to the configuration.
 fn configure_health_check(cluster: &Cluster, settings: &str) {

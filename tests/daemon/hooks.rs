@@ -4,11 +4,11 @@ use rustix::process::Signal;
 use std::process::Command;
 
 use super::ALL;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs_root;
-use crate::support::journal::Journal;
-use crate::support::process::program;
-use crate::support::{NAMES, poll_until, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs_root;
+use support::journal::Journal;
+use support::process::program;
+use support::{NAMES, poll_until, wait_for};
 
 /// Creates three voters with hooks, without starting them.
 fn with_hooks(hooks: &[(&str, &str)], extra: &str) -> (Cluster, Journal) {
@@ -99,7 +99,7 @@ fn failed_gain_hook_resigns_and_reports() {
     let failing_hook = r#"test "$RINGRIFT_NODE_ID" != nebius-backbone-1 -a "$RINGRIFT_NODE_ID" != vultr-a100-20gb"#;
     let (mut cluster, journal) = with_hooks(&[("on_gain", failing_hook), ("on_lose", ":")], "");
     start_all(&mut cluster, &journal);
-    let is_success = |line: &crate::support::journal::Line| {
+    let is_success = |line: &support::journal::Line| {
         line.kind == "gain" && ![NAMES[0], NAMES[1]].contains(&line.node.as_str())
     };
     wait_for("a node whose hook succeeds", || journal.lines().iter().any(is_success).then_some(()));
@@ -130,13 +130,13 @@ fn leader_change_hook_runs_on_every_node() {
     let (next, _) = cluster.wait_agreed(&cluster.running());
     let is_notified = |node: usize| {
         let expected = format!("leader={} before={}", NAMES[next], NAMES[leader]);
-        let is_match = |line: &crate::support::journal::Line| {
+        let is_match = |line: &support::journal::Line| {
             line.node == NAMES[node] && line.phase == "end" && line.rest.starts_with(&expected)
         };
         journal.lines().iter().any(is_match)
     };
     for node in cluster.running() {
-        let notified = poll_until(crate::support::WAIT_TIMEOUT, || is_notified(node).then_some(()));
+        let notified = poll_until(support::WAIT_TIMEOUT, || is_notified(node).then_some(()));
         assert!(notified.is_some(), "node {node} was not notified: {:#?}", journal.lines());
     }
 }

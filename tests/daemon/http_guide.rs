@@ -6,12 +6,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::support::cluster::KEY;
-use crate::support::documents::text;
-use crate::support::harness::needs;
-use crate::support::net::Net;
-use crate::support::process::{Process, program};
-use crate::support::{WAIT_TIMEOUT, poll_until, wait_for};
+use support::cluster::KEY;
+use support::documents::text;
+use support::harness::needs;
+use support::net::Net;
+use support::process::{Process, program};
+use support::{WAIT_TIMEOUT, poll_until, wait_for};
 
 /// A `curl -i` command and its documented output.
 struct Sample {

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::{NAMES, wait_for};
 
 fn get(cluster: &Cluster, path: &str) -> Option<Value> {
     serde_json::from_str(&cluster.request(0, "GET", path)?.body).ok()

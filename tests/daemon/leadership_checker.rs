@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
-use crate::support::watch::{Claim, outside_leases, tenures, violations};
+use support::watch::{Claim, outside_leases, tenures, violations};
 
 /// A claim as (node, term, sent, read, remaining lease), with times in milliseconds.
 struct Sample(usize, u64, u64, u64, u64);

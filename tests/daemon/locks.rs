@@ -14,11 +14,11 @@ use std::thread;
 use std::time::Instant;
 
 use super::{ALL, ALL_FIVE};
-use crate::support::clients::{self, write};
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs;
-use crate::support::process::program;
-use crate::support::{NAMES, wait_for};
+use support::clients::{self, write};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs;
+use support::process::program;
+use support::{NAMES, wait_for};
 
 /// For tests that lose the leader or a holder. Jobs lose their locks if there is no leader for long.
 const SHORT_LEASE: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_000 };

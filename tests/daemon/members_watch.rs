@@ -4,9 +4,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::process::Process;
-use crate::support::wait_for;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::process::Process;
+use support::wait_for;
 
 fn start_with_gpu(cluster: &mut Cluster, node: usize, gpu: &str) {
     let mut command = cluster.command(node);

@@ -37,7 +37,7 @@ mod unauthenticated_datagrams;
 mod voters;
 mod work_status;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
+use support::cluster::{Cluster, Timing, on_loopback};
 
 /// Every node of the usual cluster.
 const ALL: [usize; 3] = [0, 1, 2];

@@ -1,8 +1,8 @@
 //! Runs the commands in `docs/operations.md` that move leadership.
 
 use super::{ALL, three_voters};
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, wait_for};
+use support::process::{Process, program};
+use support::{NAMES, wait_for};
 
 const PAGE: &str = include_str!("../../docs/operations.md");
 

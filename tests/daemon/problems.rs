@@ -5,9 +5,9 @@ use std::process::Command;
 
 use super::{ALL, ALL_FIVE, three_voters};
 use crate::netns::network::Network;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::process::program;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::process::program;
+use support::{NAMES, wait_for};
 
 /// Runs a command. Returns its exit status, and its output followed by every node's view.
 fn run(cluster: &Cluster, mut command: Command) -> (Option<i32>, String) {

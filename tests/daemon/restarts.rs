@@ -4,8 +4,8 @@ use rustix::process::Signal;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::ALL;
-use crate::support::cluster::{Timing, on_loopback};
-use crate::support::wait_for;
+use support::cluster::{Timing, on_loopback};
+use support::wait_for;
 
 #[test]
 fn terms_rise_across_full_restarts() {

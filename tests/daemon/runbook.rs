@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use super::ALL_FIVE;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs;
-use crate::support::net::Net;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs;
+use support::net::Net;
+use support::{NAMES, wait_for};
 
 const CHECK_LEADER: &str = "curl -s http://localhost:8770/status | jq '.leader_id'";
 const CHECK_VOTERS: &str = "curl -s http://localhost:8770/status | jq '.voters'";

@@ -4,8 +4,8 @@ use rustix::process::Signal;
 use std::time::Instant;
 
 use super::{ALL, ALL_FIVE, three_voters};
-use crate::support::cluster::{Cluster, PORT, Timing, on_loopback};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, PORT, Timing, on_loopback};
+use support::{NAMES, wait_for};
 
 /// Starts supervised voters.
 fn start_supervised_cluster(voters: usize, timing: Timing) -> Cluster {

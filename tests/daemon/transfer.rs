@@ -6,10 +6,10 @@ use std::process::Output;
 use std::time::Instant;
 
 use super::ALL;
-use crate::support::cluster::{Cluster, Timing, on_disk};
-use crate::support::harness::needs;
-use crate::support::watch::{Watch, tenures};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing, on_disk};
+use support::harness::needs;
+use support::watch::{Watch, tenures};
+use support::{NAMES, wait_for};
 
 /// Starts a cluster, and returns it with its watch, leader and term. Unless `settings` is empty, it
 /// replaces `preempt_delay` in the `election` section.

@@ -8,8 +8,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use super::{ALL, ALL_FIVE, three_voters};
-use crate::support::cluster::{PORT, Timing, on_loopback};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{PORT, Timing, on_loopback};
+use support::{NAMES, wait_for};
 
 /// The number of datagrams of each kind that every node receives.
 const ROUNDS: usize = 200;

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Instant;
 use tempfile::TempDir;
 
-use crate::support::flood;
-use crate::support::http::Client;
-use crate::support::net::Net;
-use crate::support::process::{Process, SUPERVISED_FLAG, program};
-use crate::support::watch::Watch;
-use crate::support::{poll_until, wait_for};
+use support::flood;
+use support::http::Client;
+use support::net::Net;
+use support::process::{Process, SUPERVISED_FLAG, program};
+use support::watch::Watch;
+use support::{poll_until, wait_for};
 
 /// The hosts in the configuration, all on one loopback interface.
 const HOSTS: [&str; 10] = ["a", "b", "c", "d", "e", "v", "w", "x", "y", "z"];

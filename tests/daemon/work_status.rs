@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use crate::netns::network::{Links, Network};
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::harness::needs;
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
+use support::cluster::{Cluster, Timing};
+use support::harness::needs;
+use support::process::{Process, program};
+use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 const VOTERS: [usize; 3] = [0, 1, 2];
 const OBSERVER: usize = 3;

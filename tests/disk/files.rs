@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use super::{ALL, five_voters, log_of};
-use crate::support::NAMES;
-use crate::support::cluster::Cluster;
+use support::NAMES;
+use support::cluster::Cluster;
 
 /// The size of a slot and the distance between the two slots, which are the same in every version.
 const SLOT_LEN: usize = 1_536;

@@ -11,9 +11,9 @@ mod mounts;
 mod removed;
 mod tampered;
 
-use crate::support::cluster::{Cluster, Timing, on_disk};
-use crate::support::{NAMES, wait_for};
 use serde_json::Value;
+use support::cluster::{Cluster, Timing, on_disk};
+use support::{NAMES, wait_for};
 
 /// The indices of all nodes.
 const ALL: [usize; 5] = [0, 1, 2, 3, 4];

@@ -2,9 +2,9 @@
 
 use super::mounts::Mounts;
 use super::{ALL, five_voters, log_of, wait_leader_moved, wait_store_failed};
-use crate::support::NAMES;
-use crate::support::cluster::Cluster;
-use crate::support::harness::{needs, needs_root};
+use support::NAMES;
+use support::cluster::Cluster;
+use support::harness::{needs, needs_root};
 
 /// Runs `node` in the namespace, asserts that it exits with status 74, and returns its log.
 #[track_caller]
@@ -55,7 +55,7 @@ fn full_disk_only_prevents_creating_a_store() {
         assert_eq!(super::store_status(&cluster, node)["works"], true, "{name}");
     }
     // The lock table is preallocated too.
-    crate::support::wait_for("a grant", || {
+    support::wait_for("a grant", || {
         cluster.request(leader, "POST", "/locks/x").filter(|response| response.status == 200)
     });
     let log = assert_startup_fails(&mut cluster, &mounts, 4);

@@ -4,7 +4,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::cluster::Cluster;
+use support::cluster::Cluster;
 
 /// A mount namespace, held by a process that sleeps in it.
 pub struct Mounts {

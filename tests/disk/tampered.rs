@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use super::{ALL, STEADY, log_of, wait_leader_moved, wait_store_failed, wait_store_recovered};
-use crate::support::cluster::{Cluster, Timing, on_disk};
-use crate::support::harness::needs;
-use crate::support::tracer::Tracer;
-use crate::support::wait_for;
+use support::cluster::{Cluster, Timing, on_disk};
+use support::harness::needs;
+use support::tracer::Tracer;
+use support::wait_for;
 
 /// The strace action that delays a system call by 1,000 s.
 const HANG: &str = "delay_enter=1000000000";

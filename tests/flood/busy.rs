@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs_root;
-use crate::support::process::program;
-use crate::support::{NAMES, wait_for};
 use crate::{ALL, TIMING, acknowledged_heartbeats, configure, exclusive};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs_root;
+use support::process::program;
+use support::{NAMES, wait_for};
 
 /// Runs `work` while two threads per core spin.
 fn with_cpu_load<T>(work: impl FnOnce() -> T) -> T {

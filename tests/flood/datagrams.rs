@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, PORT};
-use crate::support::flood::{self, Flood};
-use crate::support::net::Net;
-use crate::support::{NAMES, wait_for};
 use crate::{ALL, KEY, acknowledged_heartbeats, encrypted_cluster, exclusive};
+use support::cluster::{Cluster, PORT};
+use support::flood::{self, Flood};
+use support::net::Net;
+use support::{NAMES, wait_for};
 
 /// The minimum size of a flood.
 const MIN_DATAGRAMS: u64 = 200_000;

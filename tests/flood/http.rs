@@ -8,10 +8,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, Host, PORT, on_loopback};
-use crate::support::net::Net;
-use crate::support::{WAIT_TIMEOUT, wait_for};
 use crate::{ALL, TIMING, acknowledged_heartbeats, configure, exclusive};
+use support::cluster::{Cluster, Host, PORT, on_loopback};
+use support::net::Net;
+use support::{WAIT_TIMEOUT, wait_for};
 
 /// More connections than a node keeps open.
 const MANY_CONNECTIONS: usize = 2_500;

@@ -9,9 +9,6 @@ extern crate ringrift_test;
 mod busy;
 mod datagrams;
 mod http;
-#[expect(dead_code, reason = "tests/daemon and tests/netns use the rest")]
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::fs::{self, File};
 use support::cluster::{Cluster, KEY, Timing, on_loopback};
@@ -48,6 +45,4 @@ fn acknowledged_heartbeats(cluster: &Cluster, leader: usize) -> f64 {
     cluster.metric(leader, "ringrift_p2p_leader_heartbeats_acknowledged_total")
 }
 
-fn main() {
-    support::harness::run();
-}
+support::main!();

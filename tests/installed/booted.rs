@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
 use super::{repo_path, run_checked};
-use crate::support::poll_until;
+use support::poll_until;
 
 /// The timeout for a whole script. The hang test alone waits 20 seconds for the service manager's
 /// watchdog.

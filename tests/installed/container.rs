@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::installer::Machine;
 use super::{architecture, repo_path, run_checked};
-use crate::support::harness::{needs, skip_for_lack_of};
+use support::harness::{needs, skip_for_lack_of};
 
 /// Starts, kills and stops the container, and checks its state after each step.
 const SCRIPT: &str = r#"

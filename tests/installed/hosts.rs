@@ -4,8 +4,8 @@
 
 use super::booted::{SCRIPT_TIMEOUT, System};
 use super::{documented_commands, read_repo_file};
-use crate::support::net::Net;
-use crate::support::poll_until;
+use support::net::Net;
+use support::poll_until;
 
 /// The prefix of the hosts' addresses.
 pub const SUBNET_PREFIX: &str = "10.99.0.";

@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use super::{architecture, read_repo_file, repo_path, run_checked};
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::wait_for;
+use support::harness::{needs, needs_root};
+use support::net::Net;
+use support::process::Process;
+use support::wait_for;
 
 /// The URL of the file server.
 const URL: &str = "http://127.0.0.1:8000";

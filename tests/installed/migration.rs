@@ -9,9 +9,9 @@ use std::time::Instant;
 use super::booted::{SCRIPT_TIMEOUT, System};
 use super::hosts::{SUBNET_PREFIX, bridged_hosts};
 use super::{documented_commands, read_repo_file};
-use crate::support::http::Client;
-use crate::support::net::Net;
-use crate::support::poll_until;
+use support::http::Client;
+use support::net::Net;
+use support::poll_until;
 
 const PAGE: &str = "docs/migration.md";
 

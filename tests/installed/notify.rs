@@ -6,8 +6,8 @@ use std::os::unix::net::UnixDatagram;
 use std::time::Instant;
 
 use super::unit::command_line;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::{NAMES, WAIT_TIMEOUT, wait_for};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::{NAMES, WAIT_TIMEOUT, wait_for};
 
 /// A lease too long for a test to wait out.
 const LONG_LEASE: Timing = Timing { heartbeat_ms: 1_000, lease_ms: 60_000 };

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use super::run_checked;
-use crate::support::harness::{needs, tool};
+use support::harness::{needs, tool};
 
 fn program(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringrift-p2p"));

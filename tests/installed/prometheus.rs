@@ -7,9 +7,9 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use super::{read_repo_file, repo_path, run_checked};
-use crate::support::cluster::{Timing, on_loopback};
-use crate::support::documents::has_anchor;
-use crate::support::harness::tool;
+use support::cluster::{Timing, on_loopback};
+use support::documents::has_anchor;
+use support::harness::tool;
 
 /// Metric names inherited from other programs, which violate promtool's naming rules.
 const INHERITED_NAMES: [&str; 6] = [

@@ -2,10 +2,10 @@
 //!
 //! Unlike its neighbours, this module is part of `processes.rs`.
 
-use crate::support::cluster::{Timing, on_loopback};
-use crate::support::documents;
-use crate::support::harness::needs;
-use crate::support::net::Net;
+use support::cluster::{Timing, on_loopback};
+use support::documents;
+use support::harness::needs;
+use support::net::Net;
 
 /// Commands that are skipped because they need systemd or an installed system.
 const SYSTEM_COMMANDS: [&str; 3] = ["systemctl ", "sudo journalctl ", "df "];

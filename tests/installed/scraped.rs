@@ -16,12 +16,12 @@ use std::thread;
 use std::time::Instant;
 
 use super::read_repo_file;
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs;
-use crate::support::legacy::MockOrchestrator;
-use crate::support::net::Net;
-use crate::support::process::{Process, SUPERVISED_FLAG, program};
-use crate::support::{NAMES, poll_until};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs;
+use support::legacy::MockOrchestrator;
+use support::net::Net;
+use support::process::{Process, SUPERVISED_FLAG, program};
+use support::{NAMES, poll_until};
 
 /// A heartbeat of 15 s and a lease of 60 s, compressed sixty-fold.
 const COMPRESSED_TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 1_000 };

@@ -2,7 +2,7 @@
 //! line parses.
 
 use super::{read_repo_file, repo_path, run_checked};
-use crate::support::harness::tool;
+use support::harness::tool;
 
 /// Each unit with its highest allowed `systemd-analyze security` exposure, from 0 (hardened)
 /// to 100.

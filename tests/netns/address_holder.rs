@@ -18,11 +18,11 @@ use std::thread;
 
 use super::network::Network;
 use super::virtual_ip::{IP, IP6, hold, holder_command};
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::harness::needs;
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::wait_for;
+use support::cluster::{Cluster, Timing};
+use support::harness::needs;
+use support::net::Net;
+use support::process::Process;
+use support::wait_for;
 
 const SECOND: Duration = Duration::from_secs(1);
 

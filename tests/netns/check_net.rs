@@ -5,9 +5,9 @@ use serde_json::Value;
 use std::path::Path;
 
 use super::network::Network;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing};
+use support::process::{Process, program};
+use support::{NAMES, wait_for};
 
 /// A lease long enough that the check warns about no machine's disk or clock.
 const TIMING: Timing = Timing { heartbeat_ms: 1_000, lease_ms: 60_000 };

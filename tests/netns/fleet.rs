@@ -3,7 +3,6 @@
 //! provisioned with.
 
 use core::time::Duration;
-use ringrift_p2p::internals::config::{Env, promise_file};
 use serde_json::Value;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,12 +13,13 @@ use std::time::Instant;
 use tempfile::TempDir;
 
 use super::network::Network;
-use crate::support::http::Client;
-use crate::support::net::Net;
-use crate::support::poll_until;
-use crate::support::process::{Process, SUPERVISED_FLAG, program};
-use crate::support::watch::Watch;
 use crate::upgrade::binaries::current_binary;
+use support::http::Client;
+use support::net::Net;
+use support::node::promise_file;
+use support::poll_until;
+use support::process::{Process, SUPERVISED_FLAG, program};
+use support::watch::Watch;
 
 /// A machine and the node that runs on it.
 pub(super) struct Machine {
@@ -144,10 +144,7 @@ impl Fleet {
     pub(super) fn lose(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         machine.process.take().expect("the process was started").kill();
-        let id = machine.name.parse().expect("the name should be valid");
-        if let Some(file) = promise_file(&machine.dir, id, &Env::from_process()) {
-            let _may_be_gone = fs::remove_file(file);
-        }
+        let _may_be_gone = fs::remove_file(promise_file(&machine.name, &machine.dir));
     }
 
     /// Assigns a fresh address to the machine.
@@ -251,8 +248,7 @@ impl Fleet {
     #[track_caller]
     pub(super) fn wait_for_leader(&self, machines: &[usize], context: &str) -> (usize, Duration) {
         let started_at = Instant::now();
-        let Some(leader) = poll_until(crate::support::WAIT_TIMEOUT, || self.leader_of(machines))
-        else {
+        let Some(leader) = poll_until(support::WAIT_TIMEOUT, || self.leader_of(machines)) else {
             let views = machines.iter().map(|&index| {
                 format!(
                     "{index}: {:#}\n",
@@ -270,7 +266,7 @@ impl Fleet {
     #[track_caller]
     pub(super) fn wait_redundant(&self) -> usize {
         let mut advice_followed_at = Instant::now();
-        let leader_once_redundant = poll_until(crate::support::WAIT_TIMEOUT, || {
+        let leader_once_redundant = poll_until(support::WAIT_TIMEOUT, || {
             let leader = self.leader_of(&self.running());
             let voters = leader.and_then(|leader| self.get(leader, "/voters")).unwrap_or_default();
             let is_redundant = voters["survives"].as_u64() > Some(0) && voters["next"].is_null();

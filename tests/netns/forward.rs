@@ -8,8 +8,8 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::network::{Links, Network};
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::wait_for;
+use support::cluster::{Cluster, Timing};
+use support::wait_for;
 
 const FORWARDED_PORT: u16 = 16_379;
 

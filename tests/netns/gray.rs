@@ -19,8 +19,8 @@ use std::time::Instant;
 
 use super::Scene;
 use super::network::Links;
-use crate::support::NAMES;
-use crate::support::cluster::Timing;
+use support::NAMES;
+use support::cluster::Timing;
 
 const VOTERS: usize = 5;
 /// With 40% loss in each direction, a third of the round trips succeed. Eight attempts fit in the

@@ -6,10 +6,10 @@ use std::fs;
 
 use super::TIMING;
 use super::network::Network;
-use crate::support::cluster::Cluster;
-use crate::support::harness::needs;
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::harness::needs;
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 const HOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/python-leader.sh");
 const ORCHESTRATOR: &str =

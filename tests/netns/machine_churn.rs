@@ -16,9 +16,9 @@ use std::time::Instant;
 
 use super::fleet::Fleet;
 use super::soak::{seconds, seed};
-use crate::support::wait_for;
-use crate::support::watch::{tenures, violations};
 use crate::upgrade::binaries::{current_binary, released_binary};
+use support::wait_for;
+use support::watch::{tenures, violations};
 
 /// The time within which a connected majority must elect a leader. Only soak runs, which have the
 /// machine to themselves, assert it.
@@ -92,7 +92,7 @@ impl Churn {
             self.fleet.start(machine);
         }
         let all = self.fleet.running();
-        let deadline = Instant::now() + crate::support::WAIT_TIMEOUT;
+        let deadline = Instant::now() + support::WAIT_TIMEOUT;
         // An operator supplies the new addresses on the machine that did not move.
         while Instant::now() < deadline {
             thread::sleep(Duration::from_secs(2));

@@ -11,11 +11,11 @@ use std::thread::sleep;
 use std::time::Instant;
 use tempfile::TempDir;
 
-use crate::support::harness::needs;
-use crate::support::http::Client;
-use crate::support::net::Net;
-use crate::support::process::{Process, SUPERVISED_FLAG, program};
-use crate::support::{WAIT_TIMEOUT, wait_for};
+use support::harness::needs;
+use support::http::Client;
+use support::net::Net;
+use support::process::{Process, SUPERVISED_FLAG, program};
+use support::{WAIT_TIMEOUT, wait_for};
 
 /// Nodes on the loopback addresses of one namespace. The first five are voters.
 struct LoopbackCluster {

@@ -33,10 +33,10 @@ use rustix::process::Signal;
 use std::thread;
 use std::time::Instant;
 
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::watch::{Tenure, Watch};
-use crate::support::{poll_until, wait_for};
 use network::{Links, Network};
+use support::cluster::{Cluster, Timing};
+use support::watch::{Tenure, Watch};
+use support::{poll_until, wait_for};
 
 /// A lease long enough that a busy machine does not cause a leader change.
 const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_000 };

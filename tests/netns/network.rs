@@ -11,10 +11,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::support::cluster::{Cluster, Host, PORT, Timing};
-use crate::support::delay::PacketDelay;
-use crate::support::harness::needs;
-use crate::support::net::Net;
+use support::cluster::{Cluster, Host, PORT, Timing};
+use support::delay::PacketDelay;
+use support::harness::needs;
+use support::net::Net;
 
 /// The hosts and the bridge between them.
 pub struct Network {

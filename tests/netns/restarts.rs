@@ -10,8 +10,8 @@ use std::process::Command;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use super::{Links, Scene};
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::wait_for;
+use support::cluster::{Cluster, Timing};
+use support::wait_for;
 
 /// A lease long enough for four voters to restart well within it.
 const LONG_LEASE: Timing = Timing { heartbeat_ms: 500, lease_ms: 5_000 };

@@ -12,9 +12,9 @@ use std::{fs, thread};
 use tokio::sync::{Notify, watch};
 
 use super::network::Network;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::process::program;
-use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
+use support::cluster::{Cluster, Timing};
+use support::process::program;
+use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 const VOTERS: [usize; 3] = [0, 1, 2];
 const OBSERVER: usize = 3;

@@ -15,13 +15,13 @@ use std::thread::{self, JoinHandle};
 
 use super::virtual_ip::{IP, IP6};
 use super::{Links, Network};
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::harness::needs;
-use crate::support::lan::{self, Lan};
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 use crate::upgrade::binaries::released_binary;
+use support::cluster::{Cluster, Timing};
+use support::harness::needs;
+use support::lan::{self, Lan};
+use support::net::Net;
+use support::process::Process;
+use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_500 };
 

@@ -4,9 +4,9 @@ use core::time::Duration;
 
 use super::Scene;
 use super::network::Network;
-use crate::support::cluster::Timing;
-use crate::support::process::Process;
-use crate::support::{NAMES, poll_until};
+use support::cluster::Timing;
+use support::process::Process;
+use support::{NAMES, poll_until};
 
 /// The command outlasts its TTL, so it finishes only if renewals work.
 #[test]

@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use super::network::{Links, Network};
 use super::{SLACK, TIMING, poll_until, wait_for};
-use crate::support::cluster::Cluster;
+use support::cluster::Cluster;
 
 const VOTERS: usize = 5;
 /// The voters that are never restarted.

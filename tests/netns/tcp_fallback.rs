@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use super::mesh::tcp_sockets;
 use super::network::{Links, Network};
 use super::{Scene, TIMING};
-use crate::support::cluster::{KEY, PORT, Timing};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{KEY, PORT, Timing};
+use support::{NAMES, wait_for};
 
 /// A lease for tests in which the leader needs every remaining voter. With the default timing, the
 /// leader would lose its lease if one of them were starved of CPU for a second.

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::Scene;
 use super::network::Links;
-use crate::support::cluster::Timing;
-use crate::support::wait_for;
+use support::cluster::Timing;
+use support::wait_for;
 
 /// The lease outlasts the partition, and heartbeats are so rare that the partitioned voters' last
 /// responses still look recent.

@@ -17,10 +17,10 @@ use std::thread;
 use std::time::Instant;
 
 use super::{Links, Network, SLACK, soak};
-use crate::support::clients::{Clients, Store, open, serve, write};
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::process::Process;
-use crate::support::{NAMES, poll_until, wait_for};
+use support::clients::{Clients, Store, open, serve, write};
+use support::cluster::{Cluster, Timing};
+use support::process::Process;
+use support::{NAMES, poll_until, wait_for};
 
 pub const IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
 pub const IP6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 0x77, 0, 0, 0, 0, 0, 0x100));

@@ -3,12 +3,6 @@
 
 mod proxy;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::http::Client;
-use crate::support::legacy::MockOrchestrator;
-use crate::support::net::Net;
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, wait_for};
 use core::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -16,6 +10,12 @@ use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::http::Client;
+use support::legacy::MockOrchestrator;
+use support::net::Net;
+use support::process::{Process, program};
+use support::{NAMES, wait_for};
 
 /// A lease long enough to survive a busy machine.
 const TIMING: Timing = Timing { heartbeat_ms: 500, lease_ms: 2_500 };

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use crate::support::net::Net;
+use support::net::Net;
 
 /// A host name that only the proxy can resolve.
 pub const NAME: &str = "voter.far";

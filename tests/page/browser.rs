@@ -8,8 +8,8 @@ use std::process::{Child, ChildStdin, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
-use crate::support::net::Net;
-use crate::support::{WAIT_TIMEOUT, wait_for};
+use support::net::Net;
+use support::{WAIT_TIMEOUT, wait_for};
 
 /// Chromium expects its pipes on descriptors 3 and 4. Two names resolve to loopback: a public one,
 /// as in DNS rebinding, and a local one that is not in the configuration.

@@ -7,11 +7,11 @@ mod labels;
 mod large_cluster;
 mod services;
 
-use crate::support::cluster::{Cluster, Timing, on_loopback};
-use crate::support::harness::needs;
-use crate::support::{NAMES, wait_for};
 use browser::Browser;
 use std::path::Path;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::harness::needs;
+use support::{NAMES, wait_for};
 
 /// The indices of all nodes.
 const ALL: [usize; 5] = [0, 1, 2, 3, 4];

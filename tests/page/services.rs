@@ -2,7 +2,7 @@
 
 use super::{assert_readable, open, start_cluster};
 use crate::netns::service_status::{Candidate, PASSING, failing};
-use crate::support::NAMES;
+use support::NAMES;
 
 #[test]
 fn services_are_listed_and_reasons_stay_text() {

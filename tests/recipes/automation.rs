@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use super::machine::Machine;
 use crate::installed::hosts::{SUBNET_PREFIX, bridged_hosts};
-use crate::support::documents::{file, text};
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
+use support::documents::{file, text};
+use support::harness::{needs, needs_root};
+use support::net::Net;
 
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 

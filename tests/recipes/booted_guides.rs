@@ -6,10 +6,10 @@ use tempfile::TempDir;
 use super::booted_keepalived::START_NGINX;
 use super::machine::Machine;
 use crate::installed::hosts::bridged_hosts;
-use crate::support::documents::text;
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
-use crate::support::wait_for;
+use support::documents::text;
+use support::harness::{needs, needs_root};
+use support::net::Net;
+use support::wait_for;
 
 /// A provider that requires credentials, and rejects a redundant assignment.
 const PROVIDER_CLI: &str = r#"[ -n "$PROVIDER_TOKEN" ] || exit 1

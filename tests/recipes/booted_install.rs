@@ -7,9 +7,9 @@ use tempfile::TempDir;
 
 use super::machine::Machine;
 use crate::installed::hosts::bridged_hosts;
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
-use crate::support::{WAIT_TIMEOUT, poll_until};
+use support::harness::{needs, needs_root};
+use support::net::Net;
+use support::{WAIT_TIMEOUT, poll_until};
 
 const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
 

@@ -4,9 +4,9 @@ use core::time::Duration;
 use std::thread;
 
 use super::machine::{Machine, Pair, recipe};
-use crate::support::documents::text;
-use crate::support::harness::needs;
-use crate::support::wait_for;
+use support::documents::text;
+use support::harness::needs;
+use support::wait_for;
 
 /// Installs a job that counts its runs.
 fn install_job(machine: &Machine, job: &str) {

@@ -5,10 +5,10 @@ use std::fs;
 
 use super::machine::Machine;
 use crate::installed::hosts::bridged_hosts;
-use crate::support::documents::text;
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
-use crate::support::{WAIT_TIMEOUT, poll_until};
+use support::documents::text;
+use support::harness::{needs, needs_root};
+use support::net::Net;
+use support::{WAIT_TIMEOUT, poll_until};
 
 /// Starts nginx now and at boot, serving the host name.
 pub const START_NGINX: &str = r"

@@ -2,10 +2,10 @@
 //! `examples/redis.yaml`.
 
 use super::redis::{ALL, Deployment, Fault};
-use crate::support::cluster::Cluster;
-use crate::support::harness::needs;
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::harness::needs;
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 const RECIPE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/beat.sh");
 

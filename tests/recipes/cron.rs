@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use crate::netns::network::Network;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::harness::{needs, needs_root};
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing};
+use support::harness::{needs, needs_root};
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 const RECIPE: &str = include_str!("../../examples/nightly.cron");
 

@@ -7,10 +7,10 @@ use tempfile::TempDir;
 
 use crate::installed::booted::{SCRIPT_TIMEOUT, System};
 use crate::installed::hosts::bridged_hosts;
-use crate::support::documents::text;
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
-use crate::support::{WAIT_TIMEOUT as TIMEOUT, poll_until};
+use support::documents::text;
+use support::harness::{needs, needs_root};
+use support::net::Net;
+use support::{WAIT_TIMEOUT as TIMEOUT, poll_until};
 
 /// Runs the scripts that the test sends, in order. The tests are root already, so `sudo` only runs
 /// its arguments.

@@ -3,10 +3,10 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 
-use crate::support::cluster::{Timing, on_loopback};
-use crate::support::documents::text;
-use crate::support::harness::needs;
-use crate::support::{NAMES, WAIT_TIMEOUT, wait_for};
+use support::cluster::{Timing, on_loopback};
+use support::documents::text;
+use support::harness::needs;
+use support::{NAMES, WAIT_TIMEOUT, wait_for};
 
 const ALL: [usize; 5] = [0, 1, 2, 3, 4];
 

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::netns::network::Network;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::harness::skip_for_lack_of;
-use crate::support::process::Process;
-use crate::support::{NAMES, poll_until, wait_for};
+use support::cluster::{Cluster, Timing};
+use support::harness::skip_for_lack_of;
+use support::process::Process;
+use support::{NAMES, poll_until, wait_for};
 
 const RECIPE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/ray.sh");
 

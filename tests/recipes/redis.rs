@@ -18,12 +18,12 @@ use std::time::Instant;
 use std::{env, fs, thread};
 
 use crate::netns::network::Network;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::harness::needs;
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::watch::stale;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, Timing};
+use support::harness::needs;
+use support::net::Net;
+use support::process::Process;
+use support::watch::stale;
+use support::{NAMES, wait_for};
 
 const RECIPE: &str = include_str!("../../examples/redis.yaml");
 

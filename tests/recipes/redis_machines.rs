@@ -8,10 +8,10 @@ use std::path::PathBuf;
 
 use super::redis::{ALL, SCRIPT, configured_cluster, redis_conf};
 use crate::netns::network::Network;
-use crate::support::cluster::Cluster;
-use crate::support::harness::needs;
-use crate::support::process::Process;
-use crate::support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
+use support::cluster::Cluster;
+use support::harness::needs;
+use support::process::Process;
+use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 pub(super) const SENTINEL_PORT: u16 = 26_379;
 

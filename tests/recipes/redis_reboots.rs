@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use super::redis::{ALL, PORT};
 use super::redis_machines::{Machines, Manager, SENTINEL_PORT, Shutdown};
-use crate::support::{NAMES, poll_until, wait_for};
+use support::{NAMES, poll_until, wait_for};
 
 /// How long the machines get to settle after a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -5,7 +5,7 @@ use std::fs;
 
 use super::redis::SCRIPT;
 use super::redis_machines::{Machines, Manager, Shutdown};
-use crate::support::{NAMES, wait_for};
+use support::{NAMES, wait_for};
 
 /// Boots two servers and a witness, and returns them with the primary and its replica. The witness
 /// runs Redis too, which must not replicate.

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Instant;
 
-use super::lan::{self, Lan};
-use super::wait_for;
+use crate::lan::{self, Lan};
+use crate::wait_for;
 
 /// An address was added to a server or removed from it.
 #[derive(Clone, Copy, Debug)]

@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use super::http::Client;
-use super::net::Net;
-use super::watch::{Tenure, outside_leases, stale};
-use super::{NAMES, wait_for};
+use crate::http::Client;
+use crate::net::Net;
+use crate::watch::{Tenure, outside_leases, stale};
+use crate::{NAMES, wait_for};
 
 /// The interval between two writes of a client.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
@@ -182,6 +182,7 @@ impl Clients {
         Self { stop, clients }
     }
 
+    #[expect(clippy::len_without_is_empty, reason = "there is always a client")]
     pub fn len(&self) -> usize {
         self.clients.len()
     }

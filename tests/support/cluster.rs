@@ -4,7 +4,6 @@
 
 use core::fmt::Write as _;
 use core::time::Duration;
-use ringrift_p2p::internals::config::{Env, promise_file};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs::{self, Permissions};
@@ -16,11 +15,12 @@ use std::thread;
 use std::time::Instant;
 use tempfile::TempDir;
 
-use super::http::{Client, Response};
-use super::net::Net;
-use super::process::{Process, SUPERVISED_FLAG, program};
-use super::watch::{self, Watch};
-use super::{NAMES, WAIT_TIMEOUT, poll_until, scratch, wait_for};
+use crate::http::{Client, Response};
+use crate::net::Net;
+use crate::node::promise_file;
+use crate::process::{Process, SUPERVISED_FLAG, program};
+use crate::watch::{self, Watch};
+use crate::{NAMES, WAIT_TIMEOUT, poll_until, scratch, wait_for};
 
 /// The test gossip key consists of this byte, repeated.
 pub const KEY: u8 = 0x11;
@@ -140,6 +140,7 @@ impl Cluster {
         Self { dir, config, hosts, nodes }
     }
 
+    #[expect(clippy::len_without_is_empty, reason = "a cluster is never empty")]
     pub fn len(&self) -> usize {
         self.hosts.len()
     }
@@ -233,10 +234,7 @@ impl Cluster {
 
     /// Deletes the promise file of `node`, as a reboot would.
     pub fn forget_promises(&self, node: usize) {
-        let id = NAMES[node].parse().expect("the name should be valid");
-        if let Some(file) = promise_file(&self.store(node), id, &Env::from_process()) {
-            let _may_be_gone = fs::remove_file(file);
-        }
+        let _may_be_gone = fs::remove_file(promise_file(NAMES[node], &self.store(node)));
     }
 
     /// Waits for `node` to exit, and returns its exit status.

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use super::net::Net;
+use crate::net::Net;
 
 /// How often an idle thread checks the stop flag.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,11 +1,12 @@
 //! Reads tables and configuration keys from the documentation.
 
-use ringrift_p2p::internals::config;
+use core::fmt::Display;
 use std::path::{Path, PathBuf};
 
 /// Returns the path of a file in the repository.
 pub fn file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("this crate is in tests/support").join(name)
 }
 
 /// Reads a file in the repository.
@@ -55,13 +56,16 @@ pub fn with_key(key: &str, value: &str) -> String {
 }
 
 /// Returns the diagnostics for an invalid value of `key`: errors, or warnings if the key might
-/// belong to another program.
-pub fn diagnostics(key: &str) -> String {
-    match config::parse(&with_key(key, "{x: [y]}")) {
+/// belong to another program. `parse` returns the warnings or the errors of a configuration.
+pub fn diagnostics<W: Display, E: Display>(
+    key: &str,
+    parse: impl Fn(&str) -> Result<Vec<W>, E>,
+) -> String {
+    match parse(&with_key(key, "{x: [y]}")) {
         Err(errors) => errors.to_string(),
-        Ok(loaded) => {
+        Ok(warnings) => {
             let name = key.rsplit('.').next().unwrap_or_default();
-            let warnings = loaded.warnings.iter().map(|warning| format!("{warning}\n"));
+            let warnings = warnings.iter().map(|warning| format!("{warning}\n"));
             warnings.filter(|warning| warning.contains(name)).collect()
         }
     }

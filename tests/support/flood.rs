@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use super::NAMES;
-use super::net::Net;
+use crate::NAMES;
+use crate::net::Net;
 
 /// A source address that belongs to no node.
 const OUTSIDER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);

@@ -2,16 +2,16 @@
 //!
 //! A test that finds a prerequisite missing (root, namespaces or a program) stops there and is
 //! reported as ignored, with the reason. A test that did not run is never reported as passed. The
-//! run ends with a summary of the [`skipped`] tests.
+//! run ends with a summary of the skipped tests.
 //!
 //! A test marked `#[test(part = "NAME")]` belongs to that part of `.ci/run`. It is listed as
 //! `[NAME] path`, and is ignored unless the test binary has the same name as the part.
 //!
 //! To use the harness, set `harness = false` in Cargo.toml, and add
-//! `#[macro_use] extern crate ringrift_test;` and `fn main() { support::harness::run(); }` to the
-//! crate root.
+//! `#[macro_use] extern crate ringrift_test;` and `support::main!();` to the crate root.
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
+use ringrift_proto::hash::fnv1a;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 use std::env;
@@ -20,9 +20,12 @@ use std::panic::{catch_unwind, resume_unwind};
 use std::process::Command;
 use std::thread;
 
-use super::scratch::{self, Scratch};
-use super::{admission, net, skipped};
-use ringrift_proto::hash::fnv1a;
+use crate::scratch::{self, Scratch};
+use crate::target::Target;
+use crate::{admission, net, skipped};
+
+#[doc(hidden)]
+pub use inventory::submit;
 
 /// The optional programs that tests run, each with its Debian package. `.ci/run` reads this file
 /// too.
@@ -124,7 +127,7 @@ impl Test {
 
     /// Returns why the test runs only on request, if it does.
     fn reason_to_ignore(&self) -> Option<String> {
-        let other_part = self.part.filter(|&part| part != env!("CARGO_CRATE_NAME"));
+        let other_part = self.part.filter(|&part| part != Target::current().name);
         let reason = other_part.map(|part| format!("part of `.ci/run {part}`"));
         reason.or(self.ignored.map(str::to_owned))
     }
@@ -205,11 +208,22 @@ fn run_test_if_requested() {
     std::process::exit(0);
 }
 
-/// Fails if the built-in harness runs this crate, since that harness would silently miss every
-/// other test.
-#[core::prelude::v1::test]
-fn custom_harness_is_enabled() {
-    panic!("set `harness = false` for this target in Cargo.toml");
+/// Defines the `main` function of a test binary.
+#[macro_export]
+macro_rules! main {
+    () => {
+        fn main() {
+            $crate::register_target!();
+            $crate::harness::run();
+        }
+
+        /// Fails if the built-in harness runs this crate, since that harness would silently miss
+        /// every other test.
+        #[core::prelude::v1::test]
+        fn custom_harness_is_enabled() {
+            panic!("set `harness = false` for this target in Cargo.toml");
+        }
+    };
 }
 
 /// Runs the tests selected on the command line, and exits.

@@ -12,7 +12,7 @@ use core::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// Wraps a hook's command in a `begin` and an `end` line.
 const HOOK_SCRIPT: &str = r#"#!/bin/sh

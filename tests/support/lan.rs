@@ -5,7 +5,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::net::Net;
+use crate::net::Net;
 
 pub struct Lan {
     pub switch: Net,

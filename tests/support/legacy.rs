@@ -6,8 +6,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use super::NAMES;
-use super::net::Net;
+use crate::NAMES;
+use crate::net::Net;
 
 /// A handle to the mock, which keeps serving after the handle is dropped, until its namespace is
 /// removed.

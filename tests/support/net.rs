@@ -21,7 +21,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use tempfile::TempDir;
 
-use super::harness::{needs, skip_for_lack_of};
+use crate::harness::{needs, skip_for_lack_of};
 
 /// The first argument of a process that enters a namespace and then executes a program; see
 /// [`exec_if_requested`].

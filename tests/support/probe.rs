@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Instant;
 
-use super::net::Net;
+use crate::net::Net;
 
 /// The time between two requests, and therefore the resolution of the outages.
 pub const INTERVAL: Duration = Duration::from_millis(50);

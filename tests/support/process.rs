@@ -8,8 +8,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use super::net::Net;
-use super::{poll_until, wait_for, watch};
+use crate::net::Net;
+use crate::target::Target;
+use crate::{poll_until, wait_for, watch};
 
 /// A running process, which is killed on drop.
 pub struct Process {
@@ -22,7 +23,7 @@ pub struct Process {
 
 /// Returns a command that runs the binary under test in `net`.
 pub fn program(net: &Net) -> Command {
-    net.command(env!("CARGO_BIN_EXE_ringrift-p2p"))
+    net.command(Target::current().binary)
 }
 
 /// The flag that a supervisor passes to its node. With it, the node starts no supervisor of its

@@ -3,7 +3,7 @@
 use std::env;
 use std::path::PathBuf;
 
-use super::harness::skip_for_lack_of;
+use crate::harness::skip_for_lack_of;
 
 /// The commit of the latest release, 0.6.0. Tests with older ones belong to `.ci/run old-releases`.
 pub const PREVIOUS_RELEASE: &str = "4570303";

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-use super::{WAIT_TIMEOUT, net, poll_until};
+use crate::{WAIT_TIMEOUT, net, poll_until};
 
 /// The directory of one test process. The harness owns it, so it is removed even if that process
 /// crashes.

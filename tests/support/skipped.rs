@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-const TEST_BINARY: &str = env!("CARGO_CRATE_NAME");
+use crate::target::Target;
 
 /// The number of skipped tests for each reason.
 static COUNTS: Mutex<BTreeMap<String, usize>> = Mutex::new(BTreeMap::new());
@@ -22,7 +22,7 @@ pub fn report() {
     }
     let total: usize = counts.values().sum();
     let tests = if total == 1 { "test" } else { "tests" };
-    eprintln!("warning: skipped {total} {tests} in `{TEST_BINARY}` on this machine:");
+    eprintln!("warning: skipped {total} {tests} in `{}` on this machine:", Target::current().name);
     for (reason, count) in counts.iter() {
         eprintln!("{count:>6}  {reason}");
     }

@@ -4,7 +4,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
-use super::cluster::Cluster;
+use crate::cluster::Cluster;
 
 /// Tampers with a node's `fdatasync` calls until it is dropped.
 pub struct Tracer {

@@ -30,9 +30,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use super::http::Client;
-use super::net::Net;
-use super::{WAIT_TIMEOUT, poll_until};
+use crate::http::Client;
+use crate::net::Net;
+use crate::{WAIT_TIMEOUT, poll_until};
 
 /// The interval between a response and the next request to the same node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -219,7 +219,7 @@ impl Target {
 ///
 /// [`Watch::check`] requires a response from every node, and a fast test could stop a node before
 /// the first poll. So this runs when a watch starts, once a cluster agrees on a leader, and before
-/// a [`Process`](super::process::Process) or node is signaled.
+/// a [`Process`](crate::process::Process) or node is signaled.
 pub fn wait_until_nodes_polled() {
     let targets = TARGETS.lock().unwrap_or_else(PoisonError::into_inner).clone();
     for target in targets.iter().filter_map(Weak::upgrade) {

@@ -5,8 +5,8 @@ use serde_json::Value;
 use std::fs;
 
 use crate::rig::{Machine, Mode, PROXY, Tailnet};
-use crate::support::process::Process;
-use crate::support::{WAIT_TIMEOUT, poll_until};
+use support::process::Process;
+use support::{WAIT_TIMEOUT, poll_until};
 
 /// A tailnet, and the node process on each machine that is running one.
 pub struct Cluster {

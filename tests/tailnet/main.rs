@@ -15,12 +15,7 @@ mod diagnosis;
 mod recordings;
 mod rig;
 mod service;
-#[expect(dead_code, reason = "other tests use the rest")]
-#[path = "../support/mod.rs"]
-mod support;
 mod userspace;
 mod work;
 
-fn main() {
-    support::harness::run();
-}
+support::main!();

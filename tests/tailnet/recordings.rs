@@ -6,7 +6,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use crate::rig::{Machine, Mode, Tailnet};
-use crate::support::wait_for;
+use support::wait_for;
 
 /// Reduces a status to the fields that a node reads, without values that differ from run to run.
 fn stable_fields(status: &Value) -> Value {

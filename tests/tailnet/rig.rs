@@ -19,11 +19,11 @@ use std::time::Instant;
 use std::{env, fs};
 use tempfile::TempDir;
 
-use super::support::harness::{needs, needs_root, skip_for_lack_of};
-use super::support::http::Client;
-use super::support::net::Net;
-use super::support::process::Process;
-use super::support::wait_for;
+use support::harness::{needs, needs_root, skip_for_lack_of};
+use support::http::Client;
+use support::net::Net;
+use support::process::Process;
+use support::wait_for;
 
 const HUB: &str = "198.18.0.254";
 const CONTROL_PORT: u16 = 9911;
@@ -242,7 +242,7 @@ impl Machine {
     #[track_caller]
     pub fn wait_until(&self, script: &str) {
         let succeeds = || self.try_run(script).0.then_some(());
-        if super::support::poll_until(super::support::WAIT_TIMEOUT, succeeds).is_none() {
+        if support::poll_until(support::WAIT_TIMEOUT, succeeds).is_none() {
             self.run(script);
         }
     }

@@ -6,8 +6,8 @@
 use crate::cluster::Cluster;
 use crate::rig::Mode::Kernel;
 use crate::rig::Tailnet;
-use crate::support::documents::text;
-use crate::support::harness::needs;
+use support::documents::text;
+use support::harness::needs;
 
 /// Returns the recipe's first code block in `language`.
 fn recipe(language: &str) -> String {

@@ -6,7 +6,7 @@ use std::thread;
 use crate::cluster::Cluster;
 use crate::rig::Mode::{self, Kernel, Userspace};
 use crate::rig::Tailnet;
-use crate::support::harness::needs;
+use support::harness::needs;
 
 /// Asserts that no node has a warning, and that leadership does not move while peers probe UDP.
 #[track_caller]

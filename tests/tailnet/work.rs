@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime};
 
 use crate::cluster::Cluster;
 use crate::rig::Mode::{self, Kernel, Userspace};
-use crate::support::process::Process;
+use support::process::Process;
 
 /// Longer than the lease of 11 s, so that any effect of a fault has time to appear.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(13);

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::support::harness::skip_for_lack_of;
-pub use crate::support::releases::{PREVIOUS_RELEASE, released_binary};
+use support::harness::skip_for_lack_of;
+pub use support::releases::{PREVIOUS_RELEASE, released_binary};
 
 /// Returns the binary under test.
 pub fn current_binary() -> PathBuf {

@@ -7,8 +7,8 @@ use tempfile::TempDir;
 use super::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::installed::hosts::bridged_hosts;
 use crate::recipes::machine::{BUILD_IMAGE, Machine, PREPARE, recipe_in};
-use crate::support::harness::{needs, needs_root};
-use crate::support::net::Net;
+use support::harness::{needs, needs_root};
+use support::net::Net;
 
 /// Prints the PIDs of the instances of `myapp`.
 const FIND_MYAPP: &str = "pgrep -fx '/bin/sleep 4242'";

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::samples::{CLUSTER, samples};
-use crate::support::cluster::{Timing, on_loopback};
-use crate::support::wait_for;
+use support::cluster::{Timing, on_loopback};
+use support::wait_for;
 
 fn fixture(name: &str) -> PathBuf {
     super::fixture("8902267", name)

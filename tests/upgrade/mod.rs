@@ -15,8 +15,8 @@ mod stored;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::wait_for;
+use support::cluster::{Cluster, Timing};
+use support::wait_for;
 
 /// A lease long enough to survive a busy machine, so that every leader change is planned.
 const LONG_LEASE: Timing = Timing { heartbeat_ms: 250, lease_ms: 4_000 };

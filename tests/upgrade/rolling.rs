@@ -23,10 +23,10 @@ use std::thread;
 
 use super::binaries::{PREVIOUS_RELEASE, current_binary, next_version_binary, released_binary};
 use super::{ALL, LONG_LEASE};
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::http::Client;
-use crate::support::watch::Tenure;
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, on_loopback};
+use support::http::Client;
+use support::watch::Tenure;
+use support::{NAMES, wait_for};
 
 /// Starts `node` with the given binary.
 fn start(cluster: &mut Cluster, node: usize, program: &Path) {
@@ -345,7 +345,7 @@ fn locks_require_support_on_all_voters() {
     cluster.wait_agreed(&ALL);
     cluster.transfer_to(0);
     let try_lock = |cluster: &Cluster| {
-        let mut command = crate::support::process::program(cluster.net(0));
+        let mut command = support::process::program(cluster.net(0));
         let address = cluster.http(0).to_string();
         let output =
             command.args(["lock", "-w", "2s", "x", "--url", &address, "--", "true"]).output();

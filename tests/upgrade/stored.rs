@@ -10,8 +10,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::{ALL, LONG_LEASE, fixture, get_json};
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, on_loopback};
+use support::{NAMES, wait_for};
 
 const VOTERS_WITH_SPARE: [&str; 5] =
     ["hetzner-cpu1", "nebius-backbone-1", "nebius-h100-3", "spare", "vultr-a100-20gb"];

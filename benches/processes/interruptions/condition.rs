@@ -10,8 +10,8 @@ use std::thread;
 
 use super::trial::{WITNESS, net};
 use crate::processes::lab::Lab;
-use crate::processes::support::delay::PacketDelay;
-use crate::processes::support::tracer::Tracer;
+use support::delay::PacketDelay;
+use support::tracer::Tracer;
 
 /// Latency builds up over this time, as it does when a queue fills.
 const RAMP_TIME: Duration = Duration::from_secs(5);

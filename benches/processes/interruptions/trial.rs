@@ -12,14 +12,14 @@ use std::time::Instant;
 
 use super::{Case, Victim};
 use crate::processes::lab::Lab;
-use crate::processes::support::address_log::AddressLog;
-use crate::processes::support::lan::{self, Lan};
-use crate::processes::support::net::Net;
-use crate::processes::support::process::Process;
-use crate::processes::support::wait_for;
 use crate::processes::timeline::{Measurement, Timeline};
 use crate::processes::writer;
 use crate::report::Spread;
+use support::address_log::AddressLog;
+use support::lan::{self, Lan};
+use support::net::Net;
+use support::process::Process;
+use support::wait_for;
 
 const SERVERS: [usize; 2] = [0, 1];
 pub const WITNESS: usize = 2;

@@ -9,8 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crate::processes::etcd::Etcd;
 use crate::processes::lab::{Lab, program};
 use crate::processes::spread::add_summary_row;
-use crate::processes::support::wait_for;
 use crate::report::Report;
+use support::wait_for;
 
 /// The default of `etcdctl lock`.
 pub const TTL: Duration = Duration::from_secs(10);

@@ -12,14 +12,13 @@ use std::thread::sleep;
 use super::{Fault, Tool};
 use crate::processes::consul::Consul;
 use crate::processes::etcd::Etcd;
-use crate::processes::history;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
 use crate::processes::lab::{Lab, sleep_phase_offset};
-use crate::processes::support::process::Process;
-use crate::processes::support::wait_for;
 use crate::processes::timeline::{Outcome, Timeline};
-use crate::processes::wrappers;
 use crate::processes::writer::{self, now};
+use crate::processes::{history, wrappers};
+use support::process::Process;
+use support::wait_for;
 
 const HOSTS: usize = 3;
 

@@ -8,7 +8,7 @@ use std::thread::sleep;
 use super::Tool;
 use super::pair::{Pair, SERVERS, SERVICES, WITNESS, address};
 use crate::processes::lab::ALL;
-use crate::processes::support::wait_for;
+use support::wait_for;
 
 const SHORTEST: Duration = Duration::from_secs(2);
 const LONGEST: Duration = Duration::from_secs(8);

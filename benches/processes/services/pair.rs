@@ -8,11 +8,11 @@ use std::sync::Arc;
 use super::Tool;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY};
 use crate::processes::lab::{ALL, Lab};
-use crate::processes::support::address_log::AddressLog;
-use crate::processes::support::lan::{self, Lan};
-use crate::processes::support::net::Net;
-use crate::processes::support::process::Process;
-use crate::processes::support::{probe, wait_for};
+use support::address_log::AddressLog;
+use support::lan::{self, Lan};
+use support::net::Net;
+use support::process::Process;
+use support::{probe, wait_for};
 
 pub const SERVERS: [usize; 2] = [0, 1];
 pub const WITNESS: usize = 2;

@@ -12,10 +12,10 @@ use std::time::Instant;
 use super::pair::{Pair, SERVERS, address};
 use super::{Fault, History, Outcome, Tool, history};
 use crate::processes::lab::program;
-use crate::processes::support::lan::server_address;
-use crate::processes::support::probe::{self, Probe};
-use crate::processes::support::wait_for;
 use crate::processes::timeline::Measurement;
+use support::lan::server_address;
+use support::probe::{self, Probe};
+use support::wait_for;
 
 /// Long enough for the waiters to pass their checks and join the queue.
 const SETTLE_TIME: Duration = Duration::from_secs(3);

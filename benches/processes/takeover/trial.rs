@@ -9,11 +9,11 @@ use crate::processes::consul::Consul;
 use crate::processes::etcd::Etcd;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
 use crate::processes::lab::Lab;
-use crate::processes::support::process::Process;
-use crate::processes::support::{WAIT_TIMEOUT, wait_for};
 use crate::processes::timeline::{Outcome, Timeline};
 use crate::processes::wrappers;
 use crate::processes::writer::{self, now};
+use support::process::Process;
+use support::{WAIT_TIMEOUT, wait_for};
 
 const HOSTS: usize = 3;
 

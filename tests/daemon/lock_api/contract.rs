@@ -4,8 +4,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{cli, get, start_cluster, start_cluster_of, tcp_client, wait_for_waiters};
-use crate::support::cluster::Cluster;
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::{NAMES, wait_for};
 
 fn requests_sent(cluster: &Cluster, node: usize) -> f64 {
     cluster.metric(node, r#"ringrift_p2p_datagrams_sent_total{kind="lock_request"}"#)

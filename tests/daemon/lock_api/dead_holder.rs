@@ -8,9 +8,9 @@ use super::{
     cli, get, refusal, start_cluster, start_cluster_of, tcp_client, wait_for_roles,
     wait_for_waiters,
 };
-use crate::support::cluster::Cluster;
-use crate::support::process::{Process, program};
-use crate::support::{NAMES, wait_for};
+use support::cluster::Cluster;
+use support::process::{Process, program};
+use support::{NAMES, wait_for};
 
 /// Undoes the line wrapping of a message.
 fn unwrapped(text: &str) -> String {

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{cli, get, start_cluster, tcp_client, wait_for_roles};
-use crate::support::{NAMES, wait_for};
+use support::{NAMES, wait_for};
 
 #[test]
 fn history_and_grants_survive_a_restart_of_every_node() {

@@ -13,9 +13,9 @@ use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 
-use crate::support::cluster::{Cluster, Host, PORT, Timing, on_loopback};
-use crate::support::net::Net;
-use crate::support::{WAIT_TIMEOUT, wait_for};
+use support::cluster::{Cluster, Host, PORT, Timing, on_loopback};
+use support::net::Net;
+use support::{WAIT_TIMEOUT, wait_for};
 
 /// A lease long enough for a busy machine, but short enough for tests that replace the leader.
 const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 2_500 };

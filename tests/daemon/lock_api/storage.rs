@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use super::{
     TIMING, cli, get, has_problem, start_cluster, start_cluster_of, tcp_client, wait_for_roles,
 };
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::{NAMES, wait_for};
+use support::cluster::{Cluster, on_loopback};
+use support::{NAMES, wait_for};
 
 /// Overwrites part of the first record in the node's lock table.
 fn corrupt_lock_table(cluster: &Cluster, node: usize) {

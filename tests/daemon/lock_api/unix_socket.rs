@@ -7,9 +7,9 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
 use super::{Connection, TIMING, get, has_problem, start_cluster, tcp_client};
-use crate::support::cluster::{Cluster, PORT, on_loopback};
-use crate::support::harness::{needs_root, skip_for_lack_of};
-use crate::support::{WAIT_TIMEOUT, wait_for};
+use support::cluster::{Cluster, PORT, on_loopback};
+use support::harness::{needs_root, skip_for_lack_of};
+use support::{WAIT_TIMEOUT, wait_for};
 
 pub(super) fn address(cluster: &Cluster, node: usize) -> SocketAddr {
     let name = match cluster.address(node).octets() {

@@ -7,8 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use super::unix_socket::client_of_user;
 use super::{TIMING, cli, get, start_cluster, start_single_node, wait_for_roles};
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::harness::needs_root;
+use support::cluster::{Cluster, on_loopback};
+use support::harness::needs_root;
 
 /// UIDs without an account.
 const ANN: u32 = 54_321;

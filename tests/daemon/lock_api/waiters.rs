@@ -7,8 +7,8 @@ use std::fs;
 
 use super::unix_socket::{address, connect, unix_client};
 use super::{start_single_node, wait_for_waiters};
-use crate::support::cluster::Cluster;
-use crate::support::harness::skip_for_lack_of;
+use support::cluster::Cluster;
+use support::harness::skip_for_lack_of;
 
 const FEW: u32 = 400;
 const MANY: u32 = 4_000;

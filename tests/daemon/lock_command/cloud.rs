@@ -4,8 +4,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{Machine, finish, is_running, pid};
-use crate::support::releases::released_binary;
-use crate::support::{WAIT_TIMEOUT, poll_until, wait_for};
+use support::releases::released_binary;
+use support::{WAIT_TIMEOUT, poll_until, wait_for};
 
 impl Machine {
     /// Waits until the only service has this health, and returns the lock table.

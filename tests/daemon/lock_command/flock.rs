@@ -9,8 +9,8 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
 use super::{IDLE, Machine, is_running, is_stopped, kill};
-use crate::support::harness::{needs, needs_root};
-use crate::support::wait_for;
+use support::harness::{needs, needs_root};
+use support::wait_for;
 
 const TOOLS: [&str; 2] =
     ["flock lockfile", concat!(env!("CARGO_BIN_EXE_ringrift-p2p"), " lock x --")];
@@ -201,7 +201,7 @@ fn status_is_reported_to_systemd_only_on_request() {
     let machine = Machine::new();
     let path = machine.dir.join("notify");
     let systemd = std::os::unix::net::UnixDatagram::bind(&path).expect("bind the socket");
-    systemd.set_read_timeout(Some(crate::support::WAIT_TIMEOUT)).expect("set the timeout");
+    systemd.set_read_timeout(Some(support::WAIT_TIMEOUT)).expect("set the timeout");
     let lock = |name: &str, setting: &str| {
         let command = "sh -c 'echo ${NOTIFY_SOCKET-unset}'";
         machine.run(&format!("{setting} NOTIFY_SOCKET=notify $P lock {name} -- {command}")).1

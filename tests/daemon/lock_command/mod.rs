@@ -17,11 +17,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::support::cluster::{Cluster, Host, PORT, Timing};
-use crate::support::harness::needs;
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::wait_for;
+use support::cluster::{Cluster, Host, PORT, Timing};
+use support::harness::needs;
+use support::net::Net;
+use support::process::Process;
+use support::wait_for;
 
 /// A shell fragment that reports its process ID in the file `up` and then idles, running traps
 /// promptly.

@@ -3,8 +3,8 @@
 use rustix::process::{Signal, kill_process_group};
 
 use super::{IDLE, Machine, finish, kill, parent};
-use crate::support::process::Process;
-use crate::support::wait_for;
+use support::process::Process;
+use support::wait_for;
 
 impl Machine {
     /// Returns the outcome and exit status of a job's latest run, once it has ended.

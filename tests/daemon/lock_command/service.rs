@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 
 use super::{IDLE, Machine, finish, is_running, pid};
-use crate::support::wait_for;
+use support::wait_for;
 
 #[test]
 fn invalid_service_options_are_rejected_before_waiting() {

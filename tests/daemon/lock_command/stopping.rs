@@ -10,9 +10,9 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Instant;
 
 use super::{IDLE, Machine, finish, is_running, kill, parent};
-use crate::support::cluster::PORT;
-use crate::support::harness::{needs, needs_root};
-use crate::support::wait_for;
+use support::cluster::PORT;
+use support::harness::{needs, needs_root};
+use support::wait_for;
 
 #[test]
 fn each_signal_arrives_once_and_unchanged() {

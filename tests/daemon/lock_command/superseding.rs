@@ -6,9 +6,9 @@ use std::fs;
 use std::thread::sleep;
 
 use super::{IDLE, Machine, finish};
-use crate::support::cluster::{Timing, on_loopback};
-use crate::support::process::{Process, program};
-use crate::support::wait_for;
+use support::cluster::{Timing, on_loopback};
+use support::process::{Process, program};
+use support::wait_for;
 
 /// The window of the invocations, and a period that is certain to be outside it.
 const WINDOW: &str = "100ms";

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::Machine;
-use crate::support::harness::{needs, needs_root};
-use crate::support::process::Process;
+use support::harness::{needs, needs_root};
+use support::process::Process;
 
 /// UIDs without an account.
 const ANN: u32 = 54_321;

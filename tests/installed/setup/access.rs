@@ -8,7 +8,7 @@ use super::machine::Machine;
 use super::{CONFIG, PROGRAM, require_tools};
 use crate::installed::hosts::bridged_hosts;
 use crate::recipes;
-use crate::support::harness::needs;
+use support::harness::needs;
 
 /// Runs a command as `nobody`, without any supplementary group.
 const AS_NOBODY: &str = "env HOME=/tmp setpriv --reuid 65534 --regid 65534 --clear-groups";

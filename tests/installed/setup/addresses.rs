@@ -3,8 +3,8 @@
 use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
-use crate::support::process::Process;
-use crate::support::wait_for;
+use support::process::Process;
+use support::wait_for;
 
 #[test]
 fn lan_in_the_shared_range_has_a_short_lease_and_virtual_ips() {

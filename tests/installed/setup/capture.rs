@@ -11,9 +11,9 @@ use std::thread;
 use super::machine::Machine;
 use super::{CONFIG, require_tools};
 use crate::installed::hosts::bridged_hosts;
-use crate::support::harness::needs;
-use crate::support::net::Net;
-use crate::support::process::Process;
+use support::harness::needs;
+use support::net::Net;
+use support::process::Process;
 
 /// Sent in plaintext at the start and end of the capture, to prove that it would also contain any
 /// leaked secret.

@@ -6,8 +6,8 @@ use std::fs;
 use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
-use crate::support::wait_for;
 use crate::upgrade::binaries::released_binary;
+use support::wait_for;
 
 /// What `voters` prints once all three voters are healthy.
 const SURVIVES_ONE_FAILURE: &str = "survives 1 more failure";

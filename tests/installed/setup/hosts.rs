@@ -6,7 +6,7 @@ use super::super::hosts::bridged_hosts;
 use super::super::run_checked;
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
-use crate::support::net::Net;
+use support::net::Net;
 
 fn sysctl(net: &Net, key: &str, value: u8) {
     run_checked(net.command("sh").arg("-c").arg(format!("echo {value} >/proc/sys/net/{key}")));

@@ -9,9 +9,9 @@ use tempfile::TempDir;
 
 use super::super::{repo_path, run_checked};
 use super::{PROGRAM, SETUP_TIMEOUT};
-use crate::support::net::Net;
-use crate::support::process::Process;
-use crate::support::{poll_until, wait_for};
+use support::net::Net;
+use support::process::Process;
+use support::{poll_until, wait_for};
 
 /// A machine without systemd.
 pub struct Machine<'a> {

@@ -19,8 +19,8 @@ use std::time::{Instant, SystemTime};
 use self::machine::Machine;
 use super::booted::{SCRIPT_TIMEOUT, System};
 use super::hosts::bridged_hosts;
-use crate::support::harness::{needs, needs_root};
-use crate::support::{poll_until, wait_for};
+use support::harness::{needs, needs_root};
+use support::{poll_until, wait_for};
 
 const CONFIG: &str = "/etc/ringrift/distributed_hosts.yaml";
 

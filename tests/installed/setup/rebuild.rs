@@ -8,9 +8,9 @@ use std::path::Path;
 use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{CONFIG, PROGRAM, require_tools};
-use crate::support::process::Process;
-use crate::support::wait_for;
 use crate::upgrade::binaries::{PREVIOUS_RELEASE, released_binary};
+use support::process::Process;
+use support::wait_for;
 
 const SURVIVES_ONE_FAILURE: &str = "survives 1 more failure";
 

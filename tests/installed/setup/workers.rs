@@ -5,9 +5,9 @@ use std::fs;
 use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{join_command, require_tools};
-use crate::support::process::Process;
-use crate::support::wait_for;
 use crate::upgrade::binaries::{PREVIOUS_RELEASE, released_binary};
+use support::process::Process;
+use support::wait_for;
 
 #[test]
 fn non_voting_workers_keep_their_options_and_leave_without_harm() {

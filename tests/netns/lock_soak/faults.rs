@@ -9,8 +9,8 @@ use super::history::{Disruption, Outage, now};
 use super::machines::{LEASES, MACHINES, signal_all};
 use super::workload::{lock_names, pick};
 use crate::netns::network::Links;
-use crate::support::NAMES;
-use crate::support::process::Process;
+use support::NAMES;
+use support::process::Process;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FaultKind {

@@ -8,9 +8,9 @@ use std::process::Command;
 use std::{env, fs};
 
 use crate::netns::network::Network;
-use crate::support::NAMES;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::process::SUPERVISED_FLAG;
+use support::NAMES;
+use support::cluster::{Cluster, Timing};
+use support::process::SUPERVISED_FLAG;
 
 pub const MACHINES: usize = 5;
 

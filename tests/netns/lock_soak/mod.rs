@@ -32,8 +32,8 @@ use self::machines::Machines;
 use self::progress::Progress;
 use self::workload::Workload;
 use super::soak::{seconds, seed};
-use crate::support::harness::needs;
-use crate::support::poll_until;
+use support::harness::needs;
+use support::poll_until;
 
 /// The limit for anything that must happen on a healthy cluster. It allows for two expiries of the
 /// longest TTL.

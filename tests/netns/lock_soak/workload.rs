@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::history::{Client, Exit, History, now};
 use super::machines::{MACHINES, Machines};
-use crate::support::process::Process;
+use support::process::Process;
 
 struct LockSpec {
     name: &'static str,

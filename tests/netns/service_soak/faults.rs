@@ -9,8 +9,8 @@ use super::Soak;
 use super::checks::{Flap, LOST_MACHINE_BOUND, OUTAGE_BOUND, TTL};
 use super::machines::{Health, MACHINES, PAIR, SERVERS, WITH_COMMAND, signal_all, virtual_ip};
 use crate::netns::network::Links;
-use crate::support::lan;
-use crate::support::process::Process;
+use support::lan;
+use support::process::Process;
 
 /// A kind of process on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

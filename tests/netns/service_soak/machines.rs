@@ -14,12 +14,12 @@ use std::time::Instant;
 use std::{env, fs, thread};
 
 use crate::netns::network::Network;
-use crate::support::NAMES;
-use crate::support::address_log::AddressLog;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::lan::{self, Lan};
-use crate::support::probe::Probe;
-use crate::support::process::{Process, SUPERVISED_FLAG};
+use support::NAMES;
+use support::address_log::AddressLog;
+use support::cluster::{Cluster, Timing};
+use support::lan::{self, Lan};
+use support::probe::Probe;
+use support::process::{Process, SUPERVISED_FLAG};
 
 pub const MACHINES: usize = 3;
 pub const SERVERS: [usize; 2] = [0, 1];

@@ -23,9 +23,9 @@ use self::checks::History;
 use self::machines::{Machines, SERVERS, SERVICES, virtual_ip};
 use super::network::Network;
 use super::soak::{seconds, seed};
-use crate::support::address_log::AddressLog;
-use crate::support::lan::{self, Lan};
-use crate::support::poll_until;
+use support::address_log::AddressLog;
+use support::lan::{self, Lan};
+use support::poll_until;
 
 /// Long enough for every warning about a service to be raised.
 const CALM_PERIOD: Duration = Duration::from_secs(35);

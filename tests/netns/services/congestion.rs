@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::{Fixture, IP, Network};
-use crate::support::cluster::Timing;
+use support::cluster::Timing;
 
 /// A lease that survives a sudden round trip of a second.
 const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 5_000 };

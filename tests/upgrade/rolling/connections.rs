@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::{replace, start};
-use crate::support::clients::{self, write};
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::{NAMES, wait_for};
 use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE};
+use support::clients::{self, write};
+use support::cluster::{Cluster, on_loopback};
+use support::{NAMES, wait_for};
 
 /// Makes `leader` the leader. Checks that every node can reach the service on its host, and can
 /// forward a command to it.

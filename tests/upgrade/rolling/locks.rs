@@ -12,13 +12,13 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{replace, start, unknown_kinds};
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::documents::file;
-use crate::support::harness::needs;
-use crate::support::process::Process;
-use crate::support::{NAMES, poll_until, wait_for};
 use crate::upgrade::binaries::{current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE};
+use support::cluster::{Cluster, on_loopback};
+use support::documents::file;
+use support::harness::needs;
+use support::process::Process;
+use support::{NAMES, poll_until, wait_for};
 
 /// The commit of 0.2.0.
 const LEGACY_RELEASE: &str = "2d0261b";

@@ -10,13 +10,13 @@ use std::path::Path;
 
 use super::{replace, start};
 use crate::netns::network::Network;
-use crate::support::address_log::AddressLog;
-use crate::support::cluster::{Cluster, Timing};
-use crate::support::lan::{self, Lan};
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
 use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::get_json;
+use support::address_log::AddressLog;
+use support::cluster::{Cluster, Timing};
+use support::lan::{self, Lan};
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 const NODES: [usize; 3] = [0, 1, 2];
 

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{assert_all_decoded, replace, start};
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::process::Process;
-use crate::support::wait_for;
 use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
+use support::cluster::{Cluster, on_loopback};
+use support::process::Process;
+use support::wait_for;
 
 /// Appends the token to the file named after the lock.
 const RECORD_TOKEN: &str = "echo $RINGRIFT_TOKEN >>$RINGRIFT_LOCK";

@@ -4,11 +4,11 @@ use rustix::process::Signal;
 use std::fs;
 
 use super::start;
-use crate::support::cluster::on_loopback;
-use crate::support::process::Process;
-use crate::support::{NAMES, wait_for};
 use crate::upgrade::LONG_LEASE;
 use crate::upgrade::binaries::released_binary;
+use support::cluster::on_loopback;
+use support::process::Process;
+use support::{NAMES, wait_for};
 
 #[test(part = "old-releases")]
 fn witness_explains_why_it_does_not_vote_for_0_2_0() {

@@ -4,11 +4,11 @@ use serde_json::Value;
 use std::fs;
 
 use super::{assert_all_decoded, replace, start};
-use crate::support::cluster::{Cluster, on_loopback};
-use crate::support::process::{Process, program};
-use crate::support::wait_for;
 use crate::upgrade::binaries::released_binary;
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
+use support::cluster::{Cluster, on_loopback};
+use support::process::{Process, program};
+use support::wait_for;
 
 /// Returns the names in the list `field` of a node's response.
 fn names(cluster: &Cluster, node: usize, path: &str, field: &str) -> Vec<Value> {

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use crate::processes::keepalived::Keepalived;
 use crate::processes::lab::{ALL, Lab, program};
-use crate::processes::support::process::Process;
-use crate::processes::support::{probe, wait_for};
+use support::process::Process;
+use support::{probe, wait_for};
 
 pub const SERVERS: [usize; 3] = [0, 1, 2];
 pub const HOLDER: usize = SERVERS[0];

@@ -5,10 +5,10 @@
 //! polls every node for leadership claims and checks that there is at most one leader.
 //!
 //! Tests wait for conditions rather than for fixed durations, so a slow machine usually only makes
-//! them slower. On saturated CPUs the nodes' own timeouts expire, which [`admission`] prevents.
+//! them slower. On saturated CPUs the nodes' own timeouts expire, which the [`harness`] prevents.
 
 pub mod address_log;
-pub mod admission;
+mod admission;
 pub mod clients;
 pub mod cluster;
 pub mod delay;
@@ -20,11 +20,13 @@ pub mod journal;
 pub mod lan;
 pub mod legacy;
 pub mod net;
+pub mod node;
 pub mod probe;
 pub mod process;
 pub mod releases;
 pub mod scratch;
-pub mod skipped;
+mod skipped;
+pub mod target;
 pub mod tracer;
 pub mod watch;
 
