@@ -1,7 +1,6 @@
 //! Time to the first leader after a start. See `processes/coldstart.rs`.
 
 mod processes;
-mod report;
 
 fn main() {
     processes::main("coldstart");

@@ -2,7 +2,6 @@
 //! (`scale/`). Set `BENCH_ONLY` to `processes`, `scale` or `mass-loss` to run only one.
 
 mod processes;
-mod report;
 mod scale;
 
 fn main() {

@@ -1,7 +1,6 @@
 //! Time with two active writers under each lock tool. See `processes/overlap.rs`.
 
 mod processes;
-mod report;
 
 fn main() {
     processes::main("overlap");

@@ -1,7 +1,6 @@
 //! What clients see when a virtual IP fails over. See `processes/services.rs`.
 
 mod processes;
-mod report;
 
 fn main() {
     processes::main("services");

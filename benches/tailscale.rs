@@ -15,11 +15,6 @@
 //!
 //! Needs root and `tests/tailnet/build`. `BENCH_RUNS` sets the number of failovers, by default 8.
 
-#[expect(dead_code, reason = "other benches use the rest")]
-mod report;
-#[expect(dead_code, reason = "the tests use the rest")]
-#[path = "../tests/tailnet/rig.rs"]
-mod rig;
 #[path = "tailscale/routine.rs"]
 mod routine;
 #[path = "tailscale/takeover.rs"]
@@ -31,9 +26,9 @@ use serde_json::{Value, json};
 use std::time::Instant;
 use std::{fs, thread};
 
-use report::{Report, Spread, is_selected, setting};
-use rig::{Machine, Mode, Tailnet};
 use support::process::Process;
+use support::report::{Report, Spread, is_selected, setting};
+use support::tailnet::{Machine, Mode, Tailnet};
 use support::{WAIT_TIMEOUT, wait_for};
 
 const MACHINES: usize = 3;

@@ -12,14 +12,11 @@ extern crate ringrift_test;
 mod addressing;
 mod compatibility;
 mod daemon;
-mod netns {
-    #[expect(dead_code, reason = "slow.rs uses the rest")]
-    pub mod network;
-}
 mod observers;
 #[path = "installed/runbook.rs"]
 mod runbook;
 mod terminal;
+mod test_beds;
 mod work;
 
 fn main() {

@@ -8,10 +8,10 @@ use core::time::Duration;
 use rustix::process::Signal;
 use std::time::Instant;
 
-use super::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
-use crate::report::{Report, setting};
+use support::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
+use support::report::{Report, setting};
 
 pub fn run() {
     let runs = setting("BENCH_RUNS", 20);

@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::sync::Mutex;
 use std::thread;
 
-use crate::report::{Report, setting};
+use support::report::{Report, setting};
 
 /// The time between the starts of the first trials, which spreads the CPU time that a start takes.
 const STAGGER: Duration = Duration::from_secs(1);

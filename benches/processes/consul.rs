@@ -3,8 +3,8 @@
 use rustix::process::Pid;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use super::lab::Lab;
 use support::http::Client;
+use support::lab::Lab;
 use support::process::Process;
 use support::wait_for;
 

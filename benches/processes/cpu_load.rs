@@ -5,9 +5,9 @@ use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use super::lab::{Lab, TIMING, VOTERS};
 use super::metrics::{bench_duration, counts, lateness};
-use crate::report::{Report, is_selected};
+use support::lab::{Lab, TIMING, VOTERS};
+use support::report::{Report, is_selected};
 
 pub fn run() {
     let columns = [

@@ -12,10 +12,10 @@ use std::thread;
 use std::time::Instant;
 
 use super::history;
-use super::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
-use crate::report::{Report, is_selected, setting};
+use support::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
+use support::report::{Report, is_selected, setting};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {

@@ -15,9 +15,9 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Instant;
 
-use super::lab::{ALL, Lab, TIMING, VOTERS};
 use super::metrics::{bench_duration, counts, lateness};
-use crate::report::{Report, Spread};
+use support::lab::{ALL, Lab, TIMING, VOTERS};
+use support::report::{Report, Spread};
 use support::wait_for;
 
 const SERVICE_PORT: u16 = 6_379;

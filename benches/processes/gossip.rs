@@ -6,8 +6,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::time::{Instant, SystemTime};
 use std::{fs, thread};
 
-use super::lab::Lab;
 use super::metrics::{cpu_seconds, memory_mb};
+use support::lab::Lab;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 

@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::env;
 use std::thread::sleep;
 
-use super::lab::Lab;
+use support::lab::Lab;
 
 const OUTAGE_SECONDS: [u64; 3] = [2, 4, 7];
 

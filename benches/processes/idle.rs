@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use super::etcd::Etcd;
 use super::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
-use super::lab::{ALL, Lab, program};
 use super::peers::{ETCD, KEEPALIVED};
 use super::usage::Usage;
-use crate::report::{Report, setting};
+use support::etcd::Etcd;
 use support::harness::needs_root;
+use support::lab::{ALL, Lab, program};
 use support::net::{Net, keep_mounts_private};
 use support::process::Process;
+use support::report::{Report, setting};
 use support::wait_for;
 
 /// Long enough for the leases to forget any stall during startup.

@@ -14,13 +14,13 @@ use serde_json::json;
 use std::env;
 
 use super::concurrent::run_trials;
-use super::lab::program;
 use super::peers::version_of;
 use super::timeline::summarize;
-use crate::report::{Report, is_selected, setting};
 use condition::Condition;
 use support::harness::needs;
+use support::lab::program;
 use support::releases::{PREVIOUS_RELEASE, released_binary};
+use support::report::{Report, is_selected, setting};
 use trial::Outcome;
 
 const CONDITIONS: [Condition; 10] = [

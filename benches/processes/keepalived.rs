@@ -5,7 +5,7 @@ use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 
-use super::lab::Lab;
+use support::lab::Lab;
 use support::process::Process;
 
 /// The VRRP priority of the preferred host.

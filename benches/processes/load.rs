@@ -15,10 +15,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::thread;
 use std::time::Instant;
 
-use super::lab::{Lab, TIMING, VOTERS};
 use super::metrics::{Counts, bench_duration, counts, cpu_seconds, memory_mb};
-use crate::report::{Report, is_selected, setting};
 use support::flood::{self, Flood};
+use support::lab::{Lab, TIMING, VOTERS};
+use support::report::{Report, is_selected, setting};
 
 /// The cluster name that [`Lab`] configures.
 const CLUSTER: &str = "bench";

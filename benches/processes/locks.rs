@@ -11,11 +11,11 @@ mod latency;
 mod scale;
 mod testbed;
 
-use super::etcd::Etcd;
-use super::lab::Lab;
 use super::spread::SUMMARY_COLUMNS;
-use crate::report::{Report, is_selected, setting};
+use support::etcd::Etcd;
 use support::harness::needs;
+use support::lab::Lab;
+use support::report::{Report, is_selected, setting};
 
 /// Runs the benchmark.
 pub fn run() {

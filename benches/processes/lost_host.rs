@@ -9,14 +9,14 @@ use core::time::Duration;
 use std::thread;
 use std::time::Instant;
 
-use super::etcd::Etcd;
 use super::history::suffer_outages;
-use super::lab::{Lab, VOTERS, sleep_phase_offset};
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
-use crate::report::{Report, is_selected};
 use support::WAIT_TIMEOUT;
+use support::etcd::Etcd;
 use support::harness::needs;
+use support::lab::{Lab, VOTERS, sleep_phase_offset};
+use support::report::{Report, is_selected};
 
 const NAME: &str = "lost host";
 /// The duration of an outage.

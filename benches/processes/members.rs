@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::time::{Instant, SystemTime};
 
 use super::gossip::{GossipCluster, member_name};
-use super::lab::{Lab, PORT, Timing};
 use support::http::Client;
+use support::lab::{Lab, PORT, Timing};
 
 /// The probe interval is the default. Heartbeats are much rarer than by default, so that the
 /// election barely contributes to the results.

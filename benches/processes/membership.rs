@@ -27,12 +27,12 @@ use std::time::{Instant, SystemTime};
 
 use super::concurrent::run_trials;
 use super::gossip::GossipCluster;
-use super::lab::{PORT, sleep_phase_offset};
 use super::members::Members;
 use super::peers::SERF;
 use super::serf::Serf;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
-use crate::report::{Report, setting};
+use support::lab::{PORT, sleep_phase_offset};
+use support::report::{Report, setting};
 
 /// Above this size, the parts run one after another.
 const MAX_CONCURRENT_SIZE: usize = 32;

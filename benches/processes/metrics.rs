@@ -5,10 +5,10 @@ use rustix::process::Pid;
 use std::fs;
 use std::time::Instant;
 
-use super::lab::{Lab, VOTERS};
-use crate::report::setting;
 use support::WAIT_TIMEOUT;
 use support::http::Client;
+use support::lab::{Lab, VOTERS};
+use support::report::setting;
 
 /// Counters summed over all voters.
 pub struct Counts {

@@ -15,11 +15,11 @@ use core::time::Duration;
 use serde_json::json;
 
 use super::concurrent::run_trials;
-use super::lab::{Lab, program};
 use super::peers::{self, CONSUL, ETCD, ETCDCTL, KEEPALIVED};
 use super::timeline::{Measurement, Outcome, summarize};
-use crate::report::{Report, is_selected, setting};
 use support::harness::needs;
+use support::lab::{Lab, program};
+use support::report::{Report, is_selected, setting};
 
 /// A tool that should keep its writer, or its address, on one host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,10 +10,10 @@ use rustix::process::Signal;
 use std::thread;
 use std::time::Instant;
 
-use super::etcd::Etcd;
-use super::lab::{ALL, Lab, TIMING, VOTERS};
 use super::spread::add_summary_row;
-use crate::report::Report;
+use support::etcd::Etcd;
+use support::lab::{ALL, Lab, TIMING, VOTERS};
+use support::report::Report;
 
 /// The interval between two replacements. etcd refuses changes for a few seconds after a member
 /// starts.

@@ -7,9 +7,9 @@ use core::time::Duration;
 use std::thread;
 use std::time::Instant;
 
-use super::lab::Lab;
 use support::WAIT_TIMEOUT;
 use support::http::Client;
+use support::lab::Lab;
 
 /// A 200 response to `GET /leader`.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::SystemTime;
 
 use super::gossip::{GossipCluster, member_name};
-use super::lab::{Lab, TIMING};
+use support::lab::{Lab, TIMING};
 
 /// The membership events that one agent has logged.
 #[derive(Default)]

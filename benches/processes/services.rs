@@ -23,11 +23,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::concurrent::run_trials;
-use super::lab::{Lab, program};
 use super::peers::{self, KEEPALIVED};
 use super::timeline::{Measurement, summarize};
-use crate::report::{Report, is_selected, setting};
 use support::harness::needs;
+use support::lab::{Lab, program};
+use support::report::{Report, is_selected, setting};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {

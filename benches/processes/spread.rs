@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::report::{Report, Spread};
+use support::report::{Report, Spread};
 
 /// The columns of a report whose rows come from [`add_summary_row`].
 pub const SUMMARY_COLUMNS: [&str; 6] = ["measure", "unit", "min", "median", "max", "runs"];

@@ -7,11 +7,11 @@ use std::thread;
 use std::time::Instant;
 
 use super::history;
-use super::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::metrics::memory_mb;
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
-use crate::report::{Report, is_selected};
+use support::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
+use support::report::{Report, is_selected};
 
 const NAME: &str = "kill -9 with supervisor";
 

@@ -15,11 +15,11 @@ use core::time::Duration;
 use serde_json::json;
 
 use super::concurrent::run_trials;
-use super::lab::{Lab, program};
 use super::peers::{self, CONSUL, ETCD, ETCDCTL, KEEPALIVED, Peer};
 use super::timeline::{Outcome, summarize};
-use crate::report::{Report, Spread, is_selected, setting};
 use support::harness::needs;
+use support::lab::{Lab, program};
+use support::report::{Report, Spread, is_selected, setting};
 
 /// A tool, and the setting that trades its takeover time for tolerance.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use crate::report::Spread;
+use support::report::Spread;
 
 /// A duration within the window.
 #[derive(Clone, Copy, Default, Serialize)]

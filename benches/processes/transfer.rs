@@ -11,11 +11,11 @@ use std::thread;
 use std::time::Instant;
 
 use super::history;
-use super::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
 use super::replace;
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
-use crate::report::{Report, is_selected, setting};
+use support::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
+use support::report::{Report, is_selected, setting};
 use support::{NAMES, WAIT_TIMEOUT};
 
 pub fn run() {

@@ -5,7 +5,7 @@
 use core::ops::Range;
 use std::process::Command;
 
-use super::lab::{Lab, program};
+use support::lab::{Lab, program};
 
 pub fn ringrift(lab: &Lab, host: usize, options: &[&str], name: &str, work: &[String]) -> Command {
     let mut command = lab.command(host, program());

@@ -9,7 +9,7 @@ use ringrift_proto::membership::Health;
 use serde_json::json;
 
 use super::{Cluster, Network, SECOND, name};
-use crate::report::{Report, setting};
+use support::report::{Report, setting};
 
 /// Each cluster's size, network, the name of that network, and default number of seeds.
 const CLUSTERS: [(usize, Network, &str, usize); 4] = [

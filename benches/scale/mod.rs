@@ -28,7 +28,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fs;
 
-use crate::report::{Report, Spread, setting};
+use support::report::{Report, Spread, setting};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The UDP and IPv4 header bytes of each datagram.

@@ -10,11 +10,11 @@ use serde_json::json;
 use std::time::Instant;
 use std::{fs, thread};
 
-use super::report::Report;
-use super::rig::{Machine, Mode, Tailnet};
 use super::{Contender, OBSERVATION_TIME, Trial};
 use support::harness::needs;
 use support::process::Process;
+use support::report::Report;
+use support::tailnet::{Machine, Mode, Tailnet};
 use support::wait_for;
 
 pub const MACHINES: usize = 5;

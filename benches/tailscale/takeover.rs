@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Instant;
 
-use super::report::{Report, Spread, setting};
-use super::rig::{Machine, Mode, Tailnet};
 use super::routine::{MACHINES, SETTINGS};
 use super::{Contender, Trial};
 use support::process::Process;
+use support::report::{Report, Spread, setting};
+use support::tailnet::{Machine, Mode, Tailnet};
 use support::wait_for;
 
 const TIMEOUT: Duration = Duration::from_secs(90);

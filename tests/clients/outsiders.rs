@@ -4,10 +4,10 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::netns::network::Network;
 use support::cluster::{Cluster, Host, PORT, Timing};
 use support::harness::needs;
 use support::net::Net;
+use support::network::Network;
 use support::process::{Process, program};
 use support::{NAMES, documents, wait_for};
 

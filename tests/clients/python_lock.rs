@@ -5,11 +5,11 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use crate::netns::network::Network;
 use support::cluster::{Cluster, Timing, on_loopback};
 use support::documents::{file, text};
 use support::harness::{needs, needs_root};
 use support::net::Net;
+use support::network::Network;
 use support::process::Process;
 use support::{NAMES, poll_until, wait_for};
 

@@ -4,8 +4,8 @@ use serde_json::Value;
 use std::process::Command;
 
 use super::{ALL, ALL_FIVE, three_voters};
-use crate::netns::network::Network;
 use support::cluster::{Cluster, Timing, on_loopback};
+use support::network::Network;
 use support::process::program;
 use support::{NAMES, wait_for};
 

@@ -10,9 +10,9 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use crate::netns::network::{Links, Network};
 use support::cluster::{Cluster, Timing};
 use support::harness::needs;
+use support::network::{Links, Network};
 use support::process::{Process, program};
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 

@@ -2,13 +2,10 @@
 //! five systemd hosts: three voters, an observer that joins them, and Debian's Prometheus. Each
 //! voter also runs a shadow, as in `docs/migration.md`.
 
-use super::booted::{SCRIPT_TIMEOUT, System};
 use super::{documented_commands, read_repo_file};
-use support::net::Net;
+use support::bridge::{SUBNET_PREFIX, bridged_hosts};
 use support::poll_until;
-
-/// The prefix of the hosts' addresses.
-pub const SUBNET_PREFIX: &str = "10.99.0.";
+use support::systemd::{SCRIPT_TIMEOUT, System};
 
 /// The preamble of every script.
 const PREAMBLE: &str = r#"
@@ -63,23 +60,6 @@ echo yes >/mnt/shared/ready
 wait_until '[ -e /mnt/shared/cut ]'
 wait_until 'prometheus_api alerts | jq -r ".data.alerts[].labels.alertname" | grep RingriftNotScraped'
 "#;
-
-/// Creates `hosts` namespaces on one bridge. Returns the bridge's namespace and the hosts.
-pub fn bridged_hosts(hosts: u8) -> (Net, Vec<Net>) {
-    let hub = Net::new(&[]);
-    hub.ip("link add br0 type bridge");
-    hub.ip("link set br0 up");
-    let add_host = |number| {
-        let host = Net::new(&[]);
-        hub.ip(&format!("link add h{number} type veth peer name eth0 netns {}", host.path()));
-        hub.ip(&format!("link set h{number} master br0 up"));
-        host.ip(&format!("addr add {SUBNET_PREFIX}{}/24 dev eth0", number + 1));
-        host.ip("link set eth0 up");
-        host
-    };
-    let hosts = (0..hosts).map(add_host).collect();
-    (hub, hosts)
-}
 
 /// Returns the YAML block of a page that contains `line`.
 fn yaml_block(page: &str, line: &str) -> String {

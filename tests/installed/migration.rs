@@ -6,12 +6,12 @@ use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use super::booted::{SCRIPT_TIMEOUT, System};
-use super::hosts::{SUBNET_PREFIX, bridged_hosts};
 use super::{documented_commands, read_repo_file};
+use support::bridge::{SUBNET_PREFIX, bridged_hosts};
 use support::http::Client;
 use support::net::Net;
 use support::poll_until;
+use support::systemd::{SCRIPT_TIMEOUT, System};
 
 const PAGE: &str = "docs/migration.md";
 

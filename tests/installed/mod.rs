@@ -1,9 +1,9 @@
 //! Tests the installed artifacts with the tools that consume them: service units, man pages,
 //! completions, the package, alert rules and the dashboard.
 
-pub mod booted;
+mod booted;
 mod container;
-pub mod hosts;
+mod hosts;
 mod installer;
 mod migration;
 mod notify;
@@ -15,7 +15,8 @@ mod setup;
 mod unit;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+
+use support::process::run_checked;
 
 /// Returns the path of a file in the repository.
 fn repo_path(name: &str) -> PathBuf {
@@ -57,14 +58,4 @@ fn package() -> PathBuf {
     let package = repo_path(&name);
     assert!(package.exists(), "{name} does not exist: run dist/build");
     package
-}
-
-/// Runs a command that must succeed, and returns its stdout and stderr.
-#[track_caller]
-fn run_checked(command: &mut Command) -> String {
-    let Output { status, stdout, stderr } = command.output().expect("failed to spawn");
-    let output = [stdout, stderr].concat();
-    let output = String::from_utf8_lossy(&output).into_owned();
-    assert!(status.success(), "{command:?} failed with {status}:\n{output}");
-    output
 }

@@ -16,11 +16,11 @@ use std::os::unix::net::{self, UnixStream};
 use std::process::Stdio;
 use std::thread;
 
-use super::network::Network;
 use super::virtual_ip::{IP, IP6, hold, holder_command};
 use support::cluster::{Cluster, Timing};
 use support::harness::needs;
 use support::net::Net;
+use support::network::Network;
 use support::process::Process;
 use support::wait_for;
 

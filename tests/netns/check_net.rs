@@ -4,8 +4,8 @@
 use serde_json::Value;
 use std::path::Path;
 
-use super::network::Network;
 use support::cluster::{Cluster, Timing};
+use support::network::Network;
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
 

@@ -7,8 +7,8 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread::sleep;
 use std::time::Instant;
 
-use super::network::{Links, Network};
 use support::cluster::{Cluster, Timing};
+use support::network::{Links, Network};
 use support::wait_for;
 
 const FORWARDED_PORT: u16 = 16_379;

@@ -18,9 +18,9 @@ use std::thread;
 use std::time::Instant;
 
 use super::Scene;
-use super::network::Links;
 use support::NAMES;
 use support::cluster::Timing;
+use support::network::Links;
 
 const VOTERS: usize = 5;
 /// With 40% loss in each direction, a third of the round trips succeed. Eight attempts fit in the

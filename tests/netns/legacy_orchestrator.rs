@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use super::TIMING;
-use super::network::Network;
 use support::cluster::Cluster;
 use support::harness::needs;
+use support::network::Network;
 use support::process::Process;
 use support::{NAMES, wait_for};
 

@@ -14,9 +14,9 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Instant;
 
-use super::fleet::Fleet;
 use super::soak::{seconds, seed};
-use crate::upgrade::binaries::{current_binary, released_binary};
+use support::fleet::Fleet;
+use support::releases::{current_binary, released_binary};
 use support::wait_for;
 use support::watch::{tenures, violations};
 

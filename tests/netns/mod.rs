@@ -10,17 +10,15 @@
 
 mod address_holder;
 mod check_net;
-mod fleet;
 mod forward;
 mod gray;
 mod legacy_orchestrator;
 mod lock_soak;
 mod machine_churn;
 mod mesh;
-pub mod network;
 mod restarts;
 mod service_soak;
-pub mod service_status;
+mod service_status;
 mod services;
 mod slow_lock;
 mod soak;
@@ -33,8 +31,8 @@ use rustix::process::Signal;
 use std::thread;
 use std::time::Instant;
 
-use network::{Links, Network};
 use support::cluster::{Cluster, Timing};
+use support::network::{Links, Network};
 use support::watch::{Tenure, Watch};
 use support::{poll_until, wait_for};
 

@@ -4,15 +4,14 @@
 
 use core::time::Duration;
 use ringrift_client::api::Health;
-use ringrift_client::session::{Condition, Config, Limits, Service, Session, Status};
+use ringrift_client::session::{Condition, Service};
 use serde_json::Value;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::{fs, thread};
-use tokio::sync::{Notify, watch};
 
-use super::network::Network;
+use support::candidate::{Candidate, PASSING, failing};
 use support::cluster::{Cluster, Timing};
+use support::network::Network;
 use support::process::program;
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
@@ -22,95 +21,6 @@ const ALL: [usize; 4] = [0, 1, 2, OBSERVER];
 
 /// A lease that survives a busy machine, and that lengthens the TTL of an address.
 const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 4_000 };
-
-/// A client of a service that obeys the leader, but assigns no address. Dropping it stops it.
-pub struct Candidate {
-    condition: watch::Sender<Condition>,
-    unreachable: watch::Sender<Vec<IpAddr>>,
-}
-
-impl Candidate {
-    pub fn start(
-        cluster: &Cluster,
-        node: usize,
-        name: &str,
-        addresses: &[&str],
-        condition: Condition,
-    ) -> Self {
-        let service = Service {
-            addresses: addresses.iter().map(|text| text.parse().expect("an address")).collect(),
-            prefer: vec![NAMES[0].to_owned(), NAMES[1].to_owned()],
-            has_program: false,
-        };
-        Self::of_service(cluster, node, name, service, condition)
-    }
-
-    fn of_service(
-        cluster: &Cluster,
-        node: usize,
-        name: &str,
-        service: Service,
-        condition: Condition,
-    ) -> Self {
-        let config = Config {
-            node: cluster.http(node).to_string(),
-            admin_token: None,
-            name: name.to_owned(),
-            ttl: None,
-            grace: None,
-            rank: 0,
-            job: None,
-            service: Some(service),
-        };
-        let (condition, conditions) = watch::channel(condition);
-        let (unreachable, misses) = watch::channel(Vec::new());
-        let net = Arc::clone(cluster.net(node));
-        thread::spawn(move || {
-            net.enter();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.expect("start the runtime").block_on(compete(config, conditions, misses));
-        });
-        Self { condition, unreachable }
-    }
-
-    fn report(&self, condition: Condition) {
-        self.condition.send_replace(condition);
-    }
-}
-
-async fn compete(
-    config: Config,
-    mut conditions: watch::Receiver<Condition>,
-    misses: watch::Receiver<Vec<IpAddr>>,
-) {
-    while conditions.has_changed().is_ok() {
-        let mut session = Session::new(config.clone()).expect("a valid configuration");
-        session.report(conditions.clone());
-        session.report_unreachable(misses.clone());
-        let yields = Notify::new();
-        let hold = async {
-            let _ = session.acquire(Limits { wait: None, connect: WAIT_TIMEOUT }, |_| {}).await;
-            let on_renewal = |status| {
-                if matches!(status, Status::Renewed(grant) if grant.yields) {
-                    yields.notify_one();
-                }
-            };
-            session.keep_alive(on_renewal).await;
-        };
-        tokio::select! {
-            () = hold => {}
-            () = yields.notified() => {}
-            _ = conditions.wait_for(|_| false) => {}
-        }
-        session.release(None).await;
-    }
-}
-
-pub const PASSING: Condition = Condition { health: Health::Passing, reason: None };
-
-pub fn failing(reason: &str) -> Condition {
-    Condition { health: Health::Failing, reason: Some(reason.to_owned()) }
-}
 
 fn no_carrier() -> Condition {
     Condition { health: Health::Unable, reason: Some("eth0 has no carrier".to_owned()) }

@@ -15,12 +15,12 @@ use std::thread::{self, JoinHandle};
 
 use super::virtual_ip::{IP, IP6};
 use super::{Links, Network};
-use crate::upgrade::binaries::released_binary;
 use support::cluster::{Cluster, Timing};
 use support::harness::needs;
 use support::lan::{self, Lan};
 use support::net::Net;
 use support::process::Process;
+use support::releases::released_binary;
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 
 const TIMING: Timing = Timing { heartbeat_ms: 100, lease_ms: 1_500 };

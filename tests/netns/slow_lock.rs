@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use super::Scene;
-use super::network::Network;
 use support::cluster::Timing;
+use support::network::Network;
 use support::process::Process;
 use support::{NAMES, poll_until};
 

@@ -16,9 +16,9 @@ use std::fs;
 use std::thread;
 use std::time::Instant;
 
-use super::network::{Links, Network};
 use super::{SLACK, TIMING, poll_until, wait_for};
 use support::cluster::Cluster;
+use support::network::{Links, Network};
 
 const VOTERS: usize = 5;
 /// The voters that are never restarted.

@@ -9,9 +9,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::mesh::tcp_sockets;
-use super::network::{Links, Network};
 use super::{Scene, TIMING};
 use support::cluster::{KEY, PORT, Timing};
+use support::network::{Links, Network};
 use support::{NAMES, wait_for};
 
 /// A lease for tests in which the leader needs every remaining voter. With the default timing, the

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::Scene;
-use super::network::Links;
 use support::cluster::Timing;
+use support::network::Links;
 use support::wait_for;
 
 /// The lease outlasts the partition, and heartbeats are so rare that the partitioned voters' last

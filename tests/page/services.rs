@@ -1,8 +1,8 @@
 //! The table of services.
 
 use super::{assert_readable, open, start_cluster};
-use crate::netns::service_status::{Candidate, PASSING, failing};
 use support::NAMES;
+use support::candidate::{Candidate, PASSING, failing};
 
 #[test]
 fn services_are_listed_and_reasons_stay_text() {

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-use super::machine::Machine;
-use crate::installed::hosts::{SUBNET_PREFIX, bridged_hosts};
+use support::bridge::{SUBNET_PREFIX, bridged_hosts};
 use support::documents::{file, text};
 use support::harness::{needs, needs_root};
 use support::net::Net;
+use support::systemd::machine::Machine;
 
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 

@@ -4,11 +4,11 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::booted_keepalived::START_NGINX;
-use super::machine::Machine;
-use crate::installed::hosts::bridged_hosts;
+use support::bridge::bridged_hosts;
 use support::documents::text;
 use support::harness::{needs, needs_root};
 use support::net::Net;
+use support::systemd::machine::Machine;
 use support::wait_for;
 
 /// A provider that requires credentials, and rejects a redundant assignment.

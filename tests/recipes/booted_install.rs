@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
-use super::machine::Machine;
-use crate::installed::hosts::bridged_hosts;
+use support::bridge::bridged_hosts;
 use support::harness::{needs, needs_root};
 use support::net::Net;
+use support::systemd::machine::Machine;
 use support::{WAIT_TIMEOUT, poll_until};
 
 const SETUP: &str = "/tmp/dist/ringrift-p2p setup";

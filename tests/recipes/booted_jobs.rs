@@ -3,9 +3,9 @@
 use core::time::Duration;
 use std::thread;
 
-use super::machine::{Machine, Pair, recipe};
-use support::documents::text;
+use support::documents::{recipe, text};
 use support::harness::needs;
+use support::systemd::machine::{Machine, Pair};
 use support::wait_for;
 
 /// Installs a job that counts its runs.

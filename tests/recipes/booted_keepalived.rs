@@ -3,11 +3,11 @@
 use core::time::Duration;
 use std::fs;
 
-use super::machine::Machine;
-use crate::installed::hosts::bridged_hosts;
+use support::bridge::bridged_hosts;
 use support::documents::text;
 use support::harness::{needs, needs_root};
 use support::net::Net;
+use support::systemd::machine::Machine;
 use support::{WAIT_TIMEOUT, poll_until};
 
 /// Starts nginx now and at boot, serving the host name.

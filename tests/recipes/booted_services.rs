@@ -1,7 +1,8 @@
 //! Runs the recipes for services and containers verbatim, under systemd and with an admin token.
 
-use super::machine::{BUILD_IMAGE, Machine, Pair, recipe};
+use support::documents::recipe;
 use support::harness::needs;
+use support::systemd::machine::{BUILD_IMAGE, Machine, Pair};
 
 /// A service that logs when it starts, reloads and finishes shutting down. Its shutdown takes 0.3
 /// s.

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::netns::network::Network;
 use support::cluster::{Cluster, Timing};
 use support::harness::{needs, needs_root};
+use support::network::Network;
 use support::process::Process;
 use support::{NAMES, wait_for};
 

@@ -9,7 +9,6 @@ mod booted_keepalived;
 mod booted_services;
 mod celery;
 mod cron;
-pub mod machine;
 mod notification;
 mod ray;
 mod redis;

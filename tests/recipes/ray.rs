@@ -5,9 +5,9 @@ use core::time::Duration;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::netns::network::Network;
 use support::cluster::{Cluster, Timing};
 use support::harness::skip_for_lack_of;
+use support::network::Network;
 use support::process::Process;
 use support::{NAMES, poll_until, wait_for};
 

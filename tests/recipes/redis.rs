@@ -17,10 +17,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use std::{env, fs, thread};
 
-use crate::netns::network::Network;
 use support::cluster::{Cluster, Timing};
 use support::harness::needs;
 use support::net::Net;
+use support::network::Network;
 use support::process::Process;
 use support::watch::stale;
 use support::{NAMES, wait_for};

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::redis::{ALL, SCRIPT, configured_cluster, redis_conf};
-use crate::netns::network::Network;
 use support::cluster::Cluster;
 use support::harness::needs;
+use support::network::Network;
 use support::process::Process;
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
 

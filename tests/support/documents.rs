@@ -1,4 +1,4 @@
-//! Reads tables and configuration keys from the documentation.
+//! Reads tables, recipes and configuration keys from the documentation.
 
 use core::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -82,4 +82,19 @@ pub fn anchor(heading: &str) -> String {
 pub fn has_anchor(page: &str, fragment: &str) -> bool {
     page.contains(&format!("<a id=\"{fragment}\">"))
         || page.lines().any(|line| line.starts_with('#') && anchor(line) == fragment)
+}
+
+/// Returns the first code block in `language` below a heading of `docs/recipes.md`.
+#[track_caller]
+pub fn recipe(heading: &str, language: &str) -> String {
+    recipe_in(&text("docs/recipes.md"), heading, language)
+}
+
+/// Like [`recipe`], for another version of that page.
+#[track_caller]
+pub fn recipe_in(page: &str, heading: &str, language: &str) -> String {
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
+    let section = rest.split("\n## ").next().unwrap_or_default();
+    let (_, block) = section.split_once(&format!("```{language}\n")).expect(language);
+    block.split("```").next().unwrap_or_default().to_owned()
 }

@@ -7,25 +7,36 @@
 //! Tests wait for conditions rather than for fixed durations, so a slow machine usually only makes
 //! them slower. On saturated CPUs the nodes' own timeouts expire, which the [`harness`] prevents.
 
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
 pub mod address_log;
 mod admission;
+pub mod bridge;
+pub mod candidate;
 pub mod clients;
 pub mod cluster;
 pub mod delay;
 pub mod documents;
+pub mod etcd;
+pub mod fleet;
 pub mod flood;
 pub mod harness;
 pub mod http;
 pub mod journal;
+pub mod lab;
 pub mod lan;
 pub mod legacy;
 pub mod net;
+pub mod network;
 pub mod node;
 pub mod probe;
 pub mod process;
 pub mod releases;
+pub mod report;
 pub mod scratch;
 mod skipped;
+pub mod systemd;
+pub mod tailnet;
 pub mod target;
 pub mod tracer;
 pub mod watch;

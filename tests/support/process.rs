@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
 use crate::net::Net;
 use crate::target::Target;
@@ -101,4 +101,14 @@ impl Drop for Process {
         // The process may have exited already.
         let _may_be_gone = self.child.kill().and_then(|()| self.child.wait());
     }
+}
+
+/// Runs a command that must succeed, and returns its stdout and stderr.
+#[track_caller]
+pub fn run_checked(command: &mut Command) -> String {
+    let Output { status, stdout, stderr } = command.output().expect("failed to spawn");
+    let output = [stdout, stderr].concat();
+    let output = String::from_utf8_lossy(&output).into_owned();
+    assert!(status.success(), "{command:?} failed with {status}:\n{output}");
+    output
 }

@@ -1,9 +1,11 @@
-//! Finds the binaries of earlier releases, which `tests/upgrade/releases` builds.
+//! Finds the binary under test, and the other versions that `tests/upgrade/releases` builds.
 
 use std::env;
 use std::path::PathBuf;
 
+use crate::documents::file;
 use crate::harness::skip_for_lack_of;
+use crate::target::Target;
 
 /// The commit of the latest release, 0.6.0. Tests with older ones belong to `.ci/run old-releases`.
 pub const PREVIOUS_RELEASE: &str = "4570303";
@@ -21,4 +23,19 @@ pub fn released_binary(release: &str) -> PathBuf {
         let option = if release.starts_with(PREVIOUS_RELEASE) { "" } else { " --all" };
         skip_for_lack_of(&format!("an earlier release: run tests/upgrade/releases{option}"))
     })
+}
+
+/// Returns the binary under test.
+pub fn current_binary() -> PathBuf {
+    PathBuf::from(Target::current().binary)
+}
+
+/// Returns the current code built with the next format version. Skips the test if that has not been
+/// built.
+pub fn next_version_binary() -> PathBuf {
+    let binary = file("target/next-version/ringrift-p2p");
+    if !binary.exists() {
+        skip_for_lack_of("the next format version: run tests/upgrade/releases --next-version");
+    }
+    binary
 }

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::rig::Machine;
-use crate::rig::Mode::{Kernel, Userspace};
+use support::tailnet::Machine;
+use support::tailnet::Mode::{Kernel, Userspace};
+use support::tailnet::cluster::Cluster;
 
 #[test]
 #[ignore = "requires Tailscale: run tests/tailnet/build first"]

@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use crate::cluster::Cluster;
-use crate::rig::Mode::Kernel;
+use support::tailnet::Mode::Kernel;
+use support::tailnet::cluster::Cluster;
 
 fn start_cluster() -> Cluster {
     let mut cluster = Cluster::new(&[Kernel; 3], "");

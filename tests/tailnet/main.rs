@@ -10,10 +10,8 @@
 extern crate ringrift_test;
 
 mod addresses;
-mod cluster;
 mod diagnosis;
 mod recordings;
-mod rig;
 mod service;
 mod userspace;
 mod work;

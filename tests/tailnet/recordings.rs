@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::{env, fs};
 
-use crate::rig::{Machine, Mode, Tailnet};
+use support::tailnet::{Machine, Mode, Tailnet};
 use support::wait_for;
 
 /// Reduces a status to the fields that a node reads, without values that differ from run to run.

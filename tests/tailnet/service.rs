@@ -3,11 +3,11 @@
 //! In production, Tailscale's coordination server chooses the host of a Service. The test server
 //! cannot, so the test chooses the host itself.
 
-use crate::cluster::Cluster;
-use crate::rig::Mode::Kernel;
-use crate::rig::Tailnet;
 use support::documents::text;
 use support::harness::needs;
+use support::tailnet::Mode::Kernel;
+use support::tailnet::Tailnet;
+use support::tailnet::cluster::Cluster;
 
 /// Returns the recipe's first code block in `language`.
 fn recipe(language: &str) -> String {

@@ -3,10 +3,10 @@
 use core::time::Duration;
 use std::thread;
 
-use crate::cluster::Cluster;
-use crate::rig::Mode::{self, Kernel, Userspace};
-use crate::rig::Tailnet;
 use support::harness::needs;
+use support::tailnet::Mode::{self, Kernel, Userspace};
+use support::tailnet::Tailnet;
+use support::tailnet::cluster::Cluster;
 
 /// Asserts that no node has a warning, and that leadership does not move while peers probe UDP.
 #[track_caller]

@@ -6,9 +6,9 @@ use ringrift_proto::rng::Rng;
 use std::thread;
 use std::time::{Instant, SystemTime};
 
-use crate::cluster::Cluster;
-use crate::rig::Mode::{self, Kernel, Userspace};
 use support::process::Process;
+use support::tailnet::Mode::{self, Kernel, Userspace};
+use support::tailnet::cluster::Cluster;
 
 /// Longer than the lease of 11 s, so that any effect of a fault has time to appear.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(13);

@@ -4,11 +4,12 @@
 use std::fs;
 use tempfile::TempDir;
 
-use super::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
-use crate::installed::hosts::bridged_hosts;
-use crate::recipes::machine::{BUILD_IMAGE, Machine, PREPARE, recipe_in};
+use support::bridge::bridged_hosts;
+use support::documents::recipe_in;
 use support::harness::{needs, needs_root};
 use support::net::Net;
+use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::systemd::machine::{BUILD_IMAGE, Machine, PREPARE};
 
 /// Prints the PIDs of the instances of `myapp`.
 const FIND_MYAPP: &str = "pgrep -fx '/bin/sleep 4242'";

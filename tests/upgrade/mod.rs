@@ -4,7 +4,6 @@
 //! `tests/fixtures` holds the datagrams and files of each release. Never regenerate them: a failure
 //! here means that a format changed without a new version number.
 
-pub mod binaries;
 mod booted_recipes;
 mod frozen;
 mod rolling;

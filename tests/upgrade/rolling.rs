@@ -21,10 +21,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use super::binaries::{PREVIOUS_RELEASE, current_binary, next_version_binary, released_binary};
 use super::{ALL, LONG_LEASE};
 use support::cluster::{Cluster, on_loopback};
 use support::http::Client;
+use support::releases::{PREVIOUS_RELEASE, current_binary, next_version_binary, released_binary};
 use support::watch::Tenure;
 use support::{NAMES, wait_for};
 

@@ -9,8 +9,8 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
 use super::trial::{WITNESS, net};
-use crate::processes::lab::Lab;
 use support::delay::PacketDelay;
+use support::lab::Lab;
 use support::tracer::Tracer;
 
 /// Latency builds up over this time, as it does when a queue fills.

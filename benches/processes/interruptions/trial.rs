@@ -11,14 +11,14 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::{Case, Victim};
-use crate::processes::lab::Lab;
 use crate::processes::timeline::{Measurement, Timeline};
 use crate::processes::writer;
-use crate::report::Spread;
 use support::address_log::AddressLog;
+use support::lab::Lab;
 use support::lan::{self, Lan};
 use support::net::Net;
 use support::process::Process;
+use support::report::Spread;
 use support::wait_for;
 
 const SERVERS: [usize; 2] = [0, 1];

@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::thread::sleep;
 
 use super::testbed::{RECORD_START_TIME, Samples, Testbed, now, start_nodes};
-use crate::report::Report;
+use support::report::Report;
 
 /// Long enough for a waiter to join the queue, and for the previous run's clients to exit.
 const SETTLE_TIME: Duration = Duration::from_millis(250);

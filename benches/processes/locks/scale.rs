@@ -11,9 +11,9 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::testbed::start_nodes;
-use crate::processes::lab::Lab;
 use crate::processes::spread::add_summary_row;
-use crate::report::Report;
+use support::lab::Lab;
+use support::report::Report;
 
 const LOCK_COUNTS: [usize; 3] = [0, 100, 1_000];
 

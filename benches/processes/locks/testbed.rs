@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::processes::etcd::Etcd;
-use crate::processes::lab::{Lab, program};
 use crate::processes::spread::add_summary_row;
-use crate::report::Report;
+use support::etcd::Etcd;
+use support::lab::{Lab, program};
+use support::report::Report;
 use support::wait_for;
 
 /// The default of `etcdctl lock`.

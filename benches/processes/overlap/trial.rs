@@ -11,12 +11,12 @@ use std::thread::sleep;
 
 use super::{Fault, Tool};
 use crate::processes::consul::Consul;
-use crate::processes::etcd::Etcd;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
-use crate::processes::lab::{Lab, sleep_phase_offset};
 use crate::processes::timeline::{Outcome, Timeline};
 use crate::processes::writer::{self, now};
 use crate::processes::{history, wrappers};
+use support::etcd::Etcd;
+use support::lab::{Lab, sleep_phase_offset};
 use support::process::Process;
 use support::wait_for;
 

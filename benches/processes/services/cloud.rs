@@ -10,9 +10,9 @@ use std::time::Instant;
 use self::site::{CLIENT, HOLDER, Route, SERVERS, Site};
 use crate::processes::concurrent::run_trials;
 use crate::processes::timeline::{Measurement, summarize};
-use crate::report::{Report, is_selected, setting};
 use support::harness::needs;
 use support::probe;
+use support::report::{Report, is_selected, setting};
 
 mod site;
 

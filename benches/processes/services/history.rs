@@ -7,7 +7,7 @@ use std::thread::sleep;
 
 use super::Tool;
 use super::pair::{Pair, SERVERS, SERVICES, WITNESS, address};
-use crate::processes::lab::ALL;
+use support::lab::ALL;
 use support::wait_for;
 
 const SHORTEST: Duration = Duration::from_secs(2);

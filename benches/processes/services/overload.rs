@@ -11,9 +11,9 @@ use std::time::Instant;
 use super::Tool;
 use super::pair::{Pair, SERVERS, address};
 use crate::processes::cpu_load::with_cpu_load;
-use crate::processes::lab::program;
 use crate::processes::peers::version_of;
-use crate::report::{Report, setting};
+use support::lab::program;
+use support::report::{Report, setting};
 
 pub const NAME: &str = "overload";
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::Tool;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY};
-use crate::processes::lab::{ALL, Lab};
 use support::address_log::AddressLog;
+use support::lab::{ALL, Lab};
 use support::lan::{self, Lan};
 use support::net::Net;
 use support::process::Process;

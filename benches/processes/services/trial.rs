@@ -11,8 +11,8 @@ use std::time::Instant;
 
 use super::pair::{Pair, SERVERS, address};
 use super::{Fault, History, Outcome, Tool, history};
-use crate::processes::lab::program;
 use crate::processes::timeline::Measurement;
+use support::lab::program;
 use support::lan::server_address;
 use support::probe::{self, Probe};
 use support::wait_for;

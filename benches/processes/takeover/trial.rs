@@ -6,12 +6,12 @@ use std::thread::sleep;
 
 use super::Contender;
 use crate::processes::consul::Consul;
-use crate::processes::etcd::Etcd;
 use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
-use crate::processes::lab::Lab;
 use crate::processes::timeline::{Outcome, Timeline};
 use crate::processes::wrappers;
 use crate::processes::writer::{self, now};
+use support::etcd::Etcd;
+use support::lab::Lab;
 use support::process::Process;
 use support::{WAIT_TIMEOUT, wait_for};
 

@@ -6,9 +6,9 @@ use std::time::SystemTime;
 
 use super::machine::Machine;
 use super::{CONFIG, PROGRAM, require_tools};
-use crate::installed::hosts::bridged_hosts;
-use crate::recipes;
+use support::bridge::bridged_hosts;
 use support::harness::needs;
+use support::systemd;
 
 /// Runs a command as `nobody`, without any supplementary group.
 const AS_NOBODY: &str = "env HOME=/tmp setpriv --reuid 65534 --regid 65534 --clear-groups";
@@ -83,7 +83,7 @@ fn booted_service_identifies_users_from_its_sandbox() {
     require_tools();
     let (binaries, (_hub, nets)) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
     fs::copy(PROGRAM, binaries.path().join("ringrift-p2p")).unwrap();
-    let a = recipes::machine::Machine::boot("a", &nets[0], binaries.path());
+    let a = systemd::machine::Machine::boot("a", &nets[0], binaries.path());
     a.run("/tmp/dist/ringrift-p2p setup --new-cluster");
     a.run("systemctl reload ringrift-p2p; ringrift-p2p reload-keys");
     a.run("cd /; runuser -u ringrift-p2p -- ringrift-p2p resume");

@@ -1,8 +1,8 @@
 //! How nodes interpret their machines' addresses.
 
-use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
+use support::bridge::bridged_hosts;
 use support::process::Process;
 use support::wait_for;
 

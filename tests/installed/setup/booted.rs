@@ -4,10 +4,10 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::super::documented_commands;
-use super::super::hosts::bridged_hosts;
 use super::{CONFIG, PROGRAM, require_tools};
-use crate::recipes::machine::Machine;
-use crate::upgrade::binaries::released_binary;
+use support::bridge::bridged_hosts;
+use support::releases::released_binary;
+use support::systemd::machine::Machine;
 
 const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
 

@@ -10,7 +10,7 @@ use std::thread;
 
 use super::machine::Machine;
 use super::{CONFIG, require_tools};
-use crate::installed::hosts::bridged_hosts;
+use support::bridge::bridged_hosts;
 use support::harness::needs;
 use support::net::Net;
 use support::process::Process;

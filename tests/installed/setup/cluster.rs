@@ -3,10 +3,10 @@
 
 use std::fs;
 
-use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
-use crate::upgrade::binaries::released_binary;
+use support::bridge::bridged_hosts;
+use support::releases::released_binary;
 use support::wait_for;
 
 /// What `voters` prints once all three voters are healthy.

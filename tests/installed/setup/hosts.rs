@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use super::super::hosts::bridged_hosts;
 use super::super::run_checked;
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
+use support::bridge::bridged_hosts;
 use support::net::Net;
 
 fn sysctl(net: &Net, key: &str, value: u8) {

@@ -2,7 +2,7 @@
 
 use super::machine::Machine;
 use super::{CONFIG, require_tools};
-use crate::installed::hosts::bridged_hosts;
+use support::bridge::bridged_hosts;
 
 const KEYS: &str = "/etc/ringrift/keys";
 

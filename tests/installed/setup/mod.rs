@@ -17,9 +17,9 @@ use ringrift_p2p::internals::peer::invitation::{Invitation, Secret, parse_keys, 
 use std::time::{Instant, SystemTime};
 
 use self::machine::Machine;
-use super::booted::{SCRIPT_TIMEOUT, System};
-use super::hosts::bridged_hosts;
+use support::bridge::bridged_hosts;
 use support::harness::{needs, needs_root};
+use support::systemd::{SCRIPT_TIMEOUT, System};
 use support::{poll_until, wait_for};
 
 const CONFIG: &str = "/etc/ringrift/distributed_hosts.yaml";

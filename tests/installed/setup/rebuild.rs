@@ -5,11 +5,11 @@ use serde_json::Value;
 use std::fs;
 use std::path::Path;
 
-use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{CONFIG, PROGRAM, require_tools};
-use crate::upgrade::binaries::{PREVIOUS_RELEASE, released_binary};
+use support::bridge::bridged_hosts;
 use support::process::Process;
+use support::releases::{PREVIOUS_RELEASE, released_binary};
 use support::wait_for;
 
 const SURVIVES_ONE_FAILURE: &str = "survives 1 more failure";

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use super::super::hosts::bridged_hosts;
 use super::machine::{Machine, stop};
 use super::{join_command, require_tools};
-use crate::upgrade::binaries::{PREVIOUS_RELEASE, released_binary};
+use support::bridge::bridged_hosts;
 use support::process::Process;
+use support::releases::{PREVIOUS_RELEASE, released_binary};
 use support::wait_for;
 
 #[test]

@@ -8,8 +8,8 @@ use super::Soak;
 use super::history::{Disruption, Outage, now};
 use super::machines::{LEASES, MACHINES, signal_all};
 use super::workload::{lock_names, pick};
-use crate::netns::network::Links;
 use support::NAMES;
+use support::network::Links;
 use support::process::Process;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

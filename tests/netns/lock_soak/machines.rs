@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use crate::netns::network::Network;
 use support::NAMES;
 use support::cluster::{Cluster, Timing};
+use support::network::Network;
 use support::process::SUPERVISED_FLAG;
 
 pub const MACHINES: usize = 5;

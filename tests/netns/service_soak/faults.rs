@@ -8,8 +8,8 @@ use std::time::{Instant, SystemTime};
 use super::Soak;
 use super::checks::{Flap, LOST_MACHINE_BOUND, OUTAGE_BOUND, TTL};
 use super::machines::{Health, MACHINES, PAIR, SERVERS, WITH_COMMAND, signal_all, virtual_ip};
-use crate::netns::network::Links;
 use support::lan;
+use support::network::Links;
 use support::process::Process;
 
 /// A kind of process on a server.

@@ -13,11 +13,11 @@ use std::process::Command;
 use std::time::Instant;
 use std::{env, fs, thread};
 
-use crate::netns::network::Network;
 use support::NAMES;
 use support::address_log::AddressLog;
 use support::cluster::{Cluster, Timing};
 use support::lan::{self, Lan};
+use support::network::Network;
 use support::probe::Probe;
 use support::process::{Process, SUPERVISED_FLAG};
 

@@ -21,10 +21,10 @@ use std::time::Instant;
 
 use self::checks::History;
 use self::machines::{Machines, SERVERS, SERVICES, virtual_ip};
-use super::network::Network;
 use super::soak::{seconds, seed};
 use support::address_log::AddressLog;
 use support::lan::{self, Lan};
+use support::network::Network;
 use support::poll_until;
 
 /// Long enough for every warning about a service to be raised.

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::{replace, start};
-use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE};
 use support::clients::{self, write};
 use support::cluster::{Cluster, on_loopback};
+use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
 use support::{NAMES, wait_for};
 
 /// Makes `leader` the leader. Checks that every node can reach the service on its host, and can

@@ -12,12 +12,12 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{replace, start, unknown_kinds};
-use crate::upgrade::binaries::{current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE};
 use support::cluster::{Cluster, on_loopback};
 use support::documents::file;
 use support::harness::needs;
 use support::process::Process;
+use support::releases::{current_binary, released_binary};
 use support::{NAMES, poll_until, wait_for};
 
 /// The commit of 0.2.0.

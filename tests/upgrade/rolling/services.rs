@@ -9,13 +9,13 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use super::{replace, start};
-use crate::netns::network::Network;
-use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::get_json;
 use support::address_log::AddressLog;
 use support::cluster::{Cluster, Timing};
 use support::lan::{self, Lan};
+use support::network::Network;
 use support::process::Process;
+use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
 use support::{NAMES, wait_for};
 
 const NODES: [usize; 3] = [0, 1, 2];

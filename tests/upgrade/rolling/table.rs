@@ -7,10 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{assert_all_decoded, replace, start};
-use crate::upgrade::binaries::{PREVIOUS_RELEASE, current_binary, released_binary};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 use support::cluster::{Cluster, on_loopback};
 use support::process::Process;
+use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
 use support::wait_for;
 
 /// Appends the token to the file named after the lock.

@@ -5,9 +5,9 @@ use std::fs;
 
 use super::start;
 use crate::upgrade::LONG_LEASE;
-use crate::upgrade::binaries::released_binary;
 use support::cluster::on_loopback;
 use support::process::Process;
+use support::releases::released_binary;
 use support::{NAMES, wait_for};
 
 #[test(part = "old-releases")]

@@ -4,10 +4,10 @@ use serde_json::Value;
 use std::fs;
 
 use super::{assert_all_decoded, replace, start};
-use crate::upgrade::binaries::released_binary;
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 use support::cluster::{Cluster, on_loopback};
 use support::process::{Process, program};
+use support::releases::released_binary;
 use support::wait_for;
 
 /// Returns the names in the list `field` of a node's response.

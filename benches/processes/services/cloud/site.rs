@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 
 use crate::processes::keepalived::Keepalived;
-use crate::processes::lab::{ALL, Lab, program};
+use support::lab::{ALL, Lab, program};
 use support::process::Process;
 use support::{probe, wait_for};
 

@@ -5,8 +5,8 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Client, cli, replace, request, start_voters, tokens, wait_holders, wait_queued};
-use crate::upgrade::binaries::{current_binary, released_binary};
 use support::process::Process;
+use support::releases::{current_binary, released_binary};
 
 /// Superseding needs both a current `once` and a current node, but not a current leader.
 #[test(part = "old-releases")]

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use super::lab::Lab;
-use support::http::Client;
-use support::wait_for;
+use crate::http::Client;
+use crate::lab::Lab;
+use crate::wait_for;
 
 /// One etcd member per host. They are killed on drop.
 pub struct Etcd<'a> {

@@ -9,6 +9,8 @@
 //! in half a second unless a test keeps it down. Never start `tailscaled` outside of these
 //! namespaces.
 
+pub mod cluster;
+
 use core::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -19,11 +21,13 @@ use std::time::Instant;
 use std::{env, fs};
 use tempfile::TempDir;
 
-use support::harness::{needs, needs_root, skip_for_lack_of};
-use support::http::Client;
-use support::net::Net;
-use support::process::Process;
-use support::wait_for;
+use crate::documents::file;
+use crate::harness::{needs, needs_root, skip_for_lack_of};
+use crate::http::Client;
+use crate::net::Net;
+use crate::process::Process;
+use crate::target::Target;
+use crate::wait_for;
 
 const HUB: &str = "198.18.0.254";
 const CONTROL_PORT: u16 = 9911;
@@ -83,7 +87,7 @@ pub struct Machine {
 
 /// Returns the directory that `tests/tailnet/build` has filled.
 fn binaries_dir() -> PathBuf {
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("target/tailnet");
+    let default = || file("target/tailnet");
     env::var_os("RINGRIFT_TAILNET").map_or_else(default, PathBuf::from)
 }
 
@@ -197,7 +201,7 @@ impl Machine {
 
     /// Prepares a shell command. `ringrift-p2p` and `tailscale` are in its path.
     fn shell(&self, script: &str) -> Command {
-        let binary_dir = Path::new(env!("CARGO_BIN_EXE_ringrift-p2p"))
+        let binary_dir = Path::new(Target::current().binary)
             .parent()
             .expect("the binary has no parent directory");
         let system_path = env::var("PATH").unwrap_or_default();
@@ -242,7 +246,7 @@ impl Machine {
     #[track_caller]
     pub fn wait_until(&self, script: &str) {
         let succeeds = || self.try_run(script).0.then_some(());
-        if support::poll_until(support::WAIT_TIMEOUT, succeeds).is_none() {
+        if crate::poll_until(crate::WAIT_TIMEOUT, succeeds).is_none() {
             self.run(script);
         }
     }

@@ -5,12 +5,12 @@ use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
-use crate::installed::booted::{SCRIPT_TIMEOUT, System};
-use crate::installed::hosts::bridged_hosts;
-use support::documents::text;
-use support::harness::{needs, needs_root};
-use support::net::Net;
-use support::{WAIT_TIMEOUT as TIMEOUT, poll_until};
+use crate::bridge::bridged_hosts;
+use crate::harness::{needs, needs_root};
+use crate::net::Net;
+use crate::systemd::{SCRIPT_TIMEOUT, System};
+use crate::target::Target;
+use crate::{WAIT_TIMEOUT as TIMEOUT, poll_until};
 
 /// Runs the scripts that the test sends, in order. The tests are root already, so `sudo` only runs
 /// its arguments.
@@ -73,7 +73,7 @@ impl Pair {
         needs_root();
         needs(&["curl", "jq", "nsenter", "pkill", "setpriv", "systemd-analyze", "unshare"]);
         let binary = tempfile::tempdir().unwrap();
-        fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), binary.path().join("ringrift-p2p")).unwrap();
+        fs::copy(Target::current().binary, binary.path().join("ringrift-p2p")).unwrap();
         let network = bridged_hosts(2);
         let machines = [("a", &network.1[0]), ("b", &network.1[1])]
             .map(|(name, net)| Machine::boot(name, net, binary.path()));
@@ -194,19 +194,4 @@ impl Machine {
     fn journal(&self) -> String {
         self.try_run("journalctl --no-pager -n 25 -o cat").1
     }
-}
-
-/// Returns the first code block in `language` below a heading of `docs/recipes.md`.
-#[track_caller]
-pub fn recipe(heading: &str, language: &str) -> String {
-    recipe_in(&text("docs/recipes.md"), heading, language)
-}
-
-/// Like [`recipe`], for another version of that page.
-#[track_caller]
-pub fn recipe_in(page: &str, heading: &str, language: &str) -> String {
-    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
-    let section = rest.split("\n## ").next().unwrap_or_default();
-    let (_, block) = section.split_once(&format!("```{language}\n")).expect(language);
-    block.split("```").next().unwrap_or_default().to_owned()
 }

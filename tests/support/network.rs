@@ -7,14 +7,13 @@
 use core::ops::Range;
 use core::time::Duration;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Instant;
 
-use support::cluster::{Cluster, Host, PORT, Timing};
-use support::delay::PacketDelay;
-use support::harness::needs;
-use support::net::Net;
+use crate::cluster::{Cluster, Host, PORT, Timing};
+use crate::delay::PacketDelay;
+use crate::harness::needs;
+use crate::net::Net;
 
 /// The hosts and the bridge between them.
 pub struct Network {
@@ -227,29 +226,7 @@ impl Network {
     }
 }
 
-fn address(host: usize) -> Ipv4Addr {
+/// Returns the first address of `host`.
+pub fn address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, u8::try_from(host + 1).expect("fewer than 255 hosts"))
-}
-
-#[test]
-fn slow_network_delays_udp_and_tcp() {
-    let delay = Duration::from_millis(100);
-    let network = Network::slow(2, delay..delay);
-    let [client_address, server_address] =
-        [0, 1].map(|host| SocketAddr::new(address(host).into(), PORT));
-    let (tcp, udp) = network.hosts[1]
-        .within(|| (TcpListener::bind(server_address), UdpSocket::bind(server_address)));
-    let _listener = tcp.expect("bind the port");
-    let udp = udp.expect("bind the port");
-    network.hosts[0].within(|| {
-        let sent_at = Instant::now();
-        TcpStream::connect(server_address).expect("connect to the listener");
-        assert!(sent_at.elapsed() >= 2 * delay, "a connection took {:?}", sent_at.elapsed());
-        let sent_at = Instant::now();
-        UdpSocket::bind(client_address)
-            .and_then(|socket| socket.send_to(b"?", server_address))
-            .expect("send a datagram");
-        assert_eq!(udp.recv(&mut [0; 8]).expect("receive the datagram"), 1);
-        assert!(sent_at.elapsed() >= delay, "a datagram took {:?}", sent_at.elapsed());
-    });
 }

@@ -23,13 +23,13 @@ use std::sync::Arc;
 use std::thread;
 use tempfile::TempDir;
 
-use support::delay::PacketDelay;
-use support::http::{Client, Response};
-use support::net::Net;
-use support::process::{SUPERVISED_FLAG, supervise};
-use support::{NAMES, wait_for};
-
+use crate::delay::PacketDelay;
+use crate::http::{Client, Response};
+use crate::net::Net;
+use crate::process::{SUPERVISED_FLAG, supervise};
 use crate::report::other_program;
+use crate::target::Target;
+use crate::{NAMES, wait_for};
 
 pub const PORT: u16 = 8770;
 
@@ -38,9 +38,6 @@ pub const ALL: [&str; 6] = [NAMES[0], NAMES[1], NAMES[2], NAMES[3], NAMES[4], "o
 
 /// The maximum number of voters. Any further nodes are observers.
 pub const VOTERS: usize = 5;
-
-/// Where the stores are on a real disk. /tmp may be in memory.
-const DISK: &str = env!("CARGO_TARGET_TMPDIR");
 
 /// The timing of most benchmarks.
 pub const TIMING: Timing = Timing { heartbeat_ms: 250, lease_ms: 1_000, probe_ms: 250 };
@@ -108,20 +105,20 @@ impl Lab {
             );
         }
         let names = ALL.into_iter().take(VOTERS + usize::from(with_observer)).map(str::to_owned);
-        Self::new(DISK, timing, loopback_hosts(net, names), None)
+        Self::new(disk(), timing, loopback_hosts(net, names), None)
     }
 
     /// Creates nodes with these names on the loopback addresses of a new namespace. Returns `None`
     /// without root.
     pub fn with_names(timing: Timing, names: impl Iterator<Item = String>) -> Option<Self> {
         let net = Arc::new(Net::try_new(&[]).ok()?);
-        Some(Self::new(DISK, Some(timing), loopback_hosts(Some(net), names), None))
+        Some(Self::new(disk(), Some(timing), loopback_hosts(Some(net), names), None))
     }
 
     /// Creates voters on separate hosts that are linked by a bridge. Without `timing`, they use the
     /// defaults. Returns `None` without root.
     pub fn on_links(timing: Option<Timing>, voters: usize) -> Option<Self> {
-        Self::on_links_in(DISK, timing, voters)
+        Self::on_links_in(disk(), timing, voters)
     }
 
     /// Like [`Self::on_links`] with the default timing, but keeps all files in memory. Concurrent
@@ -225,6 +222,7 @@ impl Lab {
         }
     }
 
+    #[expect(clippy::len_without_is_empty, reason = "a lab is never empty")]
     pub fn len(&self) -> usize {
         self.hosts.len()
     }
@@ -452,9 +450,14 @@ impl Drop for Lab {
     }
 }
 
+/// Returns a directory on a real disk, for the stores. /tmp may be in memory.
+fn disk() -> &'static str {
+    Target::current().temp_dir
+}
+
 /// Returns the path of the binary to measure.
 pub fn program() -> String {
-    other_program().unwrap_or_else(|| env!("CARGO_BIN_EXE_ringrift-p2p").to_owned())
+    other_program().unwrap_or_else(|| Target::current().binary.to_owned())
 }
 
 /// Sleeps for a fraction of `period`. The fractions of successive runs cover the period evenly.

@@ -2,7 +2,7 @@
 # Boots a private systemd that cannot write to the host: the root is an overlay with an in-memory
 # upper layer, and the host's root is unmounted first. It uses the caller's network namespace.
 #
-# Usage: booted.sh BUILT SCRIPT DIRECTORY. Runs SCRIPT as a unit, with the files of BUILT in
+# Usage: boot.sh BUILT SCRIPT DIRECTORY. Runs SCRIPT as a unit, with the files of BUILT in
 # /tmp/dist, their package (if any) as /tmp/package.deb, and DIRECTORY on /mnt/shared. The output
 # goes to DIRECTORY/out and the exit status to DIRECTORY/rc.
 #

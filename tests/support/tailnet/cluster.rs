@@ -4,9 +4,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 
-use crate::rig::{Machine, Mode, PROXY, Tailnet};
-use support::process::Process;
-use support::{WAIT_TIMEOUT, poll_until};
+use crate::process::Process;
+use crate::tailnet::{Machine, Mode, PROXY, Tailnet};
+use crate::{WAIT_TIMEOUT, poll_until};
 
 /// A tailnet, and the node process on each machine that is running one.
 pub struct Cluster {

@@ -12,21 +12,21 @@ use std::sync::Arc;
 use std::time::Instant;
 use tempfile::TempDir;
 
-use super::network::Network;
-use crate::upgrade::binaries::current_binary;
-use support::http::Client;
-use support::net::Net;
-use support::node::promise_file;
-use support::poll_until;
-use support::process::{Process, SUPERVISED_FLAG, program};
-use support::watch::Watch;
+use crate::http::Client;
+use crate::net::Net;
+use crate::network::Network;
+use crate::node::promise_file;
+use crate::poll_until;
+use crate::process::{Process, SUPERVISED_FLAG, program};
+use crate::releases::current_binary;
+use crate::watch::Watch;
 
 /// A machine and the node that runs on it.
-pub(super) struct Machine {
+pub struct Machine {
     net: Arc<Net>,
     /// The machine's current address.
-    pub(super) at: Ipv4Addr,
-    pub(super) name: String,
+    pub at: Ipv4Addr,
+    pub name: String,
     dir: PathBuf,
     /// An additional `hosts` entry in this machine's configuration.
     extra_host: String,
@@ -34,7 +34,7 @@ pub(super) struct Machine {
 }
 
 /// All machines, connected to one network.
-pub(super) struct Fleet {
+pub struct Fleet {
     machines: Vec<Machine>,
     _network: Network,
     dir: TempDir,
@@ -64,12 +64,12 @@ const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8770);
 impl Fleet {
     /// Creates `machines` machines, and starts voters `a`, `b` and so on on the first `voters` of
     /// them.
-    pub(super) fn new(machines: usize, voters: usize, has_key: bool) -> Self {
+    pub fn new(machines: usize, voters: usize, has_key: bool) -> Self {
         Self::of(current_binary(), machines, voters, has_key)
     }
 
     /// Like [`Self::new`], with another binary.
-    pub(super) fn of(program: PathBuf, machines: usize, voters: usize, has_key: bool) -> Self {
+    pub fn of(program: PathBuf, machines: usize, voters: usize, has_key: bool) -> Self {
         let network = Network::new(machines);
         let dir =
             tempfile::Builder::new().prefix("ringrift-").tempdir().expect("create the directory");
@@ -103,20 +103,20 @@ impl Fleet {
         fleet
     }
 
-    pub(super) fn machine(&self, index: usize) -> &Machine {
+    pub fn machine(&self, index: usize) -> &Machine {
         &self.machines[index]
     }
 
     /// Starts watching all machines for leadership claims.
-    pub(super) fn watch(&self) -> Watch {
+    pub fn watch(&self) -> Watch {
         Watch::start(self.machines.iter().map(|machine| (Arc::clone(&machine.net), HTTP)))
     }
 
-    pub(super) fn running(&self) -> Vec<usize> {
+    pub fn running(&self) -> Vec<usize> {
         (0..self.machines.len()).filter(|&index| self.machines[index].process.is_some()).collect()
     }
 
-    pub(super) fn start(&mut self, index: usize) {
+    pub fn start(&mut self, index: usize) {
         let Machine { net, name, dir, at: ip, extra_host, .. } = &self.machines[index];
         let file = self.dir.path().join(format!("{index}.yaml"));
         let entry_prefix = format!("  {name}: {{address: ");
@@ -136,19 +136,19 @@ impl Fleet {
     }
 
     /// Selects the binary for nodes that start from now on.
-    pub(super) fn install(&mut self, program: PathBuf) {
+    pub fn install(&mut self, program: PathBuf) {
         self.program = program;
     }
 
     /// Simulates a power loss: kills the node and removes its promise file.
-    pub(super) fn lose(&mut self, index: usize) {
+    pub fn lose(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         machine.process.take().expect("the process was started").kill();
         let _may_be_gone = fs::remove_file(promise_file(&machine.name, &machine.dir));
     }
 
     /// Assigns a fresh address to the machine.
-    pub(super) fn readdress(&mut self, index: usize) {
+    pub fn readdress(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         machine.net.ip(&format!("address del {}/24 dev eth0", machine.at));
         machine.at = Ipv4Addr::new(10, 77, 0, self.next_address);
@@ -157,14 +157,14 @@ impl Fleet {
     }
 
     /// Wipes the machine's disk and gives it a new node name.
-    pub(super) fn reprovision(&mut self, index: usize, name: String) {
+    pub fn reprovision(&mut self, index: usize, name: String) {
         let _may_not_exist = fs::remove_dir_all(&self.machines[index].dir);
         self.machines[index].name = name;
     }
 
     /// Adds machine `to` to the configuration of machine `index`. Without a key, a node joins only
     /// through hosts that it lists.
-    pub(super) fn introduce(&mut self, index: usize, to: usize) {
+    pub fn introduce(&mut self, index: usize, to: usize) {
         let Machine { name, at: ip, .. } = &self.machines[to];
         let entry_prefix = format!("  {name}: {{address: ");
         let is_new = !self.base_config.contains(&entry_prefix);
@@ -173,7 +173,7 @@ impl Fleet {
     }
 
     /// Clones the vote store and node name of machine `from` onto machine `to`.
-    pub(super) fn copy(&mut self, from: usize, to: usize) {
+    pub fn copy(&mut self, from: usize, to: usize) {
         self.reprovision(to, self.machines[from].name.clone());
         fs::create_dir(&self.machines[to].dir).expect("create the directory");
         let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o700);
@@ -184,7 +184,7 @@ impl Fleet {
     }
 
     /// Partitions the network into these groups. An empty list heals it.
-    pub(super) fn cut(&self, groups: &[&[usize]]) {
+    pub fn cut(&self, groups: &[&[usize]]) {
         let group = |index: usize| groups.iter().position(|group| group.contains(&index));
         for (receiver, machine) in self.machines.iter().enumerate() {
             let mut rules = String::from(
@@ -200,7 +200,7 @@ impl Fleet {
         }
     }
 
-    pub(super) fn get(&self, index: usize, path: &str) -> Option<Value> {
+    pub fn get(&self, index: usize, path: &str) -> Option<Value> {
         let deadline = Instant::now() + Duration::from_secs(5);
         let response = self.machines[index].net.within(|| {
             Client::connect(HTTP).ok()?.request("GET", path, || Instant::now() > deadline).ok()
@@ -209,7 +209,7 @@ impl Fleet {
     }
 
     /// Runs a subcommand on a machine, and returns whether it succeeded.
-    pub(super) fn command(&self, index: usize, args: &[&str]) -> bool {
+    pub fn command(&self, index: usize, args: &[&str]) -> bool {
         let output =
             program(&self.machines[index].net).args(args).output().expect("run the command");
         let printed =
@@ -224,7 +224,7 @@ impl Fleet {
     }
 
     /// Runs the `voters add` commands that this machine's status suggests for moved voters.
-    pub(super) fn follow_advice(&self, index: usize) {
+    pub fn follow_advice(&self, index: usize) {
         let Some(status) = self.get(index, "/status") else { return };
         let problems = status["problems"].as_array().cloned().unwrap_or_default();
         let fixes = problems.iter().filter_map(|problem| problem["fix"].as_str());
@@ -235,7 +235,7 @@ impl Fleet {
     }
 
     /// Returns the leader if all of `machines` agree on one.
-    pub(super) fn leader_of(&self, machines: &[usize]) -> Option<usize> {
+    pub fn leader_of(&self, machines: &[usize]) -> Option<usize> {
         let leader =
             |&index: &usize| Some(self.get(index, "/status")?["leader_id"].as_str()?.to_owned());
         let leaders: Vec<String> = machines.iter().map(leader).collect::<Option<_>>()?;
@@ -246,9 +246,9 @@ impl Fleet {
 
     /// Waits until `machines` agree on a leader, and returns it with the time taken.
     #[track_caller]
-    pub(super) fn wait_for_leader(&self, machines: &[usize], context: &str) -> (usize, Duration) {
+    pub fn wait_for_leader(&self, machines: &[usize], context: &str) -> (usize, Duration) {
         let started_at = Instant::now();
-        let Some(leader) = poll_until(support::WAIT_TIMEOUT, || self.leader_of(machines)) else {
+        let Some(leader) = poll_until(crate::WAIT_TIMEOUT, || self.leader_of(machines)) else {
             let views = machines.iter().map(|&index| {
                 format!(
                     "{index}: {:#}\n",
@@ -264,9 +264,9 @@ impl Fleet {
     /// Meanwhile it follows the advice in `status`: without a key or a leader, an operator has to
     /// supply the new address of a moved node.
     #[track_caller]
-    pub(super) fn wait_redundant(&self) -> usize {
+    pub fn wait_redundant(&self) -> usize {
         let mut advice_followed_at = Instant::now();
-        let leader_once_redundant = poll_until(support::WAIT_TIMEOUT, || {
+        let leader_once_redundant = poll_until(crate::WAIT_TIMEOUT, || {
             let leader = self.leader_of(&self.running());
             let voters = leader.and_then(|leader| self.get(leader, "/voters")).unwrap_or_default();
             let is_redundant = voters["survives"].as_u64() > Some(0) && voters["next"].is_null();

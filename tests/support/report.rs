@@ -3,6 +3,7 @@
 //! The first line of each file records the machine, the date, the load average and the CPU
 //! utilization, which are needed to interpret the results.
 
+use crate::target::Target;
 use core::fmt::Write as _;
 use serde_json::{Value, json};
 use std::fs;
@@ -105,7 +106,7 @@ impl Report {
         for line in &self.lines {
             let _infallible = writeln!(text, "{line}");
         }
-        let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("../bench");
+        let directory = PathBuf::from(Target::current().temp_dir).join("../bench");
         let file = directory.join(format!("{}.json", self.name));
         fs::create_dir_all(&directory)
             .and_then(|()| fs::write(&file, text))
