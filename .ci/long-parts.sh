@@ -29,14 +29,14 @@ part_book() {
 # Upgrades, rollbacks and mixed clusters with every release before the previous one.
 part_old_releases() {
   need system_packages
-  run tests/upgrade/releases --all
+  run tests/releases --all
   test_part old-releases
 }
 
 # A rolling upgrade to a trial format version.
 part_next_version() {
   need system_packages
-  run tests/upgrade/releases --next-version
+  run tests/releases --next-version
   test_part next-version
 }
 

@@ -57,7 +57,7 @@ provide_tailnet_binaries() {
 
 # Requires the full git history and access to crates.io.
 provide_previous_release() {
-  run tests/upgrade/releases
+  run tests/releases
 }
 
 provide_test_binaries() {

@@ -47,7 +47,7 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: ~/.cache/ringrift-p2p/releases
-          key: releases-${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('tests/upgrade/releases') }}
+          key: releases-${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('tests/releases') }}
       # Ubuntu 24.04 restricts user namespaces. Without them, every test that needs a network namespace is skipped.
       - name: Allow unprivileged user namespaces
         run: |
@@ -63,7 +63,7 @@ jobs:
           done <tests/support/packages.txt
           sudo apt-get update -q
           sudo apt-get install -qy --no-install-recommends "${missing[@]}"
-      - run: tests/upgrade/releases
+      - run: tests/releases
       - run: cargo test --locked
       - run: cargo test --locked --test slow --test flood
 

@@ -1,4 +1,4 @@
-//! Finds the binary under test, and the other versions that `tests/upgrade/releases` builds.
+//! Finds the binary under test, and the other versions that `tests/releases` builds.
 
 use std::env;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ pub fn released_binary(release: &str) -> PathBuf {
     let program = directory.map(|directory| directory.join(release)).filter(|path| path.exists());
     program.unwrap_or_else(|| {
         let option = if release.starts_with(PREVIOUS_RELEASE) { "" } else { " --all" };
-        skip_for_lack_of(&format!("an earlier release: run tests/upgrade/releases{option}"))
+        skip_for_lack_of(&format!("an earlier release: run tests/releases{option}"))
     })
 }
 
@@ -35,7 +35,7 @@ pub fn current_binary() -> PathBuf {
 pub fn next_version_binary() -> PathBuf {
     let binary = file("target/next-version/ringrift-p2p");
     if !binary.exists() {
-        skip_for_lack_of("the next format version: run tests/upgrade/releases --next-version");
+        skip_for_lack_of("the next format version: run tests/releases --next-version");
     }
     binary
 }

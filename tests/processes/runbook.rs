@@ -1,6 +1,4 @@
 //! Runs every command in `docs/runbook.md` in bash, on the leader's host.
-//!
-//! Unlike its neighbours, this module is part of `processes.rs`.
 
 use support::cluster::{Timing, on_loopback};
 use support::documents;

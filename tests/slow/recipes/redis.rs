@@ -25,7 +25,7 @@ use support::process::Process;
 use support::watch::stale;
 use support::{NAMES, wait_for};
 
-const RECIPE: &str = include_str!("../../examples/redis.yaml");
+const RECIPE: &str = include_str!("../../../examples/redis.yaml");
 
 pub(super) const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/redis.sh");
 

@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 
 fn test_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/terminal")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/terminal")
 }
 
 /// Returns the recorded events, each with its terminating blank line.

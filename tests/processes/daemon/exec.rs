@@ -184,7 +184,7 @@ fn failed_command_restarts_in_same_term() {
 /// Returns the code blocks of `docs/hooks.md` that are written in `language`.
 fn documented_code_blocks(language: &str) -> Vec<String> {
     let fence = format!("```{language}\n");
-    let blocks = include_str!("../../docs/hooks.md").split(&fence).skip(1);
+    let blocks = include_str!("../../../docs/hooks.md").split(&fence).skip(1);
     blocks.map(|block| block.split("```").next().unwrap_or_default().to_owned()).collect()
 }
 

@@ -210,13 +210,13 @@ assert addresses == {"\0" + sys.argv[2]}, addresses
 #[test]
 fn distrusts_the_socket_of_another_user() {
     needs_root();
-    let script = file("tests/clients/python_protocol.py");
+    let script = file("tests/slow/clients/python_protocol.py");
     assert_succeeds(python(&Net::new(&[])).arg(script).arg("ForeignSocket"));
 }
 
 #[test]
 fn follows_the_protocol() {
-    let script = file("tests/clients/python_protocol.py");
+    let script = file("tests/slow/clients/python_protocol.py");
     assert_succeeds(python(&Net::new(&[])).arg(script).arg("Protocol"));
 }
 

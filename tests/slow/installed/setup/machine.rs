@@ -28,7 +28,10 @@ impl<'a> Machine<'a> {
         let dir = tempfile::tempdir().unwrap();
         fs::copy(PROGRAM, dir.path().join("ringrift-p2p")).unwrap();
         let mut command = net.command("unshare");
-        command.args(["-m", "-u"]).arg(repo_path("tests/installed/overlay.sh")).arg(dir.path());
+        command
+            .args(["-m", "-u"])
+            .arg(repo_path("tests/slow/installed/overlay.sh"))
+            .arg(dir.path());
         command.arg(format!(
             "hostname {name}; rm -rf /etc/ringrift /var/lib/ringrift-p2p /run/systemd
              rm -f /usr/local/bin/ringrift-p2p /opt/bin/ringrift-p2p

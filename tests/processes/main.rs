@@ -13,7 +13,6 @@ mod addressing;
 mod compatibility;
 mod daemon;
 mod observers;
-#[path = "installed/runbook.rs"]
 mod runbook;
 mod terminal;
 mod test_beds;

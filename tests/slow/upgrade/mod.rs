@@ -7,7 +7,7 @@
 mod booted_recipes;
 mod frozen;
 mod rolling;
-#[path = "../../wire/tests/samples/mod.rs"]
+#[path = "../../../wire/tests/samples/mod.rs"]
 mod samples;
 mod stored;
 

@@ -211,7 +211,7 @@ fn redis_recipe_keeps_existing_data() {
         );
     }
     b.run("redis-cli set existing 1");
-    let page = include_str!("../../docs/redis.md");
+    let page = include_str!("../../../docs/redis.md");
     let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
     let install = blocks.next().expect("the docs should have a block that installs Redis");
     let commands = install.replace("sudo apt install", ": ");

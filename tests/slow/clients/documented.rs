@@ -28,7 +28,7 @@ const CHECKS: [(&str, Check); 9] = [
 
 /// Returns the lines of the page's shell blocks.
 fn commands() -> Vec<String> {
-    let blocks = include_str!("../../docs/programs.md").split("```sh\n").skip(1);
+    let blocks = include_str!("../../../docs/programs.md").split("```sh\n").skip(1);
     let blocks = blocks.filter_map(|rest| Some(rest.split_once("\n```")?.0));
     blocks.flat_map(str::lines).map(ToOwned::to_owned).collect()
 }

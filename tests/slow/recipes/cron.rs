@@ -8,7 +8,7 @@ use support::network::Network;
 use support::process::Process;
 use support::{NAMES, wait_for};
 
-const RECIPE: &str = include_str!("../../examples/nightly.cron");
+const RECIPE: &str = include_str!("../../../examples/nightly.cron");
 
 const TOKEN_VARIABLE: &str = "RINGRIFT_CLUSTER_AUTH_TOKEN";
 
@@ -54,7 +54,7 @@ fn start(cluster: &Cluster, node: usize) -> (Process, PathBuf) {
 fn cron_job_runs_once_across_machines() {
     needs_root();
     needs(&["cron", "faketime"]);
-    let page = include_str!("../../docs/jobs.md");
+    let page = include_str!("../../../docs/jobs.md");
     assert!(
         RECIPE.lines().last().is_some_and(|line| page.contains(line)),
         "the docs differ from the example"

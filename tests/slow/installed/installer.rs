@@ -96,7 +96,7 @@ impl Machine {
     /// output.
     fn run(&self, script: &str) -> (bool, String) {
         let mut command = self.net.command("unshare");
-        command.arg("-m").arg(repo_path("tests/installed/overlay.sh")).arg(self.dir.path());
+        command.arg("-m").arg(repo_path("tests/slow/installed/overlay.sh")).arg(self.dir.path());
         command.arg(format!("exec 2>&1; {script}")).stdin(Stdio::null());
         let output = command.output().expect("failed to spawn");
         let text = [output.stdout, output.stderr].concat();

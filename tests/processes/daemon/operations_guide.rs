@@ -4,7 +4,7 @@ use super::{ALL, three_voters};
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
 
-const PAGE: &str = include_str!("../../docs/operations.md");
+const PAGE: &str = include_str!("../../../docs/operations.md");
 
 /// Replaces the guide's voters `a` and `b` with those of the test.
 fn substitute_names(line: &str) -> String {
