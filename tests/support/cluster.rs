@@ -160,6 +160,11 @@ impl Cluster {
         self.hosts[node].http
     }
 
+    /// Returns the base URL of the HTTP API of `node`.
+    pub fn url(&self, node: usize) -> String {
+        format!("http://{}", self.http(node))
+    }
+
     /// Returns the data directory of `node`.
     pub fn store(&self, node: usize) -> PathBuf {
         self.dir.path().join("data").join(NAMES[node])
@@ -192,6 +197,15 @@ impl Cluster {
     pub fn start_with(&mut self, node: usize, command: std::process::Command) {
         let process = Process::start(command, self.dir.path(), NAMES[node]);
         self.nodes[node] = Some(process);
+    }
+
+    /// Starts an additional node with this name at its own address, on the host of node 0.
+    pub fn start_extra(&self, name: &str, address: &str, store: &Path) -> Process {
+        let mut command = program(self.net(0));
+        command.args(["run", SUPERVISED_FLAG, "--node", name, "--address", address]);
+        command.args(["--promise-in-data-dir", "--data-dir"]).arg(store);
+        command.current_dir(self.dir.path());
+        Process::start(command, self.dir.path(), &format!("{name}-{address}"))
     }
 
     /// Signals the node process itself rather than its supervisor.
@@ -274,7 +288,7 @@ impl Cluster {
     /// Returns a CLI command that runs on the host of `node`, with `--url` pointing at that node.
     pub fn cli(&self, node: usize, args: &[&str]) -> std::process::Command {
         let mut command = program(self.net(node));
-        command.args(args).args(["--url", &format!("http://{}", self.http(node))]);
+        command.args(args).args(["--url", &self.url(node)]);
         command
     }
 

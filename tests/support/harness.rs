@@ -5,7 +5,7 @@
 //! run ends with a summary of the skipped tests.
 //!
 //! A test marked `#[test(part = "NAME")]` belongs to that part of `.ci/run`. It is listed as
-//! `[NAME] path`, and is ignored unless the test binary has the same name as the part.
+//! `[NAME] path`, and runs only with `--ignored`.
 //!
 //! To use the harness, set `harness = false` in Cargo.toml, and add
 //! `#[macro_use] extern crate ringrift_test;` and `support::main!();` to the crate root.
@@ -43,10 +43,10 @@ const SLOW_MODULES: &[&str] = &[
     "::recipes::",
     "::rolling::",
     "::tampered::",
+    "slow::addressing::",
+    "slow::daemon::",
+    "slow::observers::",
 ];
-
-/// The modules that both `processes.rs` and `slow.rs` have.
-const SHARED_MODULES: [&str; 3] = ["addressing", "daemon", "observers"];
 
 /// The first argument of a child process that runs a single test; see [`run_test_if_requested`].
 const ONE_TEST: &str = "--one-test";
@@ -119,22 +119,15 @@ pub fn run_on_thread(name: &str, function: fn()) -> Result<(), String> {
 }
 
 impl Test {
-    /// Returns whether the test is compiled into both `processes.rs` and `slow.rs`. The latter runs
-    /// it if it names a part, and the former otherwise.
-    pub fn is_shared(&self) -> bool {
-        self.name.split("::").nth(1).is_some_and(|module| SHARED_MODULES.contains(&module))
-    }
-
     /// Returns why the test runs only on request, if it does.
     fn reason_to_ignore(&self) -> Option<String> {
-        let other_part = self.part.filter(|&part| part != Target::current().name);
-        let reason = other_part.map(|part| format!("part of `.ci/run {part}`"));
+        let reason = self.part.map(|part| format!("part of `.ci/run {part}`"));
         reason.or(self.ignored.map(str::to_owned))
     }
 
     /// Returns whether the test may take so long that it should not be among the last to start.
     fn is_slow(&self) -> bool {
-        self.part == Some("slow") || SLOW_MODULES.iter().any(|module| self.name.contains(module))
+        SLOW_MODULES.iter().any(|module| self.name.contains(module))
     }
 
     /// Converts the test to a `libtest_mimic` trial. That crate prints a reason only for trials
@@ -228,11 +221,6 @@ macro_rules! main {
 
 /// Runs the tests selected on the command line, and exits.
 pub fn run() -> ! {
-    run_only(|_| true)
-}
-
-/// Like [`run`], but leaves out the tests for which `is_included` returns false.
-pub fn run_only(is_included: fn(&Test) -> bool) -> ! {
     net::exec_if_requested();
     run_test_if_requested();
     net::become_root();
@@ -240,12 +228,16 @@ pub fn run_only(is_included: fn(&Test) -> bool) -> ! {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     arguments.test_threads.get_or_insert(TESTS_PER_CORE * cores);
     let run_ignored = arguments.ignored || arguments.include_ignored;
-    let mut tests: Vec<&Test> =
-        inventory::iter::<Test>().filter(|test| is_included(test)).collect();
+    let mut tests: Vec<&Test> = inventory::iter::<Test>().collect();
     assert!(
         !tests.is_empty(),
         "the crate root is missing `#[macro_use] extern crate ringrift_test;`"
     );
+    assert!(
+        Target::current().name == "slow" || tests.iter().all(|test| test.part.is_none()),
+        "a test that names a part must be in tests/slow, where `.ci/run` looks for it"
+    );
+
     // Shuffle deterministically, because the tests of one module tend to be busy or idle at the
     // same time. Slow tests start early so that the run does not end waiting for them.
     tests.sort_by_key(|test| fnv1a(test.name.bytes()) >> u32::from(test.is_slow()));

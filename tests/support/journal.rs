@@ -11,6 +11,7 @@
 use core::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::cluster::Cluster;
 
@@ -82,6 +83,20 @@ impl Journal {
         }
         text.push_str(extra);
         fs::write(&cluster.config, text).expect("write the configuration");
+    }
+
+    /// Returns the command of a supervised node, with `JOURNAL` set.
+    pub fn command(&self, cluster: &Cluster, node: usize) -> Command {
+        let mut command = cluster.supervised_command(node);
+        command.env("JOURNAL", &self.path);
+        command
+    }
+
+    /// Starts every node with [`Self::command`].
+    pub fn start_all(&self, cluster: &mut Cluster) {
+        for node in 0..cluster.len() {
+            cluster.start_with(node, self.command(cluster, node));
+        }
     }
 
     /// Returns all entries so far.

@@ -9,11 +9,10 @@ use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Instant;
 use support::cluster::{Cluster, Timing, on_loopback};
 use support::http::Client;
-use support::process::{Process, SUPERVISED_FLAG, program};
+use support::process::Process;
 use support::{NAMES, poll_until, wait_for};
 
 /// Every voter.
@@ -25,22 +24,6 @@ fn edit_config(cluster: &Cluster, change: impl FnOnce(String) -> String) {
     fs::write(&cluster.config, change(text)).unwrap();
 }
 
-/// Starts an additional process with this name at its own address.
-fn start_extra(cluster: &Cluster, name: &str, address: &str, store: &Path) -> Process {
-    let mut command = program(cluster.net(0));
-    command.args([
-        "run",
-        SUPERVISED_FLAG,
-        "--node",
-        name,
-        "--address",
-        address,
-        "--promise-in-data-dir",
-    ]);
-    command.arg("--data-dir").arg(store).current_dir(cluster.dir.path());
-    Process::start(command, cluster.dir.path(), &format!("{name}-{address}"))
-}
-
 /// Fetches JSON from a process that the cluster does not manage.
 fn get_json(cluster: &Cluster, address: &str, path: &str) -> Option<Value> {
     let http: SocketAddr = format!("{address}:8770").parse().unwrap();
@@ -49,56 +32,6 @@ fn get_json(cluster: &Cluster, address: &str, path: &str) -> Option<Value> {
         Client::connect(http).ok()?.request("GET", path, || Instant::now() > deadline).ok()
     })?;
     serde_json::from_str(&response.body).ok()
-}
-
-fn copy_files(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().flatten() {
-        if entry.file_type().unwrap().is_file() {
-            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-        }
-    }
-}
-
-#[test(part = "slow")]
-fn duplicate_name_exits_69_and_names_owner() {
-    // The test asserts that leadership never changes, so use a lease that cannot expire under load.
-    let mut cluster = on_loopback(3, Timing::LONG);
-    let watch = cluster.watch();
-    cluster.start_all();
-    cluster.wait_agreed(&ALL);
-    cluster.wait_settled();
-    let (leader, term) = cluster.wait_agreed(&ALL);
-    let follower = (leader + 1) % ALL.len();
-    for (index, voter) in [leader, follower].into_iter().enumerate() {
-        for is_copy in [false, true] {
-            let store = cluster.dir.path().join(format!("second-{voter}-{is_copy}"));
-            if is_copy {
-                copy_files(&cluster.store(voter), &store);
-            }
-            let address = format!("127.0.9.{}", index * 2 + usize::from(is_copy) + 1);
-            let mut duplicate = start_extra(&cluster, NAMES[voter], &address, &store);
-            let code = duplicate.wait().code();
-            let log = duplicate.log();
-            assert_eq!(code, Some(69), "{log}");
-            let owner_address = cluster.status(voter).0["voters"][NAMES[voter]]["address"].clone();
-            let owner_address = owner_address.as_str().unwrap();
-            assert!(
-                log.contains(&format!("is in use by another live process at {owner_address}")),
-                "{log}"
-            );
-        }
-        let others: Vec<_> = ALL.into_iter().filter(|&other| other != voter).collect();
-        // Each of the two duplicates was rejected by two voters.
-        wait_for("the other voters to count the conflicts", || {
-            let conflicts_at =
-                |&other: &usize| cluster.metric(other, "ringrift_p2p_name_conflicts_total");
-            let sum: f64 = others.iter().map(conflicts_at).sum();
-            (sum >= 4.0).then_some(())
-        });
-    }
-    assert_eq!(cluster.wait_agreed(&ALL), (leader, term), "leadership must not change");
-    watch.check(false);
 }
 
 #[test]
@@ -130,7 +63,7 @@ fn unlisted_nodes_join_open_cluster_and_follow_failover() {
         .map(|address| {
             let name = format!("unlisted-{}", address.replace('.', "-"));
             let store = cluster.dir.path().join(&name);
-            start_extra(&cluster, &name, address, &store)
+            cluster.start_extra(&name, address, &store)
         })
         .collect();
     let all_follow = |cluster: &Cluster, name: &str| {

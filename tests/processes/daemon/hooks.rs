@@ -1,7 +1,6 @@
 //! Hooks run in order, finish in time, and never overlap between two leaders.
 
 use rustix::process::Signal;
-use std::process::Command;
 
 use super::ALL;
 use support::cluster::{Cluster, Timing, on_loopback};
@@ -23,25 +22,11 @@ fn with_hooks_at(timing: Timing, hooks: &[(&str, &str)], extra: &str) -> (Cluste
     (cluster, journal)
 }
 
-/// Returns the command of a supervised node, with `JOURNAL` set.
-fn command(cluster: &Cluster, journal: &Journal, node: usize) -> Command {
-    let mut command = cluster.supervised_command(node);
-    command.env("JOURNAL", journal.path());
-    command
-}
-
-fn start_all(cluster: &mut Cluster, journal: &Journal) {
-    for node in ALL {
-        let command = command(cluster, journal, node);
-        cluster.start_with(node, command);
-    }
-}
-
 #[test]
 fn gain_and_lose_alternate_with_rising_terms() {
     let (mut cluster, journal) = with_hooks(&[("on_gain", ":"), ("on_lose", ":")], "");
     let watch = cluster.watch();
-    start_all(&mut cluster, &journal);
+    journal.start_all(&mut cluster);
     for round in 0..6 {
         let (leader, _) = cluster.wait_agreed(&ALL);
         // Use the hook's term, since the leader may have raised its own since then.
@@ -60,7 +45,7 @@ fn gain_and_lose_alternate_with_rising_terms() {
         let lose_lines =
             journal.lines().iter().filter(|line| line.kind == "lose" && line.term == term).count();
         assert_eq!(lose_lines, 2, "on_lose must begin and end in term {term}");
-        let restart_command = command(&cluster, &journal, leader);
+        let restart_command = journal.command(&cluster, leader);
         cluster.wait_agreed(&cluster.running());
         cluster.start_with(leader, restart_command);
     }
@@ -78,7 +63,7 @@ fn gain_and_lose_alternate_with_rising_terms() {
 fn hung_lose_hook_is_killed_before_failover() {
     let hooks = [("on_gain", ":"), ("on_lose", "exec sleep 1000")];
     let (mut cluster, journal) = with_hooks(&hooks, "");
-    start_all(&mut cluster, &journal);
+    journal.start_all(&mut cluster);
     let (leader, term) = cluster.wait_agreed(&ALL);
     wait_for("on_gain", || (journal.count("end", "gain") == 1).then_some(()));
     cluster.signal(leader, Signal::TERM);
@@ -98,7 +83,7 @@ fn failed_gain_hook_resigns_and_reports() {
     // The hook fails on the first two nodes.
     let failing_hook = r#"test "$RINGRIFT_NODE_ID" != nebius-backbone-1 -a "$RINGRIFT_NODE_ID" != vultr-a100-20gb"#;
     let (mut cluster, journal) = with_hooks(&[("on_gain", failing_hook), ("on_lose", ":")], "");
-    start_all(&mut cluster, &journal);
+    journal.start_all(&mut cluster);
     let is_success = |line: &support::journal::Line| {
         line.kind == "gain" && ![NAMES[0], NAMES[1]].contains(&line.node.as_str())
     };
@@ -123,7 +108,7 @@ fn failed_gain_hook_resigns_and_reports() {
 #[test]
 fn leader_change_hook_runs_on_every_node() {
     let (mut cluster, journal) = with_hooks(&[("on_leader_change", ":")], "");
-    start_all(&mut cluster, &journal);
+    journal.start_all(&mut cluster);
     let (leader, _) = cluster.wait_agreed(&ALL);
     cluster.signal(leader, Signal::TERM);
     assert_eq!(cluster.wait_exit(leader), Some(0));
@@ -148,7 +133,7 @@ fn lose_hook_finishes_before_lease_expires() {
     let timing = Timing { lease_ms: 6_000, ..Timing::STEADY };
     let (mut cluster, journal) = with_hooks_at(timing, &hooks, "");
     let watch = cluster.watch();
-    start_all(&mut cluster, &journal);
+    journal.start_all(&mut cluster);
     let (leader, _) = cluster.wait_agreed(&ALL);
     wait_for("on_gain", || (journal.count("end", "gain") >= 1).then_some(()));
     // The leader gets no more responses, and no other voter can be elected.
@@ -180,7 +165,7 @@ fn step_down_waits_for_lose_hook() {
     let hooks = [("on_gain", ":"), ("on_lose", "sleep 0.2")];
     let (mut cluster, journal) = with_hooks(&hooks, "  grace: 1s\n");
     let watch = cluster.watch();
-    start_all(&mut cluster, &journal);
+    journal.start_all(&mut cluster);
     for round in 1..=3 {
         cluster.wait_settled();
         let (leader, _) = cluster.wait_agreed(&ALL);
@@ -192,25 +177,6 @@ fn step_down_waits_for_lose_hook() {
         wait_for("the next on_gain", || (journal.count("end", "gain") == round + 1).then_some(()));
         assert_eq!(journal.count("end", "lose"), round, "the step-down must wait for on_lose");
     }
-    journal.check();
-    watch.check(/* no_early_release */ false);
-}
-
-#[test(part = "slow")]
-fn step_down_responds_after_long_grace_period() {
-    let timing = Timing { heartbeat_ms: 2_000, lease_ms: 60_000 };
-    let hooks = [("on_gain", ":"), ("on_lose", "sleep 11")];
-    let extra = "  grace: 15s\n";
-    let (mut cluster, journal) = with_hooks_at(timing, &hooks, extra);
-    let watch = cluster.watch();
-    start_all(&mut cluster, &journal);
-    cluster.wait_settled();
-    let (leader, _) = cluster.wait_agreed(&ALL);
-    wait_for("on_gain", || (journal.count("end", "gain") == 1).then_some(()));
-    let output = cluster.cli(leader, &["step-down"]).output().expect("run the binary");
-    assert!(output.status.success(), "{output:?}");
-    assert_eq!(journal.count("end", "lose"), 1, "the step-down must wait for on_lose");
-    assert_ne!(cluster.wait_agreed(&ALL).0, leader);
     journal.check();
     watch.check(/* no_early_release */ false);
 }

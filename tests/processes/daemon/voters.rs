@@ -1,207 +1,13 @@
 //! Changes to the voter set: by command, automatically by the leader, and after disk loss.
 
 use core::time::Duration;
-use serde_json::Value;
-use std::fmt::Write as _;
-use std::fs::Permissions;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Instant;
-use tempfile::TempDir;
+use std::path::Path;
 
+use support::daemon::voters::{CHANGE_TIMEOUT, DynamicCluster, HOSTS, address, name};
 use support::flood;
-use support::http::Client;
-use support::net::Net;
-use support::process::{Process, SUPERVISED_FLAG, program};
-use support::watch::Watch;
+use support::process::Process;
 use support::{poll_until, wait_for};
-
-/// The hosts in the configuration, all on one loopback interface.
-const HOSTS: [&str; 10] = ["a", "b", "c", "d", "e", "v", "w", "x", "y", "z"];
-
-/// The timeout for a voter change on a busy machine.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A cluster whose size, node names and addresses change during a test.
-struct DynamicCluster {
-    dir: TempDir,
-    net: Arc<Net>,
-    nodes: Vec<Option<Process>>,
-}
-
-fn address(host: usize) -> SocketAddr {
-    // Avoid 127.0.0.1, which is the source address of the test's own requests.
-    let [high, low] = [host / 200 + 1, host % 200 + 1].map(|part| part as u8);
-    SocketAddr::from(([127, 0, high, low], 8770))
-}
-
-/// Returns a host's name. Hosts beyond [`HOSTS`] are not in the configuration.
-fn name(host: usize) -> String {
-    HOSTS.get(host).map_or_else(|| format!("rented-{host}"), |name| (*name).to_owned())
-}
-
-impl Drop for DynamicCluster {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            for (host, process) in self.nodes.iter().enumerate() {
-                let log = process.as_ref().map(Process::log).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                eprintln!("-- {}", name(host));
-                lines[lines.len().saturating_sub(40)..].iter().for_each(|line| eprintln!("{line}"));
-            }
-        }
-    }
-}
-
-impl DynamicCluster {
-    /// Configures the first `voters` hosts to bootstrap a cluster, with `extra` settings.
-    fn new(voters: usize, extra: &str) -> Self {
-        let lines: Vec<(String, &str)> =
-            (0..).zip(HOSTS).map(|(index, name)| (address(index).ip().to_string(), name)).collect();
-        let net = Arc::new(Net::new(&lines));
-        let dir =
-            tempfile::Builder::new().prefix("ringrift-").tempdir().expect("create the directory");
-        let cluster = Self { dir, net, nodes: HOSTS.iter().map(|_| None).collect() };
-        let mut text = format!("cluster: test\nvoters: [{}]\n{extra}", HOSTS[..voters].join(", "));
-        text += "election:\n  heartbeat_interval: 100ms\n  lease: 2500ms\n  peer_timeout: 2500ms\n";
-        text += "  election_timeout: 500ms\nhosts:\n";
-        for (index, name) in (0..).zip(HOSTS) {
-            writeln!(text, "  {name}: {{address: {}}}", address(index).ip())
-                .expect("write to a string");
-        }
-        std::fs::write(cluster.config(), text).expect("write the configuration");
-        cluster
-    }
-
-    /// Starts the nodes and transfers leadership to the first. Tests then know which node leads,
-    /// which matters because a restarted leader releases its lease early.
-    fn running(voters: usize, nodes: usize, extra: &str) -> (Self, Watch) {
-        let mut cluster = Self::new(voters, extra);
-        (0..nodes).for_each(|node| cluster.start(node));
-        cluster.wait_voters(&HOSTS[..voters]);
-        wait_for("the first node to lead", || {
-            let leader = cluster.leader()?;
-            if leader != 0 {
-                let mut transfer = program(&cluster.net);
-                transfer.args(["transfer", "--to", HOSTS[0], "--url"]);
-                let _may_be_refused = transfer.arg(address(leader).to_string()).output();
-            }
-            (leader == 0).then_some(())
-        });
-        let watch = cluster.watch(0..nodes);
-        (cluster, watch)
-    }
-
-    fn watch(&self, nodes: impl Iterator<Item = usize>) -> Watch {
-        Watch::start(nodes.map(|node| (Arc::clone(&self.net), address(node))))
-    }
-
-    fn config(&self) -> PathBuf {
-        self.dir.path().join("config.yaml")
-    }
-
-    fn data_dir(&self, node: usize) -> PathBuf {
-        self.dir.path().join("data").join(name(node))
-    }
-
-    fn start(&mut self, node: usize) {
-        self.start_at(node, address(node));
-    }
-
-    fn start_at(&mut self, node: usize, listen_address: SocketAddr) {
-        let (name, ip) = (name(node), listen_address.ip().to_string());
-        let mut command = program(&self.net);
-        command.args([
-            "run",
-            SUPERVISED_FLAG,
-            "--promise-in-data-dir",
-            "--node",
-            &name,
-            "--address",
-            &ip,
-        ]);
-        // Use a private copy, since the test may rewrite the file before a slow node has read it.
-        let config_copy = self.dir.path().join(format!("{name}.yaml"));
-        std::fs::copy(self.config(), &config_copy).expect("write the configuration");
-        command.arg("--config").arg(config_copy).arg("--data-dir").arg(self.data_dir(node));
-        let process = Process::start(command, self.dir.path(), &name);
-        self.nodes.resize_with(self.nodes.len().max(node + 1), || None);
-        self.nodes[node] = Some(process);
-    }
-
-    fn kill(&mut self, node: usize) {
-        self.nodes[node].take().expect("the process is running").kill();
-    }
-
-    fn get(&self, node: usize, path: &str) -> Option<(u16, Value)> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let response = self.net.within(|| {
-            Client::connect(address(node))
-                .ok()?
-                .request("GET", path, || Instant::now() > deadline)
-                .ok()
-        })?;
-        Some((response.status, serde_json::from_str(&response.body).ok()?))
-    }
-
-    fn leader(&self) -> Option<usize> {
-        let is_leader = |&node: &usize| {
-            self.nodes[node].is_some()
-                && self.get(node, "/leader").is_some_and(|(status, _)| status == 200)
-        };
-        (0..self.nodes.len()).find(is_leader)
-    }
-
-    /// Returns the leader's voter set, unless a change is in progress.
-    fn voters(&self) -> Option<Vec<String>> {
-        let body = self.get(self.leader()?, "/voters")?.1;
-        let voters = body["voters"].as_array()?.iter();
-        let names: Vec<&str> = voters.filter_map(|voter| voter["node_id"].as_str()).collect();
-        let is_done = body["confirmed"] == true && body["next"].is_null();
-        is_done.then(|| names.into_iter().map(str::to_owned).collect())
-    }
-
-    fn version(&self) -> Option<u64> {
-        self.get(self.leader()?, "/voters")?.1["version"].as_u64()
-    }
-
-    #[track_caller]
-    fn wait_voters(&self, expected: &[&str]) {
-        let mut expected = expected.to_vec();
-        expected.sort_unstable();
-        let matched =
-            poll_until(CHANGE_TIMEOUT, || self.voters().filter(|voters| *voters == expected));
-        assert!(
-            matched.is_some(),
-            "the voter set never became {expected:?}:\n{}",
-            self.command(0, &[]).1
-        );
-    }
-
-    /// Runs `ringrift-p2p voters` against `node`, and returns its exit status and combined output.
-    fn command(&self, node: usize, args: &[&str]) -> (Option<i32>, String) {
-        self.run(node, &[&["voters"], args].concat())
-    }
-
-    fn run(&self, node: usize, args: &[&str]) -> (Option<i32>, String) {
-        let mut command = program(&self.net);
-        command.args(args).args(["--url", &address(node).to_string()]);
-        let output = command.output().expect("run the binary");
-        let printed = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
-    }
-
-    #[track_caller]
-    fn command_ok(&self, node: usize, args: &[&str]) -> String {
-        let (code, printed) = self.command(node, args);
-        assert_eq!(code, Some(0), "voters {args:?}: {printed}");
-        printed
-    }
-}
 
 /// Each replacement is one command to any node, without restarts or configuration changes.
 #[test]
@@ -222,60 +28,6 @@ fn replace_all_five_voters() {
     let leader = cluster.leader().expect("expected a leader");
     assert!(leader >= 5, "{} leads", HOSTS[leader]);
     watch.check(/* no_early_release */ false);
-}
-
-/// Machines are lost permanently and new ones start under other names, with no operator commands.
-/// Set `VOTERS_DEATHS=50` for a longer run.
-#[test(part = "slow")]
-fn standbys_replace_lost_voters() {
-    let deaths =
-        std::env::var("VOTERS_DEATHS").map_or(5, |text| text.parse().expect("parse the number"));
-    let keys = tempfile::tempdir().expect("create the directory");
-    let key = keys.path().join("key");
-    let extra = "standbys: all\nvoters_replace_after: 2s\n";
-    let mut cluster = DynamicCluster::new(
-        3,
-        &format!("gossip: {{key_file: {}, plaintext: deny}}\n{extra}", key.display()),
-    );
-    std::fs::write(&key, "1".repeat(64) + "\n").expect("write the key file");
-    std::fs::set_permissions(&key, Permissions::from_mode(0o600)).expect("set permissions");
-    let new_hosts = HOSTS.len()..HOSTS.len() + deaths;
-    let watch = cluster.watch((0..3).chain(new_hosts.clone()));
-    (0..3).for_each(|node| cluster.start(node));
-    cluster.wait_voters(&HOSTS[..3]);
-    let text = std::fs::read_to_string(cluster.config()).expect("read the configuration");
-    let timings = text
-        .split_once("hosts:")
-        .expect("find the hosts section")
-        .0
-        .replace("voters: [a, b, c]", "");
-    for machine in new_hosts {
-        let leader = wait_for("a leader", || cluster.leader());
-        // A new machine needs a current file to find a live node.
-        let exported = cluster.command_ok(leader, &["export"]);
-        std::fs::write(cluster.config(), format!("{timings}{exported}"))
-            .expect("write the configuration");
-        cluster.start(machine);
-        let voters =
-            wait_for("three voters", || cluster.voters().filter(|voters| voters.len() == 3));
-        // Every other round kills the leader.
-        let follower = (0..machine).find(|&node| node != leader && voters.contains(&name(node)));
-        let dead = if machine % 2 == 0 { leader } else { follower.expect("expected a follower") };
-        cluster.kill(dead);
-        let is_replaced = || {
-            cluster.voters().filter(|voters| voters.len() == 3 && voters.contains(&name(machine)))
-        };
-        let replaced = poll_until(CHANGE_TIMEOUT, is_replaced);
-        let log = || cluster.nodes[machine].as_ref().map(Process::log).unwrap_or_default();
-        assert!(
-            replaced.is_some(),
-            "{} was not replaced; log of {}:\n{}",
-            name(dead),
-            name(machine),
-            log()
-        );
-    }
-    watch.check(/* no_early_release */ true);
 }
 
 #[test]
@@ -323,22 +75,6 @@ fn output_distinguishes_witnesses_and_standbys() {
         cluster.get(2, "/voters")?.1["rescue"].as_str().map(str::to_owned)
     });
     assert!(advice.starts_with("On d: "), "a witness cannot run the rescue: {advice}");
-}
-
-/// A new container with an empty volume has a voter's name but none of its votes.
-#[test(part = "slow")]
-fn voter_rejoins_automatically_after_disk_loss() {
-    let (mut cluster, watch) = DynamicCluster::running(3, 3, "");
-    for node in [1, 2, 0, 1] {
-        let before = wait_for("a version", || cluster.version());
-        cluster.kill(node);
-        std::fs::remove_dir_all(cluster.data_dir(node)).expect("remove the data directory");
-        cluster.start(node);
-        // The voter is removed and added again.
-        wait_for("a newer version", || cluster.version().filter(|&version| version >= before + 2));
-        cluster.wait_voters(&HOSTS[..3]);
-    }
-    watch.check(/* no_early_release */ true);
 }
 
 /// A machine restarts with the same disk at a new address. An operator gives that address to one
@@ -433,43 +169,6 @@ fn conflicting_voter_lists_are_ignored() {
     watch.check(/* no_early_release */ true);
 }
 
-/// The leader is partitioned with most of its lease remaining. One follower has lost its disk,
-/// including its promise, and the other is configured with a short lease.
-#[test(part = "slow")]
-fn disk_loss_and_mixed_leases_elect_no_second_leader() {
-    let mut cluster = DynamicCluster::new(3, "");
-    let text = std::fs::read_to_string(cluster.config()).expect("read the configuration");
-    let [short_lease_config, long_lease_config] =
-        ["lease: 400ms", "lease: 8s"].map(|lease| text.replace("lease: 2500ms", lease));
-    std::fs::write(cluster.config(), &long_lease_config).expect("write the configuration");
-    let watch = cluster.watch(0..3);
-    (0..3).for_each(|node| cluster.start(node));
-    cluster.wait_voters(&HOSTS[..3]);
-    let leader = wait_for("a leader", || cluster.leader());
-    let [wiped, short_lease_voter] = [1, 2].map(|next| (leader + next) % 3);
-    cluster.kill(short_lease_voter);
-    std::fs::write(cluster.config(), &short_lease_config).expect("write the configuration");
-    cluster.start(short_lease_voter);
-    cluster.wait_voters(&HOSTS[..3]);
-    let ip = address(leader).ip();
-    cluster.net.nft(&format!(
-        "add table inet cut\n\
-         add chain inet cut input {{ type filter hook input priority 0; }}\n\
-         add rule inet cut input ip saddr {ip} ip daddr 127.0.1.0/24 drop\n\
-         add rule inet cut input ip daddr {ip} ip saddr 127.0.1.0/24 drop\n"
-    ));
-    cluster.kill(wiped);
-    std::fs::remove_dir_all(cluster.data_dir(wiped)).expect("remove the data directory");
-    std::fs::write(cluster.config(), &long_lease_config).expect("write the configuration");
-    cluster.start(wiped);
-    wait_for("the lease to expire", || cluster.leader().is_none().then_some(()));
-    std::thread::sleep(Duration::from_secs(1));
-    assert_eq!(cluster.leader(), None, "one intact store of three is not a quorum");
-    cluster.net.nft("delete table inet cut\n");
-    cluster.wait_voters(&HOSTS[..3]);
-    watch.check(/* no_early_release */ true);
-}
-
 /// An on-path attacker replays the leader's datagrams about earlier voter sets, from the leader's
 /// address. The targets have no newer state: one has just restarted, and the other has an empty
 /// disk.
@@ -540,41 +239,6 @@ fn bootstrap_without_voter_requires_init() {
     cluster.command_ok(1, &["init", "--missing", "c"]);
     cluster.wait_voters(&["a", "b"]);
     cluster.start(2);
-    cluster.wait_voters(&["a", "b", "c"]);
-}
-
-#[test(part = "slow")]
-fn rescue_recovers_from_quorum_loss() {
-    let mut cluster = DynamicCluster::new(3, "");
-    (0..4).for_each(|node| cluster.start(node));
-    cluster.wait_voters(&HOSTS[..3]);
-    cluster.kill(1);
-    let (code, printed) =
-        cluster.command(0, &["rescue", "--lost", "b", "--yes-these-are-off", "b"]);
-    assert_eq!(code, Some(75), "there is a majority: {printed}");
-    cluster.kill(2);
-    wait_for("the leader to step down", || cluster.leader().is_none().then_some(()));
-    let (code, printed) =
-        cluster.command(0, &["rescue", "--lost", "b,c", "--yes-these-are-off", "b"]);
-    assert_eq!(code, Some(75), "the two lists differ: {printed}");
-    wait_for("the list of all unresponsive nodes", || {
-        let (code, printed) =
-            cluster.command(0, &["rescue", "--lost", "b", "--yes-these-are-off", "b"]);
-        (code == Some(75) && printed.contains("add c,e,v,w,x,y,z")).then_some(())
-    });
-    let unresponsive = "b,c,e,v,w,x,y,z";
-    let (_, printed) = cluster.command(0, &[]);
-    assert!(
-        printed.contains(&format!("`ringrift-p2p voters rescue --lost {unresponsive}`")),
-        "{printed}"
-    );
-    cluster.command_ok(0, &["rescue", "--lost", unresponsive, "--yes-these-are-off", unresponsive]);
-    wait_for("a to lead", || cluster.leader().filter(|&leader| leader == 0));
-    // The lost voters return with empty disks and are admitted again.
-    for node in [1, 2] {
-        std::fs::remove_dir_all(cluster.data_dir(node)).expect("remove the data directory");
-        cluster.start(node);
-    }
     cluster.wait_voters(&["a", "b", "c"]);
 }
 

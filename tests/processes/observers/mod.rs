@@ -108,7 +108,7 @@ fn refused_observer_reports_remedy() {
         let code = wait_for("the node to exit", || process.wait_timeout(Duration::from_secs(20)));
         (code.code(), process.log())
     };
-    let (code, log) = run_to_exit("stranger", &["--join", &url(&cluster, 0)]);
+    let (code, log) = run_to_exit("stranger", &["--join", &cluster.url(0)]);
     assert_eq!(code, Some(69), "{log}");
     assert!(log.contains("membership.open: true"), "{log}");
     for arguments in [
@@ -121,10 +121,6 @@ fn refused_observer_reports_remedy() {
         let (code, log) = run_to_exit("stranger", arguments);
         assert_eq!(code, Some(64), "{arguments:?}: {log}");
     }
-}
-
-fn url(cluster: &Cluster, node: usize) -> String {
-    format!("http://{}", cluster.http(node))
 }
 
 /// Returns a shadow's comparison of a field as `[ours, theirs, agrees]`.
@@ -151,7 +147,7 @@ fn shadows_report_differences_and_never_lead() {
             "--port",
             "8771",
             "--shadow",
-            &url(&cluster, node),
+            &cluster.url(node),
         ]);
         command.arg("--data-dir").arg(dir.join(format!("shadow-{node}"))).current_dir(dir);
         Process::start(command, dir, &format!("shadow-{node}"))
@@ -238,54 +234,4 @@ fn shadow_compares_with_legacy_process() {
         cluster.try_status(0)?.0["shadow"]["error"].as_str().map(str::to_owned)
     });
     assert!(error.contains("500"), "{error}");
-}
-
-/// Several legacy processes each claim leadership, unaware of the others.
-#[test(part = "slow")]
-fn shadow_counts_legacy_leaders() {
-    let mut cluster = on_loopback(5, TIMING);
-    let net = Arc::clone(cluster.net(0));
-    let legacy: Vec<_> = (0..5)
-        .map(|node| {
-            let legacy = MockOrchestrator::start(&net, cluster.http(node), NAMES[node]);
-            legacy.set("node_id", json!(NAMES[node]));
-            legacy
-        })
-        .collect();
-    legacy[1].set("is_leader", json!(true));
-    legacy[3].set("role", json!("leader"));
-    legacy[4].set("is_leader", json!(true));
-    let mut command = cluster.command(0);
-    command.args(["--port", "8771", "--shadow", &url(&cluster, 0)]);
-    cluster.start_with(0, command);
-    let report = || {
-        let address = SocketAddr::new(cluster.address(0).into(), 8_771);
-        let deadline = Instant::now() + Duration::from_secs(5);
-        let request = || {
-            Client::connect(address)
-                .ok()?
-                .request("GET", "/status", || Instant::now() > deadline)
-                .ok()
-        };
-        serde_json::from_str::<Value>(&net.within(request)?.body).ok()
-    };
-    let wait_legacy_leaders = |leaders: &[&str]| {
-        wait_for("the count of leaders", || {
-            let report = report().filter(|report| report["shadow"]["leaders"] == json!(leaders))?;
-            let problems = report["problems"].as_array()?;
-            Some(problems.iter().find(|problem| problem["code"] == "old_leaders").cloned())
-        })
-    };
-    let mut names = [NAMES[1], NAMES[3], NAMES[4]];
-    names.sort_unstable();
-    let [a, b, c] = names;
-    let problem = wait_legacy_leaders(&names).unwrap();
-    assert_eq!(problem["severity"], "warning");
-    let text = problem["text"].as_str().unwrap();
-    assert!(text.contains(&format!("{a}, {b} and {c}")), "{text}");
-    legacy[3].set("role", json!("follower"));
-    legacy[4].fail();
-    assert_eq!(wait_legacy_leaders(&[NAMES[1]]), None);
-    let log = cluster.process(0).log();
-    assert_eq!(log.matches("has more than one leader").count(), 1, "{log}");
 }

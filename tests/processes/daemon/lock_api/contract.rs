@@ -3,8 +3,10 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{cli, get, start_cluster, start_cluster_of, tcp_client, wait_for_waiters};
 use support::cluster::Cluster;
+use support::daemon::lock_api::{
+    cli, get, start_cluster, start_cluster_of, tcp_client, wait_for_waiters,
+};
 use support::{NAMES, wait_for};
 
 fn requests_sent(cluster: &Cluster, node: usize) -> f64 {

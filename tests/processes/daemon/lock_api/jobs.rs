@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{cli, get, start_cluster, tcp_client, wait_for_roles};
+use support::daemon::lock_api::{cli, get, start_cluster, tcp_client, wait_for_roles};
 use support::{NAMES, wait_for};
 
 #[test]

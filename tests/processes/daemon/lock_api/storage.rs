@@ -4,28 +4,17 @@ use serde_json::json;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use super::{
-    TIMING, cli, get, has_problem, start_cluster, start_cluster_of, tcp_client, wait_for_roles,
-};
 use support::cluster::{Cluster, on_loopback};
+use support::daemon::lock_api::{
+    TIMING, cli, expect_quarantine_and_end_it, get, has_problem, start_cluster, start_cluster_of,
+    tcp_client, wait_for_roles,
+};
 use support::{NAMES, wait_for};
 
 /// Overwrites part of the first record in the node's lock table.
 fn corrupt_lock_table(cluster: &Cluster, node: usize) {
     let file = fs::File::options().write(true).open(cluster.store(node).join("locks"));
     file.and_then(|file| file.write_all_at(b"damage", 4_100)).expect("overwrite the lock table");
-}
-
-#[track_caller]
-fn expect_quarantine_and_end_it(cluster: &Cluster, node: usize) {
-    let (status, refusal) = tcp_client(cluster, node).lock("new", json!({}));
-    assert_eq!((status, &refusal["error_code"]), (409, &json!("QUARANTINED")), "{refusal}");
-    assert!(get(cluster, node, "/locks")["quarantine_seconds"].as_f64() > Some(3_000.0));
-    for command in ["locks", "status"] {
-        assert!(cli(cluster, node, &[command]).contains("locks end-quarantine"), "{command}");
-    }
-    cli(cluster, node, &["locks", "end-quarantine"]);
-    assert!(get(cluster, node, "/locks")["quarantine_seconds"].is_null());
 }
 
 #[test]
@@ -50,25 +39,6 @@ fn table_is_repaired_unless_majority_is_damaged() {
     expect_quarantine_and_end_it(&cluster, node);
 }
 
-#[test(part = "slow")]
-fn rescue_quarantines_locks() {
-    let (mut cluster, [leader, a, _]) = start_cluster();
-    tcp_client(&cluster, a).acquire("x", json!({ "ttl_seconds": 600 }));
-    let lost_voters: Vec<_> = (0..3).filter(|&node| node != leader).collect();
-    lost_voters.iter().for_each(|&node| cluster.kill(node));
-    let names = lost_voters.iter().map(|&node| NAMES[node]).collect::<Vec<_>>().join(",");
-    let args = ["voters", "rescue", "--lost", &names, "--yes-these-are-off", &names];
-    let output = wait_for("the rescue", || {
-        cluster.cli(leader, &args).output().ok().filter(|output| output.status.success())
-    });
-    assert!(String::from_utf8_lossy(&output.stdout).contains("locks end-quarantine"));
-    cluster.wait_agreed(&[leader]);
-    expect_quarantine_and_end_it(&cluster, leader);
-    // Ending the quarantine does not shorten the grace period for grants by 0.2.0 leaders, so wait
-    // for it.
-    tcp_client(&cluster, leader).acquire("new", json!({ "wait_seconds": 20 }));
-}
-
 #[test]
 fn unwritable_table_stops_grants_but_not_elections() {
     let mut cluster = on_loopback(3, TIMING);
@@ -91,4 +61,21 @@ fn unwritable_table_stops_grants_but_not_elections() {
     wait_for("the problem to end", || {
         (!has_problem(&cluster, 0, "lock_table_failed")).then_some(())
     });
+}
+
+#[test]
+fn quarantine_names_its_cause() {
+    let (mut cluster, _) = start_cluster();
+    tcp_client(&cluster, 0).run_job("backup", 0);
+    (0..3).for_each(|node| cluster.kill(node));
+    for node in 0..2 {
+        let table = cluster.store(node).join("locks");
+        fs::write(table, "damaged").expect("overwrite the table");
+    }
+    cluster.start_all();
+    let [_, node, _] = wait_for_roles(&cluster);
+    let cause = get(&cluster, node, "/locks")["quarantine_cause"].clone();
+    assert!(NAMES[..2].iter().any(|name| cause.to_string().contains(name)), "{cause}");
+    let text = cli(&cluster, node, &["locks"]);
+    assert!(NAMES[..2].iter().any(|name| text.contains(name)), "{text}");
 }

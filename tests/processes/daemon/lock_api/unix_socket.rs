@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
-use super::{Connection, TIMING, get, has_problem, start_cluster, tcp_client};
 use support::cluster::{Cluster, PORT, on_loopback};
+use support::daemon::lock_api::{Connection, TIMING, get, has_problem, start_cluster, tcp_client};
 use support::harness::{needs_root, skip_for_lack_of};
 use support::{WAIT_TIMEOUT, wait_for};
 

@@ -6,8 +6,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::unix_socket::client_of_user;
-use super::{TIMING, cli, get, start_cluster, start_single_node, wait_for_roles};
 use support::cluster::{Cluster, on_loopback};
+use support::daemon::lock_api::{
+    TIMING, cli, get, refusal, start_cluster, start_single_node, wait_for_roles,
+};
 use support::harness::needs_root;
 
 /// UIDs without an account.
@@ -143,7 +145,7 @@ fn retired_job_is_forgotten_with_its_metrics() {
         (&["exprot"], "no run of exprot"),
         (&["export", "--user", "root"], "only as uid-54321, uid-54322"),
     ] {
-        let message = super::refusal(&cluster, node, &[&["jobs", "forget"], arguments].concat());
+        let message = refusal(&cluster, node, &[&["jobs", "forget"], arguments].concat());
         assert!(message.contains(reason), "{message}");
     }
     cli(&cluster, node, &["jobs", "forget", "export", "--user", "uid-54321"]);

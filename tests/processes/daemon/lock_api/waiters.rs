@@ -6,8 +6,8 @@ use serde_json::json;
 use std::fs;
 
 use super::unix_socket::{address, connect, unix_client};
-use super::{start_single_node, wait_for_waiters};
 use support::cluster::Cluster;
+use support::daemon::lock_api::{start_single_node, wait_for_waiters};
 use support::harness::skip_for_lack_of;
 
 const FEW: u32 = 400;

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
-use super::{IDLE, Machine, is_running, is_stopped, kill};
+use support::daemon::lock_command::{IDLE, Machine, is_running, is_stopped, kill, parent};
 use support::harness::{needs, needs_root};
 use support::wait_for;
 
@@ -191,7 +191,7 @@ fn terminal_and_job_control_work() {
         terminal.send("\x03");
         wait_for_content("got", "INT\n");
         let is_lock = tool != TOOLS[0];
-        kill(if is_lock { super::parent(super::parent(counter)) } else { counter }, Signal::TERM);
+        kill(if is_lock { parent(parent(counter)) } else { counter }, Signal::TERM);
         wait_for_content("got", "INT\nTERM\n");
     }
 }

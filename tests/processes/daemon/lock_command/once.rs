@@ -2,22 +2,9 @@
 
 use rustix::process::{Signal, kill_process_group};
 
-use super::{IDLE, Machine, finish, kill, parent};
+use support::daemon::lock_command::{IDLE, Machine, finish, is_running, is_stopped, kill, parent};
 use support::process::Process;
 use support::wait_for;
-
-impl Machine {
-    /// Returns the outcome and exit status of a job's latest run, once it has ended.
-    pub(super) fn outcome(&self, job: &str) -> (String, Option<u64>) {
-        wait_for("the end of a run", || {
-            let body = self.cluster.request(0, "GET", &format!("/jobs/{job}"))?.body;
-            let jobs: serde_json::Value = serde_json::from_str(&body).ok()?;
-            let run = &jobs["jobs"][0]["runs"][0];
-            let outcome = run["outcome"].as_str().filter(|outcome| *outcome != "running")?;
-            Some((outcome.to_owned(), run["exit_status"].as_u64()))
-        })
-    }
-}
 
 #[test]
 fn finished_job_is_skipped_unless_forced() {
@@ -116,11 +103,11 @@ fn success_after_a_freeze_is_not_finished() {
     let once = machine.hold("once --ttl 2 frozen", &format!("trap \"exit 0\" USR1; {IDLE}"));
     let (command, watchdog) = (machine.command_pid(), parent(machine.command_pid()));
     once.signal(Signal::STOP);
-    wait_for("`once` to stop", || super::is_stopped(once.pid()).then_some(()));
+    wait_for("`once` to stop", || is_stopped(once.pid()).then_some(()));
     kill(watchdog, Signal::STOP);
     assert_eq!(machine.outcome("frozen").0, "lost");
     kill(command, Signal::USR1);
-    wait_for("the job to exit", || (!super::is_running(command)).then_some(()));
+    wait_for("the job to exit", || (!is_running(command)).then_some(()));
     once.signal(Signal::CONT);
     assert_eq!(finish(once).0, 75);
     assert_ne!(machine.outcome("frozen").0, "finished");

@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use super::{IDLE, Machine, finish, is_running, pid};
+use support::daemon::lock_command::{IDLE, Machine, finish, is_running, kill, pid};
 use support::wait_for;
 
 #[test]
@@ -82,7 +82,7 @@ fn waiter_replaces_a_watchdog_that_was_killed() {
     let watchdog = wait_for("the watchdog", || {
         std::fs::read_to_string(&children).ok()?.split_whitespace().next().map(pid)
     });
-    super::kill(watchdog, Signal::KILL);
+    kill(watchdog, Signal::KILL);
     wait_for("the watchdog to die", || (!is_running(watchdog)).then_some(()));
     holder.signal(Signal::TERM);
     assert_eq!(finish(waiter), (0, "ran\n".to_owned(), String::new()));

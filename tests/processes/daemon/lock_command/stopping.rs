@@ -9,8 +9,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::time::Instant;
 
-use super::{IDLE, Machine, finish, is_running, kill, parent};
 use support::cluster::PORT;
+use support::daemon::lock_command::{IDLE, Machine, finish, is_running, kill, parent};
 use support::harness::{needs, needs_root};
 use support::wait_for;
 

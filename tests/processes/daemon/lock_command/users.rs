@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::Machine;
+use support::daemon::lock_command::Machine;
 use support::harness::{needs, needs_root};
 use support::process::Process;
 

@@ -4,11 +4,10 @@ use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::Stdio;
 
-use super::{
-    cli, get, refusal, start_cluster, start_cluster_of, tcp_client, wait_for_roles,
-    wait_for_waiters,
-};
 use support::cluster::Cluster;
+use support::daemon::lock_api::{
+    cli, get, refusal, start_cluster_of, tcp_client, wait_for_waiters,
+};
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
 
@@ -32,7 +31,7 @@ fn wait_for_holder(cluster: &Cluster, node: usize, state: &str, silent_seconds: 
     });
 }
 
-#[test(part = "slow")]
+#[test]
 fn dead_holder_is_reported_and_its_lock_can_be_broken() {
     let (mut cluster, [_, holder, other]) = start_cluster_of(5);
     let (holder_name, other_name) = (NAMES[holder], NAMES[other]);
@@ -76,7 +75,7 @@ fn dead_holder_is_reported_and_its_lock_can_be_broken() {
     assert_eq!(get(&cluster, other, "/jobs")["jobs"][0]["runs"][0]["outcome"], "lost");
 }
 
-#[test(part = "slow")]
+#[test]
 fn silent_holder_keeps_its_lock_until_its_machine_is_removed() {
     let (cluster, [_, holder, other]) = start_cluster_of(5);
     tcp_client(&cluster, holder).acquire("db", json!({ "ttl_seconds": 3_600 }));
@@ -94,7 +93,7 @@ fn silent_holder_keeps_its_lock_until_its_machine_is_removed() {
     tcp_client(&cluster, other).acquire("db", json!({}));
 }
 
-#[test(part = "slow")]
+#[test]
 fn ending_a_quarantine_lists_the_locks_of_lost_machines() {
     let (mut cluster, _) = start_cluster_of(5);
     for (node, lock) in [(0, "lost"), (4, "kept")] {
@@ -117,21 +116,4 @@ fn ending_a_quarantine_lists_the_locks_of_lost_machines() {
         cluster.cli(4, &break_lock).output().ok()?.status.success().then_some(())
     });
     tcp_client(&cluster, 4).acquire("lost", json!({}));
-}
-
-#[test]
-fn quarantine_names_its_cause() {
-    let (mut cluster, _) = start_cluster();
-    tcp_client(&cluster, 0).run_job("backup", 0);
-    (0..3).for_each(|node| cluster.kill(node));
-    for node in 0..2 {
-        let table = cluster.store(node).join("locks");
-        std::fs::write(table, "damaged").expect("overwrite the table");
-    }
-    cluster.start_all();
-    let [_, node, _] = wait_for_roles(&cluster);
-    let cause = get(&cluster, node, "/locks")["quarantine_cause"].clone();
-    assert!(NAMES[..2].iter().any(|name| cause.to_string().contains(name)), "{cause}");
-    let text = cli(&cluster, node, &["locks"]);
-    assert!(NAMES[..2].iter().any(|name| text.contains(name)), "{text}");
 }

@@ -1,0 +1,4 @@
+//! How `lock` and `once` treat their command.
+
+mod cloud;
+mod superseding;

@@ -1,0 +1,15 @@
+//! The end-to-end tests of the daemon that wait for more than ten seconds.
+
+mod hooks;
+mod lock_api;
+mod lock_command;
+mod locks;
+mod members_watch;
+mod voters;
+mod work_status;
+
+/// Every node of the usual cluster.
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// Every node of a test that needs five voters.
+const ALL_FIVE: [usize; 5] = [0, 1, 2, 3, 4];

@@ -1,0 +1,7 @@
+//! The fixtures that the `daemon` suites of `processes` and `slow` have in common.
+
+pub mod lock_api;
+pub mod lock_command;
+pub mod locks;
+pub mod voters;
+pub mod work_status;
