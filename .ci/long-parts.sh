@@ -95,7 +95,7 @@ part_miri() {
 # Prints the seconds of interrupted work under lasting faults, beside the previous release.
 part_interruptions() {
   need system_packages previous_release
-  run_tests cargo bench --bench interruptions
+  run_tests cargo bench --bench processes -- interruptions
 }
 
 # Checks that 200 nodes do not open a full mesh of TCP connections.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Draws docs/takeover.svg, the chart of the takeover time against the longest outage that a holder survives.
 
-cargo bench --bench takeover && docs/takeover.py [RESULTS [PICTURE]]
+cargo bench --bench processes -- takeover && docs/takeover.py [RESULTS [PICTURE]]
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ def main() -> None:
     picture = pathlib.Path(sys.argv[2]) if len(sys.argv) > 2 else ROOT / "docs/takeover.svg"
     points = read(results) if results.exists() else []
     if not points:
-        sys.exit(f"{results} has no results; run `cargo bench --bench takeover` first")
+        sys.exit(f"{results} has no results; run `cargo bench --bench processes -- takeover` first")
     picture.write_text(draw(points))
 
 

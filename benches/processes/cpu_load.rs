@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::metrics::{bench_duration, counts, lateness};
+use crate::selection::is_selected;
 use support::lab::{Lab, TIMING, VOTERS};
-use support::report::{Report, is_selected};
+use support::report::Report;
 
 pub fn run() {
     let columns = [

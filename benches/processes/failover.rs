@@ -14,8 +14,9 @@ use std::time::Instant;
 use super::history;
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
+use crate::selection::is_selected;
 use support::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {

@@ -12,9 +12,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use super::metrics::{bench_duration, counts};
+use crate::selection::is_selected;
 use support::lab::{Lab, TIMING, VOTERS};
 use support::net::Net;
-use support::report::{Report, is_selected};
+use support::report::Report;
 
 const STATUS_REQUEST: &[u8] = b"GET /status HTTP/1.1\r\nhost: localhost\r\n\r\n";
 const INCOMPLETE_REQUEST: &[u8] = b"GET /health HTTP/1.1\r\nhost: local";

@@ -16,11 +16,12 @@ use std::env;
 use super::concurrent::run_trials;
 use super::peers::version_of;
 use super::timeline::summarize;
+use crate::selection::is_selected;
 use condition::Condition;
 use support::harness::needs;
 use support::lab::program;
 use support::releases::{PREVIOUS_RELEASE, released_binary};
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 use trial::Outcome;
 
 const CONDITIONS: [Condition; 10] = [

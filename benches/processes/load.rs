@@ -16,9 +16,10 @@ use std::thread;
 use std::time::Instant;
 
 use super::metrics::{Counts, bench_duration, counts, cpu_seconds, memory_mb};
+use crate::selection::is_selected;
 use support::flood::{self, Flood};
 use support::lab::{Lab, TIMING, VOTERS};
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 
 /// The cluster name that [`Lab`] configures.
 const CLUSTER: &str = "bench";

@@ -12,10 +12,11 @@ mod scale;
 mod testbed;
 
 use super::spread::SUMMARY_COLUMNS;
+use crate::selection::is_selected;
 use support::etcd::Etcd;
 use support::harness::needs;
 use support::lab::Lab;
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 
 /// Runs the benchmark.
 pub fn run() {

@@ -12,11 +12,12 @@ use std::time::Instant;
 use super::history::suffer_outages;
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
+use crate::selection::is_selected;
 use support::WAIT_TIMEOUT;
 use support::etcd::Etcd;
 use support::harness::needs;
 use support::lab::{Lab, VOTERS, sleep_phase_offset};
-use support::report::{Report, is_selected};
+use support::report::Report;
 
 const NAME: &str = "lost host";
 /// The duration of an outage.

@@ -17,9 +17,10 @@ use serde_json::json;
 use super::concurrent::run_trials;
 use super::peers::{self, CONSUL, ETCD, ETCDCTL, KEEPALIVED};
 use super::timeline::{Measurement, Outcome, summarize};
+use crate::selection::is_selected;
 use support::harness::needs;
 use support::lab::{Lab, program};
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 
 /// A tool that should keep its writer, or its address, on one host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

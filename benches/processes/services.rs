@@ -25,9 +25,10 @@ use serde_json::json;
 use super::concurrent::run_trials;
 use super::peers::{self, KEEPALIVED};
 use super::timeline::{Measurement, summarize};
+use crate::selection::is_selected;
 use support::harness::needs;
 use support::lab::{Lab, program};
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tool {

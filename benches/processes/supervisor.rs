@@ -10,8 +10,9 @@ use super::history;
 use super::metrics::memory_mb;
 use super::sampler::Sampler;
 use super::spread::add_summary_row;
+use crate::selection::is_selected;
 use support::lab::{AFTER_ELECTION, DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
-use support::report::{Report, is_selected};
+use support::report::Report;
 
 const NAME: &str = "kill -9 with supervisor";
 

@@ -17,9 +17,10 @@ use serde_json::json;
 use super::concurrent::run_trials;
 use super::peers::{self, CONSUL, ETCD, ETCDCTL, KEEPALIVED, Peer};
 use super::timeline::{Outcome, summarize};
+use crate::selection::is_selected;
 use support::harness::needs;
 use support::lab::{Lab, program};
-use support::report::{Report, Spread, is_selected, setting};
+use support::report::{Report, Spread, setting};
 
 /// A tool, and the setting that trades its takeover time for tolerance.
 #[derive(Clone, Copy, Debug)]

@@ -14,8 +14,9 @@ use super::history;
 use super::replace;
 use super::sampler::Sampler;
 use super::spread::{SUMMARY_COLUMNS, add_summary_row};
+use crate::selection::is_selected;
 use support::lab::{DEFAULT_HEARTBEAT, Lab, VOTERS, sleep_phase_offset};
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 use support::{NAMES, WAIT_TIMEOUT};
 
 pub fn run() {

@@ -149,14 +149,6 @@ pub fn setting(name: &str, default: usize) -> usize {
     value.filter(|&number| number > 0).unwrap_or(default)
 }
 
-/// Returns whether the arguments select this measurement: by its name, its group or one of its
-/// parts. Without arguments, everything is selected.
-pub fn is_selected(name: &str) -> bool {
-    let mut names = std::env::args().skip(1).filter(|argument| argument != "--bench").peekable();
-    names.peek().is_none()
-        || names.any(|filter| name.starts_with(&filter) || filter.starts_with(name))
-}
-
 fn machine(bench: &str) -> Value {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let cpus = read("/proc/cpuinfo");

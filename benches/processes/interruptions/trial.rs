@@ -11,8 +11,8 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::{Case, Victim};
-use crate::processes::timeline::{Measurement, Timeline};
-use crate::processes::writer;
+use crate::timeline::{Measurement, Timeline};
+use crate::writer;
 use support::address_log::AddressLog;
 use support::lab::Lab;
 use support::lan::{self, Lan};

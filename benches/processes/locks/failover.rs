@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::thread::sleep;
 
 use super::testbed::{RECORD_START_TIME, Samples, Testbed, now, start_nodes};
-use crate::processes::history;
+use crate::history;
 use support::report::Report;
 
 /// How long a lost host stays down. A shorter outage counts as a pause, which would lengthen the

@@ -11,7 +11,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use super::testbed::start_nodes;
-use crate::processes::spread::add_summary_row;
+use crate::spread::add_summary_row;
 use support::lab::Lab;
 use support::report::Report;
 

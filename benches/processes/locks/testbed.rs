@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::processes::spread::add_summary_row;
+use crate::spread::add_summary_row;
 use support::etcd::Etcd;
 use support::lab::{Lab, program};
 use support::report::Report;

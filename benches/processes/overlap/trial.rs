@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use std::thread::sleep;
 
 use super::{Fault, Tool};
-use crate::processes::consul::Consul;
-use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
-use crate::processes::timeline::{Outcome, Timeline};
-use crate::processes::writer::{self, now};
-use crate::processes::{history, wrappers};
+use crate::consul::Consul;
+use crate::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
+use crate::timeline::{Outcome, Timeline};
+use crate::writer::{self, now};
+use crate::{history, wrappers};
 use support::etcd::Etcd;
 use support::lab::{Lab, sleep_phase_offset};
 use support::process::Process;

@@ -8,11 +8,12 @@ use std::thread::{self, sleep};
 use std::time::Instant;
 
 use self::site::{CLIENT, HOLDER, Route, SERVERS, Site};
-use crate::processes::concurrent::run_trials;
-use crate::processes::timeline::{Measurement, summarize};
+use crate::concurrent::run_trials;
+use crate::selection::is_selected;
+use crate::timeline::{Measurement, summarize};
 use support::harness::needs;
 use support::probe;
-use support::report::{Report, is_selected, setting};
+use support::report::{Report, setting};
 
 mod site;
 

@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use super::Tool;
 use super::pair::{Pair, SERVERS, address};
-use crate::processes::cpu_load::with_cpu_load;
-use crate::processes::peers::version_of;
+use crate::cpu_load::with_cpu_load;
+use crate::peers::version_of;
 use support::lab::program;
 use support::report::{Report, setting};
 

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use super::Tool;
-use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY};
+use crate::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY};
 use support::address_log::AddressLog;
 use support::lab::{ALL, Lab};
 use support::lan::{self, Lan};

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use super::pair::{Pair, SERVERS, address};
 use super::{Fault, History, Outcome, Tool, history};
-use crate::processes::timeline::Measurement;
+use crate::timeline::Measurement;
 use support::lab::program;
 use support::lan::server_address;
 use support::probe::{self, Probe};

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::thread::sleep;
 
 use super::Contender;
-use crate::processes::consul::Consul;
-use crate::processes::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
-use crate::processes::timeline::{Outcome, Timeline};
-use crate::processes::wrappers;
-use crate::processes::writer::{self, now};
+use crate::consul::Consul;
+use crate::keepalived::{BACKUP_PRIORITY, Keepalived, MASTER_PRIORITY, Router};
+use crate::timeline::{Outcome, Timeline};
+use crate::wrappers;
+use crate::writer::{self, now};
 use support::etcd::Etcd;
 use support::lab::Lab;
 use support::process::Process;

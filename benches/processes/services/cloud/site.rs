@@ -6,7 +6,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 
-use crate::processes::keepalived::Keepalived;
+use crate::keepalived::Keepalived;
 use support::lab::{ALL, Lab, program};
 use support::process::Process;
 use support::{probe, wait_for};

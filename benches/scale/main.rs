@@ -12,7 +12,7 @@
 //! `BENCH_LEAST` and `BENCH_MEMBERS` set the smallest and largest size, and `BENCH_KILLS` the
 //! number of kills per size.
 
-pub mod mass_loss;
+mod mass_loss;
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
@@ -39,7 +39,7 @@ const SIZES: [usize; 5] = [5, 32, 200, 1_000, 5_000];
 /// Larger clusters start with seeded member tables.
 const MAX_UNSEEDED: usize = 1_000;
 
-pub fn run() {
+fn run() {
     let kills = setting("BENCH_KILLS", 20);
     let columns = [
         "members",
@@ -487,4 +487,21 @@ fn cpu_seconds() -> f64 {
     let text = fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let run_time_ns = text.split(' ').next().and_then(|nanos| nanos.parse::<f64>().ok());
     run_time_ns.unwrap_or(0.0) / 1e9
+}
+
+/// Runs both simulations, or the one that `BENCH_ONLY` names: `scale` or `mass-loss`.
+fn main() {
+    support::register_target!();
+    if !std::env::args().any(|argument| argument == "--bench") {
+        println!("run this benchmark with `cargo bench`");
+        return;
+    }
+
+    let only = std::env::var("BENCH_ONLY").unwrap_or_default();
+    if only.is_empty() || only == "scale" {
+        run();
+    }
+    if only.is_empty() || only == "mass-loss" {
+        mass_loss::run();
+    }
 }

@@ -15,9 +15,7 @@
 //!
 //! Needs root and `tests/tailnet/build`. `BENCH_RUNS` sets the number of failovers, by default 8.
 
-#[path = "tailscale/routine.rs"]
 mod routine;
-#[path = "tailscale/takeover.rs"]
 mod takeover;
 
 use core::time::Duration;
@@ -26,8 +24,9 @@ use serde_json::{Value, json};
 use std::time::Instant;
 use std::{fs, thread};
 
+use crate::selection::is_selected;
 use support::process::Process;
-use support::report::{Report, Spread, is_selected, setting};
+use support::report::{Report, Spread, setting};
 use support::tailnet::{Machine, Mode, Tailnet};
 use support::{WAIT_TIMEOUT, wait_for};
 
@@ -205,7 +204,7 @@ fn measure(contender: Contender, runs: usize) -> Results {
     Results { fresh, needless, disturbed: (0..runs).map(|run| trial.failover(run)).collect() }
 }
 
-fn run() {
+pub fn run() {
     if CONTENDERS.iter().any(|(name, _)| is_selected(name)) {
         run_failover();
     }
@@ -239,14 +238,4 @@ fn run_failover() {
         }
     });
     report.finish();
-}
-
-fn main() {
-    support::register_target!();
-    support::net::exec_if_requested();
-    if !std::env::args().any(|argument| argument == "--bench") {
-        println!("run this benchmark with `cargo bench`");
-    } else if let Err(reason) = support::harness::run_on_thread("tailscale", run) {
-        println!("not run: {reason}");
-    }
 }

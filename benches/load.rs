@@ -1,7 +1,0 @@
-//! Behavior under network and CPU load. See `processes/load.rs`.
-
-mod processes;
-
-fn main() {
-    processes::main("load");
-}

@@ -1,7 +1,0 @@
-//! Time with two active writers under each lock tool. See `processes/overlap.rs`.
-
-mod processes;
-
-fn main() {
-    processes::main("overlap");
-}

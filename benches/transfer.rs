@@ -1,7 +1,0 @@
-//! Downtime during a leadership transfer. See `processes/transfer.rs`.
-
-mod processes;
-
-fn main() {
-    processes::main("transfer");
-}
