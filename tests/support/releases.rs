@@ -7,10 +7,11 @@ use crate::documents::file;
 use crate::harness::skip_for_lack_of;
 use crate::target::Target;
 
-/// The commit of the latest release, 0.6.0. Tests with older ones belong to `.ci/run old-releases`.
-pub const PREVIOUS_RELEASE: &str = "4570303";
+/// The release that the gate upgrades from. Tests with older ones belong to `.ci/run old-releases`.
+pub const PREVIOUS_RELEASE: &str = "0.6.0";
 
-/// Returns the binary of an earlier release. Skips the test if it has not been built.
+/// Returns the binary of an earlier release, by its name in `tests/releases`. Skips the test if it
+/// has not been built.
 pub fn released_binary(release: &str) -> PathBuf {
     let cache = || {
         let home = || env::home_dir().map(|home| home.join(".cache"));

@@ -625,7 +625,7 @@ fn unusable_address_is_reported() {
 
 #[test(part = "old-releases")]
 fn old_node_refuses_a_service_and_old_leader_grants_it() {
-    let old = released_binary("95b44bc");
+    let old = released_binary("0.3.0");
     let mut fixture = Fixture::without_nodes(IP);
     for node in [0, 1] {
         let mut command = fixture.cluster.net(node).command(&old);

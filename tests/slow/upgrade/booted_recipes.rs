@@ -98,23 +98,23 @@ fn services_and_jobs_of_the_previous_release_keep_working() {
 
 #[test(part = "old-releases")]
 fn services_and_jobs_of_0_3_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("95b44bc");
+    services_and_jobs_survive_an_upgrade_from("0.3.0");
 }
 
 #[test(part = "old-releases")]
 fn services_and_jobs_of_0_4_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("b126740");
+    services_and_jobs_survive_an_upgrade_from("0.4.0");
 }
 
 #[test(part = "old-releases")]
 fn services_and_jobs_of_0_5_0_keep_working() {
-    services_and_jobs_survive_an_upgrade_from("0339afb");
+    services_and_jobs_survive_an_upgrade_from("0.5.0");
 }
 
 /// 0.4.0 printed the same recipe.
 #[test(part = "old-releases")]
 fn units_on_the_leader_of_0_3_0_keep_working() {
-    let old = OldMachine::boot("95b44bc");
+    let old = OldMachine::boot("0.3.0");
     old.machine.run(
         "cd /etc/systemd/system; printf '[Service]\\nExecStart=/usr/local/bin/myapp\\n' | tee myapp.service worker.service",
     );

@@ -90,7 +90,7 @@ fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
         cluster.request(node, "GET", "/ready").filter(|response| response.status == 200).map(drop)
     });
     cluster.wait_settled();
-    let is_rollback = ["8902267", "2d0261b"].iter().any(|release| program.ends_with(release));
+    let is_rollback = ["8902267", "0.2.0"].iter().any(|release| program.ends_with(release));
     assert_all_decoded(cluster, /* allows_unknown_kinds */ is_rollback);
 }
 
@@ -184,22 +184,22 @@ fn encrypted_cluster_upgrades_from_8902267_and_rolls_back() {
 
 #[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_2_0_and_rolls_back() {
-    upgrade_and_roll_back("2d0261b", true);
+    upgrade_and_roll_back("0.2.0", true);
 }
 
 #[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_3_0_and_rolls_back() {
-    upgrade_and_roll_back("95b44bc", true);
+    upgrade_and_roll_back("0.3.0", true);
 }
 
 #[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_4_0_and_rolls_back() {
-    upgrade_and_roll_back("b126740", true);
+    upgrade_and_roll_back("0.4.0", true);
 }
 
 #[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_5_0_and_rolls_back() {
-    upgrade_and_roll_back("0339afb", true);
+    upgrade_and_roll_back("0.5.0", true);
 }
 
 /// The documented procedure: install the new binary on each machine in turn, without waiting.

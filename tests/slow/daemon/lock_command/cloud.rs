@@ -22,7 +22,7 @@ fn claim_recovers_and_a_failed_repeat_is_only_reported() {
 /// The services that must not be reported start first, so their allowance ends first too.
 #[test]
 fn only_an_unserved_service_with_evidence_is_down_after_its_allowance() {
-    let old = released_binary("4570303");
+    let old = released_binary("0.6.0");
     let machine = Machine::new();
     let mut locks = Vec::new();
     for (program, name, options) in [

@@ -28,7 +28,7 @@ fn binaries_with(release: &str) -> TempDir {
 
 #[test(part = "old-releases")]
 fn hardened_0_2_0_machine_is_repaired_and_purged() {
-    let (binaries, (_hub, nets)) = (binaries_with("2d0261b"), bridged_hosts(1));
+    let (binaries, (_hub, nets)) = (binaries_with("0.2.0"), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     a.run("echo 'Defaults secure_path = /sbin:/bin:/usr/sbin:/usr/bin' >/etc/sudoers");
     let find_leftovers =
@@ -102,7 +102,7 @@ fn purge_stops_the_address_helper_and_can_be_repeated() {
 
 #[test(part = "old-releases")]
 fn upgraded_0_3_0_machine_holds_the_leaders_address_with_one_binary() {
-    let (binaries, (_hub, nets)) = (binaries_with("95b44bc"), bridged_hosts(1));
+    let (binaries, (_hub, nets)) = (binaries_with("0.3.0"), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     a.run("/tmp/dist/old setup");
     let install = "/tmp/dist/ringrift-p2p lock idle --install -- sleep 600";
@@ -126,7 +126,7 @@ fn upgraded_0_3_0_machine_holds_the_leaders_address_with_one_binary() {
 
 #[test(part = "old-releases")]
 fn setup_upgrades_what_install_sh_has_installed() {
-    let (binaries, (_hub, nets)) = (binaries_with("2d0261b"), bridged_hosts(1));
+    let (binaries, (_hub, nets)) = (binaries_with("0.2.0"), bridged_hosts(1));
     let a = Machine::boot("a", &nets[0], binaries.path());
     // The files of `install.sh`, with the unit of 0.2.0.
     a.run(

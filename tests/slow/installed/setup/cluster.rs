@@ -240,7 +240,7 @@ fn fourth_machine_is_standby_with_custom_http_port() {
 #[test(part = "old-releases")]
 fn machines_of_0_2_0_upgrade_admit_new_ones_and_roll_back() {
     require_tools();
-    let release = released_binary("2d0261b");
+    let release = released_binary("0.2.0");
     let (_hub, nets) = bridged_hosts(3);
     let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
     for machine in [&a, &b, &c] {

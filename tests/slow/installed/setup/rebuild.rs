@@ -109,7 +109,7 @@ fn peers_of_the_previous_release_keep_their_leader_holder_and_history() {
 
 #[test(part = "old-releases")]
 fn peers_of_0_5_0_keep_their_leader_holder_and_history() {
-    cluster_survives_a_rebuild(&released_binary("0339afb"));
+    cluster_survives_a_rebuild(&released_binary("0.5.0"));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn both_kinds_of_join_inherit_the_unique_name() {
 
 #[test(part = "old-releases")]
 fn joins_of_0_5_0_inherit_the_unique_name() {
-    joins_inherit_the_unique_name(&released_binary("0339afb"));
+    joins_inherit_the_unique_name(&released_binary("0.5.0"));
 }
 
 fn joins_inherit_the_unique_name(binary: &Path) {

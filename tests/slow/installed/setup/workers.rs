@@ -48,7 +48,7 @@ fn previous_release_starts_with_the_files_of_a_worker() {
 
 #[test(part = "old-releases")]
 fn release_0_5_0_starts_with_the_files_of_a_worker() {
-    roll_back_a_worker("0339afb");
+    roll_back_a_worker("0.5.0");
 }
 
 fn roll_back_a_worker(release: &str) {

@@ -37,7 +37,7 @@ fn forward_and_commands_work_beside_the_previous_release() {
 
 #[test(part = "old-releases")]
 fn forward_and_commands_work_beside_0_2_0() {
-    upgrade_and_roll_back("2d0261b");
+    upgrade_and_roll_back("0.2.0");
 }
 
 fn upgrade_and_roll_back(release: &str) {

@@ -21,7 +21,7 @@ use support::releases::{current_binary, released_binary};
 use support::{NAMES, poll_until, wait_for};
 
 /// The commit of 0.2.0.
-const LEGACY_RELEASE: &str = "2d0261b";
+const LEGACY_RELEASE: &str = "0.2.0";
 
 /// The default TTL. No holder in these tests requests a longer one.
 const DEFAULT_TTL: Duration = Duration::from_secs(15);

@@ -148,12 +148,12 @@ fn upgrade_from_the_previous_release_and_rollback_keep_every_lock_and_service() 
 
 #[test(part = "old-releases")]
 fn upgrade_from_0_4_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("b126740");
+    upgrade_and_roll_back("0.4.0");
 }
 
 #[test(part = "old-releases")]
 fn upgrade_from_0_5_0_and_rollback_keep_every_lock_and_service() {
-    upgrade_and_roll_back("0339afb");
+    upgrade_and_roll_back("0.5.0");
 }
 
 fn upgrade_and_roll_back(release: &str) {
@@ -188,7 +188,7 @@ fn upgrade_and_roll_back(release: &str) {
 
 #[test(part = "old-releases")]
 fn service_without_an_address_has_the_ordinary_ttl_under_0_5_0() {
-    let (old, new) = (released_binary("0339afb"), current_binary());
+    let (old, new) = (released_binary("0.5.0"), current_binary());
     let mut fixture = Fixture::start(&old);
     let (leader, _) = fixture.cluster.wait_agreed(&NODES);
     let upgraded = successor(leader);

@@ -142,7 +142,7 @@ fn upgrade_from_the_previous_release_and_rollback_keep_holders_and_history() {
 
 #[test(part = "old-releases")]
 fn upgrade_from_0_3_0_and_rollback_keep_holders_and_history() {
-    upgrade_and_roll_back("95b44bc");
+    upgrade_and_roll_back("0.3.0");
 }
 
 /// Each release leads while the other runs on some voters, and reads the files of the other.

@@ -12,7 +12,7 @@ use support::{NAMES, wait_for};
 
 #[test(part = "old-releases")]
 fn witness_explains_why_it_does_not_vote_for_0_2_0() {
-    let release = released_binary("2d0261b");
+    let release = released_binary("0.2.0");
     let mut cluster = on_loopback(5, LONG_LEASE);
     let mut text = fs::read_to_string(&cluster.config).expect("read the configuration");
     for priority in 3..=5 {

@@ -18,7 +18,7 @@ fn names(cluster: &Cluster, node: usize, path: &str, field: &str) -> Vec<Value> 
 
 #[test(part = "old-releases")]
 fn labels_never_reach_0_5_0_even_after_a_rollback() {
-    let release = released_binary("0339afb");
+    let release = released_binary("0.5.0");
     let mut cluster = on_loopback(5, LONG_LEASE);
     (0..3).for_each(|node| start(&mut cluster, node, &release));
     for node in [3, 4] {
@@ -42,7 +42,7 @@ fn start_worker(cluster: &Cluster, name: &str, options: &[&str]) -> Process {
 
 #[test(part = "old-releases")]
 fn leader_of_0_5_0_passes_over_a_non_voting_node() {
-    let release = released_binary("0339afb");
+    let release = released_binary("0.5.0");
     let mut cluster = on_loopback(5, LONG_LEASE);
     let extra = "membership: {open: true}\nstandbys: all\nvoters_replace_after: 5s\n";
     fs::write(&cluster.config, fs::read_to_string(&cluster.config).unwrap() + extra).unwrap();

@@ -11,7 +11,7 @@ use support::releases::{current_binary, released_binary};
 /// Superseding needs both a current `once` and a current node, but not a current leader.
 #[test(part = "old-releases")]
 fn work_with_a_0_3_0_client_node_or_leader() {
-    let (old, new) = (released_binary("95b44bc"), current_binary());
+    let (old, new) = (released_binary("0.3.0"), current_binary());
     let mut cluster = start_voters(&old, 1);
     replace(&mut cluster, 0, &new);
     let dir = cluster.dir.path();
