@@ -22,9 +22,9 @@ pub fn suffer_outages(lab: &Lab) {
     for outage in OUTAGE_SECONDS.map(Duration::from_secs) {
         let leader = lab.wait_followed(|_| true);
         sleep(SETTLE_TIME);
-        lab.link(leader, false);
+        lab.bridge().set_cable(leader, false);
         sleep(outage);
-        lab.link(leader, true);
+        lab.bridge().set_cable(leader, true);
     }
 }
 

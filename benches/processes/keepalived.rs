@@ -78,7 +78,7 @@ if [ "$1" = start ]; then '{}' & echo $! >"$0.pid"; fi
 
         let config = format!(
             r#"vrrp_instance writer {{
-    interface near
+    interface eth0
     virtual_router_id {id}
     priority {priority}
     advert_int {advert_seconds}

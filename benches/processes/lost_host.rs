@@ -182,7 +182,7 @@ impl Case {
         let mut sampler = Sampler::new(lab, others.clone());
         let mut etcd = etcd.map(|etcd| etcd.sampler(&others));
         let cut_at = Instant::now();
-        lab.link(old_leader, false);
+        lab.bridge().set_cable(old_leader, false);
         let (mut ringrift, mut etcd_outage) = (None, None);
         while ringrift.is_none() || (etcd.is_some() && etcd_outage.is_none()) {
             assert!(
@@ -206,6 +206,6 @@ impl Case {
         outages.ringrift.extend(ringrift);
         outages.etcd.extend(etcd_outage);
         thread::sleep(OUTAGE.saturating_sub(cut_at.elapsed()));
-        lab.link(old_leader, true);
+        lab.bridge().set_cable(old_leader, true);
     }
 }

@@ -49,7 +49,7 @@ fn wakeups(pid: i32) -> f64 {
 fn sent_bytes() -> f64 {
     const SENT_BYTES_COLUMN: usize = 8;
     let links = fs::read_to_string("/proc/thread-self/net/dev").expect("read the link counters");
-    field(&links, "near", SENT_BYTES_COLUMN).expect("the host has a link")
+    field(&links, "eth0", SENT_BYTES_COLUMN).expect("the host has a link")
 }
 
 fn process_field(pid: i32, file: &str, name: &str) -> f64 {

@@ -41,7 +41,7 @@ pub struct AddressLog {
 impl AddressLog {
     /// Starts recording. Addresses that the servers already have are not reported.
     pub fn start(lan: &Lan) -> Self {
-        let mut command = lan.switch.command("ip");
+        let mut command = lan.switch.net().command("ip");
         command.args(["-4", "-oneline", "monitor", "address", "all-nsid"]);
         let mut monitor = command.stdout(Stdio::piped()).spawn().expect("spawn ip monitor");
         let output = BufReader::new(monitor.stdout.take().expect("standard output is piped"));
@@ -63,7 +63,7 @@ impl AddressLog {
             if self.state().markers > before {
                 return Some(());
             }
-            lan.switch.ip(&format!("address replace {}/24 dev switch", lan::address(254)));
+            lan.switch.net().ip(&format!("address replace {}/24 dev bridge", lan::address(254)));
             None
         });
     }

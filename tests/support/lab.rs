@@ -23,9 +23,11 @@ use std::sync::Arc;
 use std::thread;
 use tempfile::TempDir;
 
+use crate::bridge::Bridge;
 use crate::delay::PacketDelay;
 use crate::http::{Client, Response};
 use crate::net::Net;
+use crate::network;
 use crate::process::{SUPERVISED_FLAG, supervise};
 use crate::report::other_program;
 use crate::target::Target;
@@ -68,8 +70,7 @@ pub struct Lab {
     dir: TempDir,
     hosts: Vec<Host>,
     nodes: Vec<Option<Child>>,
-    /// The namespace of the bridge that connects the hosts.
-    bridge: Option<Net>,
+    bridge: Option<Bridge>,
     /// Delays the packets between hosts.
     packet_delay: Option<PacketDelay>,
     /// The namespace in which the benchmark started.
@@ -144,27 +145,17 @@ impl Lab {
     }
 
     fn on_links_in(parent: &str, timing: Option<Timing>, voters: usize) -> Option<Self> {
-        let bridge = Net::try_new(&[]).ok()?;
-        bridge.ip("link add hub type bridge");
-        bridge.ip("link set hub up");
+        let bridge = Bridge::try_new().ok()?;
         let mut hosts = Vec::new();
-        for last_octet in 1..=u8::try_from(voters).expect("fewer than 255 hosts") {
-            let net = Net::new(&[]);
-            let path = net.path();
-            bridge.ip(&format!("link add far{last_octet} type veth peer name near netns {path}"));
-            bridge.ip(&format!("link set far{last_octet} master hub up"));
-            net.ip(&format!("address add 10.77.0.{last_octet}/24 dev near"));
-            net.ip("link set near up");
-            hosts.push(Host {
-                name: ALL[hosts.len()].to_owned(),
-                net: Some(Arc::new(net)),
-                address: Ipv4Addr::new(10, 77, 0, last_octet),
-            });
+        for (host, &name) in ALL[..voters].iter().enumerate() {
+            let address = network::address(host);
+            let net = Arc::new(bridge.add_host(host, address));
+            hosts.push(Host { name: name.to_owned(), net: Some(net), address });
         }
         Some(Self::new(parent, timing, hosts, Some(bridge)))
     }
 
-    fn new(parent: &str, timing: Option<Timing>, hosts: Vec<Host>, bridge: Option<Net>) -> Self {
+    fn new(parent: &str, timing: Option<Timing>, hosts: Vec<Host>, bridge: Option<Bridge>) -> Self {
         let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(parent);
         let mut dir = dir.expect("create the directory");
         if std::env::var_os("BENCH_KEEP").is_some() {
@@ -197,7 +188,7 @@ impl Lab {
             net.nft(&format!(
                 "add table inet loss\n\
                  add chain inet loss input {{ type filter hook input priority 0; }}\n\
-                 add rule inet loss input iif near numgen random mod 100 < {lost_percent} drop\n"
+                 add rule inet loss input iif eth0 numgen random mod 100 < {lost_percent} drop\n"
             ));
         }
         self.packet_delay = Some(PacketDelay::start(nets(), delay));
@@ -210,10 +201,10 @@ impl Lab {
                 "add table inet blocked\nadd chain inet blocked input { type filter hook input priority 0; }\n",
             );
             if blocked.contains(&index) {
-                rules += "add rule inet blocked input iif near meta l4proto udp drop\n";
+                rules += "add rule inet blocked input iif eth0 meta l4proto udp drop\n";
             }
             for other in self.hosts.get(blocked.clone()).unwrap_or_default() {
-                let rule = format!("ip saddr {} iif near meta l4proto udp drop", other.address);
+                let rule = format!("ip saddr {} iif eth0 meta l4proto udp drop", other.address);
                 rules += &format!("add rule inet blocked input {rule}\n");
             }
             if let Some(net) = &host.net {
@@ -337,29 +328,9 @@ impl Lab {
         }
     }
 
-    /// Sets the link of `node` up or down at the bridge, so that the host loses its carrier but
-    /// keeps its address.
-    pub fn link(&self, node: usize, up: bool) {
-        let bridge = self.bridge.as_ref().expect("the hosts have links");
-        bridge.ip(&format!("link set far{} {}", node + 1, if up { "up" } else { "down" }));
-    }
-
-    /// Passes the packets for `node` through a queueing discipline at the bridge.
-    pub fn shape(&self, node: usize, qdisc: &str) {
-        let bridge = self.bridge.as_ref().expect("the hosts have links");
-        bridge.tc(&format!("qdisc add dev far{} root {qdisc}", node + 1));
-    }
-
-    /// Detaches `node` from the bridge. Its packets are lost, but it keeps its carrier.
-    pub fn partition(&self, node: usize) {
-        let bridge = self.bridge.as_ref().expect("the hosts have links");
-        bridge.ip(&format!("link set far{} nomaster", node + 1));
-    }
-
-    /// Ends a [partition](Self::partition).
-    pub fn rejoin(&self, node: usize) {
-        let bridge = self.bridge.as_ref().expect("the hosts have links");
-        bridge.ip(&format!("link set far{} master hub", node + 1));
+    /// Returns the bridge, which has host N on port N.
+    pub fn bridge(&self) -> &Bridge {
+        self.bridge.as_ref().expect("the hosts have links")
     }
 
     /// Returns the HTTP address of `node`.

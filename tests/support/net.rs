@@ -13,6 +13,7 @@ use std::env;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
+use std::net::Ipv4Addr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -56,6 +57,23 @@ impl Net {
         fs::write(net.hosts(), format!("127.0.0.1 localhost\n{lines}"))
             .expect("write the hosts file");
         Ok(net)
+    }
+
+    /// Creates a host behind this namespace, which becomes its router. The router's end of the link
+    /// is `interface`, with the first address of the host's /24 subnet.
+    pub fn add_routed_host(&self, interface: &str, address: Ipv4Addr) -> Self {
+        let host = Self::new(&[]);
+        let [a, b, c, _] = address.octets();
+        let gateway = Ipv4Addr::new(a, b, c, 1);
+
+        self.ip(&format!("link add {interface} up type veth peer name eth0 netns {}", host.path()));
+        self.ip(&format!("address add {gateway}/24 dev {interface}"));
+        self.within(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1")).expect("enable forwarding");
+
+        host.ip(&format!("address add {address}/24 dev eth0"));
+        host.ip("link set eth0 up");
+        host.ip(&format!("route add default via {gateway}"));
+        host
     }
 
     /// Returns a path to the namespace, for `nsenter --net=` or `ip link .. netns`.

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use crate::bridge::Bridge;
 use crate::cluster::{Cluster, Host, PORT, Timing};
 use crate::delay::PacketDelay;
 use crate::harness::needs;
@@ -19,8 +20,7 @@ use crate::net::Net;
 pub struct Network {
     hosts: Vec<Arc<Net>>,
     packet_delay: Option<PacketDelay>,
-    /// The namespace of the bridge, which must live as long as the hosts.
-    bridge: Net,
+    bridge: Bridge,
 }
 
 /// A description of which packets are dropped.
@@ -112,27 +112,17 @@ impl Network {
     /// Creates `hosts` hosts on one bridge.
     pub fn new(hosts: usize) -> Self {
         needs(&["ip", "nft"]);
-        let bridge = Net::new(&[]);
-        bridge.ip("link add bridge type bridge");
-        bridge.ip("link set bridge up");
-        let add_host = |host| {
-            let net = Net::new(&[]);
-            let path = net.path();
-            bridge.ip(&format!("link add port{host} type veth peer name eth0 netns {path}"));
-            bridge.ip(&format!("link set port{host} master bridge up"));
-            net.ip(&format!("address add {}/24 dev eth0", address(host)));
-            net.ip("link set eth0 up");
-            Arc::new(net)
-        };
-        Self { hosts: (0..hosts).map(add_host).collect(), packet_delay: None, bridge }
+        let bridge = Bridge::new();
+        let hosts = (0..hosts).map(|host| Arc::new(bridge.add_host(host, address(host)))).collect();
+        Self { hosts, packet_delay: None, bridge }
     }
 
     pub fn hosts(&self) -> &[Arc<Net>] {
         &self.hosts
     }
 
-    /// Returns the namespace of the device `bridge`, to which host N is connected by `portN`.
-    pub const fn bridge(&self) -> &Net {
+    /// Returns the bridge, which has host N on port N.
+    pub const fn bridge(&self) -> &Bridge {
         &self.bridge
     }
 

@@ -83,7 +83,7 @@ fn drop_packets(lab: &Lab, victim: usize, percent: u8) {
         net(lab, host).nft(&format!(
             "add table inet loss\n\
              add chain inet loss input {{ type filter hook input priority 0; }}\n\
-             add rule inet loss input iif near ip {field} {address} \
+             add rule inet loss input iif eth0 ip {field} {address} \
              numgen random mod 100 < {percent} drop\n"
         ));
     }
@@ -95,7 +95,7 @@ fn delay_syncs(lab: &Lab, victim: usize, delay: Duration) -> Tracer {
 }
 
 fn saturate_link(lab: &Lab, victim: usize) -> Vec<Download> {
-    lab.shape(victim, BOTTLENECK);
+    lab.bridge().shape(victim, BOTTLENECK);
     (0..DOWNLOADS).map(|_| Download::start(lab, victim).expect("start a download")).collect()
 }
 

@@ -25,7 +25,7 @@ pub fn measure(report: &mut Report, runs: usize) {
         // The lease settles after a start, and a returning etcd member forces an election.
         sleep(Duration::from_secs(3));
         let hosts = testbed.hosts();
-        lab.link(hosts.leader, false);
+        lab.bridge().set_cable(hosts.leader, false);
         let cut_at = now();
         let lock = format!("failover-{run}");
         let start = |tool| testbed.lock(tool, hosts.holder, &lock, RECORD_START_TIME);
@@ -33,7 +33,7 @@ pub fn measure(report: &mut Report, runs: usize) {
             samples.push(client.tool, client.wait_for_timestamp("start") - cut_at);
         }
         sleep(HOST_DOWNTIME.saturating_sub(Duration::from_secs_f64(now() - cut_at)));
-        lab.link(hosts.leader, true);
+        lab.bridge().set_cable(hosts.leader, true);
     }
     samples.report(report, "acquire a free lock as the leader's machine is lost", "s");
 }

@@ -51,7 +51,7 @@ fn sent_bytes(lab: &Lab) -> f64 {
     let sent_by = |node| {
         lab.enter(node);
         // The first eight columns count what was received.
-        number_in("/proc/thread-self/net/dev", "near:", 8)
+        number_in("/proc/thread-self/net/dev", "eth0:", 8)
     };
     (0..lab.len()).map(sent_by).sum()
 }

@@ -152,8 +152,8 @@ impl<'a> Trial<'a> {
         };
         let start = now();
         match fault {
-            Fault::Partition => self.lab.partition(self.holder),
-            Fault::LinkDown => self.lab.link(self.holder, false),
+            Fault::Partition => self.lab.bridge().set_forwarding(self.holder, false),
+            Fault::LinkDown => self.lab.bridge().set_cable(self.holder, false),
             Fault::KillWrapper => signal(&wrappers, Signal::KILL),
             Fault::StopWrapper => signal(&wrappers, Signal::STOP),
             Fault::KillWatchdog => kill_together(&[wrappers[0], self.watchdog_pid(wrappers[0])]),

@@ -111,8 +111,8 @@ fn trial(fault: Fault) -> [Measurement; CONTENDERS.len()] {
 fn suffer_outages(site: &Site, rng: &mut Rng) {
     for server in SERVERS {
         sleep(Duration::from_secs(5));
-        site.lab.partition(server);
+        site.lab.bridge().set_forwarding(server, false);
         sleep(Duration::from_secs(2) + rng.duration_below(Duration::from_secs(6)));
-        site.lab.rejoin(server);
+        site.lab.bridge().set_forwarding(server, true);
     }
 }

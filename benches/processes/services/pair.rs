@@ -68,9 +68,9 @@ impl Pair {
 
     /// Connects or disconnects all cables of `machine`.
     pub fn set_cables(&self, machine: usize, are_plugged: bool) {
-        self.lab.link(machine, are_plugged);
+        self.lab.bridge().set_cable(machine, are_plugged);
         if machine != WITNESS {
-            self.lan.set_cable(machine, are_plugged);
+            self.lan.switch.set_cable(machine, are_plugged);
         }
     }
 
@@ -190,7 +190,7 @@ vrrp_script nginx {{
 }}
 "#
     );
-    for (tool, interface) in [(Tool::VrrpOnLan, lan.as_str()), (Tool::VrrpOnCluster, "near")] {
+    for (tool, interface) in [(Tool::VrrpOnLan, lan.as_str()), (Tool::VrrpOnCluster, "eth0")] {
         for service in SERVERS {
             let address = address(tool, service);
             let id = address.octets()[3];

@@ -55,8 +55,8 @@ pub fn run(fault: Fault, history: History, window: Duration) -> [Outcome; 3] {
     let start = Instant::now();
     match fault {
         Fault::StopService => pair.stop_nginx(victim),
-        Fault::PullCable => pair.lan.set_cable(victim, false),
-        Fault::Partition => pair.lab.partition(victim),
+        Fault::PullCable => pair.lan.switch.set_cable(victim, false),
+        Fault::Partition => pair.lab.bridge().set_forwarding(victim, false),
         Fault::LoseMachine | Fault::LoseLeader | Fault::LoseMachineWithArpSuppression => {
             pair.lose(victim, &processes);
         }
@@ -105,11 +105,11 @@ fn prepare(pair: &mut Pair, fault: Fault, victim: usize) {
         Fault::LoseMachineWithArpSuppression => {
             // The switch learns the addresses by using them, as a gateway would.
             let virtual_ips = Tool::ALL.map(|tool| address(tool, victim));
-            pair.lan.switch.enter();
+            pair.lan.switch.net().enter();
             for address in virtual_ips.into_iter().chain([server_address(victim)]) {
                 wait_for("a response to the switch", || probe::request(address).ok());
             }
-            pair.lan.suppress_arp(victim);
+            pair.lan.switch.suppress_arp(victim);
         }
         _ => {}
     }

@@ -33,7 +33,7 @@ const RECOVERY_SECS: f64 = 2.0;
 /// Partitions `locks` holders for good, and returns the outcome for each.
 pub fn take_over(contender: Contender, locks: usize) -> Vec<Outcome> {
     with_trial(contender, locks, |trial| {
-        trial.lab.partition(trial.holder);
+        trial.lab.bridge().set_forwarding(trial.holder, false);
         let start = now();
         while !trial.timelines().all(|timeline| timeline.hosts().contains(&trial.waiter)) {
             assert!(now() - start < WAIT_TIMEOUT.as_secs_f64(), "{contender:?}: no takeover");
@@ -49,9 +49,9 @@ pub fn take_over(contender: Contender, locks: usize) -> Vec<Outcome> {
 /// no waiter started, for at least `takeover` seconds afterwards.
 pub fn survive(contender: Contender, locks: usize, outage: f64, takeover: f64) -> bool {
     with_trial(contender, locks, |trial| {
-        trial.lab.partition(trial.holder);
+        trial.lab.bridge().set_forwarding(trial.holder, false);
         sleep(Duration::from_secs_f64(outage));
-        trial.lab.rejoin(trial.holder);
+        trial.lab.bridge().set_forwarding(trial.holder, true);
         // An election gives every lock a new TTL, even one whose holder has given up.
         let end = now() + takeover + RECOVERY_SECS;
         while now() < end {

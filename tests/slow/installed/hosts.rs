@@ -117,7 +117,7 @@ fn installed_hosts_form_monitored_cluster() {
     let failures: Vec<_> = failures.map(|system| system.read("out")).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n--\n"));
     monitor.write("cut", "");
-    hub.ip("link set h2 down");
+    hub.set_cable(2, false);
     eprintln!("{}", monitor.wait());
     for mut system in systems {
         system.write("end", "");

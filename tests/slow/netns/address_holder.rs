@@ -249,8 +249,8 @@ fn reply_from_a_switch_is_not_a_duplicate() {
     for ip in [IP, IP6] {
         let mut fixture = Fixture::new(ip);
         let switch = fixture.network.bridge();
-        switch.ip(&format!("neighbor add {ip} lladdr {} dev bridge", MACS[1]));
-        switch.ip("link set port1 type bridge_slave neigh_suppress on");
+        switch.net().ip(&format!("neighbor add {ip} lladdr {} dev bridge", MACS[1]));
+        switch.suppress_arp(1);
         let socket = socket_to(fixture.cluster.net(0), ip);
         wait_for("the switch to reply", || {
             let _ = socket.send(b"?");
@@ -277,7 +277,7 @@ fn reply_from_a_switch_is_not_a_duplicate() {
 fn duplicate_is_found_from_behind_a_suppressing_port() {
     for ip in [IP, IP6] {
         let mut fixture = Fixture::new(ip);
-        fixture.network.bridge().ip("link set port0 type bridge_slave neigh_suppress on");
+        fixture.network.bridge().suppress_arp(0);
         fixture.on_other_host("add");
         fixture.assert_refused_as_duplicate();
     }
@@ -288,8 +288,8 @@ fn duplicate_is_found_from_behind_a_suppressing_port() {
 fn second_port_of_the_holder_is_not_a_duplicate() {
     let mut fixture = Fixture::new(IP);
     let (switch, host) = (fixture.network.bridge(), fixture.cluster.net(0));
-    switch.ip(&format!("link add spare type veth peer name eth1 netns {}", host.path()));
-    switch.ip("link set spare master bridge up");
+    switch.net().ip(&format!("link add spare type veth peer name eth1 netns {}", host.path()));
+    switch.net().ip("link set spare master bridge up");
     host.ip("link set eth1 up");
     let accept_local = || std::fs::write("/proc/sys/net/ipv4/conf/eth1/accept_local", "1");
     host.within(accept_local).expect("change the setting");
@@ -350,7 +350,7 @@ fn address_is_assigned_only_with_a_carrier() {
     for ip in [IP, IP6] {
         let mut fixture = Fixture::new(ip);
         assert_eq!(fixture.client.hold(in_seconds(600)), "");
-        fixture.network.bridge().ip("link set port0 down");
+        fixture.network.bridge().set_cable(0, false);
         wait_for("the removal, without a request", || fixture.lifetime().is_none().then_some(()));
         assert_eq!(fixture.client.request("check"), "eth0 has no carrier");
         assert_eq!(fixture.client.hold(in_seconds(600)), "eth0 has no carrier");
@@ -359,7 +359,7 @@ fn address_is_assigned_only_with_a_carrier() {
         let stale_entry =
             format!("neighbor replace {ip} lladdr 02:00:00:00:00:99 nud stale dev eth0");
         fixture.cluster.net(1).ip(&stale_entry);
-        fixture.network.bridge().ip("link set port0 up");
+        fixture.network.bridge().set_cable(0, true);
         wait_for("the carrier", || fixture.client.hold(in_seconds(600)).is_empty().then_some(()));
         wait_for("an announcement", || fixture.cached_mac(1).filter(|mac| mac == MACS[0]));
     }

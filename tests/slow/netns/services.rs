@@ -343,7 +343,7 @@ fn notifications_follow_the_address() {
     assert!(recorded.ends_with(&last), "{recorded}");
     expected.push("holding assigned");
     fixture.wait_for_notifications(0, &expected);
-    fixture.network.bridge().ip("link set port0 down");
+    fixture.network.bridge().set_cable(0, false);
     expected.push("standby address_lost");
     fixture.wait_for_notifications(0, &expected);
 }
@@ -404,12 +404,12 @@ fn standby_reports_an_unreachable_address_and_moves_nothing() {
         Some(table["services"][0]["candidates"][1]["unreachable"].as_array()?.len())
     };
     // The holder's port keeps its carrier.
-    lan.switch.ip("link set port0 nomaster");
+    lan.switch.set_forwarding(0, false);
     let cut_at = std::time::Instant::now();
     let is_reported = || unreachable(&fixture).filter(|&count| count == 1);
     assert!(poll_until(2 * WAIT_TIMEOUT, is_reported).is_some(), "{}", fixture.lock(1).log());
     assert!(cut_at.elapsed() > Duration::from_secs(13), "fewer than four requests were missed");
-    lan.switch.ip("link set port0 master switch");
+    lan.switch.set_forwarding(0, true);
     fixture.wait("the report to end", || unreachable(&fixture) == Some(0));
     let log = fixture.lock(1).log();
     assert!(!log.contains("acquired") && !log.contains("unable to hold"), "{log}");

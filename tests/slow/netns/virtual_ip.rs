@@ -17,6 +17,7 @@ use std::thread;
 use std::time::Instant;
 
 use super::{Links, Network, SLACK, soak};
+use support::bridge::Bridge;
 use support::clients::{Clients, Store, open, serve, write};
 use support::cluster::{Cluster, Timing};
 use support::process::Process;
@@ -362,18 +363,12 @@ fn missing_holder_causes_transfer_and_suggests_fix() {
 #[test]
 fn address_follows_the_carrier() {
     let fixture = Fixture::new(IpAddr::V4(Ipv4Addr::new(10, 78, 0, 100)), TIMING);
-    let switch = fixture.network.bridge();
-    switch.ip("link add clients type bridge");
-    switch.ip("address add 10.78.0.254/24 dev clients");
-    switch.ip("link set clients up");
-    for (node, net) in fixture.network.hosts().iter().enumerate() {
-        switch.ip(&format!("link add cable{node} type veth peer name eth1 netns {}", net.path()));
-        switch.ip(&format!("link set cable{node} master clients up"));
-        net.ip(&format!("address add 10.78.0.{}/24 dev eth1", node + 1));
-        net.ip("link set eth1 up");
+    let switch = Bridge::new();
+    switch.add_address(Ipv4Addr::new(10, 78, 0, 254));
+    for (node, net) in (0..).zip(fixture.network.hosts()) {
+        switch.connect(usize::from(node), net, "eth1", Ipv4Addr::new(10, 78, 0, node + 1));
     }
-    let set_cable = |node: usize, state: &str| switch.ip(&format!("link set cable{node} {state}"));
-    let client = || switch.within(|| responder(fixture.ip));
+    let client = || switch.net().within(|| responder(fixture.ip));
     let wait_no_carrier = |node| {
         let status = || fixture.cluster.status(node).0.to_string();
         wait_for("the cause", || status().contains("eth1 has no carrier").then_some(()));
@@ -382,19 +377,19 @@ fn address_follows_the_carrier() {
     let first = wait_for("a response", client);
     let [unplugged, spare] = [1, 2].map(|offset| (first + offset) % 3);
     for node in [unplugged, first] {
-        set_cable(node, "down");
+        switch.set_cable(node, false);
         wait_no_carrier(node);
     }
     wait_for("the only voter with a carrier", || client().filter(|&node| node == spare));
 
     // With nowhere to go, the address returns with the carrier.
-    set_cable(spare, "down");
+    switch.set_cable(spare, false);
     wait_no_carrier(spare);
     for net in fixture.network.hosts() {
         let is_gone = || net.within(|| UdpSocket::bind((fixture.ip, 0)).err());
         wait_for("the address to be removed", is_gone);
     }
-    set_cable(spare, "up");
+    switch.set_cable(spare, true);
     wait_for("the address to return", || client().filter(|&node| node == spare));
     fixture.check();
 }

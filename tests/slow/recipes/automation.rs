@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-use support::bridge::{SUBNET_PREFIX, bridged_hosts};
+use support::bridge::{Bridge, SUBNET_PREFIX, bridged_hosts};
 use support::documents::{file, text};
 use support::harness::{needs, needs_root};
 use support::net::Net;
@@ -46,7 +46,7 @@ fn commands(heading: &str) -> String {
 /// The operator's machine, and the network of the machines that it manages.
 struct Controller {
     home: TempDir,
-    hub: Net,
+    hub: Bridge,
     nets: Vec<Net>,
 }
 
@@ -86,7 +86,7 @@ impl Controller {
     fn try_run(&self, script: &str) -> (bool, String) {
         let home = self.home.path();
         let output = Command::new("nsenter")
-            .arg(format!("--net={}", self.hub.path()))
+            .arg(format!("--net={}", self.hub.net().path()))
             .args(["bash", "-ec", &format!("exec 2>&1; PATH=~/.cargo/bin:$PATH\n{script}")])
             .current_dir(home)
             .env("HOME", home)

@@ -4,7 +4,7 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::booted_keepalived::START_NGINX;
-use support::bridge::bridged_hosts;
+use support::bridge::{Bridge, bridged_hosts};
 use support::documents::text;
 use support::harness::{needs, needs_root};
 use support::net::Net;
@@ -22,7 +22,7 @@ esac"#;
 struct Site {
     machines: [Machine; 3],
     join_token: String,
-    _network: (Net, Vec<Net>),
+    _network: (Bridge, Vec<Net>),
     _binary: TempDir,
 }
 

@@ -214,8 +214,9 @@ fn wait_served_by(client: &Net, expected: [&str; 2], timeout: Duration, observer
 #[test(part = "systemd")]
 fn active_active_pair_survives_a_reboot_of_each_machine() {
     needs(&["haproxy", "nginx"]);
-    let (binaries, (client, nets)) = (binaries(), bridged_hosts(3));
-    client.ip("addr add 10.99.0.254/24 dev br0");
+    let (binaries, (hub, nets)) = (binaries(), bridged_hosts(3));
+    hub.add_address([10, 99, 0, 254].into());
+    let client = hub.net();
     let [mut a, mut b, mut w] = [0, 1, 2].map(|index| {
         Machine::boot_with_disk(["a", "b", "w"][index], &nets[index], binaries.path())
     });
@@ -226,7 +227,7 @@ fn active_active_pair_survives_a_reboot_of_each_machine() {
     // Each server first installs the service that prefers it, which saves waiting for the failback.
     a.run(&format!("{START_SERVERS}{INSTALL_WEB}"));
     b.run(&format!("{START_SERVERS}{INSTALL_API}"));
-    wait_served_by(&client, ["a", "b"], WAIT_TIMEOUT, &a);
+    wait_served_by(client, ["a", "b"], WAIT_TIMEOUT, &a);
     a.run(INSTALL_API);
     b.run(INSTALL_WEB);
 
@@ -234,18 +235,18 @@ fn active_active_pair_survives_a_reboot_of_each_machine() {
         machine.wait_until("sleep 0.3; ringrift-p2p voters | grep 'survives 1 more failure'");
     };
     a.power_off();
-    wait_served_by(&client, ["b", "b"], WAIT_TIMEOUT, &b);
+    wait_served_by(client, ["b", "b"], WAIT_TIMEOUT, &b);
     a.power_on();
     wait_for_voters(&a);
     b.power_off();
-    wait_served_by(&client, ["a", "a"], WAIT_TIMEOUT, &a);
+    wait_served_by(client, ["a", "a"], WAIT_TIMEOUT, &a);
     b.power_on();
     wait_for_voters(&b);
     w.power_off();
     w.power_on();
     wait_for_voters(&w);
     // `api` returns once b has been healthy for a minute.
-    wait_served_by(&client, ["a", "b"], Duration::from_secs(60) + WAIT_TIMEOUT, &b);
+    wait_served_by(client, ["a", "b"], Duration::from_secs(60) + WAIT_TIMEOUT, &b);
 
     a.run("systemctl stop nginx");
     let has_web = "ip address show eth0 | grep 10.99.0.100";

@@ -52,8 +52,9 @@ fn keepalived_pair_is_migrated_and_restored() {
         blocks("Migrate from keepalived").try_into().unwrap();
     let binaries = tempfile::tempdir().unwrap();
     fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), binaries.path().join("ringrift-p2p")).unwrap();
-    let (client, nets) = bridged_hosts(3);
-    client.ip("addr add 10.99.0.254/24 dev br0");
+    let (hub, nets) = bridged_hosts(3);
+    hub.add_address([10, 99, 0, 254].into());
+    let client = hub.net();
     let [mut a, mut b, w] = [0, 1, 2].map(|index| {
         Machine::boot_with_disk(["a", "b", "w"][index], &nets[index], binaries.path())
     });
@@ -74,7 +75,7 @@ fn keepalived_pair_is_migrated_and_restored() {
         machine.wait_until("sleep 0.3; ringrift-p2p voters | grep 'survives 1 more failure'");
     };
     wait_for_voters(&a);
-    assert_holds(&client, &a, &b);
+    assert_holds(client, &a, &b);
 
     for server in [&b, &a] {
         server.run(&format!("{disable}rm /dev/shm/state"));
@@ -86,26 +87,26 @@ fn keepalived_pair_is_migrated_and_restored() {
     ));
     a.run(&install);
     b.run(&install);
-    assert_holds(&client, &a, &b);
+    assert_holds(client, &a, &b);
     a.wait_until("ringrift-p2p status | grep -E 'web .* a +passing +to b'");
     a.run(&move_to_b);
-    assert_holds(&client, &b, &a);
+    assert_holds(client, &b, &a);
     b.run("systemctl stop nginx");
-    assert_holds(&client, &a, &b);
+    assert_holds(client, &a, &b);
     b.run("systemctl start nginx");
 
     a.power_off();
     a.power_on();
-    assert_holds(&client, &b, &a);
+    assert_holds(client, &b, &a);
     wait_for_voters(&a);
     b.power_off();
     b.power_on();
-    assert_holds(&client, &a, &b);
+    assert_holds(client, &a, &b);
 
     for server in [&b, &a] {
         server.run(&format!("{uninstall}grep -x backup /dev/shm/state; rm /dev/shm/state"));
     }
     a.run(&enable);
     b.run(&enable);
-    assert_holds(&client, &a, &b);
+    assert_holds(client, &a, &b);
 }

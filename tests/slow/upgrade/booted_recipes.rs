@@ -4,7 +4,7 @@
 use std::fs;
 use tempfile::TempDir;
 
-use support::bridge::bridged_hosts;
+use support::bridge::{Bridge, bridged_hosts};
 use support::documents::recipe_in;
 use support::harness::{needs, needs_root};
 use support::net::Net;
@@ -22,7 +22,7 @@ const EXISTING_UNIT: &str = "printf '[Service]\\nType=notify\\nUser=myapp\\nExec
 struct OldMachine {
     machine: Machine,
     page: String,
-    _network: (Net, Vec<Net>),
+    _network: (Bridge, Vec<Net>),
     _binaries: TempDir,
 }
 

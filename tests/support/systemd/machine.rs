@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use tempfile::TempDir;
 
-use crate::bridge::bridged_hosts;
+use crate::bridge::{Bridge, bridged_hosts};
 use crate::harness::{needs, needs_root};
 use crate::net::Net;
 use crate::systemd::{SCRIPT_TIMEOUT, System};
@@ -64,7 +64,7 @@ pub struct Machine {
 /// A cluster of the voter `a` and the standby `b`.
 pub struct Pair {
     pub machines: [Machine; 2],
-    _network: (Net, Vec<Net>),
+    _network: (Bridge, Vec<Net>),
     _binary: TempDir,
 }
 

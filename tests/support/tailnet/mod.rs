@@ -14,13 +14,14 @@ pub mod cluster;
 use core::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 use std::{env, fs};
 use tempfile::TempDir;
 
+use crate::bridge::Bridge;
 use crate::documents::file;
 use crate::harness::{needs, needs_root, skip_for_lack_of};
 use crate::http::Client;
@@ -29,7 +30,7 @@ use crate::process::Process;
 use crate::target::Target;
 use crate::wait_for;
 
-const HUB: &str = "198.18.0.254";
+const HUB: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 254);
 const CONTROL_PORT: u16 = 9911;
 
 /// The SOCKS5 proxy of a machine in userspace mode.
@@ -68,7 +69,7 @@ pub enum Mode {
 pub struct Tailnet {
     pub machines: Vec<Machine>,
     _hub: Process,
-    wan: Net,
+    wan: Bridge,
     dir: TempDir,
 }
 
@@ -102,13 +103,11 @@ impl Tailnet {
         if !Path::new("/dev/net/tun").exists() {
             skip_for_lack_of("/dev/net/tun");
         }
-        let (wan, dir) =
-            (Net::new(&[]), tempfile::tempdir().expect("failed to create a temporary directory"));
-        wan.ip("link add wan type bridge");
-        wan.ip(&format!("address add {HUB}/24 dev wan"));
-        wan.ip("link set wan up");
-        let mut hub = wan.command(binaries_dir().join("hub"));
-        hub.args(["-ip", HUB]);
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        let wan = Bridge::new();
+        wan.add_address(HUB);
+        let mut hub = wan.net().command(binaries_dir().join("hub"));
+        hub.args(["-ip", &HUB.to_string()]);
         let hub = Process::start(hub, dir.path(), "hub");
         let mut tailnet = Self { machines: Vec::new(), _hub: hub, wan, dir };
         wait_for("the hub", || tailnet.control("GET", "/generate_204").then_some(()));
@@ -122,23 +121,9 @@ impl Tailnet {
     }
 
     fn boot(&self, number: u8, name: &'static str, mode: Mode) -> Machine {
-        let (net, router) = (Net::new(&[]), Net::new(&[]));
-        self.wan.ip(&format!("link add {name}0 type veth peer name eth0 netns {}", router.path()));
-        self.wan.ip(&format!("link set {name}0 master wan up"));
-        router.ip(&format!("link add lan type veth peer name eth0 netns {}", net.path()));
-        router.ip(&format!("address add 192.168.{number}.1/24 dev lan"));
-        router.ip("link set lan up");
-        for (host, address, gateway) in [
-            (&router, format!("198.18.0.{number}"), HUB.to_owned()),
-            (&net, format!("192.168.{number}.10"), format!("192.168.{number}.1")),
-        ] {
-            host.ip(&format!("address add {address}/24 dev eth0"));
-            host.ip("link set eth0 up");
-            host.ip(&format!("route add default via {gateway}"));
-        }
-        router
-            .within(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))
-            .expect("failed to enable forwarding");
+        let router = self.wan.add_host(number.into(), Ipv4Addr::new(198, 18, 0, number));
+        router.ip(&format!("route add default via {HUB}"));
+        let net = router.add_routed_host("lan", Ipv4Addr::new(192, 168, number, 10));
         router.nft(NAT_RULES);
 
         let dir = self.dir.path().join(name);
@@ -156,8 +141,8 @@ impl Tailnet {
     /// Sends a request to the hub, and returns whether it succeeded. `hub/main.go` lists the
     /// routes.
     pub fn control(&self, method: &str, path: &str) -> bool {
-        let hub = SocketAddr::new(HUB.parse().expect("invalid hub address"), CONTROL_PORT);
-        let mut curl = self.wan.command("curl");
+        let hub = SocketAddr::new(HUB.into(), CONTROL_PORT);
+        let mut curl = self.wan.net().command("curl");
         curl.args(["-sf", "-m", "5", "-X", method]).arg(format!("http://{hub}{path}"));
         curl.stdout(Stdio::null()).status().expect("failed to run curl").success()
     }
@@ -165,7 +150,7 @@ impl Tailnet {
     /// Takes the coordination server down or brings it back. The relay stays up.
     pub fn set_control_up(&self, is_up: bool) {
         let rule = format!("tcp dport {CONTROL_PORT} reject with tcp reset");
-        set_filter(&self.wan, "control", "input", (!is_up).then_some(&rule));
+        set_filter(self.wan.net(), "control", "input", (!is_up).then_some(&rule));
     }
 
     /// Returns a file that all machines can read and write.

@@ -104,7 +104,7 @@ impl Site {
     }
 
     pub fn lose_holder(&self) {
-        self.lab.partition(HOLDER);
+        self.lab.bridge().set_forwarding(HOLDER, false);
     }
 
     pub fn stop_nginx(&mut self, server: usize) {
@@ -171,7 +171,7 @@ vrrp_script nginx {{
     rise 2
 }}
 vrrp_instance web {{
-    interface near
+    interface eth0
     virtual_router_id 51
     priority {priority}
     advert_int 1

@@ -58,7 +58,7 @@ fn traffic_between_machines_reveals_nothing() {
         socket.send_to(text.as_bytes(), "10.99.0.2:9").unwrap();
     };
     let mut key = String::new();
-    let traffic = capture(&hub, || {
+    let traffic = capture(hub.net(), || {
         send_canary(CANARIES[0]);
         let mut nodes = vec![a.set_up("--new-cluster")];
         let settings = OpenOptions::new().append(true).create(true).open(a.shared_path("settings"));

@@ -16,17 +16,8 @@ fn sysctl(net: &Net, key: &str, value: u8) {
 fn three_machines_behind_one_to_one_nat_form_a_cluster() {
     require_tools();
     let router = Net::new(&[]);
-    let nets = [1, 2, 3].map(|site| {
-        let net = Net::new(&[]);
-        router.ip(&format!("link add h{site} type veth peer name eth0 netns {}", net.path()));
-        router.ip(&format!("addr add 10.{site}.0.1/24 dev h{site}"));
-        router.ip(&format!("link set h{site} up"));
-        net.ip(&format!("addr add 10.{site}.0.5/24 dev eth0"));
-        net.ip("link set eth0 up");
-        net.ip(&format!("route add default via 10.{site}.0.1"));
-        net
-    });
-    sysctl(&router, "ipv4/ip_forward", 1);
+    let nets =
+        [1, 2, 3].map(|site| router.add_routed_host(&format!("h{site}"), [10, site, 0, 5].into()));
     router.nft(
         "table ip nat {
            chain private { type filter hook prerouting priority -300; ip daddr 10.0.0.0/8 reject\n }

@@ -65,7 +65,7 @@ fn three_machines_form_fault_tolerant_cluster() {
     );
 
     // The first machine is lost, with its disk.
-    hub.ip("link set h0 down");
+    hub.set_cable(0, false);
     nodes.remove(0).kill();
     b.wait_output("ringrift-p2p status", "2 of 3 reachable (quorum 2)");
     let leader = wait_for("a leader", || {
@@ -76,7 +76,7 @@ fn three_machines_form_fault_tolerant_cluster() {
     let _isolated = a.start(&setup_output);
     a.wait_output("ringrift-p2p status", "This node has no vote history");
     assert!(!a.run("ringrift-p2p leader").0, "a node without a store must not lead");
-    hub.ip("link set h0 up");
+    hub.set_cable(0, true);
     a.wait_leader(&leader);
     a.wait_output("ringrift-p2p voters", "survives 1 more failure");
 
@@ -223,7 +223,7 @@ fn three_booted_machines_run_services() {
             .contains("The voters are a, b and c: the cluster survives the loss of one machine."),
         "{last_output}"
     );
-    hub.ip("link set h0 down");
+    hub.set_cable(0, false);
     let survivors = &systems[1..];
     survivors.iter().for_each(|system| system.write("end", ""));
     for system in survivors {

@@ -203,7 +203,7 @@ impl Soak {
             Fault::PowerCut => self.cut_power(machine, round),
             // The witness has neither a cable to the client nor a check.
             Fault::PullCable | Fault::FailCheck if !SERVERS.contains(&machine) => {}
-            Fault::PullCable => self.machines.lan.set_cable(machine, false),
+            Fault::PullCable => self.machines.lan.switch.set_cable(machine, false),
             Fault::FailCheck => self.machines.health[machine] = Health::Down,
             Fault::Flap => self.flap(machine, seconds(4.0), seconds(7.5)),
             Fault::Flicker => self.flap(machine, seconds(1.5), seconds(3.7)),
@@ -219,7 +219,7 @@ impl Soak {
         self.begin_phase("repair", &rebooted, OUTAGE_BOUND);
         self.machines.network.heal();
         signal_all(&round.frozen, Signal::CONT);
-        SERVERS.into_iter().for_each(|server| self.machines.lan.set_cable(server, true));
+        SERVERS.into_iter().for_each(|server| self.machines.lan.switch.set_cable(server, true));
         self.machines.health = [Health::Up; 2];
         self.machines.restarts_locks = [true; MACHINES];
         let running = self.machines.cluster.running();
@@ -291,7 +291,7 @@ impl Soak {
         if SERVERS.contains(&machine) {
             let interface = lan::interface(machine);
             self.machines.cluster.net(machine).ip(&format!("-4 address flush {interface} dynamic"));
-            self.machines.lan.set_cable(machine, false);
+            self.machines.lan.switch.set_cable(machine, false);
         }
         self.cut(round, |to, from| to == machine || from == machine);
         self.run_until("a machine's processes to die", |soak| {
