@@ -34,7 +34,7 @@ pub fn run() {
 
 fn series(report: &mut Report, name: &str, settings: &str) {
     let mut lab = Lab::on_loopback(TIMING, false);
-    lab.reconfigure("cluster: bench\n", &format!("cluster: bench\n{settings}"));
+    lab.config.replace("cluster: bench\n", &format!("cluster: bench\n{settings}"));
     (0..VOTERS).for_each(|node| lab.start(node));
     lab.wait_settled();
     let before = counts(&lab);

@@ -6,16 +6,16 @@
 
 use core::time::Duration;
 use serde_json::json;
-use std::fs::{self, Permissions};
+use std::fs::{self};
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Instant;
 
 use super::metrics::{bench_duration, counts, lateness};
+use support::config::{KEY, write_key_file};
 use support::lab::{ALL, Lab, TIMING, VOTERS};
 use support::report::{Report, Spread};
 use support::wait_for;
@@ -62,11 +62,8 @@ pub fn run() {
     ];
     let mut report = Report::new("forward", &columns);
     let directory = tempfile::tempdir().expect("create the directory");
-    let keys = directory.path().join("keys");
-    fs::write(&keys, "11".repeat(32)).expect("write the key file");
-    fs::set_permissions(&keys, Permissions::from_mode(0o600)).expect("set permissions");
     let certificate = certificate(directory.path());
-    let encrypted = format!("gossip: {{key_file: {}}}\n", keys.display());
+    let encrypted = write_key_file(directory.path(), KEY);
     let sites = Site::start("", None).zip(Site::start(&encrypted, certificate.as_deref()));
     let Some((plain, encrypted)) = sites else {
         println!("not run: needs root, for network namespaces");
@@ -96,7 +93,7 @@ impl Site {
         let mut lab = Lab::with_names(TIMING, ALL.into_iter().take(VOTERS).map(str::to_owned))?;
         let forward =
             format!("cluster: bench\nforward: {{{FORWARDED_PORT}: {SERVICE_PORT}}}\n{settings}");
-        lab.reconfigure("cluster: bench\n", &forward);
+        lab.config.replace("cluster: bench\n", &forward);
         (0..VOTERS).for_each(|node| lab.start(node));
         let leader = lab.wait_settled();
         let service = SocketAddr::new(lab.http(leader).ip(), SERVICE_PORT);

@@ -7,8 +7,6 @@
 use core::time::Duration;
 use rustix::mount::{MountFlags, mount};
 use serde_json::json;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
@@ -54,16 +52,13 @@ impl Cluster {
         let mut lab = new_lab(3);
         program.clone_into(&mut lab.program);
         lab.configure_witness();
-        let keys = lab.path("keys");
-        fs::write(&keys, "11".repeat(32)).expect("write the key file");
-        fs::set_permissions(&keys, Permissions::from_mode(0o600)).expect("protect the key file");
-        lab.reconfigure("hosts:\n", &format!("gossip.key_file: {}\nhosts:\n", keys.display()));
+        lab.encrypt();
 
         // `Lab::start` would put the promise files on the disk, whose writes are measured.
         let mut processes = Vec::new();
         for (host, name) in ALL.iter().take(lab.len()).enumerate() {
             let mut command = lab.command(host, program);
-            command.args(["run", "--node", name, "--config"]).arg(lab.path("config.yaml"));
+            command.args(["run", "--node", name, "--config"]).arg(lab.config.path());
             command.arg("--data-dir").arg(lab.path(name));
             processes.push(Process::start(command, &lab.path(""), name));
         }

@@ -7,11 +7,9 @@
 //! without load, measured just before.
 
 use core::time::Duration;
-use ringrift_wire::Key;
 use serde_json::json;
 use std::fs;
 use std::net::{IpAddr, SocketAddrV4};
-use std::os::unix::fs::PermissionsExt as _;
 use std::thread;
 use std::time::Instant;
 
@@ -83,13 +81,8 @@ fn floods(report: &mut Report, name: &str, encrypted: bool) {
         println!("not run: floods need root, for network namespaces");
         return;
     };
-    let key_file = tempfile::NamedTempFile::new().expect("create the file");
-    fs::write(key_file.path(), "11".repeat(Key::LEN)).expect("write the key file");
-    fs::set_permissions(key_file.path(), fs::Permissions::from_mode(0o600))
-        .expect("set permissions");
     if encrypted {
-        let key = format!("cluster: bench\ngossip: {{key_file: {}}}\n", key_file.path().display());
-        lab.reconfigure("cluster: bench\n", &key);
+        lab.encrypt();
     }
     (0..VOTERS).for_each(|node| lab.start(node));
     let leader = lab.wait_settled();

@@ -145,7 +145,7 @@ impl Case {
         }
         lab.block_udp(self.voters - self.without_udp..self.voters);
         if self.is_legacy {
-            lab.reconfigure("hosts:\n", &format!("{LEGACY_TIMING}hosts:\n"));
+            lab.config.replace("hosts:\n", &format!("{LEGACY_TIMING}hosts:\n"));
         }
         (0..lab.len()).for_each(|node| lab.start(node));
         // The legacy timing has no equivalent in etcd.

@@ -34,7 +34,7 @@ pub fn run() {
         if name == "preemption" {
             let frequent_preemption =
                 "preempt_delay: 10ms\n  preempt_min_interval: 10ms\n  step_down_cooldown: 0";
-            lab.reconfigure("preempt_delay: 3600", frequent_preemption);
+            lab.config.replace("preempt_delay: 3600", frequent_preemption);
         }
         (0..VOTERS).for_each(|node| lab.start(node));
         let mut values = Vec::new();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::{ALL, TIMING, acknowledged_heartbeats, configure, exclusive};
+use crate::{ALL, TIMING, acknowledged_heartbeats, exclusive};
 use support::cluster::{Cluster, Timing, on_loopback};
 use support::harness::needs_root;
 use support::process::program;
@@ -61,7 +61,7 @@ fn leader_survives_cpu_contention() {
 fn default_settings_survive_ten_minutes_of_contention() {
     let mut cluster = on_loopback(5, Timing::AUTO);
     if let Ok(nice) = std::env::var("BURN_NICE") {
-        configure(&cluster, &format!("scheduling: {{nice: {nice}, lock_memory: true}}\n"));
+        cluster.config.append(&format!("scheduling: {{nice: {nice}, lock_memory: true}}\n"));
     }
     let seconds = std::env::var("BURN_SECONDS").ok().and_then(|text| text.parse().ok());
     let deadline = Instant::now() + Duration::from_secs(seconds.unwrap_or(600));
@@ -109,7 +109,7 @@ fn scheduling_applies_to_node_but_not_work() {
         fs::read_to_string(file).ok().filter(|text| text.ends_with('\n'))
     };
     let mut cluster = on_loopback(5, TIMING);
-    configure(&cluster, "scheduling: {nice: -7, lock_memory: true}\n");
+    cluster.config.append("scheduling: {nice: -7, lock_memory: true}\n");
     for node in ALL {
         let mut command = program(cluster.net(node));
         command.args(["exec", "--node", NAMES[node], "--", "/bin/sh", "-c"]);

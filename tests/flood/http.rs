@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{ALL, TIMING, acknowledged_heartbeats, configure, exclusive};
+use crate::{ALL, TIMING, acknowledged_heartbeats, exclusive};
 use support::cluster::{Cluster, Host, PORT, on_loopback};
 use support::net::Net;
 use support::{WAIT_TIMEOUT, wait_for};
@@ -162,7 +162,7 @@ fn http_bind_does_not_affect_gossip() {
         let http_ip = if bind == "10.66.0.1" { node_ip } else { Ipv4Addr::LOCALHOST };
         let host = Host { net, address: node_ip, http: SocketAddr::from((http_ip, PORT)) };
         let mut cluster = Cluster::new(TIMING, vec![host]);
-        configure(&cluster, &format!("http: {{bind: {bind}}}\n"));
+        cluster.config.append(&format!("http: {{bind: {bind}}}\n"));
         cluster.start(0);
         cluster.wait_agreed(&[0]);
         let series = "ringrift_p2p_datagrams_rejected_total";

@@ -10,8 +10,9 @@ mod busy;
 mod datagrams;
 mod http;
 
-use std::fs::{self, File};
-use support::cluster::{Cluster, KEY, Timing, on_loopback};
+use std::fs::File;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::config::KEY;
 
 /// Every node.
 const ALL: [usize; 5] = [0, 1, 2, 3, 4];
@@ -32,12 +33,6 @@ fn encrypted_cluster() -> Cluster {
     let cluster = on_loopback(5, TIMING);
     cluster.encrypt();
     cluster
-}
-
-/// Appends settings to the configuration of nodes that start from now on.
-fn configure(cluster: &Cluster, extra: &str) {
-    let text = fs::read_to_string(&cluster.config).expect("read the configuration");
-    fs::write(&cluster.config, text + extra).expect("write the configuration");
 }
 
 /// Returns the number of this leader's heartbeats that have been acknowledged.

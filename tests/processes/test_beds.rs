@@ -3,10 +3,12 @@
 use core::time::Duration;
 use ringrift_p2p::internals::config::{self, Env};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::panic::catch_unwind;
 use std::path::Path;
 use std::time::Instant;
 
 use support::cluster::PORT;
+use support::config::ConfigFile;
 use support::network::{Network, address};
 use support::node;
 
@@ -41,4 +43,18 @@ fn promise_file_matches_the_daemon() {
     env.is_root = true;
     let expected = config::promise_file(data_dir, "a".parse().unwrap(), &env);
     assert_eq!(Some(node::promise_file("a", data_dir)), expected);
+}
+
+#[test]
+fn configuration_edit_fails_unless_it_matches() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = ConfigFile::create(dir.path().join("config.yaml"), "cluster: a\nvoters: [b]\n");
+    config.replace("[b]", "[c]");
+    config.remove_key("cluster");
+    assert_eq!(config.read(), "voters: [c]\n");
+
+    // The test has its own process, so this hides no other test's panic.
+    std::panic::set_hook(Box::new(|_| {}));
+    assert!(catch_unwind(|| config.replace("[b]", "[c]")).is_err());
+    assert!(catch_unwind(|| config.remove_key("cluster")).is_err());
 }

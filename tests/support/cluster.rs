@@ -6,7 +6,7 @@ use core::fmt::Write as _;
 use core::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::fs::{self, Permissions};
+use std::fs::{self};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -15,15 +15,13 @@ use std::thread;
 use std::time::Instant;
 use tempfile::TempDir;
 
+use crate::config::{ConfigFile, KEY, write_key_file};
 use crate::http::{Client, Response};
 use crate::net::Net;
 use crate::node::promise_file;
 use crate::process::{Process, SUPERVISED_FLAG, program};
 use crate::watch::{self, Watch};
 use crate::{NAMES, WAIT_TIMEOUT, poll_until, scratch, wait_for};
-
-/// The test gossip key consists of this byte, repeated.
-pub const KEY: u8 = 0x11;
 
 /// The UDP and TCP port of every node.
 pub const PORT: u16 = 8770;
@@ -85,8 +83,7 @@ impl Status {
 pub struct Cluster {
     /// Holds the configuration, the stores and the logs.
     pub dir: TempDir,
-    /// The configuration file.
-    pub config: PathBuf,
+    pub config: ConfigFile,
     hosts: Vec<Host>,
     nodes: Vec<Option<Process>>,
 }
@@ -134,8 +131,8 @@ impl Cluster {
             .expect("create the directory");
         let config_dir = dir.path().join("config");
         fs::create_dir(&config_dir).expect("create the directory");
-        let config = config_dir.join("distributed_hosts.yaml");
-        fs::write(&config, yaml(timing, &hosts, dir.path())).expect("write the configuration");
+        let text = yaml(timing, &hosts, dir.path());
+        let config = ConfigFile::create(config_dir.join("distributed_hosts.yaml"), &text);
         let nodes = hosts.iter().map(|_| None).collect();
         Self { dir, config, hosts, nodes }
     }
@@ -218,12 +215,7 @@ impl Cluster {
 
     /// Enables gossip encryption with [`KEY`] for nodes that start from now on.
     pub fn encrypt(&self) {
-        let key_file = self.dir.path().join("keys");
-        fs::write(&key_file, format!("{KEY:02x}").repeat(32)).expect("write the key file");
-        fs::set_permissions(&key_file, Permissions::from_mode(0o600)).expect("set permissions");
-        let text = fs::read_to_string(&self.config).expect("read the configuration");
-        let setting = format!("gossip: {{key_file: {}}}\n", key_file.display());
-        fs::write(&self.config, text + &setting).expect("write the configuration");
+        self.config.append(&write_key_file(self.dir.path(), KEY));
     }
 
     pub fn start_all(&mut self) {

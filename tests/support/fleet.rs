@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tempfile::TempDir;
 
+use crate::config::{KEY, write_key_file};
 use crate::http::Client;
 use crate::net::Net;
 use crate::network::Network;
@@ -86,11 +87,7 @@ impl Fleet {
             machines.iter().take(voters).map(|machine| machine.name.as_str()).collect();
         let mut base_config = format!("voters: [{}]\n", names.join(", "));
         if has_key {
-            let keys = dir.path().join("keys");
-            fs::write(&keys, "11".repeat(32)).expect("write the key file");
-            let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-            fs::set_permissions(&keys, owner_only).expect("set permissions");
-            base_config += &format!("gossip: {{key_file: {}}}\n", keys.display());
+            base_config += &write_key_file(dir.path(), KEY);
         }
         base_config += "hosts:\n";
         for Machine { name, at, .. } in machines.iter().take(voters) {

@@ -69,8 +69,7 @@ impl Journal {
     /// Adds journaled hooks to the cluster's configuration, each as a name and a shell command.
     /// `extra` is appended to the `hooks` section.
     pub fn hook(&self, cluster: &Cluster, hooks: &[(&str, &str)], extra: &str) {
-        let mut text = fs::read_to_string(&cluster.config).expect("read the configuration");
-        text.push_str("hooks:\n");
+        let mut text = String::from("hooks:\n");
         for (name, command) in hooks {
             let kind = match *name {
                 "on_gain" => "gain",
@@ -82,7 +81,7 @@ impl Journal {
                 writeln!(text, "  {name}: [/bin/sh, {script}, {kind}, /bin/sh, -c, '{command}']");
         }
         text.push_str(extra);
-        fs::write(&cluster.config, text).expect("write the configuration");
+        cluster.config.append(&text);
     }
 
     /// Returns the command of a supervised node, with `JOURNAL` set.

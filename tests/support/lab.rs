@@ -24,6 +24,7 @@ use std::thread;
 use tempfile::TempDir;
 
 use crate::bridge::Bridge;
+use crate::config::{ConfigFile, KEY, write_key_file};
 use crate::delay::PacketDelay;
 use crate::http::{Client, Response};
 use crate::net::Net;
@@ -68,6 +69,7 @@ struct Host {
 /// Hosts and their nodes, which are killed on drop.
 pub struct Lab {
     dir: TempDir,
+    pub config: ConfigFile,
     hosts: Vec<Host>,
     nodes: Vec<Option<Child>>,
     bridge: Option<Bridge>,
@@ -94,7 +96,7 @@ impl Lab {
     pub fn with_default_timing() -> Self {
         let lab =
             Self::on_links(None, VOTERS).unwrap_or_else(|| Self::on_loopback_with(None, false));
-        lab.reconfigure("hosts:\n", "election:\n  preempt_delay: 3600\nhosts:\n");
+        lab.config.replace("hosts:\n", "election:\n  preempt_delay: 3600\nhosts:\n");
         lab
     }
 
@@ -139,9 +141,9 @@ impl Lab {
 
     /// Makes the third host a witness. As after `setup`, only faults change the leader.
     pub fn configure_witness(&self) {
-        self.reconfigure("hosts:\n", "election: {failback: false}\nhosts:\n");
+        self.config.replace("hosts:\n", "election: {failback: false}\nhosts:\n");
         let entry = format!("  {}:\n", ALL[2]);
-        self.reconfigure(&entry, &format!("{entry}    priority: never\n"));
+        self.config.replace(&entry, &format!("{entry}    priority: never\n"));
     }
 
     fn on_links_in(parent: &str, timing: Option<Timing>, voters: usize) -> Option<Self> {
@@ -162,14 +164,14 @@ impl Lab {
             dir.disable_cleanup(true);
             println!("keeping the nodes' logs in {}", dir.path().display());
         }
-        fs::write(dir.path().join("config.yaml"), yaml(timing, &hosts))
-            .expect("write the configuration");
+        let config = ConfigFile::create(dir.path().join("config.yaml"), &yaml(timing, &hosts));
         let nodes = hosts.iter().map(|_| None).collect();
         let uses_namespaces = hosts.iter().any(|host| host.net.is_some());
         let original_namespace = uses_namespaces
             .then(|| File::open("/proc/thread-self/ns/net").expect("open the current namespace"));
         Self {
             dir,
+            config,
             hosts,
             nodes,
             bridge,
@@ -246,7 +248,7 @@ impl Lab {
         let log = log.expect("open the log");
         let mut command = Command::new(&self.program);
         command.args(["run", "--promise-in-data-dir", "--node", name, "--config"]);
-        command.arg(self.path("config.yaml")).arg("--data-dir").arg(self.path(name));
+        command.arg(self.config.path()).arg("--data-dir").arg(self.path(name));
         command.arg("--die-with-parent").arg(std::process::id().to_string());
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
@@ -280,11 +282,9 @@ impl Lab {
         (0..self.len()).for_each(|node| self.start(node));
     }
 
-    /// Replaces text in the configuration of nodes that start from now on.
-    pub fn reconfigure(&self, from: &str, to: &str) {
-        let path = self.path("config.yaml");
-        let text = fs::read_to_string(&path).expect("read the file");
-        fs::write(path, text.replace(from, to)).expect("write the file");
+    /// Enables gossip encryption with [`KEY`] for nodes that start from now on.
+    pub fn encrypt(&self) {
+        self.config.append(&write_key_file(self.dir.path(), KEY));
     }
 
     /// Returns the PID of a running node.

@@ -15,6 +15,7 @@ pub mod bridge;
 pub mod candidate;
 pub mod clients;
 pub mod cluster;
+pub mod config;
 pub mod daemon;
 pub mod delay;
 pub mod documents;

@@ -18,12 +18,6 @@ use support::{NAMES, poll_until, wait_for};
 /// Every voter.
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// Edits the configuration of a cluster before it starts.
-fn edit_config(cluster: &Cluster, change: impl FnOnce(String) -> String) {
-    let text = fs::read_to_string(&cluster.config).unwrap();
-    fs::write(&cluster.config, change(text)).unwrap();
-}
-
 /// Fetches JSON from a process that the cluster does not manage.
 fn get_json(cluster: &Cluster, address: &str, path: &str) -> Option<Value> {
     let http: SocketAddr = format!("{address}:8770").parse().unwrap();
@@ -54,7 +48,7 @@ fn restart_after_kill_is_not_a_conflict() {
 #[test]
 fn unlisted_nodes_join_open_cluster_and_follow_failover() {
     let mut cluster = on_loopback(3, Timing::STEADY);
-    edit_config(&cluster, |text| text + "membership:\n  open: true\n");
+    cluster.config.append("membership:\n  open: true\n");
     cluster.start_all();
     let (leader, _) = cluster.wait_agreed(&ALL);
     let addresses: Vec<String> = (1..=10).map(|n| format!("127.0.8.{n}")).collect();
@@ -93,16 +87,13 @@ fn cluster_runs_on_ipv6() {
     for node in ALL {
         let [.., n] = cluster.address(node).octets();
         cluster.net(0).ip(&format!("address add fd77::{n}/128 dev lo nodad"));
-    }
-    edit_config(&cluster, |text| {
-        let lines = text.lines().map(|line| match line.split_once("tailscale_ip: 127.0.0.") {
-            Some((_, n)) => format!(
-                "    address: fd77::{n}\n    bind: fd77::{n}\n    http:\n      bind: 127.0.0.{n}\n"
+        cluster.config.replace(
+            &format!("tailscale_ip: 127.0.0.{n}\n"),
+            &format!(
+                "address: fd77::{n}\n    bind: fd77::{n}\n    http:\n      bind: 127.0.0.{n}\n"
             ),
-            None => format!("{line}\n"),
-        });
-        lines.collect()
-    });
+        );
+    }
     cluster.start_all();
     cluster.wait_agreed(&ALL);
     cluster.wait_settled();
@@ -112,19 +103,10 @@ fn cluster_runs_on_ipv6() {
 
 /// Replaces every configured IP address with the host's name.
 fn use_host_names(cluster: &Cluster) {
-    edit_config(cluster, |text| {
-        let mut name = String::new();
-        let lines = text.lines().map(|line| {
-            if let Some(host) = line.strip_prefix("  ").and_then(|rest| rest.strip_suffix(':')) {
-                name = host.trim().to_owned();
-            }
-            match line.split_once("tailscale_ip: ") {
-                Some((indent, _)) => format!("{indent}address: {name}\n"),
-                None => format!("{line}\n"),
-            }
-        });
-        lines.collect()
-    });
+    for (node, name) in NAMES.iter().enumerate().take(cluster.len()) {
+        let entry = format!("tailscale_ip: {}\n", cluster.address(node));
+        cluster.config.replace(&entry, &format!("address: {name}\n"));
+    }
 }
 
 /// Models a rolling restart in which a machine returns with a new address that is already in DNS.

@@ -47,7 +47,7 @@ fn tailscale_names_resolve_to_bound_address_family() {
     let mut cluster = on_loopback(3, Timing::LONG);
     let names = ["a", "b.test.ts.net", "c"];
     let ipv6_address = |node: usize| format!("fd7a:115c:a1e0:ab12:4843:cd96:6240:{}", node + 1);
-    let mut text = fs::read_to_string(&cluster.config).unwrap();
+    let mut text = cluster.config.read();
     text.truncate(text.find("hosts:").unwrap());
     text.push_str("hosts:\n");
     // Every node has an IPv4 and an IPv6 address. It binds the IPv6 one, so it must ignore its
@@ -64,7 +64,7 @@ fn tailscale_names_resolve_to_bound_address_family() {
         )
         .unwrap();
     }
-    fs::write(&cluster.config, text).unwrap();
+    cluster.config.write(&text);
     for node in 0..names.len() {
         let dir =
             fake_tailscale(&cluster.dir.path().join(format!("bin-{node}")), "cat status.json");

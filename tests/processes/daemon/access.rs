@@ -84,10 +84,8 @@ impl Node {
         let host = Host { net, address: NODE_IP, http: (Ipv4Addr::LOCALHOST, PORT).into() };
         let mut cluster = Cluster::new(Timing::STEADY, vec![host]);
         cluster.encrypt();
-        let text = fs::read_to_string(&cluster.config).expect("read the configuration");
         let hook = format!("hooks: {{on_leader_change: ['false', {PASSWORD}]}}");
-        fs::write(&cluster.config, format!("{text}{hook}\n{settings}\n"))
-            .expect("write the configuration");
+        cluster.config.append(&format!("{hook}\n{settings}\n"));
         let mut command = program(cluster.net(0));
         command.args(["exec", "--node", NAMES[0], "--", "sh", "-c", script, PASSWORD]);
         command.current_dir(cluster.dir.path()).env("RINGRIFT_READ_TOKEN", READ_TOKEN);

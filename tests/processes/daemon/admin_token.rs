@@ -175,9 +175,7 @@ fn keygen_and_reload_keys_rotate_keys() {
         fs::set_permissions(&key_file, fs::Permissions::from_mode(0o600)).expect("set permissions");
     };
     write(&first);
-    let mut text = fs::read_to_string(&cluster.config).expect("read the configuration");
-    text.push_str(&format!("gossip: {{key_file: {}}}\n", key_file.display()));
-    fs::write(&cluster.config, text).expect("write the configuration");
+    cluster.config.append(&format!("gossip: {{key_file: {}}}\n", key_file.display()));
     cluster.start_all();
     cluster.wait_agreed(&ALL);
     // Each key's comment contains its name.

@@ -25,12 +25,9 @@ fn encrypted_cluster(plaintext: &str) -> Cluster {
 
 fn enable_encryption(cluster: &Cluster, plaintext: &str) {
     let key_file = key_file_path(cluster);
-    let mut text = fs::read_to_string(&cluster.config).expect("read the configuration");
-    text.push_str(&format!(
-        "gossip: {{key_file: {}, plaintext: {plaintext}}}\n",
-        key_file.display()
-    ));
-    fs::write(&cluster.config, text).expect("write the configuration");
+    cluster
+        .config
+        .append(&format!("gossip: {{key_file: {}, plaintext: {plaintext}}}\n", key_file.display()));
 }
 
 fn key_file_path(cluster: &Cluster) -> PathBuf {
@@ -96,9 +93,7 @@ fn enabling_encryption_keeps_leader() {
     let initial_leadership = cluster.wait_agreed(&ALL);
     let watch = cluster.watch();
     for (old, new) in [("send", "accept"), ("accept", "deny")] {
-        let text = fs::read_to_string(&cluster.config).expect("read the configuration");
-        let text = text.replace(&format!("plaintext: {old}"), &format!("plaintext: {new}"));
-        fs::write(&cluster.config, text).expect("write the configuration");
+        cluster.config.replace(&format!("plaintext: {old}"), &format!("plaintext: {new}"));
         for node in ALL {
             cluster.signal(node, Signal::HUP);
             wait_for("the new plaintext policy", || {
@@ -127,9 +122,7 @@ fn wrong_or_missing_key_is_rejected_and_counted() {
     write_keys(&cluster, &['2']);
     cluster.start(3);
     assert_eq!(key_count_and_policy(&cluster, 3).0, 1);
-    let text = fs::read_to_string(&cluster.config).expect("read the configuration");
-    let (unencrypted_config, _) = text.split_once("gossip:").expect("expected a gossip section");
-    fs::write(&cluster.config, unencrypted_config).expect("write the configuration");
+    cluster.config.remove_key("gossip");
     cluster.start(4);
     for (reason, node) in [("seal", 0), ("plaintext", 0), ("seal", 3), ("sealed", 4)] {
         let series = format!("ringrift_p2p_datagrams_rejected_total{{reason=\"{reason}\"}}");
@@ -270,7 +263,7 @@ fn cluster_command_uses_configured_keys() {
     enable_encryption(&cluster, "deny");
     write_keys(&cluster, &['1']);
     let mut command = program(cluster.net(0));
-    command.arg("cluster").arg("--config").arg(&cluster.config);
+    command.arg("cluster").arg("--config").arg(cluster.config.path());
     command.arg("--data-dir").arg(cluster.dir.path().join("all"));
     let mut cluster_process = Process::start(command, cluster.dir.path(), "cluster");
     cluster.wait_agreed(&ALL_FIVE);

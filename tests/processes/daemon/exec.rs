@@ -146,10 +146,7 @@ fn exit_status_is_propagated() {
 #[test]
 fn step_down_waits_for_slow_shutdown() {
     let mut cluster = on_loopback(3, Timing { heartbeat_ms: 400, lease_ms: 10_000 });
-    let config = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    let config = config.replace("  lease: 10000ms\n", "  lease: auto\n");
-    assert!(config.contains("lease: auto"));
-    std::fs::write(&cluster.config, config).expect("write the configuration");
+    cluster.config.replace("  lease: 10000ms\n", "  lease: auto\n");
     let journal = Journal::of(&cluster);
     let watch = cluster.watch();
     let log_shutdown = r#"echo "end exec $RINGRIFT_TERM $RINGRIFT_NODE_ID" >> "$JOURNAL""#;
@@ -197,7 +194,7 @@ fn hooks_guide_examples_work() {
     std::fs::write(&worker_path, worker).expect("write the worker script");
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(&worker_path, mode).expect("set permissions");
-    std::fs::copy(&cluster.config, dir.join("distributed_hosts.yaml"))
+    std::fs::copy(cluster.config.path(), dir.join("distributed_hosts.yaml"))
         .expect("copy the configuration");
     let [example] = <[String; 1]>::try_from(documented_code_blocks("sh")).expect("one command");
     for node in ALL {
@@ -214,7 +211,7 @@ fn hooks_guide_examples_work() {
     journal.check();
     // The hook and health check examples form a valid configuration.
     let examples = documented_code_blocks("yaml").concat();
-    let file = std::fs::read_to_string(&cluster.config).expect("read the configuration");
+    let file = cluster.config.read();
     let loaded = ringrift_p2p::internals::config::parse(&format!("{file}{examples}"))
         .expect("expected a valid configuration");
     assert!(loaded.config.hooks.has_work() && loaded.config.health.is_some());

@@ -65,12 +65,9 @@ fn port_in_use_exits_69_and_names_owner() {
 #[test]
 fn invalid_config_exits_64_with_all_errors() {
     let mut cluster = on_loopback(3, Timing::SHORT);
-    let valid_config = fs::read_to_string(&cluster.config).expect("read the configuration");
-    let invalid_config = valid_config
-        .replace("lease: 400ms", "lease: 150ms")
-        .replace("election_timeout: 500ms", "election_timeuot: 500ms")
-        .replace("priority: 2", "priority: 1");
-    fs::write(&cluster.config, invalid_config).expect("write the configuration");
+    cluster.config.replace("lease: 400ms", "lease: 150ms");
+    cluster.config.replace("election_timeout: 500ms", "election_timeuot: 500ms");
+    cluster.config.replace("priority: 2", "priority: 1");
     let (code, log) = run_to_exit(&mut cluster, 0);
     assert_eq!(code, Some(64), "{log}");
     for part in ["lease", "election_timeuot", "election_timeout", "priority"] {

@@ -28,12 +28,10 @@ fn next_leader(cluster: &Cluster, nodes: &[usize], previous: usize) -> usize {
 fn health_failure_is_named_as_the_cause() {
     let mut cluster = three_voters();
     let dir = cluster.dir.path().to_owned();
-    let mut text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    text += &format!(
+    cluster.config.append(&format!(
         "health: {{command: [sh, -c, 'test ! -e {}/sick-$RINGRIFT_NODE_ID'], interval: 200ms}}\n",
         dir.display()
-    );
-    std::fs::write(&cluster.config, text).expect("write the configuration");
+    ));
     let fail = |node: usize| {
         std::fs::write(dir.join(format!("sick-{}", NAMES[node])), "")
             .expect("write the marker file");

@@ -24,9 +24,7 @@ pub(super) const SERVICE: u16 = 6_379;
 const FORWARDED_PORT: u16 = 16_379;
 
 pub(super) fn forward_ports(cluster: &Cluster, extra: &str) {
-    let mut text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    text.push_str(&format!("forward: {{{FORWARDED_PORT}: {SERVICE}{extra}}}\n"));
-    std::fs::write(&cluster.config, text).expect("write the configuration");
+    cluster.config.append(&format!("forward: {{{FORWARDED_PORT}: {SERVICE}{extra}}}\n"));
 }
 
 /// Starts a service next to each node.
@@ -140,10 +138,8 @@ fn connection_waits_for_on_gain() {
     let mut cluster = three_voters();
     forward_ports(&cluster, "");
     let ready_file = cluster.dir.path().join("prepared");
-    let mut text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     let hook = format!("while test ! -e {}; do sleep 0.02; done", ready_file.display());
-    text.push_str(&format!("hooks: {{on_gain: [sh, -c, '{hook}']}}\n"));
-    std::fs::write(&cluster.config, text).expect("write the configuration");
+    cluster.config.append(&format!("hooks: {{on_gain: [sh, -c, '{hook}']}}\n"));
     let _store = start_services(&cluster);
     cluster.start_all();
     let (leader, _) = cluster.wait_agreed(&ALL);
@@ -219,7 +215,7 @@ fn key_rotation_resets_only_connections_of_the_removed_key() {
             cluster.request(node, "POST", "/keys/reload").expect("the node should respond");
         assert_eq!(reloaded.status, 200, "{}", reloaded.body);
     };
-    let (old, new) = (support::cluster::KEY, 0x22);
+    let (old, new) = (support::config::KEY, 0x22);
     let mut old_clients = [1, 2].map(|node| connect_to_leader(&cluster, node, 0));
     for keys in [[old, new], [new, old]] {
         for node in ALL {
@@ -307,9 +303,7 @@ fn works_while_only_some_nodes_have_key() {
         cluster.wait_until_up(node);
     }
     cluster.encrypt();
-    let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    std::fs::write(&cluster.config, text.replace("{key_file", "{plaintext: send, key_file"))
-        .expect("write the configuration");
+    cluster.config.replace("{key_file", "{plaintext: send, key_file");
     cluster.start(2);
     for (leader, client) in [(0, 2), (2, 0)] {
         cluster.transfer_to(leader);

@@ -14,7 +14,8 @@ use std::thread;
 use super::ALL;
 use super::forward::{SERVICE, forward_ports, port};
 use support::WAIT_TIMEOUT;
-use support::cluster::{Cluster, KEY, Timing, on_loopback};
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::config::KEY;
 
 const SECRET: &[u8] = b"AUTH correct-horse";
 

@@ -7,9 +7,7 @@ use support::{NAMES, wait_for};
 
 /// Adds a health check to the configuration.
 fn configure_health_check(cluster: &Cluster, settings: &str) {
-    let mut text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    text.push_str(&format!("health: {{{settings}, interval: 200ms, start_period: 1s}}\n"));
-    std::fs::write(&cluster.config, text).expect("write the configuration");
+    cluster.config.append(&format!("health: {{{settings}, interval: 200ms, start_period: 1s}}\n"));
 }
 
 #[test]

@@ -185,7 +185,7 @@ fn step_down_waits_for_lose_hook() {
 fn hooks_in_untrusted_config_are_refused() {
     needs_root();
     let (mut cluster, _) = with_hooks(&[("on_leader_change", ":")], "");
-    let config = cluster.config.clone();
+    let config = cluster.config.path().to_owned();
     let assert_refused = |cluster: &mut Cluster, expected_error: &str| {
         cluster.start(0);
         assert_eq!(cluster.process(0).wait().code(), Some(64));

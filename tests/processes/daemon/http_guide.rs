@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use support::cluster::KEY;
+use support::config::KEY;
 use support::documents::text;
 use support::harness::needs;
 use support::net::Net;

@@ -310,9 +310,8 @@ fn assert_closed(mut client: BufReader<TcpStream>) {
 #[test]
 fn forward_follows_lock_holder() {
     let mut fixture = Fixture::stopped(5, SHORT_LEASE);
-    let text = fs::read_to_string(&fixture.cluster.config).expect("read the configuration");
     let extra = format!("forward: {{{FORWARDED_PORT}: db:{SERVICE_PORT}, wait: 500ms}}\n");
-    fs::write(&fixture.cluster.config, text + &extra).expect("write the configuration");
+    fixture.cluster.config.append(&extra);
     start_services(&fixture.cluster);
     fixture.cluster.start_all();
     fixture.cluster.transfer_to(4);

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use super::{ALL, ALL_FIVE, three_voters};
 use support::cluster::{Cluster, Timing, on_loopback};
+use support::config::write_key_file;
 use support::network::Network;
 use support::process::program;
 use support::{NAMES, wait_for};
@@ -159,22 +160,15 @@ fn missing_command_fails_startup() {
 fn key_mismatch_is_reported_on_both_sides() {
     let mut cluster = on_loopback(5, Timing::STEADY);
     cluster.encrypt();
-    let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     let other_dir = cluster.dir.path().join("other");
     std::fs::create_dir(&other_dir).expect("create the directory");
-    let key_file = other_dir.join("keys");
-    std::fs::write(&key_file, "22".repeat(32)).expect("write the key file");
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-    std::fs::set_permissions(&key_file, mode).expect("set permissions");
-    let start = text.find("key_file: ").expect("expected a key file") + "key_file: ".len();
-    let end = start + text[start..].find([',', '}', '\n']).expect("find the end of the value");
-    let changed = format!("{}{}{}", &text[..start], key_file.display(), &text[end..]);
-    let config = other_dir.join("config.yaml");
-    std::fs::write(&config, changed).expect("write the configuration");
+    let config = cluster.config.copy_to(other_dir.join("config.yaml"));
+    config.remove_key("gossip");
+    config.append(&write_key_file(&other_dir, 0x22));
     for node in ALL_FIVE {
         let mut command = cluster.command(node);
         if node == 4 {
-            command.args(["--config", &config.display().to_string()]);
+            command.arg("--config").arg(config.path());
         }
         cluster.start_with(node, command);
     }
@@ -190,14 +184,12 @@ fn key_mismatch_is_reported_on_both_sides() {
 #[test]
 fn cluster_name_mismatch_is_reported() {
     let mut cluster = on_loopback(5, Timing::STEADY);
-    let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    let config = cluster.dir.path().join("other.yaml");
-    std::fs::write(&config, text.replace("cluster: test", "cluster: prod"))
-        .expect("write the configuration");
+    let config = cluster.config.copy_to(cluster.dir.path().join("other.yaml"));
+    config.replace("cluster: test", "cluster: prod");
     for node in ALL_FIVE {
         let mut command = cluster.command(node);
         if node == 4 {
-            command.args(["--config", &config.display().to_string()]);
+            command.arg("--config").arg(config.path());
         }
         cluster.start_with(node, command);
     }
@@ -214,11 +206,6 @@ fn cluster_name_mismatch_is_reported() {
     });
 }
 
-fn append_to_config(cluster: &Cluster, lines: &str) {
-    let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    std::fs::write(&cluster.config, text + lines).expect("write the configuration");
-}
-
 #[track_caller]
 fn wait_no_problem(cluster: &Cluster, node: usize, code: &str) {
     wait_for(code, || {
@@ -231,10 +218,7 @@ fn failing_hooks_are_problems_until_they_succeed() {
     let mut cluster = three_voters();
     let fixed_marker = cluster.dir.path().join("fixed");
     let hook = format!("[test, -e, {}]", fixed_marker.display());
-    append_to_config(
-        &cluster,
-        &format!("hooks: {{on_leader_change: {hook}, on_lose: [/bin/false]}}\n"),
-    );
+    cluster.config.append(&format!("hooks: {{on_leader_change: {hook}, on_lose: [/bin/false]}}\n"));
     cluster.start_all();
     let (leader, _) = cluster.wait_agreed(&ALL);
     for node in ALL {
@@ -301,9 +285,7 @@ fn rescue_is_accepted_once_quorum_loss_is_reported() {
     // The default timeout keeps the lost voters suspect for much longer than the lease.
     let network = Network::new(3);
     let mut cluster = network.cluster(Timing::STEADY);
-    let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    let text = text.replace("peer_timeout: 2500ms", "peer_timeout: 60s");
-    std::fs::write(&cluster.config, text).expect("write the configuration");
+    cluster.config.replace("peer_timeout: 2500ms", "peer_timeout: 60s");
     cluster.start_all();
     cluster.wait_agreed(&[0, 1, 2]);
     cluster.kill(1);

@@ -16,10 +16,8 @@ use support::{NAMES, wait_for};
 fn start(settings: &str) -> (Cluster, Watch, usize, u64) {
     needs(&["curl"]);
     let mut cluster = on_disk(3, Timing::LONG);
-    let config = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     if !settings.is_empty() {
-        let config = config.replace("  preempt_delay: 3600\n", settings);
-        std::fs::write(&cluster.config, config).expect("write the configuration");
+        cluster.config.replace("  preempt_delay: 3600\n", settings);
     }
     let watch = cluster.watch();
     cluster.start_all();

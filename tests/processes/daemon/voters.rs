@@ -53,9 +53,7 @@ fn drained_standby_stays_drained_and_is_not_promoted() {
 #[test]
 fn output_distinguishes_witnesses_and_standbys() {
     let mut cluster = DynamicCluster::new(3, "standbys: all\n");
-    let config = std::fs::read_to_string(cluster.config()).expect("read the configuration");
-    std::fs::write(cluster.config(), config.replace("  c: {", "  c: {priority: never, "))
-        .expect("write the configuration");
+    cluster.config.replace("  c: {", "  c: {priority: never, ");
     (0..4).for_each(|node| cluster.start(node));
     cluster.wait_voters(&HOSTS[..3]);
     let leader = wait_for("a leader", || cluster.leader());
@@ -158,11 +156,11 @@ fn outdated_backup_does_not_disturb_cluster() {
 #[test]
 fn conflicting_voter_lists_are_ignored() {
     let (mut cluster, watch) = DynamicCluster::running(3, 3, "");
-    let text = std::fs::read_to_string(cluster.config()).expect("read the configuration");
+    let text = cluster.config.read();
     for (node, others) in [(1, "[b, d]"), (2, "[c, e]")] {
         cluster.kill(node);
-        let other = text.replace("[a, b, c]", others);
-        std::fs::write(cluster.config(), other).expect("write the configuration");
+        cluster.config.write(&text);
+        cluster.config.replace("[a, b, c]", others);
         cluster.start(node);
         cluster.wait_voters(&HOSTS[..3]);
     }

@@ -32,7 +32,7 @@ fn quarantine_is_critical_until_ended() {
 #[test]
 fn missing_address_helper_is_reported_with_the_virtual_ip() {
     let mut fixture = Fixture::new();
-    fixture.edit_config(|text| text + "address: 10.77.0.100\n");
+    fixture.cluster.config.append("address: 10.77.0.100\n");
     fixture.cluster.start_all();
     let cause = "ringrift-address@10.77.0.100 is not running";
     fixture.expect(&ALL, "leader_unhealthy", &[cause]);

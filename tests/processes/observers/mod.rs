@@ -48,8 +48,7 @@ fn observer_status(net: &Net) -> Option<Value> {
 #[test]
 fn observer_joins_through_proxy() {
     let mut cluster = on_loopback(3, TIMING);
-    let text = fs::read_to_string(&cluster.config).unwrap();
-    fs::write(&cluster.config, text + "membership: {open: true}\n").unwrap();
+    cluster.config.append("membership: {open: true}\n");
     let observer_net = Arc::new(Net::new(&[]));
     cluster.start_all();
     let (leader, _) = cluster.wait_agreed(&[0, 1, 2]);

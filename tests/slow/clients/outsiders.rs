@@ -15,9 +15,8 @@ const READ_TOKEN: &str = "a-read-token-for-this-test";
 
 /// Adds the `http` section that `setup` writes.
 pub(super) fn restrict(cluster: &Cluster) {
-    let text = fs::read_to_string(&cluster.config).unwrap();
     let http = "http: {readers: [private], admin_group: ringrift-admin}\n";
-    fs::write(&cluster.config, text + http).unwrap();
+    cluster.config.append(http);
 }
 
 /// Creates voters on the first hosts, at 198.51.100.N. Every host connects from another address,
@@ -124,12 +123,10 @@ fn voter_reads_although_it_connects_from_another_address() {
         if has_key {
             cluster.encrypt();
         } else {
-            let mut text = fs::read_to_string(&cluster.config).unwrap();
             for address in [0, 1].map(|node| cluster.address(node)) {
-                text = text
-                    .replace(&format!("{address}\n"), &format!("{address}\n    bind: {address}\n"));
+                let with_bind = format!("{address}\n    bind: {address}\n");
+                cluster.config.replace(&format!("{address}\n"), &with_bind);
             }
-            fs::write(&cluster.config, text).unwrap();
         }
         cluster.start_all();
         let (leader, _) = cluster.wait_agreed(&[0, 1]);

@@ -27,18 +27,14 @@ fn standbys_replace_lost_voters() {
     let watch = cluster.watch((0..3).chain(new_hosts.clone()));
     (0..3).for_each(|node| cluster.start(node));
     cluster.wait_voters(&HOSTS[..3]);
-    let text = std::fs::read_to_string(cluster.config()).expect("read the configuration");
-    let timings = text
-        .split_once("hosts:")
-        .expect("find the hosts section")
-        .0
-        .replace("voters: [a, b, c]", "");
+    cluster.config.remove_key("voters");
+    let text = cluster.config.read();
+    let (timings, _) = text.split_once("hosts:").expect("find the hosts section");
     for machine in new_hosts {
         let leader = wait_for("a leader", || cluster.leader());
         // A new machine needs a current file to find a live node.
         let exported = cluster.command_ok(leader, &["export"]);
-        std::fs::write(cluster.config(), format!("{timings}{exported}"))
-            .expect("write the configuration");
+        cluster.config.write(&format!("{timings}{exported}"));
         cluster.start(machine);
         let voters =
             wait_for("three voters", || cluster.voters().filter(|voters| voters.len() == 3));
@@ -83,17 +79,14 @@ fn voter_rejoins_automatically_after_disk_loss() {
 #[test]
 fn disk_loss_and_mixed_leases_elect_no_second_leader() {
     let mut cluster = DynamicCluster::new(3, "");
-    let text = std::fs::read_to_string(cluster.config()).expect("read the configuration");
-    let [short_lease_config, long_lease_config] =
-        ["lease: 400ms", "lease: 8s"].map(|lease| text.replace("lease: 2500ms", lease));
-    std::fs::write(cluster.config(), &long_lease_config).expect("write the configuration");
+    cluster.config.replace("lease: 2500ms", "lease: 8s");
     let watch = cluster.watch(0..3);
     (0..3).for_each(|node| cluster.start(node));
     cluster.wait_voters(&HOSTS[..3]);
     let leader = wait_for("a leader", || cluster.leader());
     let [wiped, short_lease_voter] = [1, 2].map(|next| (leader + next) % 3);
     cluster.kill(short_lease_voter);
-    std::fs::write(cluster.config(), &short_lease_config).expect("write the configuration");
+    cluster.config.replace("lease: 8s", "lease: 400ms");
     cluster.start(short_lease_voter);
     cluster.wait_voters(&HOSTS[..3]);
     let ip = address(leader).ip();
@@ -105,7 +98,7 @@ fn disk_loss_and_mixed_leases_elect_no_second_leader() {
     ));
     cluster.kill(wiped);
     std::fs::remove_dir_all(cluster.data_dir(wiped)).expect("remove the data directory");
-    std::fs::write(cluster.config(), &long_lease_config).expect("write the configuration");
+    cluster.config.replace("lease: 400ms", "lease: 8s");
     cluster.start(wiped);
     wait_for("the lease to expire", || cluster.leader().is_none().then_some(()));
     std::thread::sleep(Duration::from_secs(1));

@@ -78,7 +78,7 @@ fn install_script(path: &Path, mode: u32) {
 #[test]
 fn voter_without_its_programs_could_not_take_over() {
     let mut fixture = Fixture::new();
-    fixture.edit_config(|text| text + "hooks: {on_gain: [promote]}\n");
+    fixture.cluster.config.append("hooks: {on_gain: [promote]}\n");
     let dirs: [PathBuf; 4] = ALL.map(|node| fixture.cluster.dir.path().join(format!("bin-{node}")));
     for (node, dir) in dirs.iter().enumerate() {
         fs::create_dir(dir).expect("create the directory");
@@ -138,11 +138,11 @@ fn node_of_another_cluster_does_not_count_as_a_voter() {
     wait_for("full tolerance", || (fixture.survives(leader) == Some(1)).then_some(()));
     // The other cluster has the same name and no key. It forms out of this one's sight, on the
     // machines of the stopped voter and the observer, and then loses the latter.
-    let config = fixture.cluster.dir.path().join("other.yaml");
-    let text = fs::read_to_string(&fixture.cluster.config).expect("read the configuration");
+    let config = fixture.cluster.config.copy_to(fixture.cluster.dir.path().join("other.yaml"));
     let entry = |node: usize| format!("  - {}\n", NAMES[node]);
-    let text = text.replace(&entry(leader), "").replace(&entry(follower), &entry(OBSERVER));
-    fs::write(&config, text.replace("/data\n", "/other-data\n")).expect("write the configuration");
+    config.replace(&entry(leader), "");
+    config.replace(&entry(follower), &entry(OBSERVER));
+    config.replace("/data\n", "/other-data\n");
     let borrowed = [stopped, OBSERVER];
     fixture.network.set(&Links::groups(&[&[leader, follower], &borrowed]));
     for node in borrowed {
@@ -150,7 +150,7 @@ fn node_of_another_cluster_does_not_count_as_a_voter() {
     }
     for node in borrowed {
         let mut command = fixture.cluster.command(node);
-        command.arg("--config").arg(&config);
+        command.arg("--config").arg(config.path());
         fixture.cluster.start_with(node, command);
     }
     fixture.cluster.wait_agreed(&borrowed);

@@ -45,7 +45,7 @@ impl Mounts {
     /// Returns the command that runs `node` in the namespace.
     pub fn node_command(&self, cluster: &Cluster, node: usize) -> Command {
         let mut command = self.wrap(&cluster.command(node));
-        command.arg("--config").arg(&cluster.config);
+        command.arg("--config").arg(cluster.config.path());
         command
     }
 

@@ -35,7 +35,9 @@ fn start_listening_check(cluster: &Cluster, host: usize, config: &Path) -> Proce
 /// Runs a check on the first host, and returns its exit status and report.
 fn check(cluster: &Cluster, extra: &[&str]) -> (Option<i32>, Value) {
     let mut command = program(cluster.net(0));
-    command.args(["check", "--net", "--json", "--node", NAMES[0], "--config"]).arg(&cluster.config);
+    command
+        .args(["check", "--net", "--json", "--node", NAMES[0], "--config"])
+        .arg(cluster.config.path());
     let output = command.args(extra).output().expect("run the binary");
     let report = serde_json::from_slice(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -62,7 +64,8 @@ fn reports_failing_direction() {
     let cluster = network.cluster(TIMING);
     block(&cluster, 1, &format!("ip saddr {} udp dport 8770", cluster.address(0)));
     block(&cluster, 0, &format!("ip saddr {} udp dport 8770", cluster.address(2)));
-    let _checks = [1, 2, 3].map(|host| start_listening_check(&cluster, host, &cluster.config));
+    let _checks =
+        [1, 2, 3].map(|host| start_listening_check(&cluster, host, cluster.config.path()));
     let (code, report) = check(&cluster, &[]);
     assert_eq!(code, Some(0), "TCP is enough: {report:#}");
     let (outbound_blocked, advice) = finding(&report, 1);
@@ -94,19 +97,13 @@ fn reports_failing_direction() {
 fn checks_responsive_address_and_lists_others() {
     let network = Network::new(2);
     let cluster = network.cluster(TIMING);
-    let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
     let (host_ip, local_ip) = (cluster.address(1).to_string(), "127.0.0.99");
-    let line = text
-        .lines()
-        .find(|line| line.ends_with(&format!(": {host_ip}")))
-        .expect("find the host's entry");
-    let config_with_name = text.replace(line, "    address: second.example");
-    std::fs::write(&cluster.config, config_with_name).expect("write the configuration");
+    cluster.config.replace(&format!("tailscale_ip: {host_ip}"), "address: second.example");
     let hosts_entries: String =
         [local_ip, "fd99::9", &host_ip].map(|ip| format!("{ip} second.example\n")).concat();
     std::fs::write(cluster.net(0).hosts(), format!("127.0.0.1 localhost\n{hosts_entries}"))
         .expect("write the hosts file");
-    let _check = start_listening_check(&cluster, 1, &cluster.config);
+    let _check = start_listening_check(&cluster, 1, cluster.config.path());
     let (_, report) = check(&cluster, &[]);
     let (finding_for_host, advice) = finding(&report, 1);
     assert_eq!(finding_for_host["address"], format!("{host_ip}:8770"), "{report:#}");
@@ -130,14 +127,12 @@ fn reports_partial_connectivity() {
     // The IP and UDP headers take 28 bytes.
     block(&cluster, 1, "ip protocol udp meta length > 1028");
     block(&cluster, 2, "tcp dport 8770");
-    let other_config = cluster.dir.path().join("other.yaml");
-    let text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    let fewer_voters = text.replacen(&format!("  - {}\n", NAMES[2]), "", 1);
-    std::fs::write(&other_config, fewer_voters).expect("write the configuration");
+    let other_config = cluster.config.copy_to(cluster.dir.path().join("other.yaml"));
+    other_config.replace(&format!("  - {}\n", NAMES[2]), "");
     let _checks = [
-        start_listening_check(&cluster, 1, &cluster.config),
-        start_listening_check(&cluster, 2, &cluster.config),
-        start_listening_check(&cluster, 3, &other_config),
+        start_listening_check(&cluster, 1, cluster.config.path()),
+        start_listening_check(&cluster, 2, cluster.config.path()),
+        start_listening_check(&cluster, 3, other_config.path()),
     ];
     let (code, report) = check(&cluster, &["--wait", "0"]);
     assert_eq!(code, Some(69), "{report:#}");
@@ -158,7 +153,7 @@ fn reports_mtu_black_hole() {
     for host in [1, 2] {
         block(&cluster, 0, &format!("ip saddr {} meta length > 1400", cluster.address(host)));
     }
-    let _check = start_listening_check(&cluster, 2, &cluster.config);
+    let _check = start_listening_check(&cluster, 2, cluster.config.path());
     for node in [1, 3] {
         cluster.start(node);
         cluster.wait_until_up(node);

@@ -1,7 +1,6 @@
 //! Forwarded connections between machines that lose their network.
 
 use core::time::Duration;
-use std::fs;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread::sleep;
@@ -25,9 +24,7 @@ fn start_and_connect() -> (Connection, Cluster, Network) {
     let network = Network::new(3);
     let mut cluster = network.cluster(Timing { heartbeat_ms: 250, lease_ms: 4_000 });
     cluster.encrypt();
-    let text = fs::read_to_string(&cluster.config).expect("read the configuration");
-    fs::write(&cluster.config, format!("{text}forward: {{{FORWARDED_PORT}: 6379}}\n"))
-        .expect("write the configuration");
+    cluster.config.append(&format!("forward: {{{FORWARDED_PORT}: 6379}}\n"));
     let listener =
         cluster.net(0).within(|| TcpListener::bind("0.0.0.0:6379")).expect("bind the listener");
     cluster.start_all();

@@ -2,7 +2,6 @@
 //! leader. The orchestrator keeps the default port, and the nodes use another.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use super::TIMING;
 use support::cluster::Cluster;
@@ -49,10 +48,8 @@ fn orchestrator_follows_leader_changes() {
     needs(&["curl", "jq", "python3"]);
     let network = Network::new(3);
     let mut cluster = network.cluster(TIMING);
-    let text = fs::read_to_string(&cluster.config).expect("read the configuration");
-    let text = text.replace("    priority:", "    port: 8771\n    priority:");
-    let text = format!("{text}hooks: {{on_leader_change: [{HOOK}]}}\n");
-    fs::write(&cluster.config, text).expect("write the configuration");
+    cluster.config.replace("    priority:", "    port: 8771\n    priority:");
+    cluster.config.append(&format!("hooks: {{on_leader_change: [{HOOK}]}}\n"));
     let mut orchestrators: Vec<_> = (0..2).map(|node| start_orchestrator(&cluster, node)).collect();
     cluster.start_all();
     // An orchestrator that starts late is notified too.

@@ -7,7 +7,7 @@ use ringrift_client::api::Health;
 use ringrift_client::session::{Condition, Service};
 use serde_json::Value;
 use std::net::IpAddr;
-use std::{fs, thread};
+use std::thread;
 
 use support::candidate::{Candidate, PASSING, failing};
 use support::cluster::{Cluster, Timing};
@@ -35,9 +35,7 @@ impl Fixture {
     fn start() -> Self {
         let network = Network::new(ALL.len());
         let mut cluster = network.cluster(TIMING);
-        let text = fs::read_to_string(&cluster.config).expect("read the configuration");
-        let text = text.replace(&format!("  - {}\n", NAMES[OBSERVER]), "");
-        fs::write(&cluster.config, text).expect("write the configuration");
+        cluster.config.replace(&format!("  - {}\n", NAMES[OBSERVER]), "");
         cluster.encrypt();
         cluster.start_all();
         cluster.wait_agreed(&VOTERS);

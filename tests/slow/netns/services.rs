@@ -485,9 +485,7 @@ fn address_survives_the_loss_of_the_leader() {
 #[test]
 fn preference_drain_and_move_choose_the_holder() {
     let mut fixture = Fixture::without_nodes(IP);
-    let mut config = fs::read_to_string(&fixture.cluster.config).expect("read the configuration");
-    config.push_str("forward: {16379: web:6379}\n");
-    fs::write(&fixture.cluster.config, config).expect("write the configuration");
+    fixture.cluster.config.append("forward: {16379: web:6379}\n");
     fixture.cluster.start_all();
     fixture.cluster.wait_settled();
     let prefer = format!("--prefer={},{},absent", NAMES[0], NAMES[2]);

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::mesh::tcp_sockets;
 use super::{Scene, TIMING};
-use support::cluster::{KEY, PORT, Timing};
+use support::cluster::{PORT, Timing};
+use support::config::KEY;
 use support::network::{Links, Network};
 use support::{NAMES, wait_for};
 
@@ -158,14 +159,11 @@ fn assert_second_address_fallback(links: &Links) {
     let network = Network::new(3);
     network.add_addresses();
     let mut cluster = network.cluster(LONG_LEASE);
-    let text = fs::read_to_string(&cluster.config).expect("read the configuration");
-    let add_second_address = |text: String, host: usize| {
+    for host in 1..=3 {
         let first = format!("10.77.0.{host}");
         let addresses = format!("address: [{first}, 10.78.0.{host}]");
-        text.replace(&format!("tailscale_ip: {first}"), &addresses)
-    };
-    fs::write(&cluster.config, (1..=3).fold(text, add_second_address))
-        .expect("write the configuration");
+        cluster.config.replace(&format!("tailscale_ip: {first}"), &addresses);
+    }
     network.set(links);
     let watch = cluster.watch();
     cluster.start_all();

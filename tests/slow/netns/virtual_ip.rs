@@ -53,9 +53,9 @@ impl Fixture {
     fn new(ip: IpAddr, timing: Timing) -> Self {
         let network = Network::new(3);
         let mut cluster = network.cluster(timing);
-        let mut text = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-        text.push_str(&format!("address: {ip}\nforward: {{{FORWARDED_PORT}: {SERVICE_PORT}}}\n"));
-        std::fs::write(&cluster.config, text).expect("write the configuration");
+        cluster
+            .config
+            .append(&format!("address: {ip}\nforward: {{{FORWARDED_PORT}: {SERVICE_PORT}}}\n"));
         let holders = (0..3).map(|node| hold(&cluster, node, ip)).collect();
         let (ownerships, stop) = (Ownerships::default(), Arc::<AtomicBool>::default());
         let store = Arc::default();
@@ -123,7 +123,7 @@ impl Fixture {
 /// Returns a command that runs `ringrift-address` on the host of `node`. As after `setup`, that is
 /// a link to `ringrift-p2p`.
 pub fn holder_command(cluster: &Cluster, node: usize, ip: IpAddr) -> Command {
-    let link = cluster.config.with_file_name("ringrift-address");
+    let link = cluster.config.path().with_file_name("ringrift-address");
     if !link.exists() {
         symlink(env!("CARGO_BIN_EXE_ringrift-p2p"), &link).expect("create the link");
     }
@@ -134,7 +134,7 @@ pub fn holder_command(cluster: &Cluster, node: usize, ip: IpAddr) -> Command {
 
 /// Starts `ringrift-address` on the host of `node`.
 pub fn hold(cluster: &Cluster, node: usize, ip: IpAddr) -> Process {
-    let dir = cluster.config.parent().expect("the directory should be known");
+    let dir = cluster.config.path().parent().expect("the directory should be known");
     Process::start(holder_command(cluster, node, ip), dir, &format!("holder-{node}"))
 }
 

@@ -34,9 +34,7 @@ fn only_the_new_leader_calls_the_webhook() {
     let (_, block) = page.split_once("```yaml\n").expect("find the example");
     let (hook, _) = block.split_once("```").expect("find the end of the example");
     let (before, after) = hook.split_once("https://chat.example.com").expect("find the URL");
-    let config = std::fs::read_to_string(&cluster.config).expect("read the configuration");
-    let config = format!("{config}{before}http://127.0.0.1:9000{after}");
-    std::fs::write(&cluster.config, config).expect("write the configuration");
+    cluster.config.append(&format!("{before}http://127.0.0.1:9000{after}"));
 
     // Receives messages until one names `leader`, and returns how many came before it.
     let wait_for_message = |leader: usize| {

@@ -122,13 +122,12 @@ pub(super) fn redis_conf() -> impl Iterator<Item = &'static str> {
 /// Returns voters on `network` that are configured with the recipe, none of them started.
 pub(super) fn configured_cluster(network: &Network) -> Cluster {
     let cluster = network.cluster(TIMING);
-    let text = fs::read_to_string(&cluster.config).unwrap();
     // The script runs the binary under test, which is not installed.
     let binaries = Path::new(env!("CARGO_BIN_EXE_ringrift-p2p")).with_file_name("");
     let path = format!("PATH={}:{}", binaries.display(), env::var("PATH").unwrap());
     let script = format!("/usr/bin/env, {path:?}, {SCRIPT}");
-    let recipe = RECIPE.replace("/usr/local/bin/redis.sh", &script);
-    fs::write(&cluster.config, text + &recipe).unwrap();
+    cluster.config.append(RECIPE);
+    cluster.config.replace("/usr/local/bin/redis.sh", &script);
     cluster
 }
 

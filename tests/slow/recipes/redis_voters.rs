@@ -1,8 +1,6 @@
 //! The Redis recipe when the machines with data differ from the voters: with a witness, and with
 //! voters that are added and removed.
 
-use std::fs;
-
 use super::redis::SCRIPT;
 use super::redis_machines::{Machines, Manager, Shutdown};
 use support::{NAMES, wait_for};
@@ -11,8 +9,7 @@ use support::{NAMES, wait_for};
 /// runs Redis too, which must not replicate.
 fn boot_with_witness() -> (Machines, usize, usize) {
     let mut machines = Machines::new(Manager::Recipe);
-    let text = fs::read_to_string(&machines.cluster.config).unwrap();
-    fs::write(&machines.cluster.config, text.replace("priority: 3", "priority: never")).unwrap();
+    machines.cluster.config.replace("priority: 3", "priority: never");
     (0..3).for_each(|node| machines.boot(node));
     let primary = wait_for("a primary", || machines.primary(&[0, 1]));
     write(&machines, "first");

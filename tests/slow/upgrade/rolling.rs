@@ -208,8 +208,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
     let old_binary = released_binary("31724bf");
     let mut cluster = on_loopback(5, LONG_LEASE);
     // That release uses the key's legacy name.
-    let text = fs::read_to_string(&cluster.config).unwrap();
-    fs::write(&cluster.config, text.replace("preempt_delay", "takeover_after")).unwrap();
+    cluster.config.replace("preempt_delay", "takeover_after");
     let watch = cluster.watch();
     ALL.into_iter().for_each(|node| start(&mut cluster, node, &old_binary));
     let (leader, term) = cluster.wait_agreed(&ALL);
@@ -235,8 +234,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
 fn mixed_cluster_with_31724bf_reports_incompatibility() {
     let old_binary = released_binary("31724bf");
     let mut cluster = on_loopback(5, LONG_LEASE);
-    let text = fs::read_to_string(&cluster.config).unwrap();
-    fs::write(&cluster.config, text.replace("preempt_delay", "takeover_after")).unwrap();
+    cluster.config.replace("preempt_delay", "takeover_after");
     ALL.into_iter().for_each(|node| start(&mut cluster, node, &old_binary));
     cluster.wait_agreed(&ALL);
     cluster.signal(4, Signal::TERM);

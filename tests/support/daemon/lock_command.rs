@@ -54,7 +54,7 @@ impl Machine {
         let mut command = self.cluster.net(0).command("bash");
         command.args(["-c", script]).current_dir(&self.dir).process_group(0);
         command.env("P", Target::current().binary).env("HOME", &self.dir);
-        command.env("RINGRIFT_CONFIG", &self.cluster.config);
+        command.env("RINGRIFT_CONFIG", self.cluster.config.path());
         command
     }
 

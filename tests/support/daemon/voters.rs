@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tempfile::TempDir;
 
+use crate::config::ConfigFile;
 use crate::http::Client;
 use crate::net::Net;
 use crate::process::{Process, SUPERVISED_FLAG, program};
@@ -26,6 +27,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A cluster whose size, node names and addresses change during a test.
 pub struct DynamicCluster {
     pub dir: TempDir,
+    pub config: ConfigFile,
     pub net: Arc<Net>,
     pub nodes: Vec<Option<Process>>,
 }
@@ -62,7 +64,6 @@ impl DynamicCluster {
         let net = Arc::new(Net::new(&lines));
         let dir =
             tempfile::Builder::new().prefix("ringrift-").tempdir().expect("create the directory");
-        let cluster = Self { dir, net, nodes: HOSTS.iter().map(|_| None).collect() };
         let mut text = format!("cluster: test\nvoters: [{}]\n{extra}", HOSTS[..voters].join(", "));
         text += "election:\n  heartbeat_interval: 100ms\n  lease: 2500ms\n  peer_timeout: 2500ms\n";
         text += "  election_timeout: 500ms\nhosts:\n";
@@ -70,8 +71,8 @@ impl DynamicCluster {
             writeln!(text, "  {name}: {{address: {}}}", address(index).ip())
                 .expect("write to a string");
         }
-        std::fs::write(cluster.config(), text).expect("write the configuration");
-        cluster
+        let config = ConfigFile::create(dir.path().join("config.yaml"), &text);
+        Self { dir, config, net, nodes: HOSTS.iter().map(|_| None).collect() }
     }
 
     /// Starts the nodes and transfers leadership to the first. Tests then know which node leads,
@@ -97,10 +98,6 @@ impl DynamicCluster {
         Watch::start(nodes.map(|node| (Arc::clone(&self.net), address(node))))
     }
 
-    pub fn config(&self) -> PathBuf {
-        self.dir.path().join("config.yaml")
-    }
-
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.dir.path().join("data").join(name(node))
     }
@@ -122,9 +119,8 @@ impl DynamicCluster {
             &ip,
         ]);
         // Use a private copy, since the test may rewrite the file before a slow node has read it.
-        let config_copy = self.dir.path().join(format!("{name}.yaml"));
-        std::fs::copy(self.config(), &config_copy).expect("write the configuration");
-        command.arg("--config").arg(config_copy).arg("--data-dir").arg(self.data_dir(node));
+        let config = self.config.copy_to(self.dir.path().join(format!("{name}.yaml")));
+        command.arg("--config").arg(config.path()).arg("--data-dir").arg(self.data_dir(node));
         let process = Process::start(command, self.dir.path(), &name);
         self.nodes.resize_with(self.nodes.len().max(node + 1), || None);
         self.nodes[node] = Some(process);

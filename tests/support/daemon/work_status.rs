@@ -2,7 +2,6 @@
 
 use core::time::Duration;
 use serde_json::Value;
-use std::fs;
 
 use crate::cluster::{Cluster, Timing};
 use crate::network::Network;
@@ -31,14 +30,8 @@ impl Fixture {
     pub fn new() -> Self {
         let network = Network::new(ALL.len());
         let cluster = network.cluster(TIMING);
-        let fixture = Self { cluster, network };
-        fixture.edit_config(|text| text.replace(&format!("  - {}\n", NAMES[OBSERVER]), ""));
-        fixture
-    }
-
-    pub fn edit_config(&self, edit: impl FnOnce(String) -> String) {
-        let text = fs::read_to_string(&self.cluster.config).expect("read the configuration");
-        fs::write(&self.cluster.config, edit(text)).expect("write the configuration");
+        cluster.config.replace(&format!("  - {}\n", NAMES[OBSERVER]), "");
+        Self { cluster, network }
     }
 
     /// Starts every node, and returns the leader and the two followers once all is well.

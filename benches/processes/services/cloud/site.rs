@@ -70,9 +70,10 @@ impl Site {
     pub fn start() -> Self {
         let mut lab = Lab::in_memory(CLIENT + 1).expect("the lab should have network namespaces");
         (lab.supervised, lab.program) = (true, program());
-        lab.reconfigure(&format!("  - {}\n", ALL[CLIENT]), "");
+        lab.config.replace(&format!("  - {}\n", ALL[CLIENT]), "");
         let forward = format!("forward: {{{WEB_PORT}: 'web:80', {SHORT_PORT}: 'short:80'}}");
-        lab.reconfigure("hosts:\n", &format!("{forward}\nelection: {{failback: false}}\nhosts:\n"));
+        lab.config
+            .replace("hosts:\n", &format!("{forward}\nelection: {{failback: false}}\nhosts:\n"));
         (0..lab.len()).for_each(|host| lab.start(host));
         lab.wait_followed(|_| true);
         let mut site =

@@ -165,9 +165,7 @@ fn retired_job_is_forgotten_with_its_metrics() {
 fn only_admins_forget_jobs_and_break_locks() {
     needs_root();
     let mut cluster = on_loopback(3, TIMING);
-    let config = fs::read_to_string(&cluster.config).expect("read the configuration");
-    fs::write(&cluster.config, config + "http: {admin_group: no-such-group}\n")
-        .expect("write the configuration");
+    cluster.config.append("http: {admin_group: no-such-group}\n");
     cluster.start_all();
     let [node, ..] = wait_for_roles(&cluster);
     for (path, body, admin_status) in [

@@ -106,7 +106,7 @@ impl Machines {
             health: [Health::Up; 2],
             restarts_locks: [true; MACHINES],
         };
-        fs::write(&machines.cluster.config, machines.config()).expect("write the configuration");
+        machines.cluster.config.write(&machines.config());
         (0..MACHINES).for_each(|machine| machines.start_node(machine));
         SERVERS.into_iter().for_each(|server| machines.start_web_server(server));
         machines
@@ -136,7 +136,7 @@ impl Machines {
         let program = env::var_os("SOAK_PROGRAM");
         let program = program.unwrap_or_else(|| env!("CARGO_BIN_EXE_ringrift-p2p").into());
         let mut command = self.cluster.net(machine).command(program);
-        command.env("RINGRIFT_CONFIG", &self.cluster.config);
+        command.env("RINGRIFT_CONFIG", self.cluster.config.path());
         command.env("RINGRIFT_NODE_ID", NAMES[machine]);
         command
     }

@@ -1,7 +1,6 @@
 //! Forwarded connections and commands in an encrypted cluster of two releases, in both directions.
 
 use core::time::Duration;
-use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -44,8 +43,7 @@ fn upgrade_and_roll_back(release: &str) {
     let (old_binary, new_binary) = (released_binary(release), current_binary());
     let mut cluster = on_loopback(5, LONG_LEASE);
     cluster.encrypt();
-    let text = fs::read_to_string(&cluster.config).unwrap();
-    fs::write(&cluster.config, text + "forward: {16379: 6379}\n").unwrap();
+    cluster.config.append("forward: {16379: 6379}\n");
     let store = Arc::default();
     for node in ALL {
         let service = SocketAddr::new(cluster.address(node).into(), 6_379);

@@ -4,7 +4,6 @@
 use core::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
-use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -47,11 +46,9 @@ impl Fixture {
         let network = Network::new(NODES.len());
         let lan = Lan::new(network.hosts().iter().map(|host| &**host));
         let mut cluster = network.cluster(Timing::AUTO);
-        let text = fs::read_to_string(&cluster.config).unwrap();
-        let timing_keys = ["heartbeat_interval:", "lease:", "peer_timeout:", "election_timeout:"];
-        let is_kept = |line: &&str| !timing_keys.iter().any(|key| line.trim().starts_with(key));
-        fs::write(&cluster.config, text.split_inclusive('\n').filter(is_kept).collect::<String>())
-            .unwrap();
+        for key in ["heartbeat_interval", "lease", "peer_timeout", "election_timeout"] {
+            cluster.config.remove_key(key);
+        }
         cluster.encrypt();
         NODES.into_iter().for_each(|node| start(&mut cluster, node, binary));
         cluster.wait_agreed(&NODES);

@@ -1,7 +1,6 @@
 //! Losing the leader during a rollback to 0.2.0, when the remaining voters are witnesses.
 
 use rustix::process::Signal;
-use std::fs;
 
 use super::start;
 use crate::upgrade::LONG_LEASE;
@@ -14,11 +13,9 @@ use support::{NAMES, wait_for};
 fn witness_explains_why_it_does_not_vote_for_0_2_0() {
     let release = released_binary("0.2.0");
     let mut cluster = on_loopback(5, LONG_LEASE);
-    let mut text = fs::read_to_string(&cluster.config).expect("read the configuration");
     for priority in 3..=5 {
-        text = text.replace(&format!("priority: {priority}"), "priority: never");
+        cluster.config.replace(&format!("priority: {priority}"), "priority: never");
     }
-    fs::write(&cluster.config, text).expect("write the configuration");
     cluster.start_all();
     cluster.transfer_to(0);
     let mut lock = cluster.cli(2, &["lock", "--ttl", "1h", "long"]);

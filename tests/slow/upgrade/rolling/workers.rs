@@ -1,7 +1,6 @@
 //! Labels and non-voting nodes in a cluster that partly runs 0.5.0.
 
 use serde_json::Value;
-use std::fs;
 
 use super::{assert_all_decoded, replace, start};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
@@ -45,7 +44,7 @@ fn leader_of_0_5_0_passes_over_a_non_voting_node() {
     let release = released_binary("0.5.0");
     let mut cluster = on_loopback(5, LONG_LEASE);
     let extra = "membership: {open: true}\nstandbys: all\nvoters_replace_after: 5s\n";
-    fs::write(&cluster.config, fs::read_to_string(&cluster.config).unwrap() + extra).unwrap();
+    cluster.config.append(extra);
     ALL.into_iter().for_each(|node| start(&mut cluster, node, &release));
     let (leader, _) = cluster.wait_agreed(&ALL);
     // By both age and name, this node would be promoted first.
