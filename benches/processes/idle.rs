@@ -18,6 +18,7 @@ use support::etcd::Etcd;
 use support::harness::needs_root;
 use support::lab::{ALL, Lab, program};
 use support::net::{Net, keep_mounts_private};
+use support::node::Node;
 use support::process::Process;
 use support::report::{Report, setting};
 use support::wait_for;
@@ -57,9 +58,8 @@ impl Cluster {
         // `Lab::start` would put the promise files on the disk, whose writes are measured.
         let mut processes = Vec::new();
         for (host, name) in ALL.iter().take(lab.len()).enumerate() {
-            let mut command = lab.command(host, program);
-            command.args(["run", "--node", name, "--config"]).arg(lab.config.path());
-            command.arg("--data-dir").arg(lab.path(name));
+            let node = Node::named(name).config(lab.config.path()).data_dir(lab.path(name));
+            let command = node.command(lab.command(host, program));
             processes.push(Process::start(command, &lab.path(""), name));
         }
         let leader = lab.wait_settled();

@@ -25,6 +25,7 @@ use std::time::Instant;
 use std::{fs, thread};
 
 use crate::selection::is_selected;
+use support::node::Node;
 use support::process::Process;
 use support::report::{Report, Spread, setting};
 use support::tailnet::{Machine, Mode, Tailnet};
@@ -63,26 +64,31 @@ impl Contender {
         let list =
             |item: fn(&Machine) -> String| machines.iter().map(item).collect::<Vec<_>>().join(",");
         machine.run("rm -rf data /run/ringrift*");
-        let command = match self {
+        match self {
             Self::Ringrift { settings, has_exec } => {
                 let voters = list(|machine| machine.name.to_owned());
                 let hosts =
                     list(|machine| format!("{}: {{address: {}}}", machine.name, machine.ip()));
                 let file = format!("voters: [{voters}]\nhosts: {{{hosts}}}\n{settings}\n");
                 fs::write(machine.dir.join("hosts.yaml"), file).expect("write the configuration");
-                let (subcommand, work) =
-                    if has_exec { ("exec", "-- sleep infinity") } else { ("run", "") };
-                format!("ringrift-p2p {subcommand} --config hosts.yaml --data-dir data {work}")
+
+                let mut node = Node::default().config("hosts.yaml").data_dir("data");
+                if has_exec {
+                    node = node.exec(&["sleep", "infinity"]);
+                }
+                machine.start_node(node)
             }
-            Self::Etcd => format!(
-                "etcd --name {} --data-dir data --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
-                 --initial-cluster {}",
-                machine.name,
-                list(|machine| format!("{}=http://{}:2380", machine.name, machine.ip())),
-                peer = format_args!("http://{}:2380", machine.ip()),
-            ),
-        };
-        machine.spawn("member", &command)
+            Self::Etcd => {
+                let command = format!(
+                    "etcd --name {} --data-dir data --listen-peer-urls {peer} \
+                     --initial-advertise-peer-urls {peer} --initial-cluster {}",
+                    machine.name,
+                    list(|machine| format!("{}=http://{}:2380", machine.name, machine.ip())),
+                    peer = format_args!("http://{}:2380", machine.ip()),
+                );
+                machine.spawn("etcd", &command)
+            }
+        }
     }
 
     /// Returns the view of the member on `machine`, or `None` if it knows no leader.

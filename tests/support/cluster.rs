@@ -10,6 +10,7 @@ use std::fs::{self};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
@@ -18,8 +19,8 @@ use tempfile::TempDir;
 use crate::config::{ConfigFile, KEY, write_key_file};
 use crate::http::{Client, Response};
 use crate::net::Net;
-use crate::node::promise_file;
-use crate::process::{Process, SUPERVISED_FLAG, program};
+use crate::node::{Node, promise_file};
+use crate::process::{Process, program};
 use crate::watch::{self, Watch};
 use crate::{NAMES, WAIT_TIMEOUT, poll_until, scratch, wait_for};
 
@@ -169,40 +170,49 @@ impl Cluster {
 
     /// Returns a command that runs `node` under a supervisor, as in production. It finds the
     /// configuration in its working directory.
-    pub fn supervised_command(&self, node: usize) -> std::process::Command {
-        let mut command = program(self.net(node));
-        command.args(["run", "--node", NAMES[node]]).current_dir(self.dir.path());
-        command
+    pub fn supervised_command(&self, node: usize) -> Command {
+        self.command_of(node, Node::named(NAMES[node]))
     }
 
     /// Returns a command that runs `node` without a supervisor, so that no crash release follows if
     /// it is killed.
-    pub fn command(&self, node: usize) -> std::process::Command {
-        let mut command = self.supervised_command(node);
-        // The flag makes the node assume that it already has a supervisor, so it starts none.
-        command.arg(SUPERVISED_FLAG);
+    pub fn command(&self, node: usize) -> Command {
+        self.command_of(node, Node::named(NAMES[node]).without_supervisor())
+    }
+
+    /// Returns a command that runs a node with these options on `host`, with the cluster's configuration.
+    pub fn command_of(&self, host: usize, options: Node) -> Command {
+        let mut command = options.command(program(self.net(host)));
+        command.current_dir(self.dir.path());
         command
     }
 
     /// Starts `node` without a supervisor.
     pub fn start(&mut self, node: usize) {
-        let process = Process::start(self.command(node), self.dir.path(), NAMES[node]);
-        self.nodes[node] = Some(process);
+        self.start_with(node, self.command(node));
+    }
+
+    /// Starts `node` under a supervisor, with another binary.
+    pub fn start_binary(&mut self, node: usize, binary: &Path) {
+        let mut command = Node::named(NAMES[node]).command(self.net(node).command(binary));
+        command.current_dir(self.dir.path());
+        self.start_with(node, command);
     }
 
     /// Starts `node` with this command.
-    pub fn start_with(&mut self, node: usize, command: std::process::Command) {
+    pub fn start_with(&mut self, node: usize, command: Command) {
         let process = Process::start(command, self.dir.path(), NAMES[node]);
         self.nodes[node] = Some(process);
     }
 
     /// Starts an additional node with this name at its own address, on the host of node 0.
     pub fn start_extra(&self, name: &str, address: &str, store: &Path) -> Process {
-        let mut command = program(self.net(0));
-        command.args(["run", SUPERVISED_FLAG, "--node", name, "--address", address]);
-        command.args(["--promise-in-data-dir", "--data-dir"]).arg(store);
-        command.current_dir(self.dir.path());
-        Process::start(command, self.dir.path(), &format!("{name}-{address}"))
+        let node = Node::named(name)
+            .address(address)
+            .data_dir(store)
+            .promise_in_data_dir()
+            .without_supervisor();
+        Process::start(self.command_of(0, node), self.dir.path(), &format!("{name}-{address}"))
     }
 
     /// Signals the node process itself rather than its supervisor.
@@ -278,7 +288,7 @@ impl Cluster {
     }
 
     /// Returns a CLI command that runs on the host of `node`, with `--url` pointing at that node.
-    pub fn cli(&self, node: usize, args: &[&str]) -> std::process::Command {
+    pub fn cli(&self, node: usize, args: &[&str]) -> Command {
         let mut command = program(self.net(node));
         command.args(args).args(["--url", &self.url(node)]);
         command

@@ -7,7 +7,6 @@ use serde_json::Value;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 use tempfile::TempDir;
@@ -16,9 +15,9 @@ use crate::config::{KEY, write_key_file};
 use crate::http::Client;
 use crate::net::Net;
 use crate::network::Network;
-use crate::node::promise_file;
+use crate::node::{Node, promise_file};
 use crate::poll_until;
-use crate::process::{Process, SUPERVISED_FLAG, program};
+use crate::process::{Process, program};
 use crate::releases::current_binary;
 use crate::watch::Watch;
 
@@ -125,9 +124,8 @@ impl Fleet {
         };
         fs::write(&file, self.base_config.clone() + extra_host + &own_host)
             .expect("write the configuration");
-        let mut command: Command = net.command(&self.program);
-        command.args(["run", "--node", name, SUPERVISED_FLAG, "--config"]).arg(file);
-        command.arg("--data-dir").arg(dir);
+        let node = Node::named(name).config(file).data_dir(dir).without_supervisor();
+        let command = node.command(net.command(&self.program));
         let process = Process::start(command, self.dir.path(), &format!("{index}-{name}"));
         self.machines[index].process = Some(process);
     }

@@ -15,10 +15,9 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::os::fd::AsFd as _;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use tempfile::TempDir;
@@ -29,7 +28,8 @@ use crate::delay::PacketDelay;
 use crate::http::{Client, Response};
 use crate::net::Net;
 use crate::network;
-use crate::process::{SUPERVISED_FLAG, supervise};
+use crate::node::Node;
+use crate::process::Process;
 use crate::report::other_program;
 use crate::target::Target;
 use crate::{NAMES, wait_for};
@@ -71,14 +71,12 @@ pub struct Lab {
     dir: TempDir,
     pub config: ConfigFile,
     hosts: Vec<Host>,
-    nodes: Vec<Option<Child>>,
+    nodes: Vec<Option<Process>>,
     bridge: Option<Bridge>,
     /// Delays the packets between hosts.
     packet_delay: Option<PacketDelay>,
     /// The namespace in which the benchmark started.
     original_namespace: Option<File>,
-    /// Stand-ins for supervisors. A node stops when its socket is closed.
-    supervisors: Vec<UnixStream>,
     /// Whether nodes run under a supervisor, as in production.
     pub supervised: bool,
     /// The binary that the nodes run.
@@ -177,7 +175,6 @@ impl Lab {
             bridge,
             packet_delay: None,
             original_namespace,
-            supervisors: Vec::new(),
             supervised: false,
             program: program(),
         }
@@ -244,24 +241,23 @@ impl Lab {
     pub fn start(&mut self, node: usize) {
         self.enter(node);
         let name = &self.hosts[node].name;
-        let log = File::options().create(true).append(true).open(self.log_path(node));
-        let log = log.expect("open the log");
-        let mut command = Command::new(&self.program);
-        command.args(["run", "--promise-in-data-dir", "--node", name, "--config"]);
-        command.arg(self.config.path()).arg("--data-dir").arg(self.path(name));
-        command.arg("--die-with-parent").arg(std::process::id().to_string());
+        let mut options = Node::named(name)
+            .config(self.config.path())
+            .data_dir(self.path(name))
+            .promise_in_data_dir()
+            .option("--die-with-parent", std::process::id().to_string());
+        if !self.supervised {
+            options = options.without_supervisor();
+        }
+
+        let mut command = options.command(Command::new(&self.program));
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("RINGRIFT_") && text != "RINGRIFT_LOG" {
                 command.env_remove(name);
             }
         }
-        command.stdin(Stdio::null());
-        if !self.supervised {
-            self.supervisors.push(supervise(command.arg(SUPERVISED_FLAG)));
-        }
-        let child = command.stdout(Stdio::null()).stderr(log).spawn();
-        self.nodes[node] = Some(child.expect("spawn the process"));
+        self.nodes[node] = Some(Process::start(command, self.dir.path(), name));
     }
 
     pub fn start_unless_running(&mut self, node: usize) {
@@ -289,8 +285,7 @@ impl Lab {
 
     /// Returns the PID of a running node.
     pub fn pid(&self, node: usize) -> Pid {
-        let child = self.nodes[node].as_ref().expect("the node was started");
-        Pid::from_child(child)
+        self.nodes[node].as_ref().expect("the node was started").pid()
     }
 
     /// Returns the PID of the node process itself. [`Self::pid`] returns its supervisor, if it has
@@ -307,8 +302,7 @@ impl Lab {
 
     /// Waits for `node` to exit.
     pub fn wait_exit(&mut self, node: usize) {
-        let child = self.nodes[node].take();
-        child.expect("the node was started").wait().expect("wait for the child");
+        self.nodes[node].take().expect("the node was started").reap();
     }
 
     /// Deletes the promise of a stopped node, as a reboot does.
@@ -412,8 +406,8 @@ impl Drop for Lab {
                 .expect("return to the original namespace");
         }
         for node in 0..self.len() {
-            let Some(child) = &mut self.nodes[node] else { continue };
-            let _may_have_exited = child.kill().and_then(|()| child.wait());
+            let Some(process) = self.nodes[node].take() else { continue };
+            drop(process);
             if thread::panicking() {
                 eprintln!("-- {}\n{}", self.hosts[node].name, self.log(node));
             }

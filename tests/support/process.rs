@@ -79,6 +79,11 @@ impl Process {
         poll_until(timeout, || self.child.try_wait().expect("poll the child"))
     }
 
+    /// Waits for the process to exit, without a timeout and without the latency of polling.
+    pub(crate) fn reap(mut self) {
+        self.child.wait().expect("wait for the child");
+    }
+
     /// Kills the process and reaps it.
     pub fn kill(&mut self) {
         watch::wait_until_nodes_polled();

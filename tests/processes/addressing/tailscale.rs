@@ -18,6 +18,7 @@ use support::NAMES;
 use support::cluster::{Timing, on_loopback};
 use support::http::Client;
 use support::net::Net;
+use support::node::Node;
 use support::process::{Process, SUPERVISED_FLAG, program};
 use support::wait_for;
 use tempfile::TempDir;
@@ -101,10 +102,10 @@ impl SingleNode {
         let timing = "election: {heartbeat_interval: 100ms, lease: 1s}";
         let entry = &self.hosts_entry;
         fs::write(&config, format!("voters: [a]\n{timing}\nhosts:\n  a: {{{entry}}}\n")).unwrap();
-        let mut command = program(&self.net);
+        let node = Node::default().config(config).data_dir(self.dir.path().join("data"));
+        let mut command = node.promise_in_data_dir().command(program(&self.net));
+        command.args(extra_args);
         prepend_path(&mut command, &fake_tailscale(&self.bin_dir(), script));
-        command.args(["run", "--promise-in-data-dir", "--config"]).arg(config);
-        command.arg("--data-dir").arg(self.dir.path().join("data")).args(extra_args);
         if self.notify_socket().exists() {
             command.env("NOTIFY_SOCKET", self.notify_socket());
         }

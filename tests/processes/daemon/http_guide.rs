@@ -10,6 +10,7 @@ use support::config::KEY;
 use support::documents::text;
 use support::harness::needs;
 use support::net::Net;
+use support::node::Node;
 use support::process::{Process, program};
 use support::{WAIT_TIMEOUT, poll_until, wait_for};
 
@@ -147,8 +148,8 @@ election: {{lease: 10s, heartbeat_interval: 250ms, failback: false}}
     );
     fs::write(dir.join("config.yaml"), config).expect("write the configuration");
     let nodes = ["a", "b", "c", "d"].map(|name| {
-        let mut command = program(net);
-        command.args(["run", "--config", "config.yaml", "--node", name]).current_dir(dir);
+        let mut command = Node::named(name).config("config.yaml").command(program(net));
+        command.current_dir(dir);
         Process::start(command, dir, name)
     });
     wait_for("a to lead", || {

@@ -1,6 +1,7 @@
 //! Runs the commands in `docs/operations.md` that move leadership.
 
 use super::{ALL, three_voters};
+use support::node::Node;
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
 
@@ -84,10 +85,7 @@ fn observer_forwards_commands_that_move_leadership() {
     cluster.encrypt();
     cluster.start_all();
     cluster.wait_agreed(&ALL);
-    let mut command = program(cluster.net(0));
-    command
-        .args(["run", "--node", "observer", "--address", "127.0.0.9"])
-        .current_dir(cluster.dir.path());
+    let command = cluster.command_of(0, Node::named("observer").address("127.0.0.9"));
     let _observer = Process::start(command, cluster.dir.path(), "observer");
     let run = |args: &[&str]| {
         let output = program(cluster.net(0)).args(args).args(["--url", "127.0.0.9"]).output();

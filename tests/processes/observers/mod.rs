@@ -14,6 +14,7 @@ use support::cluster::{Cluster, Timing, on_loopback};
 use support::http::Client;
 use support::legacy::MockOrchestrator;
 use support::net::Net;
+use support::node::Node;
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
 
@@ -27,10 +28,8 @@ const OBSERVER_ADDRESS: &str = "127.0.0.77:8770";
 fn start_observer(cluster: &Cluster, net: &Arc<Net>, name: &str, arguments: &[&str]) -> Process {
     let home = cluster.dir.path().join(format!("home-of-{name}"));
     fs::create_dir_all(&home).unwrap();
-    let mut command = program(net);
-    command
-        .args(["run", "--node", name, "--address", OBSERVER_ADDRESS, "--data-dir"])
-        .arg(home.join("data"));
+    let node = Node::named(name).address(OBSERVER_ADDRESS).data_dir(home.join("data"));
+    let mut command = node.command(program(net));
     command.args(arguments).current_dir(&home).env("RINGRIFT_CONFIG", home.join("none.yaml"));
     Process::start(command, cluster.dir.path(), name)
 }
@@ -135,20 +134,13 @@ fn shadows_report_differences_and_never_lead() {
     cluster.start_all();
     cluster.wait_settled();
     let (leader, _) = cluster.wait_agreed(&[0, 1, 2, 3, 4]);
-    let net = Arc::clone(cluster.net(0));
     let start = |node: usize| {
         let dir = cluster.dir.path();
-        let mut command = program(&net);
-        command.args([
-            "run",
-            "--node",
-            NAMES[node],
-            "--port",
-            "8771",
-            "--shadow",
-            &cluster.url(node),
-        ]);
-        command.arg("--data-dir").arg(dir.join(format!("shadow-{node}"))).current_dir(dir);
+        let options = Node::named(NAMES[node])
+            .option("--port", "8771")
+            .option("--shadow", cluster.url(node))
+            .data_dir(dir.join(format!("shadow-{node}")));
+        let command = cluster.command_of(node, options);
         Process::start(command, dir, &format!("shadow-{node}"))
     };
     let mut shadows: Vec<_> = (0..5).map(start).collect();

@@ -13,7 +13,8 @@ use std::time::Instant;
 use support::daemon::work_status::{ALL, Fixture, OBSERVER};
 use support::harness::needs;
 use support::network::Links;
-use support::process::{Process, program};
+use support::node::Node;
+use support::process::Process;
 use support::{NAMES, poll_until, wait_for};
 
 #[test]
@@ -83,13 +84,12 @@ fn voter_without_its_programs_could_not_take_over() {
     for (node, dir) in dirs.iter().enumerate() {
         fs::create_dir(dir).expect("create the directory");
         ["promote", "worker"].iter().for_each(|name| install_script(&dir.join(name), 0o755));
-        let mut command = program(fixture.cluster.net(node));
-        let work: &[&str] = if node == OBSERVER { &[] } else { &["--", "worker", "forever"] };
-        command
-            .args([if work.is_empty() { "run" } else { "exec" }, "--node", NAMES[node]])
-            .args(work);
+        let mut options = Node::named(NAMES[node]);
+        if node != OBSERVER {
+            options = options.exec(&["worker", "forever"]);
+        }
+        let mut command = fixture.cluster.command_of(node, options);
         command.env("PATH", format!("{}:/usr/bin:/bin", dir.display()));
-        command.current_dir(fixture.cluster.dir.path());
         fixture.cluster.start_with(node, command);
     }
     fixture.wait_healthy();

@@ -20,7 +20,8 @@ use support::cluster::{Cluster, Timing, on_loopback};
 use support::harness::needs;
 use support::legacy::MockOrchestrator;
 use support::net::Net;
-use support::process::{Process, SUPERVISED_FLAG, program};
+use support::node::Node;
+use support::process::Process;
 use support::{NAMES, poll_until};
 
 /// A heartbeat of 15 s and a lease of 60 s, compressed sixty-fold.
@@ -263,20 +264,12 @@ fn alerts_fire_only_on_faults() {
     drop(strace);
     prometheus.wait_for("the disk has recovered", &[], &[]);
 
-    let mut duplicate = program(cluster.net(3));
-    duplicate.args([
-        "run",
-        SUPERVISED_FLAG,
-        "--node",
-        NAMES[3],
-        "--address",
-        "127.0.0.77",
-        "--promise-in-data-dir",
-    ]);
-    duplicate
-        .arg("--data-dir")
-        .arg(cluster.dir.path().join("twin"))
-        .current_dir(cluster.dir.path());
+    let options = Node::named(NAMES[3])
+        .address("127.0.0.77")
+        .data_dir(cluster.dir.path().join("twin"))
+        .promise_in_data_dir()
+        .without_supervisor();
+    let duplicate = cluster.command_of(3, options);
     let duplicate = Process::start(duplicate, cluster.dir.path(), "twin");
     prometheus.wait_for("duplicate node ID", &["NameTaken"], &["Forgery"]);
     drop(duplicate);
@@ -315,11 +308,13 @@ fn shadows_raise_only_shadow_alerts() {
     for (node, name) in NAMES.into_iter().enumerate() {
         let shadowed_address =
             if node == 0 { "127.0.0.97:8770".to_owned() } else { cluster.http(node).to_string() };
-        let mut command = program(&net);
-        command.args(["run", "--node", name, "--port", "8771", "--shadow", &shadowed_address]);
         let shadow = format!("shadow-{node}");
-        command.args(["--promise-in-data-dir", "--data-dir"]).arg(dir.join(&shadow));
-        command.current_dir(&dir);
+        let options = Node::named(name)
+            .option("--port", "8771")
+            .option("--shadow", shadowed_address)
+            .data_dir(dir.join(&shadow))
+            .promise_in_data_dir();
+        let command = cluster.command_of(node, options);
         processes.push(Process::start(command, &dir, &shadow));
         shadows.push(format!("{}:8771", cluster.address(node)));
     }

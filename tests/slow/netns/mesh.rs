@@ -14,7 +14,8 @@ use tempfile::TempDir;
 use support::harness::needs;
 use support::http::Client;
 use support::net::Net;
-use support::process::{Process, SUPERVISED_FLAG, program};
+use support::node::Node;
+use support::process::{Process, program};
 use support::{WAIT_TIMEOUT, wait_for};
 
 /// Nodes on the loopback addresses of one namespace. The first five are voters.
@@ -56,17 +57,8 @@ impl LoopbackCluster {
         cluster.add_filter("firewall", &format!("ip saddr {blocked}\nip daddr {blocked}"));
         for node in 0..size {
             let name = format!("n{node}");
-            let mut command = program(&cluster.net);
-            command.args([
-                "run",
-                SUPERVISED_FLAG,
-                "-c",
-                "hosts.yaml",
-                "--node",
-                &name,
-                "--data-dir",
-                &name,
-            ]);
+            let options = Node::named(&name).config("hosts.yaml").data_dir(&name);
+            let mut command = options.without_supervisor().command(program(&cluster.net));
             command.current_dir(cluster.dir.path());
             cluster.nodes.push(Process::start(command, cluster.dir.path(), &name));
             sleep(Duration::from_millis(100));

@@ -626,9 +626,7 @@ fn old_node_refuses_a_service_and_old_leader_grants_it() {
     let old = released_binary("0.3.0");
     let mut fixture = Fixture::without_nodes(IP);
     for node in [0, 1] {
-        let mut command = fixture.cluster.net(node).command(&old);
-        command.args(["run", "--node", NAMES[node]]).current_dir(fixture.cluster.dir.path());
-        fixture.cluster.start_with(node, command);
+        fixture.cluster.start_binary(node, &old);
     }
     fixture.cluster.start(2);
     fixture.cluster.wait_settled();

@@ -17,7 +17,6 @@ use std::fs;
 use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
@@ -27,13 +26,6 @@ use support::http::Client;
 use support::releases::{PREVIOUS_RELEASE, current_binary, next_version_binary, released_binary};
 use support::watch::Tenure;
 use support::{NAMES, wait_for};
-
-/// Starts `node` with the given binary.
-fn start(cluster: &mut Cluster, node: usize, program: &Path) {
-    let mut command: Command = cluster.net(node).command(program);
-    command.args(["run", "--node", NAMES[node]]).current_dir(cluster.dir.path());
-    cluster.start_with(node, command);
-}
 
 /// Polls several routes of a node until `stop` is set, and counts the responses.
 fn generate_load(http: SocketAddr, stop: &AtomicBool, responses: &AtomicU64) {
@@ -85,7 +77,7 @@ fn unknown_kinds(cluster: &Cluster, node: usize) -> u64 {
 fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
     cluster.signal(node, Signal::TERM);
     assert_eq!(cluster.wait_exit(node), Some(0));
-    start(cluster, node, program);
+    cluster.start_binary(node, program);
     wait_for("the node to be ready", || {
         cluster.request(node, "GET", "/ready").filter(|response| response.status == 200).map(drop)
     });
@@ -153,7 +145,7 @@ fn upgrade_and_roll_back(release: &str, encrypted: bool) {
         cluster.encrypt();
     }
     let watch = cluster.watch();
-    ALL.into_iter().for_each(|node| start(&mut cluster, node, &old_binary));
+    ALL.into_iter().for_each(|node| cluster.start_binary(node, &old_binary));
     cluster.wait_settled();
     let (_, term) = cluster.wait_agreed(&ALL);
     under_load(&mut cluster, |cluster| {
@@ -210,7 +202,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
     // That release uses the key's legacy name.
     cluster.config.replace("preempt_delay", "takeover_after");
     let watch = cluster.watch();
-    ALL.into_iter().for_each(|node| start(&mut cluster, node, &old_binary));
+    ALL.into_iter().for_each(|node| cluster.start_binary(node, &old_binary));
     let (leader, term) = cluster.wait_agreed(&ALL);
     let drained = ALL.into_iter().find(|&node| node != leader).unwrap();
     let response = cluster.request(drained, "POST", "/election/drain").expect("no response");
@@ -219,7 +211,7 @@ fn full_restart_from_31724bf_continues_in_higher_term() {
         for node in ALL {
             cluster.signal(node, Signal::TERM);
             assert_eq!(cluster.wait_exit(node), Some(0));
-            start(cluster, node, &current_binary());
+            cluster.start_binary(node, &current_binary());
         }
         cluster.wait_agreed(&ALL)
     });
@@ -235,11 +227,11 @@ fn mixed_cluster_with_31724bf_reports_incompatibility() {
     let old_binary = released_binary("31724bf");
     let mut cluster = on_loopback(5, LONG_LEASE);
     cluster.config.replace("preempt_delay", "takeover_after");
-    ALL.into_iter().for_each(|node| start(&mut cluster, node, &old_binary));
+    ALL.into_iter().for_each(|node| cluster.start_binary(node, &old_binary));
     cluster.wait_agreed(&ALL);
     cluster.signal(4, Signal::TERM);
     assert_eq!(cluster.wait_exit(4), Some(0));
-    start(&mut cluster, 4, &current_binary());
+    cluster.start_binary(4, &current_binary());
     wait_for("the upgraded node to report the problem", || {
         let status = cluster.try_status(4)?;
         let problems = status.0["problems"].as_array()?.clone();
@@ -304,7 +296,7 @@ fn format_upgrade_causes_no_unplanned_election() {
     let next = next_version_binary();
     let mut cluster = on_loopback(5, LONG_LEASE);
     let watch = cluster.watch();
-    ALL.into_iter().for_each(|node| start(&mut cluster, node, &current_binary()));
+    ALL.into_iter().for_each(|node| cluster.start_binary(node, &current_binary()));
     cluster.wait_settled();
     let (_, term) = cluster.wait_agreed(&ALL);
     under_load(&mut cluster, |cluster| {
@@ -338,7 +330,7 @@ fn locks_require_support_on_all_voters() {
     let (old_binary, new_binary) = (released_binary("8902267"), current_binary());
     let mut cluster = on_loopback(5, LONG_LEASE);
     (0..5).for_each(|node| {
-        start(&mut cluster, node, if node == 4 { &old_binary } else { &new_binary });
+        cluster.start_binary(node, if node == 4 { &old_binary } else { &new_binary });
     });
     cluster.wait_agreed(&ALL);
     cluster.transfer_to(0);

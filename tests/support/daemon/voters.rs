@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use crate::config::ConfigFile;
 use crate::http::Client;
 use crate::net::Net;
-use crate::process::{Process, SUPERVISED_FLAG, program};
+use crate::node::Node;
+use crate::process::{Process, program};
 use crate::watch::Watch;
 use crate::{poll_until, wait_for};
 
@@ -108,19 +109,15 @@ impl DynamicCluster {
 
     pub fn start_at(&mut self, node: usize, listen_address: SocketAddr) {
         let (name, ip) = (name(node), listen_address.ip().to_string());
-        let mut command = program(&self.net);
-        command.args([
-            "run",
-            SUPERVISED_FLAG,
-            "--promise-in-data-dir",
-            "--node",
-            &name,
-            "--address",
-            &ip,
-        ]);
         // Use a private copy, since the test may rewrite the file before a slow node has read it.
         let config = self.config.copy_to(self.dir.path().join(format!("{name}.yaml")));
-        command.arg("--config").arg(config.path()).arg("--data-dir").arg(self.data_dir(node));
+        let command = Node::named(&name)
+            .address(&ip)
+            .config(config.path())
+            .data_dir(self.data_dir(node))
+            .promise_in_data_dir()
+            .without_supervisor()
+            .command(program(&self.net));
         let process = Process::start(command, self.dir.path(), &name);
         self.nodes.resize_with(self.nodes.len().max(node + 1), || None);
         self.nodes[node] = Some(process);

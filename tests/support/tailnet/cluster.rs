@@ -4,6 +4,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 
+use crate::node::Node;
 use crate::process::Process;
 use crate::tailnet::{Machine, Mode, PROXY, Tailnet};
 use crate::{WAIT_TIMEOUT, poll_until};
@@ -11,8 +12,8 @@ use crate::{WAIT_TIMEOUT, poll_until};
 /// A tailnet, and the node process on each machine that is running one.
 pub struct Cluster {
     nodes: Vec<Option<Process>>,
-    /// The subcommand that starts a node, and the arguments that follow its options.
-    command: (&'static str, &'static str),
+    /// The options that all nodes share.
+    options: Node,
     /// Whether `setup` has configured the machines, which also saves their proxy setting.
     is_set_up: bool,
     pub tailnet: Tailnet,
@@ -27,7 +28,7 @@ impl Cluster {
     /// Prepares the machines of an existing tailnet, without configuring them.
     pub fn on(tailnet: Tailnet) -> Self {
         let nodes = tailnet.machines.iter().map(|_| None).collect();
-        Self { nodes, command: ("run", ""), is_set_up: false, tailnet }
+        Self { nodes, options: Node::default(), is_set_up: false, tailnet }
     }
 
     /// Prepares machines with a file in the style of the shipped one, followed by `settings`.
@@ -71,7 +72,8 @@ impl Cluster {
     /// Makes the nodes run a program on the leader, which records its machine in
     /// [`Cluster::starts`].
     pub fn with_exec(mut self) -> Self {
-        self.command = ("exec", "-- sh -c 'hostname >>../starts; exec sleep infinity'");
+        self.options =
+            self.options.exec(&["sh", "-c", "hostname >>../starts; exec sleep infinity"]);
         self
     }
 
@@ -82,11 +84,11 @@ impl Cluster {
     }
 
     pub fn start(&mut self, node: usize) {
-        let (subcommand, trailing_args) = self.command;
-        let needs_proxy = self[node].mode == Mode::Userspace && !self.is_set_up;
-        let proxy = if needs_proxy { format!("--proxy {PROXY}") } else { String::new() };
-        let command = format!("ringrift-p2p {subcommand} {proxy} {trailing_args}");
-        self.nodes[node] = Some(self[node].spawn("node", &command));
+        let mut options = self.options.clone();
+        if self[node].mode == Mode::Userspace && !self.is_set_up {
+            options = options.option("--proxy", PROXY);
+        }
+        self.nodes[node] = Some(self[node].start_node(options));
     }
 
     /// Starts every node, and returns the leader.

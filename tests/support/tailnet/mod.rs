@@ -26,6 +26,7 @@ use crate::documents::file;
 use crate::harness::{needs, needs_root, skip_for_lack_of};
 use crate::http::Client;
 use crate::net::Net;
+use crate::node::Node;
 use crate::process::Process;
 use crate::target::Target;
 use crate::wait_for;
@@ -184,18 +185,15 @@ impl Machine {
         format!("100.64.0.{}", self.number)
     }
 
-    /// Prepares a shell command. `ringrift-p2p` and `tailscale` are in its path.
-    fn shell(&self, script: &str) -> Command {
+    /// Prepares a command on the machine. `ringrift-p2p` and `tailscale` are in its path.
+    fn command(&self, program: &str) -> Command {
         let binary_dir = Path::new(Target::current().binary)
             .parent()
             .expect("the binary has no parent directory");
         let system_path = env::var("PATH").unwrap_or_default();
         let mut command = self.net.command("nsenter");
         command.arg(format!("--target={}", self.init.pid().as_raw_nonzero()));
-        command
-            .args(["--mount", "--uts", "env", "-C"])
-            .arg(&self.dir)
-            .args(["bash", "-ec", script]);
+        command.args(["--mount", "--uts", "env", "-C"]).arg(&self.dir).arg(program);
         command.env(
             "PATH",
             format!("{}:{}:{system_path}", binary_dir.display(), binaries_dir().display()),
@@ -204,6 +202,17 @@ impl Machine {
         command.env("TS_NO_LOGS_NO_SUPPORT", "true").env("TS_PANIC_IF_HIT_MAIN_CONTROL", "1");
         command.env("TS_DEBUG_FIREWALL_MODE", "nftables");
         command
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut command = self.command("bash");
+        command.args(["-ec", script]);
+        command
+    }
+
+    /// Starts a node, which logs to `node.log`.
+    pub fn start_node(&self, node: Node) -> Process {
+        Process::start(node.command(self.command("ringrift-p2p")), &self.dir, "node")
     }
 
     /// Starts a program in the background. Its output goes to files that are named after `name`.

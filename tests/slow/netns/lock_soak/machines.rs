@@ -10,7 +10,7 @@ use std::{env, fs};
 use support::NAMES;
 use support::cluster::{Cluster, Timing};
 use support::network::Network;
-use support::process::SUPERVISED_FLAG;
+use support::node::Node;
 
 pub const MACHINES: usize = 5;
 
@@ -59,8 +59,7 @@ impl Machines {
     pub fn start_node(&mut self, machine: usize) {
         let path = self.dir().join(format!("{machine}.yaml"));
         fs::write(path, self.config(machine)).expect("write the configuration");
-        let mut command = self.command(machine);
-        command.args(["run", SUPERVISED_FLAG]);
+        let command = Node::default().without_supervisor().command(self.command(machine));
         self.cluster.start_with(machine, command);
     }
 

@@ -18,8 +18,9 @@ use support::address_log::AddressLog;
 use support::cluster::{Cluster, Timing};
 use support::lan::{self, Lan};
 use support::network::Network;
+use support::node::Node;
 use support::probe::Probe;
-use support::process::{Process, SUPERVISED_FLAG};
+use support::process::Process;
 
 pub const MACHINES: usize = 3;
 pub const SERVERS: [usize; 2] = [0, 1];
@@ -142,8 +143,7 @@ impl Machines {
     }
 
     pub fn start_node(&mut self, machine: usize) {
-        let mut command = self.command(machine);
-        command.args(["run", SUPERVISED_FLAG]);
+        let command = Node::default().without_supervisor().command(self.command(machine));
         self.cluster.start_with(machine, command);
     }
 

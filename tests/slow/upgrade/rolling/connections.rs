@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::{replace, start};
+use super::replace;
 use crate::upgrade::{ALL, LONG_LEASE};
 use support::clients::{self, write};
 use support::cluster::{Cluster, on_loopback};
@@ -48,7 +48,7 @@ fn upgrade_and_roll_back(release: &str) {
     for node in ALL {
         let service = SocketAddr::new(cluster.address(node).into(), 6_379);
         clients::serve(cluster.net(node), service, node, cluster.http(node), &store);
-        start(&mut cluster, node, if node < 2 { &old_binary } else { &new_binary });
+        cluster.start_binary(node, if node < 2 { &old_binary } else { &new_binary });
     }
     assert_all_reach(&cluster, 0);
     assert_all_reach(&cluster, 2);

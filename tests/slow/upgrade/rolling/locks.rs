@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{replace, start, unknown_kinds};
+use super::{replace, unknown_kinds};
 use crate::upgrade::{ALL, LONG_LEASE};
 use support::cluster::{Cluster, on_loopback};
 use support::documents::file;
@@ -229,7 +229,7 @@ impl Workload {
 
 fn start_voters(binary: &Path, leader: usize) -> Cluster {
     let mut cluster = on_loopback(5, LONG_LEASE);
-    ALL.into_iter().for_each(|node| start(&mut cluster, node, binary));
+    ALL.into_iter().for_each(|node| cluster.start_binary(node, binary));
     cluster.wait_settled();
     cluster.transfer_to(leader);
     cluster
@@ -333,9 +333,9 @@ fn ttl_stays_limited_if_voters_restart_during_a_rollback() {
         });
     }
     ALL.into_iter().for_each(|node| cluster.kill(node));
-    (0..4).for_each(|node| start(&mut cluster, node, &current_binary()));
+    (0..4).for_each(|node| cluster.start_binary(node, &current_binary()));
     assert_eq!(ttl_limited_by(&cluster, 2).as_deref(), Some(NAMES[4]));
-    start(&mut cluster, 4, &current_binary());
+    cluster.start_binary(4, &current_binary());
     wait_for("an unlimited TTL", || ttl_limited_by(&cluster, 2).is_none().then_some(()));
 }
 
@@ -355,7 +355,7 @@ fn old_voter_is_not_elected_during_a_long_grant() {
     let (leader, _) = cluster.wait_agreed(&ALL);
     cluster.kill(leader);
     cluster.wait_agreed(&cluster.running());
-    start(&mut cluster, leader, &current_binary());
+    cluster.start_binary(leader, &current_binary());
     cluster.wait_agreed(&ALL);
     for node in ALL {
         let response = request(&cluster, node, "x", &json!({ "attempt": 2 }), &["held", "yours"]);

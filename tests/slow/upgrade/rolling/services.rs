@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use super::{replace, start};
+use super::replace;
 use crate::upgrade::get_json;
 use support::address_log::AddressLog;
 use support::cluster::{Cluster, Timing};
@@ -50,7 +50,7 @@ impl Fixture {
             cluster.config.remove_key(key);
         }
         cluster.encrypt();
-        NODES.into_iter().for_each(|node| start(&mut cluster, node, binary));
+        NODES.into_iter().for_each(|node| cluster.start_binary(node, binary));
         cluster.wait_agreed(&NODES);
         let addresses = AddressLog::start(&lan);
         let (locks, default_ttl_clients) = (Vec::new(), Vec::new());

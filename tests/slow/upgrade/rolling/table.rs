@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{assert_all_decoded, replace, start};
+use super::{assert_all_decoded, replace};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 use support::cluster::{Cluster, on_loopback};
 use support::process::Process;
@@ -33,7 +33,7 @@ impl Workload {
     fn start(release: &str) -> Self {
         let binaries = [released_binary(release), current_binary()];
         let mut cluster = on_loopback(5, LONG_LEASE);
-        ALL.into_iter().for_each(|node| start(&mut cluster, node, &binaries[0]));
+        ALL.into_iter().for_each(|node| cluster.start_binary(node, &binaries[0]));
         cluster.wait_settled();
         cluster.transfer_to(0);
         let mut workload = Self { locks: Vec::new(), history: Vec::new(), binaries, cluster };

@@ -2,7 +2,6 @@
 
 use rustix::process::Signal;
 
-use super::start;
 use crate::upgrade::LONG_LEASE;
 use support::cluster::on_loopback;
 use support::process::Process;
@@ -25,7 +24,7 @@ fn witness_explains_why_it_does_not_vote_for_0_2_0() {
 
     cluster.signal(1, Signal::TERM);
     cluster.wait_exit(1);
-    start(&mut cluster, 1, &release);
+    cluster.start_binary(1, &release);
     cluster.wait_agreed(&[0, 1, 2]);
     cluster.kill(0);
     let reason = wait_for("the reason", || {

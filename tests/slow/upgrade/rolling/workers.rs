@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
-use super::{assert_all_decoded, replace, start};
+use super::{assert_all_decoded, replace};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 use support::cluster::{Cluster, on_loopback};
-use support::process::{Process, program};
+use support::node::Node;
+use support::process::Process;
 use support::releases::released_binary;
 use support::wait_for;
 
@@ -19,7 +20,7 @@ fn names(cluster: &Cluster, node: usize, path: &str, field: &str) -> Vec<Value> 
 fn labels_never_reach_0_5_0_even_after_a_rollback() {
     let release = released_binary("0.5.0");
     let mut cluster = on_loopback(5, LONG_LEASE);
-    (0..3).for_each(|node| start(&mut cluster, node, &release));
+    (0..3).for_each(|node| cluster.start_binary(node, &release));
     for node in [3, 4] {
         let mut command = cluster.supervised_command(node);
         command.args(["--label", "gpu=h100"]);
@@ -34,8 +35,8 @@ fn labels_never_reach_0_5_0_even_after_a_rollback() {
 }
 
 fn start_worker(cluster: &Cluster, name: &str, options: &[&str]) -> Process {
-    let mut command = program(cluster.net(0));
-    command.args(["run", "--node", name]).args(options).current_dir(cluster.dir.path());
+    let mut command = cluster.command_of(0, Node::named(name));
+    command.args(options);
     Process::start(command, cluster.dir.path(), name)
 }
 
@@ -45,7 +46,7 @@ fn leader_of_0_5_0_passes_over_a_non_voting_node() {
     let mut cluster = on_loopback(5, LONG_LEASE);
     let extra = "membership: {open: true}\nstandbys: all\nvoters_replace_after: 5s\n";
     cluster.config.append(extra);
-    ALL.into_iter().for_each(|node| start(&mut cluster, node, &release));
+    ALL.into_iter().for_each(|node| cluster.start_binary(node, &release));
     let (leader, _) = cluster.wait_agreed(&ALL);
     // By both age and name, this node would be promoted first.
     let _spot = start_worker(&cluster, "spot", &["--address", "127.0.0.77", "--non-voting"]);
