@@ -33,6 +33,7 @@ pub mod network;
 pub mod node;
 pub mod probe;
 pub mod process;
+pub mod prometheus;
 pub mod releases;
 pub mod report;
 pub mod scratch;

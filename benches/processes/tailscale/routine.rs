@@ -7,12 +7,14 @@
 
 use core::time::Duration;
 use serde_json::json;
+use std::thread;
 use std::time::Instant;
-use std::{fs, thread};
 
 use super::{Contender, OBSERVATION_TIME, Trial};
+use support::documents;
 use support::harness::needs;
 use support::process::Process;
+use support::prometheus::{Prometheus, Settings};
 use support::report::Report;
 use support::tailnet::{Machine, Mode, Tailnet};
 use support::wait_for;
@@ -52,29 +54,25 @@ fn start_serf(machine: &Machine, seed: &Machine) -> Process {
         .spawn("serf", &format!("serf agent -bind {ip} -retry-join {seed} -retry-interval 1s >&2"))
 }
 
-fn start_prometheus(machine: &Machine, machines: &[Machine]) -> Process {
-    let targets: Vec<_> = machines.iter().map(|machine| format!("{}:8770", machine.ip())).collect();
-    let config = json!({
-        "global": {"scrape_interval": "5s", "evaluation_interval": "5s"},
-        "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/config/prometheus/alerts.yaml")],
-        "scrape_configs": [{"job_name": "ringrift", "static_configs": [{"targets": targets}]}],
-    });
-    fs::write(machine.dir.join("prometheus.yaml"), config.to_string()).expect("write the file");
-    let prometheus = machine
-        .spawn("prometheus", "prometheus --config.file prometheus.yaml --storage.tsdb.path tsdb");
+fn start_prometheus(machine: &Machine, machines: &[Machine]) -> Prometheus {
+    let targets = machines.iter().map(|machine| format!("{}:8770", machine.ip())).collect();
+    let settings = Settings {
+        jobs: &[("ringrift", targets)],
+        rules: &documents::text("config/prometheus/alerts.yaml"),
+        interval: Duration::from_secs(5),
+        scrape_timeout: Duration::from_secs(5),
+    };
+    let prometheus = Prometheus::start(&machine.net, &machine.dir, &settings);
     wait_for("every node to be scraped", || {
-        (query(machine, "ringrift_p2p_build_info", "instance")?.len() == MACHINES).then_some(())
+        (prometheus.query("ringrift_p2p_build_info")?.len() == MACHINES).then_some(())
     });
     prometheus
 }
 
-/// Returns `label` of each series that the URL-encoded `expression` selects.
-fn query(machine: &Machine, expression: &str, label: &str) -> Option<Vec<String>> {
-    let (_, body) = machine
-        .try_run(&format!("curl -s 'http://127.0.0.1:9090/api/v1/query?query={expression}'"));
-    let response: serde_json::Value = serde_json::from_str(&body).ok()?;
-    let series = response["data"]["result"].as_array()?.iter();
-    series.map(|series| series["metric"][label].as_str().map(str::to_owned)).collect()
+/// Returns the name of each alert that has fired.
+fn fired_alerts(prometheus: &Prometheus) -> Option<Vec<String>> {
+    let fired = prometheus.query(r#"max_over_time(ALERTS{alertstate="firing"}[1h])"#)?;
+    fired.iter().map(|series| series["metric"]["alertname"].as_str().map(str::to_owned)).collect()
 }
 
 /// Returns how many deaths each node has declared.
@@ -122,9 +120,7 @@ pub fn run() {
     let machines = &trial.tailnet.machines;
     let agents: Vec<_> = machines.iter().map(|machine| start_serf(machine, &machines[0])).collect();
     let (leader, mut term) = trial.settle(0);
-    let monitor =
-        machines.iter().position(|machine| machine.name == leader.name).expect("a machine leads");
-    let _prometheus = start_prometheus(leader, machines);
+    let prometheus = start_prometheus(leader, machines);
 
     let (mut elections, mut fatal_for_us, mut fatal_for_serf) = (0, 0, 0);
     for event in EVENTS {
@@ -142,8 +138,7 @@ pub fn run() {
         }
     }
     let machines = &trial.tailnet.machines;
-    let fired = "max_over_time(ALERTS%7Balertstate=%22firing%22%7D%5B1h%5D)";
-    let alerts = query(&machines[monitor], fired, "alertname").expect("Prometheus should respond");
+    let alerts = fired_alerts(&prometheus).expect("Prometheus should respond");
     let (our_time, serf_time) = detection_times(machines, &agents);
 
     for (what, ours, serfs) in [

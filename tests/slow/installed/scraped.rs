@@ -6,7 +6,6 @@
 
 use core::time::Duration;
 use rustix::process::Signal;
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
@@ -19,9 +18,9 @@ use super::read_repo_file;
 use support::cluster::{Cluster, Timing, on_loopback};
 use support::harness::needs;
 use support::legacy::MockOrchestrator;
-use support::net::Net;
 use support::node::Node;
 use support::process::Process;
+use support::prometheus::{Prometheus, Settings};
 use support::{NAMES, poll_until};
 
 /// A heartbeat of 15 s and a lease of 60 s, compressed sixty-fold.
@@ -101,92 +100,44 @@ fn voter_targets(cluster: &Cluster) -> impl Iterator<Item = String> {
     (0..cluster.len()).map(|node| cluster.http(node).to_string())
 }
 
-/// A running Prometheus.
-struct Prometheus {
-    net: Arc<Net>,
-    target_count: usize,
-    _process: Process,
+/// Starts Prometheus, and waits until every target has more history than the longest rule window.
+fn start_prometheus(cluster: &Cluster, jobs: &[(&str, Vec<String>)]) -> Prometheus {
+    let settings = Settings {
+        jobs,
+        rules: &compress_time(&read_repo_file("config/prometheus/alerts.yaml")),
+        interval: Duration::from_millis(500),
+        scrape_timeout: Duration::from_millis(400),
+    };
+    let prometheus = Prometheus::start(cluster.net(0), cluster.dir.path(), &settings);
+
+    let target_count: usize = jobs.iter().map(|(_, targets)| targets.len()).sum();
+    let all_up = poll_until(ALERT_TIMEOUT, || {
+        (prometheus.query("up offset 35s == 1")?.len() == target_count).then_some(())
+    });
+    assert!(all_up.is_some(), "not all {target_count} targets are up");
+    prometheus
 }
 
-impl Prometheus {
-    fn start(cluster: &Cluster, jobs: &[(&str, Vec<String>)]) -> Self {
-        let dir = cluster.dir.path();
-        let rules = compress_time(&read_repo_file("config/prometheus/alerts.yaml"));
-        std::fs::write(dir.join("alerts.yaml"), rules).unwrap();
-        let mut config =
-            "global: {scrape_interval: 500ms, scrape_timeout: 400ms, evaluation_interval: 500ms}\n\
-             rule_files: [alerts.yaml]\nscrape_configs:\n"
-                .to_owned();
-        for (job, targets) in jobs {
-            let line =
-                format!("  - {{job_name: {job}, static_configs: [{{targets: {targets:?}}}]}}\n");
-            config.push_str(&line);
-        }
-        std::fs::write(dir.join("prometheus.yml"), config).unwrap();
-        let mut command = cluster.net(0).command("prometheus");
-        command.current_dir(dir).args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"]);
-        command.args(["--web.listen-address=127.0.0.1:9090", "--log.level=warn"]);
-        let net = Arc::clone(cluster.net(0));
-        let target_count = jobs.iter().map(|(_, targets)| targets.len()).sum();
-        Self { net, target_count, _process: Process::start(command, dir, "prometheus") }
-    }
-
-    fn get(&self, path: &str) -> Option<Value> {
-        let mut curl = self.net.command("curl");
-        let response =
-            curl.args(["-sfg", &format!("http://127.0.0.1:9090/api/v1/{path}")]).output();
-        serde_json::from_slice(&response.ok()?.stdout).ok()
-    }
-
-    /// Waits until every target has more history than the longest rule window.
-    fn wait_for_windows(&self) {
-        let query = "query?query=count(up%20offset%2035s%20==%201)";
-        let all_up = poll_until(ALERT_TIMEOUT, || {
-            let response = self.get(query)?;
-            let count =
-                response["data"]["result"][0]["value"][1].as_str()?.parse::<usize>().ok()?;
-            (count == self.target_count).then_some(())
-        });
-        assert!(all_up.is_some(), "not all {} targets are up", self.target_count);
-    }
-
-    /// Returns the alerts that are currently firing.
-    fn firing(&self) -> Option<BTreeSet<String>> {
-        let alerts = self.get("alerts")?;
-        let alerts = alerts["data"]["alerts"].as_array()?;
-        for alert in alerts {
-            let annotations = alert["annotations"].to_string();
-            assert!(!annotations.contains("<error"), "{annotations}");
-        }
-        let firing = alerts.iter().filter(|alert| alert["state"] == "firing");
-        Some(
-            firing
-                .filter_map(|alert| Some(alert["labels"]["alertname"].as_str()?.to_owned()))
-                .collect(),
-        )
-    }
-
-    /// Waits until all of `required` are firing, and nothing else except `optional`.
-    #[track_caller]
-    fn wait_for(&self, phase: &str, required: &[&str], optional: &[&str]) {
-        let names = |short_names: &[&str]| {
-            short_names.iter().map(|name| format!("Ringrift{name}")).collect::<BTreeSet<_>>()
-        };
-        let (required, optional) = (names(required), names(optional));
-        let allowed: BTreeSet<_> = required.union(&optional).cloned().collect();
-        let started_at = Instant::now();
-        let mut last_firing = None;
-        let done = poll_until(ALERT_TIMEOUT, || {
-            last_firing = self.firing();
-            let firing = last_firing.as_ref()?;
-            (required.is_subset(firing) && firing.is_subset(&allowed)).then_some(())
-        });
-        assert!(
-            done.is_some(),
-            "{phase}: {required:?} must fire and {optional:?} may; the firing alerts are {last_firing:?}"
-        );
-        eprintln!("{phase}: {required:?} after {:?}", started_at.elapsed());
-    }
+/// Waits until all of `required` are firing, and nothing else except `optional`.
+#[track_caller]
+fn expect_alerts(prometheus: &Prometheus, phase: &str, required: &[&str], optional: &[&str]) {
+    let names = |short_names: &[&str]| {
+        short_names.iter().map(|name| format!("Ringrift{name}")).collect::<BTreeSet<_>>()
+    };
+    let (required, optional) = (names(required), names(optional));
+    let allowed: BTreeSet<_> = required.union(&optional).cloned().collect();
+    let started_at = Instant::now();
+    let mut last_firing = None;
+    let done = poll_until(ALERT_TIMEOUT, || {
+        last_firing = prometheus.firing();
+        let firing = last_firing.as_ref()?;
+        (required.is_subset(firing) && firing.is_subset(&allowed)).then_some(())
+    });
+    assert!(
+        done.is_some(),
+        "{phase}: {required:?} must fire and {optional:?} may; the firing alerts are {last_firing:?}"
+    );
+    eprintln!("{phase}: {required:?} after {:?}", started_at.elapsed());
 }
 
 #[test]
@@ -198,28 +149,33 @@ fn alerts_fire_only_on_faults() {
     cluster.wait_agreed(&[0, 1, 2, 3, 4]);
     let mock = MockTarget::start(&cluster);
     let targets = voter_targets(&cluster).chain([MOCK_TARGET.to_owned()]).collect();
-    let prometheus = Prometheus::start(&cluster, &[("ringrift", targets)]);
-    prometheus.wait_for_windows();
-    prometheus.wait_for("healthy", &[], &[]);
+    let prometheus = start_prometheus(&cluster, &[("ringrift", targets)]);
+    expect_alerts(&prometheus, "healthy", &[], &[]);
 
     cluster.kill(4);
     cluster.kill(3);
     let expected = ["QuorumThin", "NotScraped", "NodeAbsent"];
-    prometheus.wait_for("two of five are killed", &expected, &["ElectionsTooOften", "LeaseThin"]);
+    expect_alerts(
+        &prometheus,
+        "two of five are killed",
+        &expected,
+        &["ElectionsTooOften", "LeaseThin"],
+    );
     cluster.kill(2);
     let expected = ["QuorumLost", "NoLeader", "Partitioned", "NotScraped", "NodeAbsent"];
-    prometheus.wait_for(
+    expect_alerts(
+        &prometheus,
         "a third is killed",
         &expected,
         &["QuorumThin", "LeaseThin", "ElectionsTooOften"],
     );
     (2..5).for_each(|node| cluster.start(node));
-    prometheus.wait_for("the voters have restarted", &[], &[]);
+    expect_alerts(&prometheus, "the voters have restarted", &[], &[]);
 
     // The lease is low for less than a scrape interval before it expires, so a stall can be missed.
     let is_scraped = || {
-        let low_leases = prometheus.get("query?query=ringrift:lease_left:ratio%20%3C%200.4")?;
-        (!low_leases["data"]["result"].as_array()?.is_empty()).then_some(())
+        let low_leases = prometheus.query("ringrift:lease_left:ratio < 0.4")?;
+        (!low_leases.is_empty()).then_some(())
     };
     let stall_the_leader = || {
         let leader = cluster.wait_agreed(&[0, 1, 2, 3, 4]).0;
@@ -230,8 +186,13 @@ fn alerts_fire_only_on_faults() {
         seen
     };
     poll_until(ALERT_TIMEOUT, stall_the_leader).expect("Prometheus missed the short lease");
-    prometheus.wait_for("heartbeats are late", &["LeaseThin"], &["ElectionsTooOften", "LoopLate"]);
-    prometheus.wait_for("heartbeats have recovered", &[], &[]);
+    expect_alerts(
+        &prometheus,
+        "heartbeats are late",
+        &["LeaseThin"],
+        &["ElectionsTooOften", "LoopLate"],
+    );
+    expect_alerts(&prometheus, "heartbeats have recovered", &[], &[]);
 
     let deadline = Instant::now() + ALERT_TIMEOUT;
     let is_firing =
@@ -240,13 +201,18 @@ fn alerts_fire_only_on_faults() {
         let (leader, _) = cluster.wait_agreed(&[0, 1, 2, 3, 4]);
         cluster.request(leader, "POST", "/election/step_down");
     }
-    prometheus.wait_for("the leader is asked to step down", &["ElectionsTooOften"], &["LeaseThin"]);
-    prometheus.wait_for("leadership is stable", &[], &[]);
+    expect_alerts(
+        &prometheus,
+        "the leader is asked to step down",
+        &["ElectionsTooOften"],
+        &["LeaseThin"],
+    );
+    expect_alerts(&prometheus, "leadership is stable", &[], &[]);
 
     cluster.request(4, "POST", "/election/drain");
-    prometheus.wait_for("a voter is drained", &["Drained"], &[]);
+    expect_alerts(&prometheus, "a voter is drained", &["Drained"], &[]);
     cluster.request(4, "POST", "/election/resume");
-    prometheus.wait_for("the voter is resumed", &[], &[]);
+    expect_alerts(&prometheus, "the voter is resumed", &[], &[]);
 
     let mut strace = std::process::Command::new("strace");
     strace.args(["-f", "-q", "-e", "trace=fdatasync,fsync"]);
@@ -260,9 +226,9 @@ fn alerts_fire_only_on_faults() {
     let election_alerts = ["ElectionsTooOften", "LeaseThin"];
     // Force an election, because only a write reveals the failure.
     cluster.request(cluster.wait_agreed(&[0, 1, 2, 3]).0, "POST", "/election/step_down");
-    prometheus.wait_for("a disk fails", &["VoteStoreFails"], &election_alerts);
+    expect_alerts(&prometheus, "a disk fails", &["VoteStoreFails"], &election_alerts);
     drop(strace);
-    prometheus.wait_for("the disk has recovered", &[], &[]);
+    expect_alerts(&prometheus, "the disk has recovered", &[], &[]);
 
     let options = Node::named(NAMES[3])
         .address("127.0.0.77")
@@ -271,26 +237,27 @@ fn alerts_fire_only_on_faults() {
         .without_supervisor();
     let duplicate = cluster.command_of(3, options);
     let duplicate = Process::start(duplicate, cluster.dir.path(), "twin");
-    prometheus.wait_for("duplicate node ID", &["NameTaken"], &["Forgery"]);
+    expect_alerts(&prometheus, "duplicate node ID", &["NameTaken"], &["Forgery"]);
     drop(duplicate);
-    prometheus.wait_for("the duplicate has exited", &[], &["Forgery"]);
+    expect_alerts(&prometheus, "the duplicate has exited", &[], &["Forgery"]);
 
     mock.set_metrics(&[("is_leader", 1), ("leader_id", 9)]);
-    prometheus.wait_for(
+    expect_alerts(
+        &prometheus,
         "a second node claims leadership",
         &["TwoLeaders", "LeadersDisagree"],
         &["Forgery"],
     );
     mock.set_metrics(&[("voter_set_mismatches", 1), ("drained", 1)]);
-    prometheus.wait_for("configurations differ", &["ConfigDrift", "Drained"], &["Forgery"]);
+    expect_alerts(&prometheus, "configurations differ", &["ConfigDrift", "Drained"], &["Forgery"]);
     mock.set_metrics(&[
         ("clock_steps_total", 1),
         ("suspends_total", 1),
         ("work_failures_total", 1),
     ]);
     let expected = ["ClockStepped", "Suspended", "WorkFails"];
-    prometheus.wait_for("clock step, suspend and hook failure", &expected, &["Forgery"]);
-    prometheus.wait_for("recovered", &[], &[]);
+    expect_alerts(&prometheus, "clock step, suspend and hook failure", &expected, &["Forgery"]);
+    expect_alerts(&prometheus, "recovered", &[], &[]);
 }
 
 /// Every voter has a shadow. The first shadow compares itself with a legacy process.
@@ -319,21 +286,25 @@ fn shadows_raise_only_shadow_alerts() {
         shadows.push(format!("{}:8771", cluster.address(node)));
     }
     let targets = voter_targets(&cluster).collect();
-    let prometheus = Prometheus::start(&cluster, &[("ringrift", targets), ("shadows", shadows)]);
-    prometheus.wait_for_windows();
-    prometheus.wait_for("healthy", &[], &[]);
+    let prometheus = start_prometheus(&cluster, &[("ringrift", targets), ("shadows", shadows)]);
+    expect_alerts(&prometheus, "healthy", &[], &[]);
 
     cluster.kill(4);
     let expected = ["ShadowAlone", "NotScraped", "NodeAbsent"];
     let election_alerts = ["ElectionsTooOften", "LeaseThin"];
-    prometheus.wait_for("a voter is killed", &expected, &election_alerts);
+    expect_alerts(&prometheus, "a voter is killed", &expected, &election_alerts);
     cluster.start(4);
-    prometheus.wait_for("the voter has restarted", &[], &[]);
+    expect_alerts(&prometheus, "the voter has restarted", &[], &[]);
 
     legacy.set("leader_id", "gone".into());
-    prometheus.wait_for("the legacy process names an unknown leader", &["ShadowDisagrees"], &[]);
+    expect_alerts(
+        &prometheus,
+        "the legacy process names an unknown leader",
+        &["ShadowDisagrees"],
+        &[],
+    );
     legacy.set("leader_id", NAMES[2].into());
-    prometheus.wait_for("the legacy process names a live leader", &[], &[]);
+    expect_alerts(&prometheus, "the legacy process names a live leader", &[], &[]);
     legacy.fail();
-    prometheus.wait_for("the legacy process fails", &["ShadowAlone"], &[]);
+    expect_alerts(&prometheus, "the legacy process fails", &["ShadowAlone"], &[]);
 }

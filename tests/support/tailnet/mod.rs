@@ -17,6 +17,7 @@ use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Instant;
 use std::{env, fs};
 use tempfile::TempDir;
@@ -83,7 +84,7 @@ pub struct Machine {
     number: u8,
     tailscaled: Option<Process>,
     init: Process,
-    pub net: Net,
+    pub net: Arc<Net>,
     router: Net,
 }
 
@@ -136,7 +137,7 @@ impl Tailnet {
             assert_eq!(init.log(), "");
             init.out().contains("ready").then_some(())
         });
-        Machine { name, mode, dir, number, tailscaled: None, init, net, router }
+        Machine { name, mode, dir, number, tailscaled: None, init, net: Arc::new(net), router }
     }
 
     /// Sends a request to the hub, and returns whether it succeeded. `hub/main.go` lists the
