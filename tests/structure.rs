@@ -141,6 +141,45 @@ fn crates_forbid_unsafe_code_and_only_wire_uses_bincode() {
     }
 }
 
+/// Returns the identifiers and keywords of a source file, without those in comment lines.
+fn words(source: &str) -> impl Iterator<Item = &str> {
+    let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
+    code.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_'))
+}
+
+/// The compiler never reports a library's public items as dead code. This check compares names, so
+/// it misses an unused item that shares its name with something else.
+#[test]
+fn test_library_has_no_unused_functions_or_constants() {
+    let mut library = String::new();
+    let mut all_sources = String::new();
+    for directory in ["tests", "benches"] {
+        for file in files(&root().join(directory)) {
+            if file.extension().is_none_or(|extension| extension != "rs") {
+                continue;
+            }
+            let source = fs::read_to_string(root().join(directory).join(&file)).unwrap();
+            all_sources += &source;
+            if file.starts_with("support") {
+                library += &source;
+            }
+        }
+    }
+
+    let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
+    for word in words(&all_sources).filter(|word| !word.is_empty()) {
+        *occurrences.entry(word).or_default() += 1;
+    }
+
+    let library: Vec<&str> = words(&library).collect();
+    assert!(library.contains(&"wait_for"));
+    for window in library.windows(3) {
+        if let ["pub", "fn" | "const", name] | ["const", "fn", name] = window {
+            assert!(occurrences[name] > 1, "`{name}` in tests/support is never used");
+        }
+    }
+}
+
 /// The compatibility tests compare against these records, so not even `UPDATE=1` may change them.
 #[test]
 fn release_fixtures_match_their_checksums() {

@@ -1,8 +1,7 @@
 //! Network namespaces, which serve as the hosts of a test.
 //!
 //! The namespaces are anonymous and kept alive by an open file, so the kernel removes them when the
-//! test exits, even after a panic. Creating them requires root or unprivileged user namespaces
-//! ([`become_root`]).
+//! test exits, even after a panic. Creating them requires root or unprivileged user namespaces.
 
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::process::{Pid, Signal, geteuid, kill_process, set_parent_process_death_signal};
@@ -45,7 +44,7 @@ impl Net {
     }
 
     /// Like [`Net::new`], but returns an error instead of skipping the test.
-    pub fn try_new(hosts: &[(String, &str)]) -> io::Result<Self> {
+    pub(crate) fn try_new(hosts: &[(String, &str)]) -> io::Result<Self> {
         let created = thread::spawn(|| {
             unshare(UnshareFlags::NEWNET)?;
             bring_up_loopback().expect("bring up the loopback interface");
@@ -235,7 +234,7 @@ pub fn exec_if_requested() {
 
 /// Re-executes this binary as root in a new user namespace, if the kernel allows that. Otherwise it
 /// returns, and [`Net::new`] skips the tests.
-pub fn become_root() {
+pub(crate) fn become_root() {
     // Nodes that run as root keep their promise files in /run, which this user cannot write to.
     let script = "mount -t tmpfs none /run && exec \"$@\"";
     let as_root = || {

@@ -32,7 +32,7 @@ pub const SUPERVISED_FLAG: &str = "--supervised";
 
 /// Acts as a passive supervisor for a node that `command` starts with [`SUPERVISED_FLAG`]. The node
 /// stops when the returned socket is closed.
-pub fn supervise(command: &mut Command) -> UnixStream {
+fn supervise(command: &mut Command) -> UnixStream {
     let (ours, theirs) = UnixStream::pair().expect("create a socket pair");
     command.stdin(OwnedFd::from(theirs));
     ours

@@ -139,7 +139,7 @@ impl CpuTime {
 }
 
 /// Returns the binary that `BENCH_PROGRAM` selects, if any.
-pub fn other_program() -> Option<String> {
+pub(crate) fn other_program() -> Option<String> {
     std::env::var("BENCH_PROGRAM").ok().filter(|path| !path.is_empty())
 }
 

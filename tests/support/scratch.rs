@@ -15,7 +15,7 @@ use crate::{WAIT_TIMEOUT, net, poll_until};
 
 /// The directory of one test process. The harness owns it, so it is removed even if that process
 /// crashes.
-pub struct Scratch(TempDir);
+pub(crate) struct Scratch(TempDir);
 
 impl Scratch {
     pub fn new() -> io::Result<Self> {
@@ -43,7 +43,7 @@ impl Drop for Scratch {
 
 /// Mounts private file systems on the temporary directory and on `/run`, where nodes keep their
 /// promise files. Threads that already exist cannot see them.
-pub fn mount_in_memory() -> io::Result<()> {
+pub(crate) fn mount_in_memory() -> io::Result<()> {
     net::keep_mounts_private()?;
     for mount_point in [&std::env::temp_dir(), Path::new("/run")] {
         mount("none", mount_point, "tmpfs", MountFlags::empty(), c"mode=755")?;

@@ -220,7 +220,7 @@ impl Target {
 /// [`Watch::check`] requires a response from every node, and a fast test could stop a node before
 /// the first poll. So this runs when a watch starts, once a cluster agrees on a leader, and before
 /// a [`Process`](crate::process::Process) or node is signaled.
-pub fn wait_until_nodes_polled() {
+pub(crate) fn wait_until_nodes_polled() {
     let targets = TARGETS.lock().unwrap_or_else(PoisonError::into_inner).clone();
     for target in targets.iter().filter_map(Weak::upgrade) {
         poll_until(WAIT_TIMEOUT, || {

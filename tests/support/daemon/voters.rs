@@ -23,7 +23,7 @@ pub const HOSTS: [&str; 10] = ["a", "b", "c", "d", "e", "v", "w", "x", "y", "z"]
 /// The timeout for a voter change on a busy machine.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster whose size, node names and addresses change during a test.
 pub struct DynamicCluster {

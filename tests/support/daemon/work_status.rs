@@ -18,7 +18,7 @@ pub const ALL: [usize; 4] = [0, 1, 2, OBSERVER];
 pub const TIMING: Timing = Timing { heartbeat_ms: 200, lease_ms: 4_000 };
 
 /// How soon every node must report a fault.
-pub const REPORT_WITHIN: Duration = Duration::from_secs(30);
+const REPORT_WITHIN: Duration = Duration::from_secs(30);
 
 pub struct Fixture {
     pub cluster: Cluster,

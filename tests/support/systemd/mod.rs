@@ -91,13 +91,13 @@ impl System {
 
     /// Like [`System::boot`], but mounts the files of `dist_dir` on `/tmp/dist` instead of the
     /// output of `dist/build`.
-    pub fn boot_with(dist_dir: &Path, network_prefix: &[&str], script: &str) -> Self {
+    fn boot_with(dist_dir: &Path, network_prefix: &[&str], script: &str) -> Self {
         Self::boot_from(None, dist_dir, network_prefix, script)
     }
 
     /// Like [`System::boot_with`]. With a `disk`, which is an empty directory, the system keeps its
     /// files when it is powered off.
-    pub fn boot_from(
+    fn boot_from(
         disk: Option<&Path>,
         dist_dir: &Path,
         network_prefix: &[&str],
@@ -126,7 +126,7 @@ impl System {
 
     /// Waits until the system has powered itself off.
     #[track_caller]
-    pub fn wait_powered_off(&mut self) {
+    fn wait_powered_off(&mut self) {
         let exited = poll_until(SCRIPT_TIMEOUT, || self.process.try_wait().unwrap());
         assert!(exited.is_some(), "the system is still running: {}", self.read("log"));
     }
