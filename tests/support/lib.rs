@@ -1,4 +1,5 @@
-//! Shared infrastructure for tests that run real processes.
+//! The harness and the test beds for tests and benchmarks that run real processes.
+//! `tests/README.md` says which test bed suits which test.
 //!
 //! Every test gets its own network namespaces ([`net`]), so the fixed port 8770 never collides and
 //! the host is left untouched. The unmodified binary runs inside them ([`process`]). A [`watch`]
