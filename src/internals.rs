@@ -23,6 +23,12 @@ pub mod diagnosis {
     pub use crate::state::summary::LatestSummary;
 }
 
+pub mod health {
+    pub use crate::driver::engine::health::HealthTracker;
+    pub use crate::process::health_check::{CheckResults, Streak};
+    pub use crate::telemetry::work::WorkStatus;
+}
+
 pub mod holder {
     pub use crate::holder::candidate::{Action, Candidate, Event, Parts};
     pub use crate::http::candidate_from_report;

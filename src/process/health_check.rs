@@ -33,6 +33,24 @@ pub struct CheckResults {
     pub passed_at: ArcSwapOption<Instant>,
 }
 
+impl CheckResults {
+    /// Publishes the result of the run that began at `started`.
+    pub fn record(
+        &self,
+        streak: &mut Streak,
+        schedule: Schedule,
+        started: Instant,
+        result: Result<(), String>,
+    ) {
+        if result.is_ok() {
+            self.passed_at.store(Some(Arc::new(started)));
+        }
+        if let Some(status) = streak.record(schedule, &self.status.load(), started, result) {
+            self.status.store(Arc::new(status));
+        }
+    }
+}
+
 /// The status of a check, after `rise` and `fall` are applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum CheckStatus {
@@ -116,11 +134,17 @@ impl ServiceCheck {
 }
 
 /// The interval and thresholds of a check.
-#[derive(Clone, Copy)]
-struct Schedule {
+#[derive(Clone, Copy, Debug)]
+pub struct Schedule {
     interval: Duration,
     rise: u32,
     fall: u32,
+}
+
+impl From<&HealthCheck> for Schedule {
+    fn from(check: &HealthCheck) -> Self {
+        Self { interval: check.interval, rise: check.rise, fall: check.fall }
+    }
 }
 
 /// Starts the configured health check on a thread that runs until the process exits.
@@ -128,8 +152,8 @@ struct Schedule {
 /// # Errors
 /// The thread cannot be created.
 pub fn spawn(me: NodeId, check: HealthCheck) -> io::Result<Arc<CheckResults>> {
-    let HealthCheck { interval, rise, fall, .. } = check;
-    let schedule = Schedule { interval, rise, fall };
+    let schedule = Schedule::from(&check);
+    let interval = check.interval;
     match check.probe {
         Probe::Command(argv) => {
             let command = TimedCommand::for_node(me, argv, interval);
@@ -190,14 +214,7 @@ async fn run(
     state: &CheckResults,
 ) {
     let mut streak = Streak::default();
-    let on_result = |started, result: Result<(), String>| {
-        if result.is_ok() {
-            state.passed_at.store(Some(Arc::new(started)));
-        }
-        if let Some(status) = streak.record(schedule, &state.status.load(), started, result) {
-            state.status.store(Arc::new(status));
-        }
-    };
+    let on_result = |started, result| state.record(&mut streak, schedule, started, result);
     repeat(schedule.interval, check, on_result).await;
 }
 
@@ -217,8 +234,8 @@ async fn repeat<T>(
 }
 
 /// The latest consecutive results of one kind.
-#[derive(Default)]
-struct Streak {
+#[derive(Debug, Default)]
+pub struct Streak {
     successes: u32,
     /// Start times of at most `fall` failures.
     failures: VecDeque<Instant>,

@@ -111,7 +111,7 @@ impl HealthTracker {
     }
 
     /// Returns why this voter is unhealthy, or `None` if it is healthy.
-    pub(super) fn problem(
+    pub fn problem(
         &mut self,
         now: Instant,
         is_leader: bool,
@@ -204,12 +204,7 @@ impl HealthTracker {
 
     /// Remembers the current `problem` and starts a hold-down, if the problem has just cost this
     /// node its leadership.
-    pub(super) fn on_event(
-        &mut self,
-        now: Instant,
-        event: &ElectionEvent,
-        problem: Option<&Unhealthy>,
-    ) {
+    pub fn on_event(&mut self, now: Instant, event: &ElectionEvent, problem: Option<&Unhealthy>) {
         if !matches!(event, ElectionEvent::LeadershipLost { cause: LossCause::Unhealthy, .. }) {
             return;
         }
@@ -233,7 +228,7 @@ impl HealthTracker {
 
     /// Records the current health, and returns the changes to report to the node. Without a check,
     /// the node initially assumes that it is healthy.
-    pub(super) fn changes(&mut self, is_healthy: bool) -> Vec<Fact> {
+    pub fn changes(&mut self, is_healthy: bool) -> Vec<Fact> {
         let mut changes = Vec::new();
         let is_on_probation = is_healthy && self.remembered_failure.is_some();
         if mem::replace(&mut self.reported_on_probation, is_on_probation) != is_on_probation {
