@@ -127,6 +127,7 @@ pub use service::{
     Members, Output, OwnLease, RescueProgress, Screening,
 };
 pub use table::{Job, Jobs, Table};
+pub use tenures::{CRASH_WINDOW, recovery_time};
 pub use ttl::{ADDRESS_MARGIN, TtlCause, takeover_time};
 
 /// The shortest TTL.

@@ -84,8 +84,9 @@ impl LockManager {
         let (lock, node) = (release.lock, release.from.node);
         let Some(lease) = self.leases.get(&lock) else { return };
         let has_failed = reports_failed_program(release);
+        let successor = self.waiters.acquirers(lock).next().map(Standing::of);
         // The release of a plain lock has a candidate only if its program has failed.
-        self.tenures.update_streak(cx.now, lock, node, lease.since, has_failed);
+        self.tenures.update_streak(cx.now, lock, node, lease.since, has_failed, successor);
         let Some(candidate) = release.from.candidate else { return };
         self.tenures.record_end(cx.now, lock, node, lease.has_passed, has_failed);
         let is_serving =

@@ -107,6 +107,7 @@ impl LockManager {
     ) -> Option<Grant> {
         self.service_holders.remove(&lock);
         let lease = self.leases.remove(&lock)?;
+        self.tenures.keep_recovery(cx.now, lock, lease.since);
         let grant = replica.table().grant(lock)?;
         if let Some(run) = replica.table().run_in_progress(lock) {
             let duration_ms =

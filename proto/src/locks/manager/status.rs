@@ -64,9 +64,13 @@ impl LockManager {
         let mut failing =
             self.tenures.failing_nodes(now, |lock| Some(self.leases.get(&lock)?.since));
         failing.retain(|&lock, nodes| {
-            let holder = table.grant(lock).map(|grant| grant.node);
-            let waiters = self.waiters.acquirers(lock).map(|waiter| waiter.from.node);
-            waiters.chain(holder).all(|node| nodes.contains(&node))
+            if table.grant(lock).is_some_and(|grant| !nodes.contains(&grant.node)) {
+                return false;
+            }
+            self.waiters.acquirers(lock).all(|waiter| {
+                nodes.contains(&waiter.from.node)
+                    || !self.tenures.gets_a_turn(lock, Standing::of(waiter))
+            })
         });
         failing.into_keys().collect()
     }

@@ -352,7 +352,7 @@ fn consecutive_failures_are_a_crash_loop_until_a_success_or_a_long_run() {
         leader.advance(SECOND * 200);
     }
     leader.report("a", program(Health::Unchecked), WAIT);
-    assert_eq!([0, 299, 300].map(|seconds| is_failing(&leader, seconds)), [true, true, false]);
+    assert_eq!([0, 44, 45].map(|seconds| is_failing(&leader, seconds)), [true, true, false]);
 
     leader.report("d", program(Health::Unchecked), WAIT);
     assert!(!is_failing(&leader, 0), "d has not been tried");
