@@ -8,7 +8,7 @@ use crate::telemetry::work::WorkStatus;
 /// Builds the object, or returns `None` if no leader work is configured.
 pub(super) fn info(work: &WorkStatus, context: &RequestContext<'_>) -> Option<WorkInfo> {
     let now = context.view.now;
-    let is_backing_off = work.exits.last.is_some_and(|(.., restart_at)| now < restart_at);
+    let is_backing_off = work.exits.is_backing_off(now);
     let state = match (work.term, work.is_stopping) {
         (None, _) => "idle",
         (Some(_), false) if is_backing_off => "restarting",
@@ -19,10 +19,10 @@ pub(super) fn info(work: &WorkStatus, context: &RequestContext<'_>) -> Option<Wo
         state: state.to_owned(),
         command: work.command.clone(),
         restarts: work.exits.restarts,
-        last_exit: work.exits.last.map(|(code, exited_at, run_time, _)| CommandExit {
-            code,
-            seconds_ago: context.seconds_since(exited_at),
-            ran_seconds: seconds(run_time),
+        last_exit: work.exits.last.map(|exit| CommandExit {
+            code: exit.code,
+            seconds_ago: context.seconds_since(exit.at),
+            ran_seconds: seconds(exit.run_time),
         }),
         term: work.term,
         last_failure: work.failure.clone(),

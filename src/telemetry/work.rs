@@ -3,13 +3,17 @@
 use core::fmt;
 use core::time::Duration;
 
+use ringrift_proto::locks::{CRASH_WINDOW, recovery_time};
 use ringrift_proto::time::Instant;
 
 /// The number of consecutive failures that count as a crash loop.
 const CRASH_LOOP_THRESHOLD: u32 = 3;
 
-/// A command that has run for this long is considered stable.
+/// The shortest run that shows a command to be stable.
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// The exit status of `timeout`, with which people recycle a program.
+const TIMED_OUT: u8 = 124;
 
 /// Why a voter is unhealthy. It is displayed as a clause in which "it" is that voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,9 +38,24 @@ impl fmt::Display for Unhealthy {
             Self::HeldDown => f.write_str(
                 "its health check is passing again, but it stays unhealthy for up to ten minutes after repeated failures as leader",
             ),
-            Self::CrashLoop(description) | Self::Address(description) => f.write_str(description),
+            Self::CrashLoop(description) => {
+                write!(f, "{description} (a program that ends on purpose must exit with status 0)")
+            }
+            Self::Address(description) => f.write_str(description),
         }
     }
+}
+
+/// What the health check says about the work of the current leadership.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum WorkCheck {
+    /// It passes, or there is none.
+    #[default]
+    Passing,
+    /// It is not failing, but has not passed since the election either.
+    Pending,
+    /// It fails with this error.
+    Failing(String),
 }
 
 /// The state of leader work on this node, published by the driver.
@@ -60,6 +79,7 @@ pub struct WorkStatus {
     pub hook_failures: Vec<String>,
     /// The command's exit history.
     pub exits: CommandExits,
+    pub check: WorkCheck,
 }
 
 /// The exits of the command while this node was the leader.
@@ -67,22 +87,65 @@ pub struct WorkStatus {
 pub struct CommandExits {
     /// The number of restarts.
     pub restarts: u64,
-    /// The number of consecutive failures shortly after starting.
-    pub crashes: u32,
-    /// The latest exit: its status, its time, how long the command had run, and when it restarts.
-    pub last: Option<(u8, Instant, Duration, Instant)>,
+    /// The latest exit in this term.
+    pub last: Option<CommandExit>,
+    /// When the current run of this term began, or the next one will.
+    pub run_starts_at: Option<Instant>,
+    /// The number of consecutive runs in this term that have each failed within [`CRASH_WINDOW`].
+    crashes: u32,
+    /// The length of the latest run if it was such a failure. This outlasts the term, because a voter
+    /// may be elected again before its command has recovered.
+    failed_run: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandExit {
+    pub code: u8,
+    pub at: Instant,
+    pub run_time: Duration,
 }
 
 impl CommandExits {
+    /// Forgets the runs of the previous term.
+    pub fn begin_term(&mut self) {
+        self.last = None;
+        self.run_starts_at = None;
+        self.crashes = 0;
+    }
+
+    /// Ends a crash loop, at an operator's request.
+    pub fn forget_failures(&mut self) {
+        self.crashes = 0;
+        self.failed_run = None;
+    }
+
     /// Records that the command exited at `now` and will restart after `restart_delay`.
     pub fn record(&mut self, now: Instant, code: u8, run_time: Duration, restart_delay: Duration) {
+        if self.crashes >= CRASH_LOOP_THRESHOLD && self.is_recovery(run_time) {
+            self.crashes = 0;
+        }
+
+        let is_deliberate = code == 0 || (code == TIMED_OUT && run_time >= STABLE_AFTER);
+        if is_deliberate || run_time >= CRASH_WINDOW {
+            self.forget_failures();
+        } else {
+            self.crashes = self.crashes.saturating_add(1);
+            self.failed_run = Some(run_time);
+        }
+
         self.restarts += 1;
-        self.crashes = match code {
-            0 => 0,
-            _ if run_time >= STABLE_AFTER => 1,
-            _ => self.crashes.saturating_add(1),
-        };
-        self.last = Some((code, now, run_time, now + restart_delay));
+        self.last = Some(CommandExit { code, at: now, run_time });
+        self.run_starts_at = Some(now + restart_delay);
+    }
+
+    /// Returns whether the command is waiting for its restart.
+    #[must_use]
+    pub fn is_backing_off(&self, now: Instant) -> bool {
+        self.last.is_some() && self.run_starts_at.is_some_and(|at| now < at)
+    }
+
+    fn is_recovery(&self, run_time: Duration) -> bool {
+        self.failed_run.is_none_or(|failed_run| run_time >= recovery_time(failed_run, STABLE_AFTER))
     }
 }
 
@@ -90,17 +153,18 @@ impl WorkStatus {
     /// Describes the crash loop, if the command is in one.
     #[must_use]
     pub fn describe_crash_loop(&self, now: Instant) -> Option<String> {
-        let (code, ..) = self.exits.last.filter(|_| self.term.is_some())?;
-        (self.exits.crashes >= CRASH_LOOP_THRESHOLD && !self.is_stable(now)).then(|| {
-            let command = self.command.as_deref().unwrap_or("the command");
-            format!("`{command}` keeps failing with {}", describe_exit(code))
-        })
+        if self.term.is_none() || self.exits.crashes < CRASH_LOOP_THRESHOLD || self.is_stable(now) {
+            return None;
+        }
+        let command = self.command.as_deref().unwrap_or("the command");
+        Some(format!("`{command}` keeps failing with {}", describe_exit(self.exits.last?.code)))
     }
 
-    /// Returns whether the command has run long enough to count as stable.
+    /// Returns whether the command has recovered from its latest failure, if it has had one.
     #[must_use]
     pub fn is_stable(&self, now: Instant) -> bool {
-        self.exits.last.is_none_or(|(.., restarted_at)| now.since(restarted_at) >= STABLE_AFTER)
+        let run_time = self.exits.run_starts_at.map_or(Duration::ZERO, |at| now.since(at));
+        self.exits.is_recovery(run_time)
     }
 }
 
@@ -119,6 +183,47 @@ pub fn describe_exit(code: u8) -> String {
 mod tests {
     use super::*;
     use crate::telemetry::fixtures::NOW;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns the work after runs with these exit statuses and lengths in seconds.
+    fn after(runs: &[(u8, u32)]) -> WorkStatus {
+        let mut work = WorkStatus { term: Some(7), ..WorkStatus::default() };
+        for &(code, seconds) in runs {
+            work.exits.record(NOW, code, SECOND * seconds, Duration::ZERO);
+        }
+        work
+    }
+
+    #[test]
+    fn three_failures_within_five_minutes_each_are_a_crash_loop() {
+        for (runs, expected) in [
+            (&[(1, 32); 3][..], true),
+            (&[(1, 299); 3], true),
+            (&[(1, 10), (1, 40), (1, 200)], true),
+            (&[(124, 29); 3], true),
+            (&[(124, 30); 3], false),
+            (&[(1, 300); 3], false),
+            (&[(1, 1), (1, 1), (0, 1), (1, 1)], false),
+            (&[(1, 40), (1, 40), (1, 40), (1, 79)], true),
+            (&[(1, 40), (1, 40), (1, 40), (1, 80), (1, 1)], false),
+        ] {
+            assert_eq!(after(runs).describe_crash_loop(NOW).is_some(), expected, "{runs:?}");
+        }
+    }
+
+    #[test]
+    fn recovery_takes_twice_the_failed_run_even_in_a_later_term() {
+        for (failed_run, recovery) in [(1, 30), (40, 80), (200, 300)] {
+            let mut work = after(&[(1, failed_run); 3]);
+            let times = [recovery - 1, recovery].map(|seconds| NOW + SECOND * seconds);
+            assert_eq!(times.map(|now| work.describe_crash_loop(now).is_some()), [true, false]);
+
+            work.exits.begin_term();
+            work.exits.run_starts_at = Some(NOW);
+            assert_eq!(times.map(|now| work.is_stable(now)), [false, true]);
+        }
+    }
 
     #[test]
     fn detects_and_clears_crash_loop() {

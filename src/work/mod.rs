@@ -41,7 +41,7 @@ use tokio::sync::mpsc;
 use crate::config::Hooks;
 use crate::process::reaper::Job;
 use crate::process::{SELF_EXE, descendants};
-use crate::telemetry::work::{CommandExits, WorkStatus};
+use crate::telemetry::work::{CommandExits, WorkCheck, WorkStatus};
 use crate::work::supervisor::{SupervisorMessage, WorkDeadline};
 use ringrift_proto::election::{Fact, LossCause};
 use ringrift_proto::time::Instant;
@@ -174,7 +174,7 @@ pub fn start(me: NodeId, store: &Path, config: WorkConfig) -> io::Result<Started
 impl Work {
     /// Creates the work in its idle stage.
     #[must_use]
-    pub const fn new(me: NodeId, store: PathBuf, config: WorkConfig, runner: RunnerHandle) -> Self {
+    pub fn new(me: NodeId, store: PathBuf, config: WorkConfig, runner: RunnerHandle) -> Self {
         Self {
             me,
             store,
@@ -185,7 +185,7 @@ impl Work {
             recent_leaders: [None, None],
             failure: None,
             hook_failures: BTreeMap::new(),
-            exits: CommandExits { restarts: 0, crashes: 0, last: None },
+            exits: CommandExits::default(),
             exit_code: None,
             reported: None,
         }
@@ -210,7 +210,7 @@ impl Work {
         self.exit_code
     }
 
-    /// Returns the state of the work for `/status`.
+    /// Returns the state of the work for `/status`. The caller fills in `check`.
     #[must_use]
     pub fn status(&self) -> WorkStatus {
         let (term, is_ready, ending) = match self.stage {
@@ -229,11 +229,13 @@ impl Work {
             failure: self.failure.clone(),
             hook_failures: self.hook_failures.values().cloned().collect(),
             exits: self.exits,
+            check: WorkCheck::default(),
         }
     }
 
-    /// Stops reporting the hooks that have failed.
-    pub fn forget_hook_failures(&mut self) {
+    /// Stops reporting the failures of the hooks and the command.
+    pub fn forget_failures(&mut self) {
+        self.exits.forget_failures();
         self.hook_failures.clear();
     }
 
@@ -247,7 +249,7 @@ impl Work {
             return;
         }
         self.stage = Stage::Running { term, is_prepared: false };
-        self.exits = CommandExits { crashes: 0, last: None, ..self.exits };
+        self.exits.begin_term();
         self.update_kill_time(lease_end.or(Some(Instant::ZERO)));
         let previous = self.recent_leaders.iter().flatten().find(|&&id| id != self.me).copied();
         let hook = self.config.hooks.on_gain.clone();
@@ -360,6 +362,7 @@ impl Work {
                 if term == running_term =>
             {
                 self.stage = Stage::Running { term, is_prepared: true };
+                self.exits.run_starts_at = Some(now);
                 None
             }
             (

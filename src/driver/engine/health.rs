@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
-use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkStatus};
+use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkCheck, WorkStatus};
 use ringrift_proto::election::{Event as ElectionEvent, Fact, LossCause};
 use ringrift_proto::time::Instant;
 
@@ -145,6 +145,18 @@ impl HealthTracker {
             _ => Some(why.clone()),
         });
         current.or(remembered).or_else(|| self.address_problem())
+    }
+
+    /// Returns what the check says about the leader work, regardless of the start period.
+    #[must_use]
+    pub fn work_check(&self) -> WorkCheck {
+        let Some(check) = &self.check else { return WorkCheck::Passing };
+        let Some(leadership) = self.leadership else { return WorkCheck::Pending };
+        match &**check.state.status.load() {
+            CheckStatus::Failing { why, .. } => WorkCheck::Failing(why.clone()),
+            CheckStatus::Passing if leadership.first_pass.is_some() => WorkCheck::Passing,
+            CheckStatus::Passing | CheckStatus::Pending => WorkCheck::Pending,
+        }
     }
 
     /// Returns why this machine cannot hold the virtual IP. That is never remembered.
@@ -348,6 +360,18 @@ mod tests {
         assert!(!harness.is_unhealthy_after(1, true));
         harness.record_single_pass();
         assert!(!harness.is_unhealthy_after(5, true));
+    }
+
+    #[test]
+    fn pass_before_the_election_says_nothing_about_the_work() {
+        let mut harness = Harness::new(true);
+        harness.set_passing();
+        harness.is_unhealthy_after(1, true);
+        assert_eq!(harness.health.work_check(), WorkCheck::Pending);
+
+        harness.set_passing();
+        harness.is_unhealthy_after(1, true);
+        assert_eq!(harness.health.work_check(), WorkCheck::Passing);
     }
 
     #[test]

@@ -687,7 +687,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             warn!("lease not renewed; stopping leader work");
             self.handles.metrics.totals.work_failures.add(1);
         }
-        let status = work.status();
+        let mut status = work.status();
+        status.check = self.health.work_check();
         if **self.handles.info.work.load() != status {
             self.handles.info.work.store(Arc::new(status));
         }
@@ -771,7 +772,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     fn forget_failed_work(&mut self) {
         self.health.forget_failure();
         if let Some(work) = &mut self.work {
-            work.forget_hook_failures();
+            work.forget_failures();
         }
     }
 }
