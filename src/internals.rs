@@ -18,7 +18,7 @@ pub mod config {
 
 pub mod diagnosis {
     pub use crate::diagnosis::problems;
-    pub use crate::driver::summary::Compiler;
+    pub use crate::driver::summary::{Compiler, WorkTracker};
     pub use crate::state::Snapshot;
     pub use crate::state::summary::LatestSummary;
 }

@@ -18,6 +18,7 @@ mod history;
 mod invite;
 mod jobs;
 mod join;
+mod leader_work;
 mod lock;
 mod locks;
 mod man;

@@ -15,7 +15,7 @@ use std::io::{self, IsTerminal as _};
 use std::thread;
 
 use super::target::{NamedArgs, ShowArgs};
-use super::{diagnose, locks, services};
+use super::{diagnose, leader_work, locks, services};
 use crate::exit::{Exit, Failure};
 use crate::node_client::NodeUrl;
 use crate::state::summary::{HeldLock, MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
@@ -266,10 +266,8 @@ fn render(
             out.push_str(&line("stalls", &describe_lease_memory(&memory.value, &memory.reason)));
         }
     }
-    if let Some(work) = status.work.as_ref().filter(|work| work.state != "idle") {
-        let command =
-            work.command.as_ref().map(|command| format!("`{command}`: ")).unwrap_or_default();
-        out.push_str(&line("work", &(command + &work.state)));
+    if let Some(work) = leader_work::describe(status.work.as_ref(), summary) {
+        out.push_str(&line("work", &work));
     }
     if let Some(summary) = summary {
         render_work(out, summary);

@@ -58,7 +58,7 @@ pub fn node_params(
             max_lease: config.max_lease(),
             election_timeout: election.election_timeout,
             clock_drift_ppm: election.clock_drift_ppm,
-            planned_grace: if election.lease.is_fixed() { Duration::ZERO } else { PLANNED_GRACE },
+            planned_grace: config.planned_grace(),
             work_grace: if has_work { config.hooks.grace } else { Duration::ZERO },
             checks_health: false,
             hysteresis: Hysteresis {
@@ -118,6 +118,12 @@ pub fn static_ranks(config: &Config) -> BTreeMap<NodeId, StaticRank> {
 }
 
 impl Config {
+    /// Returns the time for stopping leader work in a planned transfer, unless `hooks.grace` is longer.
+    #[must_use]
+    pub fn planned_grace(&self) -> Duration {
+        if self.election.lease.is_fixed() { Duration::ZERO } else { PLANNED_GRACE }
+    }
+
     /// Returns a hash of the configured voters' names, comparable with the hash in `/status`.
     #[must_use]
     pub fn voters_hash(&self) -> String {

@@ -14,6 +14,7 @@
 
 pub(crate) mod advice;
 mod disks;
+mod leader_work;
 pub(crate) mod members;
 mod services;
 mod settings;
@@ -80,7 +81,7 @@ kinds! {
     NoLeader = "no_leader" Critical: "there is no leader, for a reason other than quorum loss",
     StoreFailed = "store_failed" Critical: "this node cannot write its vote store",
     LeaderUnhealthy = "leader_unhealthy" Critical:
-        "the leader's health check or command is failing, and no healthy voter can take over",
+        "the leader's work has not been served for its allowance, or its health check or command is failing and no healthy voter can take over",
     CommitsStalled = "commits_stalled" Critical:
         "a majority of the voters has not stored a change to the lock table for ten seconds",
     LocksQuarantined = "locks_quarantined" Critical:
@@ -105,7 +106,7 @@ kinds! {
     TailscaleKeyExpiring = "tailscale_key_expiring" Warning: "this machine's Tailscale key expires within two weeks",
     LockTableFailed = "lock_table_failed" Warning: "this node or the leader cannot write its copy of the lock table",
     CannotTakeOver = "cannot_take_over" Warning:
-        "a voter could not replace the leader, because it cannot run a hook or its lock table is behind",
+        "a voter could not replace the leader, because it lacks the leader work or cannot run it, or its lock table is behind",
     JobFailed = "job_failed" Warning: "the latest run of a job failed, was interrupted or was lost",
     JobHistoryFull = "job_history_full" Warning: "the job history is at least 90% full, in total or for one user",
     SummaryMissing = "summary_missing" Warning:
@@ -586,6 +587,11 @@ impl<'a> Problems<'a> {
                     format!("For details: `ringrift-p2p status {first}`")
                 }
             };
+            if kind == Kind::LeaderUnhealthy
+                && let Some(outage) = self.describe_work_outage()
+            {
+                text += &format!(". {outage}");
+            }
             self.add(kind, text, fix);
         }
     }

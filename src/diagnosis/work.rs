@@ -8,11 +8,9 @@ use ringrift_wire::{Eligibility, NodeId, UserName};
 use super::advice::{admin_command, on};
 use super::{Kind, Problems};
 use crate::state::summary::{
-    CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, Quarantine, TableSummary, duration,
+    CommitStall, FIRST_SUMMARY_TIMEOUT, FailedJob, FetchError, HeldLock, HistoryUsage, Quarantine,
+    TableSummary, duration,
 };
-
-/// How long the first summary of a new leader may take to arrive.
-const FIRST_SUMMARY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The maximum number of locks that one problem names.
 const MAX_NAMED_LOCKS: usize = 5;
@@ -20,6 +18,7 @@ const MAX_NAMED_LOCKS: usize = 5;
 impl Problems<'_> {
     pub(super) fn check_work(&mut self) {
         self.check_summary();
+        self.check_work_outage();
         self.check_successors();
         let Some((summary, age)) = self.summary else { return };
         if let Some(stall) = &summary.commit_stall {
@@ -112,6 +111,7 @@ impl Problems<'_> {
             if is_excused || !view.status.can_vote(voter) {
                 continue;
             }
+            self.check_missing_work(id);
             let seen = self.voter_summary(id);
             let broken_programs = match seen {
                 _ if voter.is_self => Vec::clone(&info.broken_programs.load()),

@@ -5,6 +5,7 @@
 
 mod host_metrics;
 mod installation;
+pub mod leader_work;
 pub(crate) mod member_filter;
 mod node_info;
 pub(crate) mod services;

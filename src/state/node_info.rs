@@ -15,11 +15,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Installation;
-use super::summary::{LocalFaults, SummaryFeed, SummaryResponse};
+use super::leader_work::WorkSetup;
+use super::summary::{LocalFaults, SummaryFeed, SummaryResponse, truncate};
 use crate::compat::state::Shadow;
 use crate::config::local_addrs::OwnAddress;
 use crate::config::token::Token;
-use crate::config::{Address, Config};
+use crate::config::{Address, Config, HostPriority};
 use crate::net::encryption::keyring::Keyring;
 use crate::telemetry::tailscale::TailscaleHealth;
 use crate::telemetry::work::{Unhealthy, WorkStatus};
@@ -135,17 +136,24 @@ impl NodeInfo {
         SummaryResponse {
             faults: self.local_faults(status),
             enabled_locks,
+            work: Some(self.work_setup()),
             ..SummaryResponse::default()
         }
     }
 
+    pub(crate) fn work_setup(&self) -> WorkSetup {
+        let host = self.config.hosts.get(&self.node);
+        WorkSetup {
+            has_exec: self.work.load().command.is_some(),
+            has_on_gain: self.config.hooks.on_gain.is_some(),
+            never_leads: host.is_some_and(|host| host.priority == HostPriority::Never),
+        }
+    }
+
     pub(crate) fn local_faults(&self, status: &Status) -> LocalFaults {
-        /// Bounds the summary, since a reason may quote the output of a health check.
-        const MAX_REASON_CHARS: usize = 400;
-        let truncate = |reason: &String| reason.chars().take(MAX_REASON_CHARS).collect();
         LocalFaults {
             broken_programs: self.broken_programs.load().iter().map(truncate).collect(),
-            unhealthy: self.unhealthy.load().as_deref().map(|why| truncate(&why.to_string())),
+            unhealthy: self.unhealthy.load().as_deref().map(|why| truncate(why.to_string())),
             lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
             store_error: status.election.store_problem.as_ref().map(truncate),
             stalls: status.stalls.iter().map(Into::into).collect(),

@@ -9,7 +9,7 @@
 //!
 //! These types are exchanged between releases, so every field has a default.
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::node::status::{Status, VoteProblem};
@@ -22,11 +22,16 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use tokio::sync::watch;
 
+use super::leader_work::{WorkOutage, WorkSetup, WorkSummary};
+
 /// The route at which a node serves its [`SummaryResponse`].
 pub const PATH: &str = "/summary";
 
 /// The maximum number of locks, and of services, that a summary lists.
 pub const MAX_LISTED_LOCKS: usize = 20;
+
+/// How long the first summary of a new leader may take to arrive.
+pub const FIRST_SUMMARY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The age at which a summary is discarded, unless its source has confirmed it since.
 const MAX_AGE: Duration = Duration::from_secs(20);
@@ -35,7 +40,7 @@ const MAX_AGE: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     Summary,
-    /// The node's own faults and enabled locks. The response then omits the summary.
+    /// The node's own faults, enabled locks and leader work. The response then omits the summary.
     Faults,
 }
 
@@ -64,6 +69,9 @@ pub struct SummaryResponse {
     /// The locks of the node's enabled `ringrift-lock@` units. Only for [`Topic::Faults`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub enabled_locks: Vec<String>,
+    /// The node's leader work. Only for [`Topic::Faults`], and not from 0.7.0 or earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub work: Option<WorkSetup>,
     /// The current leader's summary, if the node has a recent one.
     pub summary: Option<Summary>,
     /// The version of the requested [`Topic`]. 0.4.0 sends none, and cannot wait for a change.
@@ -76,7 +84,7 @@ impl SummaryResponse {
     pub fn version(&self, topic: Topic) -> u64 {
         match topic {
             Topic::Summary => Summary::version(self.summary.as_ref()),
-            Topic::Faults => version_of(&(&self.faults, &self.enabled_locks)),
+            Topic::Faults => version_of(&(&self.faults, &self.enabled_locks, self.work)),
         }
     }
 }
@@ -122,6 +130,8 @@ pub struct Summary {
     pub term: u64,
     pub age_seconds: f64,
     pub virtual_ip: Option<VirtualIp>,
+    /// `None` if the leader, or the voter that relays its summary, runs 0.7.0 or earlier.
+    pub work: Option<WorkSummary>,
     /// The reachable voters, including the leader.
     pub voters: BTreeMap<String, VoterSummary>,
     pub commit_stall: Option<CommitStall>,
@@ -165,6 +175,14 @@ impl Summary {
         if let Some(stall) = &mut self.commit_stall {
             rise(&mut stall.seconds);
         }
+        if let Some(work) = &mut self.work {
+            for seconds in
+                [&mut work.running_seconds, &mut work.unserved_seconds].into_iter().flatten()
+            {
+                rise(seconds);
+            }
+        }
+
         let Some(table) = &mut self.table else { return };
         if let Some(quarantine) = &mut table.quarantine {
             update(&mut quarantine.seconds_left, Trend::Falling);
@@ -473,6 +491,8 @@ impl LatestSummary {
 pub struct SummaryFeed {
     /// See [`SummaryResponse::enabled_locks`].
     pub enabled_locks: ArcSwap<Vec<String>>,
+    /// This node's verdict on the leader's work, which outlasts the summaries of any one leader.
+    pub work_outage: ArcSwapOption<WorkOutage>,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,
     faults_version: watch::Sender<u64>,
@@ -516,6 +536,12 @@ impl SummaryFeed {
     }
 }
 
+/// Bounds a text in the summary, since a reason may quote the output of a health check.
+pub(crate) fn truncate(text: impl AsRef<str>) -> String {
+    const MAX_CHARS: usize = 400;
+    text.as_ref().chars().take(MAX_CHARS).collect()
+}
+
 /// Converts seconds that came from another node, and so may be out of range.
 #[must_use]
 pub fn duration(seconds: f64) -> Duration {
@@ -549,6 +575,11 @@ mod tests {
         Summary {
             voters: [("b".to_owned(), voter)].into(),
             commit_stall: Some(CommitStall { seconds: rising, voters: Vec::new() }),
+            work: Some(WorkSummary {
+                running_seconds: Some(rising),
+                unserved_seconds: Some(rising),
+                ..WorkSummary::default()
+            }),
             table: Some(table),
             ..Summary::default()
         }

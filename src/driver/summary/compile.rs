@@ -105,7 +105,8 @@ impl Compiler {
         }
     }
 
-    /// Compiles a summary. `is_assigned` is whether this machine has the leader's virtual IP.
+    /// Compiles a summary. `is_assigned` is whether this machine has the leader's virtual IP. The
+    /// caller fills in `work`, which spans leaderships.
     pub fn compile(
         &mut self,
         now: Instant,
@@ -136,6 +137,7 @@ impl Compiler {
                 holder: is_assigned.then(|| leader_id.clone()),
                 is_pending,
             }),
+            work: None,
             voters,
             commit_stall: stall.filter(|stall| now.since(stall.since) >= STALL_AFTER).map(
                 |stall| CommitStall {

@@ -6,12 +6,14 @@
 //! ten seconds.
 
 mod compile;
+mod leader_work;
 mod outage;
 mod services;
 mod stopped;
 mod subscription;
 
 use arc_swap::ArcSwap;
+use core::cell::RefCell;
 use core::time::Duration;
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
@@ -26,12 +28,14 @@ use tokio::time::sleep;
 
 pub use self::compile::Compiler;
 use self::compile::LeaderSetup;
+pub use self::leader_work::WorkTracker;
 use self::subscription::Subscription;
 use crate::config::local_addrs::machine_has;
 use crate::peer::Peers;
 use crate::state::NodeInfo;
 use crate::state::summary::{self, FetchError, LatestSummary, Summary, SummaryResponse, Topic};
 use crate::system::clock::{Clock as _, SystemClock, Timer};
+use crate::telemetry::View;
 
 /// How often the thread looks at the status. The leader compiles its summary this often.
 const TICK: Duration = Duration::from_millis(200);
@@ -74,7 +78,8 @@ pub(super) fn spawn(
         let _guard = runtime.enter();
         Timer::new()?
     };
-    let updater = Updater { status, info, peers, timer, ticked: Notify::new() };
+    let updater =
+        Updater { status, info, peers, timer, ticked: Notify::new(), work: RefCell::default() };
     let run = move || runtime.block_on(updater.run());
     thread::Builder::new().name("summary".to_owned()).spawn(run).map(drop)
 }
@@ -87,6 +92,7 @@ struct Updater {
     timer: Timer,
     /// Lets all periodic work share one wakeup.
     ticked: Notify,
+    work: RefCell<WorkTracker>,
 }
 
 impl Updater {
@@ -108,6 +114,12 @@ impl Updater {
                 while self.leader() == leader {
                     let faults = self.info.local_report(&self.status.load()).version(Topic::Faults);
                     self.info.summary.set_version(Topic::Faults, faults);
+                    if leader != Some(self.info.node) {
+                        let status = self.status.load();
+                        self.work
+                            .borrow_mut()
+                            .follow(View::new(&status, SystemClock.now()), &self.info);
+                    }
                     self.tick().await;
                 }
             };
@@ -135,11 +147,14 @@ impl Updater {
         let virtual_ip = self.info.config.virtual_ip;
         let has_work = self.info.work.load().configured;
         let mut compiler = Compiler::new(LeaderSetup { virtual_ip, has_work });
-        let (sender, mut fetches) = mpsc::unbounded_channel();
+        let (sender, mut fetches) = mpsc::unbounded_channel::<(NodeId, Fetched)>();
         let mut subscriptions = BTreeMap::new();
         loop {
             let (status, now) = (self.status.load_full(), SystemClock.now());
             while let Ok((voter, fetched)) = fetches.try_recv() {
+                if let Ok(report) = &fetched {
+                    self.work.borrow_mut().record_report(voter, report.work);
+                }
                 compiler.record_fetch(voter, fetched);
             }
             let voters = followers(&status, status.node);
@@ -150,8 +165,9 @@ impl Updater {
                     .or_insert_with(|| self.follow_faults(voter, sender.clone()));
             }
             let is_assigned = virtual_ip.is_some_and(machine_has);
-            let summary =
+            let mut summary =
                 compiler.compile(now, &status, self.info.local_report(&status), is_assigned);
+            summary.work = Some(self.work.borrow_mut().lead(View::new(&status, now), &self.info));
             self.publish(Ok((summary, now)));
             self.ticked.notified().await;
         }

@@ -11,8 +11,8 @@ use super::compile::seconds;
 use crate::state::services::{Service, Verdict};
 use crate::state::summary::Outage;
 
-/// The least time that a new holder has to bring the service up.
-const MIN_START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The least time that a new holder or leader has to bring the work up.
+pub(super) const MIN_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct OutageClock {

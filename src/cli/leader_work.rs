@@ -1,0 +1,47 @@
+//! The line of `status` that describes the leader's work.
+
+use ringrift_client::api::WorkInfo;
+
+use crate::state::leader_work::WorkState;
+use crate::state::summary::Summary;
+use crate::terminal::text::seconds;
+
+/// Says where the work runs, for how long, and with how many restarts. `own` is the work of the node
+/// that was asked, whose command includes the arguments for a local user.
+pub(super) fn describe(own: Option<&WorkInfo>, summary: Option<&Summary>) -> Option<String> {
+    let own = own.filter(|own| own.term.is_some());
+    let own_command = own.and_then(|own| own.command.as_deref());
+    let Some(Summary { work: Some(work), leader_id, age_seconds, .. }) = summary else {
+        return Some(prefix(own_command) + &own?.state);
+    };
+
+    let state = match work.state {
+        WorkState::Idle => return None,
+        WorkState::Missing => "missing",
+        WorkState::Preparing => "starting",
+        WorkState::Restarting => "restarting",
+        WorkState::Crashing | WorkState::Unhealthy | WorkState::Serving => "running",
+        WorkState::Stopping => "ending",
+        WorkState::Other => "unknown",
+    };
+    let command = own_command.or(work.program.as_deref());
+    let mut text = format!("{}{state} on {leader_id}", prefix(command));
+
+    if work.state != WorkState::Missing
+        && let Some(running) = work.running_seconds
+    {
+        text += &format!(" for {}", seconds(running + age_seconds));
+    }
+    if work.program.is_some() {
+        let noun = if work.restarts == 1 { "restart" } else { "restarts" };
+        text += &format!(", {} {noun}", work.restarts);
+    }
+    if let Some(reason) = &work.reason {
+        text += &format!("; {reason}");
+    }
+    Some(text)
+}
+
+fn prefix(command: Option<&str>) -> String {
+    command.map(|command| format!("`{command}`: ")).unwrap_or_default()
+}

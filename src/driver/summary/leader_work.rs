@@ -1,0 +1,290 @@
+//! Measures how long the leader's work has not been served, across elections.
+//!
+//! As for a [service](super::outage), only evidence that the work functions resets the clock. Broken
+//! leader work causes elections, however, so the clock cannot belong to one leader. Every node keeps a
+//! copy, which it sets from each summary, runs by itself while there is no leader, and continues if it
+//! is elected.
+//!
+//! The clock pauses while there is no quorum, and while there is a leader but no evidence from it.
+
+use core::time::Duration;
+use ringrift_proto::node::Status;
+use ringrift_proto::time::Instant;
+use ringrift_wire::{Eligibility, NodeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::compile::{Condition, seconds};
+use super::outage::MIN_START_TIMEOUT;
+use crate::config::Config;
+use crate::state::NodeInfo;
+use crate::state::leader_work::{WorkOutage, WorkPart, WorkSetup, WorkState, WorkSummary};
+use crate::state::summary::{FIRST_SUMMARY_TIMEOUT, duration, truncate};
+use crate::telemetry::View;
+use crate::telemetry::work::{WorkCheck, WorkStatus, describe_exit};
+
+/// A longer gap between updates means that this process was suspended, and has observed nothing.
+const MAX_STEP: Duration = Duration::from_secs(2);
+
+/// One node's record of the leader's work.
+#[derive(Debug, Default)]
+pub struct WorkTracker {
+    clock: Clock,
+    updated_at: Instant,
+    expectation: Expectation,
+    /// Holds while there is a leader, but no summary from it.
+    uninformed: Condition,
+    voters: BTreeMap<String, WorkSetup>,
+    /// See [`WorkSummary::times_served`].
+    times_served: u64,
+    was_served: bool,
+    /// The latest successful exit that has been counted.
+    completed_at: Option<Instant>,
+}
+
+/// Whether the lack of a leader leaves work unserved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Expectation {
+    /// This process has not heard from any leader.
+    #[default]
+    Unknown,
+    Work,
+    /// The last leader had no work, or gave no evidence. Nothing would ever reset the clock in the latter
+    /// case, so ordinary elections would add up to an outage.
+    Nothing,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Clock {
+    unserved: Duration,
+    /// The longest allowance of any leader during this outage.
+    allowance: Duration,
+}
+
+impl Clock {
+    fn is_overdue(self) -> bool {
+        self.unserved > self.allowance
+    }
+
+    /// Combines two accounts of one outage. A longer allowance does not end a report that has begun.
+    fn merge(&mut self, other: Self) {
+        if other.is_overdue() {
+            self.allowance = other.allowance;
+        } else if !self.is_overdue() {
+            self.allowance = self.allowance.max(other.allowance);
+        }
+        self.unserved = self.unserved.max(other.unserved);
+    }
+}
+
+impl WorkTracker {
+    /// Records the work that a voter has reported to this leader. An earlier release reports `None`.
+    pub fn record_report(&mut self, voter: NodeId, setup: Option<WorkSetup>) {
+        match setup {
+            Some(setup) => self.voters.insert(voter.to_string(), setup),
+            None => self.voters.remove(voter.as_str()),
+        };
+    }
+
+    /// Advances the clock on the leader, and returns its account for the summary.
+    pub fn lead(&mut self, view: View<'_>, info: &NodeInfo) -> WorkSummary {
+        let View { now, status, .. } = view;
+        let elapsed = self.step(now);
+        let work = info.work.load();
+        let setup = info.work_setup();
+        self.record_report(status.node, Some(setup));
+        self.voters.retain(|name, _| status.voters.iter().any(|voter| voter.id.as_str() == name));
+
+        let mut state = WorkState::of(&work, now);
+        let mut reason = describe_obstacle(state, &work, setup);
+        if let Some(part) = self.missing_part(status, setup) {
+            state = WorkState::Missing;
+            reason = Some(format!("it lacks the {} that other voters have", part.noun()));
+        }
+        self.on_evidence(state);
+
+        let allowance = allowance(&info.config, status.election.lease_length);
+        let fresh = Clock { unserved: Duration::ZERO, allowance };
+        let has_completed = self.take_completion(&work) && state != WorkState::Missing;
+        let is_served = reason.is_none() || has_completed;
+        if is_served {
+            self.clock = fresh;
+            self.times_served += u64::from(!self.was_served);
+        } else {
+            self.clock.merge(fresh);
+            self.clock.unserved += elapsed;
+        }
+        self.was_served = is_served;
+
+        let is_running = work.is_ready && !work.exits.is_backing_off(now);
+        let started_at = if is_running { work.exits.run_starts_at } else { None };
+        let summary = WorkSummary {
+            state,
+            program: work.command.as_ref().map(truncate),
+            running_seconds: started_at.map(|at| seconds(now.since(at))),
+            restarts: work.exits.restarts,
+            unserved_seconds: reason.is_some().then(|| seconds(self.clock.unserved)),
+            reason: reason.map(truncate),
+            allowance_seconds: seconds(self.clock.allowance),
+            times_served: self.times_served,
+            voters: self.voters.clone(),
+        };
+        self.publish(info, describe_outage(status.node.as_str(), &summary));
+        summary
+    }
+
+    /// Advances the clock on any other node.
+    pub fn follow(&mut self, view: View<'_>, info: &NodeInfo) {
+        let elapsed = self.step(view.now);
+        self.times_served = 0;
+        self.was_served = false;
+
+        let latest = info.summary.load();
+        let reason = if let Some((summary, age)) = latest.get(view.leader, view.now) {
+            if let Some(work) = &summary.work {
+                self.adopt(work, age, elapsed);
+                describe_outage(&summary.leader_id, work)
+            } else {
+                self.expectation = Expectation::Nothing;
+                None
+            }
+        } else if !view.quorum_ok {
+            None
+        } else if view.leaders_reported().is_empty() {
+            self.count_vacancy(view.status, &info.config, elapsed);
+            Some("there is no leader".to_owned())
+        } else {
+            // A report continues while a new leader's summary is on its way, so that its alert does too.
+            if self.uninformed.update(view.now, true, FIRST_SUMMARY_TIMEOUT).is_some() {
+                self.expectation = Expectation::Nothing;
+            }
+            Some("the leader is changing".to_owned())
+        };
+        self.publish(info, reason);
+    }
+
+    /// Returns the time that this node has observed since the last update.
+    fn step(&mut self, now: Instant) -> Duration {
+        now.since(core::mem::replace(&mut self.updated_at, now)).min(MAX_STEP)
+    }
+
+    fn on_evidence(&mut self, state: WorkState) {
+        self.uninformed = Condition::default();
+        self.expectation =
+            if state == WorkState::Idle { Expectation::Nothing } else { Expectation::Work };
+    }
+
+    /// Returns whether the command has exited successfully since the last call, without a failing check.
+    fn take_completion(&mut self, work: &WorkStatus) -> bool {
+        let Some(exit) = work.exits.last else { return false };
+        let is_new = exit.code == 0 && self.completed_at.replace(exit.at) != Some(exit.at);
+        is_new && !matches!(work.check, WorkCheck::Failing(_))
+    }
+
+    /// Returns a part of the work that the leader lacks, although at least half of the voters that may
+    /// lead have it. Drained voters count, so that a drain does not change the verdict.
+    fn missing_part(&self, status: &Status, own: WorkSetup) -> Option<WorkPart> {
+        let mut setups = Vec::new();
+        for voter in &status.voters {
+            let setup = self.voters.get(voter.id.as_str()).copied().unwrap_or_default();
+            if !setup.never_leads && voter.priority.eligibility != Eligibility::NeverLeads {
+                setups.push(setup);
+            }
+        }
+
+        WorkPart::ALL.into_iter().find(|&part| {
+            let count = setups.iter().filter(|setup| setup.runs(part)).count();
+            !own.runs(part) && count > 0 && 2 * count >= setups.len()
+        })
+    }
+
+    /// Sets the clock from the leader's account, which has this `age`.
+    fn adopt(&mut self, work: &WorkSummary, age: Duration, elapsed: Duration) {
+        self.on_evidence(work.state);
+        if self.voters != work.voters {
+            self.voters.clone_from(&work.voters);
+        }
+
+        let unserved =
+            work.unserved_seconds.map_or(Duration::ZERO, |seconds| duration(seconds) + age);
+        let reported = Clock { unserved, allowance: duration(work.allowance_seconds) };
+        if work.times_served > 0 {
+            self.clock = reported;
+        } else {
+            // The leader may have restarted during the outage, and missed its beginning.
+            self.clock.merge(Clock { unserved: unserved.saturating_sub(elapsed), ..reported });
+            self.clock.unserved += elapsed;
+        }
+    }
+
+    /// Counts time in which a quorum has no leader.
+    fn count_vacancy(&mut self, status: &Status, config: &Config, elapsed: Duration) {
+        self.uninformed = Condition::default();
+
+        // A leader whose `on_gain` fails at once resigns before anyone has fetched its summary.
+        let has_failed =
+            status.voters.iter().any(|voter| voter.priority.eligibility == Eligibility::WorkFailed);
+        if has_failed && self.expectation == Expectation::Unknown {
+            self.expectation = Expectation::Work;
+            self.clock.allowance = allowance(config, status.election.lease_length);
+        }
+
+        if self.expectation == Expectation::Work {
+            self.clock.unserved += elapsed;
+        }
+    }
+
+    fn publish(&self, info: &NodeInfo, reason: Option<String>) {
+        let published = &info.summary.work_outage;
+        let is_due = self.expectation == Expectation::Work && self.clock.is_overdue();
+        if is_due && let Some(reason) = reason {
+            published.store(Some(Arc::new(WorkOutage { length: self.clock.unserved, reason })));
+        } else if published.load().is_some() {
+            published.store(None);
+        }
+    }
+}
+
+/// Returns how long healthy work may take to move to another voter.
+fn allowance(config: &Config, lease: Duration) -> Duration {
+    let mut allowance = lease + config.planned_grace().max(config.hooks.grace);
+    if config.hooks.on_gain.is_some() {
+        allowance += config.hooks.deadline;
+    }
+    match &config.health {
+        Some(check) => {
+            allowance + check.start_period.max(MIN_START_TIMEOUT) + check.interval * check.rise
+        }
+        None => allowance + MIN_START_TIMEOUT,
+    }
+}
+
+/// Describes why the leader's own work is not served, as a clause in which "it" is the leader.
+fn describe_obstacle(state: WorkState, work: &WorkStatus, setup: WorkSetup) -> Option<String> {
+    let last_exit = work.exits.last.map(|exit| describe_exit(exit.code)).unwrap_or_default();
+    Some(match state {
+        WorkState::Idle | WorkState::Serving => return None,
+        WorkState::Preparing if setup.has_on_gain => {
+            "its `on_gain` hook has not succeeded".to_owned()
+        }
+        WorkState::Preparing | WorkState::Missing | WorkState::Other => {
+            "its work has not started".to_owned()
+        }
+        WorkState::Restarting => format!("its program has ended with {last_exit}"),
+        WorkState::Crashing => format!("its program keeps failing with {last_exit}"),
+        WorkState::Unhealthy => match &work.check {
+            WorkCheck::Failing(error) => format!("its health check does not pass: {error}"),
+            WorkCheck::Pending | WorkCheck::Passing => {
+                "its health check has not passed yet".to_owned()
+            }
+        },
+        WorkState::Stopping => "its work is stopping".to_owned(),
+    })
+}
+
+fn describe_outage(leader: &str, work: &WorkSummary) -> Option<String> {
+    Some(format!("{leader} leads, but {}", work.reason.as_ref()?))
+}
+
+#[cfg(test)]
+mod tests;

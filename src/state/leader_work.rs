@@ -1,0 +1,125 @@
+//! The leader's work as the whole cluster sees it: whether it is served, and which voters have it.
+//!
+//! These types are part of the [summary](super::summary), so every field has a default.
+
+use core::time::Duration;
+use ringrift_proto::time::Instant;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use crate::telemetry::work::{WorkCheck, WorkStatus};
+
+/// The leader's account of its work.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkSummary {
+    pub state: WorkState,
+    /// The program of `exec`, without its arguments.
+    pub program: Option<String>,
+    /// The age of the current run, or without a program, the time since `on_gain` succeeded.
+    pub running_seconds: Option<f64>,
+    /// How often the leader's node has restarted the program.
+    pub restarts: u64,
+    /// Why the work is not served, as a clause.
+    pub reason: Option<String>,
+    /// How long the work has not been served, under this leader and earlier ones.
+    pub unserved_seconds: Option<f64>,
+    pub allowance_seconds: f64,
+    /// How often this leader has seen the work come up. Until it has, another node may know of a longer
+    /// outage. It also gives successive outages different versions.
+    pub times_served: u64,
+    /// The last report of each voter, including those that are unreachable.
+    pub voters: BTreeMap<String, WorkSetup>,
+}
+
+/// The first part of the work that does not function.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkState {
+    /// The leader has no work, and is not expected to.
+    Idle,
+    /// The leader lacks work that at least half of the possible leaders have.
+    Missing,
+    /// The virtual IP or `on_gain` is not ready.
+    Preparing,
+    /// The command has exited, and waits for its restart.
+    Restarting,
+    /// The command runs, but has yet to recover from a crash loop.
+    Crashing,
+    /// The health check fails, or has not passed since the election.
+    Unhealthy,
+    Serving,
+    Stopping,
+    /// A state that only a later release knows.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+impl WorkState {
+    /// Evaluates the leader's own work.
+    pub(crate) fn of(work: &WorkStatus, now: Instant) -> Self {
+        if !work.configured {
+            Self::Idle
+        } else if work.is_stopping {
+            Self::Stopping
+        } else if !work.is_ready {
+            Self::Preparing
+        } else if work.exits.is_backing_off(now) {
+            Self::Restarting
+        } else if work.describe_crash_loop(now).is_some() {
+            Self::Crashing
+        } else if work.check != WorkCheck::Passing {
+            Self::Unhealthy
+        } else {
+            Self::Serving
+        }
+    }
+}
+
+/// The work that a voter would run as the leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkSetup {
+    pub has_exec: bool,
+    pub has_on_gain: bool,
+    /// Gossip does not show this while the voter is drained.
+    pub never_leads: bool,
+}
+
+impl WorkSetup {
+    /// Returns whether this voter may lead, and would then run `part`.
+    pub(crate) const fn runs(self, part: WorkPart) -> bool {
+        let has_part = match part {
+            WorkPart::Exec => self.has_exec,
+            WorkPart::OnGain => self.has_on_gain,
+        };
+        has_part && !self.never_leads
+    }
+}
+
+/// A part of the work that voters are compared by. Neither makes up for the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WorkPart {
+    Exec,
+    OnGain,
+}
+
+impl WorkPart {
+    pub(crate) const ALL: [Self; 2] = [Self::Exec, Self::OnGain];
+
+    pub(crate) const fn noun(self) -> &'static str {
+        match self {
+            Self::Exec => "`exec` command",
+            Self::OnGain => "`on_gain` hook",
+        }
+    }
+}
+
+/// Leader work that has not been served for its allowance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WorkOutage {
+    pub length: Duration,
+    /// The current obstacle, as a clause.
+    pub reason: String,
+}
