@@ -364,6 +364,81 @@ fn consecutive_failures_are_a_crash_loop_until_a_success_or_a_long_run() {
     assert!(!is_failing(&leader, 0));
 }
 
+impl Leader {
+    fn is_crash_loop(&self, delay: Duration) -> bool {
+        !self.manager.crash_loops(self.cx.now + delay, self.replica.table()).is_empty()
+    }
+
+    /// Asks for a plain lock, which does not expire during a test.
+    fn queue(&mut self, node: &str, attempt: u64, rank: u8) {
+        let ttl = Ttl::Fixed { ms: 900_000 };
+        self.candidate = None;
+        self.send(
+            node,
+            attempt,
+            LockOp::Acquire { ttl, rank, waited_ms: 0, wait_ms: 60_000, job: None },
+        );
+    }
+
+    fn fail(&mut self, node: &str, attempt: u64) {
+        self.candidate = Some(program(Health::Failing));
+        self.send(node, attempt, release(None));
+    }
+}
+
+#[test]
+fn crash_loop_waits_only_for_the_machines_that_get_a_turn() {
+    // The ranks of the machines, and the number of failures after which the report begins.
+    for (ranks, expected) in [
+        (&[0, 0, LAST_RANK][..], 3),
+        (&[1, 1, 2], 3),
+        (&[1, 2, 3], 3),
+        (&[0, 0, 0, 0, 0], 5),
+        (&[1, 2, 2, 2], 6),
+    ] {
+        let mut leader = Leader::new();
+        for (node, &rank) in ranks.iter().enumerate() {
+            leader.queue(&format!("n{node}"), 0, rank);
+        }
+
+        for failures in 1..10 {
+            leader.advance(SECOND / 10);
+            let holder = leader.holder().unwrap();
+            let attempt = leader.replica.table().grant(leader.lock).unwrap().attempt;
+            leader.fail(&holder, attempt);
+            assert_eq!(leader.is_crash_loop(Duration::ZERO), failures >= expected, "{ranks:?}");
+
+            leader.queue(&holder, failures, ranks[holder[1..].parse::<usize>().unwrap()]);
+            assert_eq!(leader.is_crash_loop(Duration::ZERO), failures >= expected, "{ranks:?}");
+        }
+    }
+}
+
+#[test]
+fn recovery_ends_the_report_until_the_next_failure() {
+    for (failed_run, recovery) in [(3, 45), (40, 80), (200, 300)] {
+        for fails_again in [false, true] {
+            let mut leader = Leader::new();
+            for attempt in 1..=3 {
+                leader.queue("a", attempt, 0);
+                leader.advance(SECOND * failed_run);
+                leader.fail("a", attempt);
+            }
+            leader.queue("a", 4, 0);
+            assert!(leader.is_crash_loop(SECOND * (recovery - 1)));
+            assert!(!leader.is_crash_loop(SECOND * recovery));
+
+            leader.advance(SECOND * recovery);
+            if fails_again {
+                leader.fail("a", 4);
+            } else {
+                leader.send("a", 4, release(None));
+            }
+            assert_eq!(leader.is_crash_loop(Duration::ZERO), fails_again && recovery < 300);
+        }
+    }
+}
+
 #[test]
 fn short_ttl_without_an_address_must_be_requested() {
     for (short_ttl, expected_ms) in [(true, 3_400), (false, 15_000)] {
