@@ -801,6 +801,31 @@ tests:
       - expr: 'count_over_time(ALERTS{alertstate="firing"}[10m])'
         eval_time: 8m
         exp_samples: []
+  - name: RingriftProgramFailing fires, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="program_failing"}', values: '1x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 17m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftProgramFailing",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftProgramFailing fires for a service that is down at the start of each run
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="program_failing"}', values: '1x3 0x1 1x3 0x1 1x3'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="service_down"}', values: '0x3 1x1 0x3 1x1 0x3'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftProgramFailing",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftProgramFailing is quiet after a brief outage of a dependency
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="program_failing"}', values: '1x4 0x40'}
+    promql_expr_test:
+      - expr: 'count_over_time(ALERTS{alertname="RingriftProgramFailing",alertstate="firing"}[10m])'
+        eval_time: 8m
+        exp_samples: []
   - name: RingriftServiceAddressesDiffer fires once for the cluster, and no other alert does
     interval: 15s
     input_series:

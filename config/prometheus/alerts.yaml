@@ -233,10 +233,10 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The leader of {{ $labels.job }} is unhealthy, and no healthy voter can take over
+          summary: The leader of {{ $labels.job }} is unhealthy, or its work is down
           description: >-
-            Its health check is failing or its command keeps crashing. On the leader's machine, `ringrift-p2p status` shows which,
-            and `sudo journalctl -u ringrift-p2p` has the output.
+            Its work does not start, fails its health check, keeps crashing or is missing. `ringrift-p2p status` shows which,
+            and `sudo journalctl -u ringrift-p2p` on the leader has the output.
           runbook: docs/runbook.md#work-queue-not-being-processed
       - alert: RingriftOtherKey
         expr: ringrift_p2p_problem{problem="other_key"} == 1
@@ -258,7 +258,7 @@ groups:
       - alert: RingriftProblem
         # The excluded problems either have their own alert, or reflect an operator's decision.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|commits_stalled|cannot_take_over|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -309,6 +309,18 @@ groups:
           summary: 'A service of {{ $labels.job }} is down'
           description: '`ringrift-p2p status` names the service, and says why it is down.'
           runbook: docs/runbook.md#a-service-is-down
+      - alert: RingriftProgramFailing
+        # A service that keeps crashing alternates between the two problems. The delay outlasts the report that a brief
+        # outage of a program's database causes.
+        expr: >-
+          max by (job) (ringrift_p2p_problem{problem=~"program_failing|service_down"}) == 1
+          and max by (job) (max_over_time(ringrift_p2p_problem{problem="program_failing"}[1m])) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'A program of {{ $labels.job }} keeps failing on every machine that runs it'
+          description: '`ringrift-p2p status` names its lock, and `sudo journalctl -u ringrift-lock@NAME` has its output.'
+          runbook: docs/runbook.md#a-program-keeps-failing
       - alert: RingriftServiceAddressLapsing
         expr: max by (job) (ringrift_p2p_problem{problem="service_address_lapsing"}) == 1
         for: 1m
@@ -355,7 +367,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The machines of a service of {{ $labels.job }} disagree about its addresses'
-          description: A failover would change its addresses. `ringrift-p2p status` names the service and the machines.
+          description: A failover would change its addresses, or not claim them. `ringrift-p2p status` names the service and the machines.
           runbook: docs/runbook.md#the-options-of-services-conflict
       - alert: RingriftServiceAddressShared
         expr: max by (job) (ringrift_p2p_problem{problem="service_address_shared"}) == 1
@@ -387,7 +399,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'A voter of {{ $labels.job }} could not replace the leader'
-          description: It cannot run a hook or command, or its lock table is behind. `ringrift-p2p status` names the voter and the cause.
+          description: It lacks the leader work or cannot run it, or its lock table is behind. `ringrift-p2p status` names the voter and the cause.
           runbook: docs/runbook.md#a-voter-could-not-take-over
       - alert: RingriftJobHistoryFull
         expr: max by (job) (ringrift_p2p_problem{problem="job_history_full"}) == 1

@@ -18,8 +18,9 @@ use super::operator::post;
 use super::services;
 use super::target::{ShowArgs, TargetArgs, admin_command};
 use crate::exit::Failure;
-use crate::node_client::parse;
+use crate::node_client::{NodeUrl, parse};
 use crate::state::services::{candidate_fault, is_healthy_name};
+use crate::state::summary::{self, ServicesSummary, SummaryResponse};
 use crate::terminal::text::{or_dash, seconds, wrap};
 use crate::terminal::{Painter, table, with_header};
 
@@ -251,12 +252,19 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
     }
     if !table.services.is_empty() {
         out.push('\n');
-        services::render(&mut out, &table.services, args.show.color.painter())?;
+        let summary = fetch_services_summary(&node).unwrap_or_default();
+        services::render(&mut out, &table.services, &summary, args.show.color.painter())?;
     }
     for note in table.locks.iter().filter_map(stale_note).chain(notes(&table)) {
         writeln!(out, "\n{}", wrap(&note, 0))?;
     }
     Ok(out)
+}
+
+/// Fetches the verdict on the services, which is not part of the lock table.
+fn fetch_services_summary(node: &NodeUrl) -> Option<ServicesSummary> {
+    let (_, response) = node.read::<SummaryResponse>(summary::PATH).ok()?;
+    Some(response.summary?.table?.services)
 }
 
 /// Writes a table of holders and waiters.

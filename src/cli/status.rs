@@ -200,7 +200,7 @@ fn render_services(out: &mut String, summary: &ServicesSummary, painter: Painter
     if summary.listed.is_empty() {
         return Ok(());
     }
-    services::render(out, &summary.listed, painter)?;
+    services::render(out, &summary.listed, summary, painter)?;
     if summary.count > summary.listed.len() {
         writeln!(out, "{}", more_locks(summary.count - summary.listed.len()))?;
     }

@@ -99,7 +99,7 @@ kinds! {
         "a machine that waits for a service gets no reply from the holder's virtual IP",
     ServicePreferenceTied = "service_preference_tied" Warning:
         "two machines of a service claim the same position in `--prefer`",
-    ServiceAddressesDiffer = "service_addresses_differ" Warning: "the machines of a service disagree about its addresses",
+    ServiceAddressesDiffer = "service_addresses_differ" Warning: "the machines of a service disagree about its addresses, or only some have `--claim`",
     ServiceAddressShared = "service_address_shared" Warning:
         "two services, or a service and the leader, claim the same address",
     TailscaleDown = "tailscale_down" Warning: "Tailscale is stopped or logged out on this machine, or its daemon is down",
@@ -815,6 +815,36 @@ mod tests {
         let mut voters = status.voters.iter().map(|voter| voter.id);
         let is_live = |id| status.member(id).is_some_and(|member| member.is_reachable());
         voters.find(|&id| id != status.node && is_live(id)).unwrap()
+    }
+
+    /// The critical problems that page through another metric than `ringrift_p2p_problem`, with that
+    /// metric and the reason.
+    const PAGED_INDIRECTLY: [(Kind, &str); 3] = [
+        // A single node that is cut off reports these two, while the cluster works.
+        (Kind::NoQuorum, "ringrift_quorum_margin"),
+        (Kind::NoLeader, "ringrift_p2p_leader_id"),
+        // This gauge has the same condition.
+        (Kind::StoreFailed, "ringrift_p2p_store_works"),
+    ];
+
+    #[test]
+    fn every_critical_problem_has_a_critical_alert() {
+        let rules = include_str!("../../config/prometheus/alerts.yaml").split("- alert: ");
+        let mut critical_conditions = String::new();
+        for (condition, _) in
+            rules.filter_map(|rule| rule.split_once("labels: {severity: critical}"))
+        {
+            critical_conditions += condition;
+        }
+
+        for &kind in Kind::ALL {
+            let (code, Severity::Critical, _) = kind.describe() else { continue };
+            let series = match PAGED_INDIRECTLY.iter().find(|(exception, _)| *exception == kind) {
+                Some((_, metric)) => (*metric).to_owned(),
+                None => format!("ringrift_p2p_problem{{problem=\"{code}\"}}"),
+            };
+            assert!(critical_conditions.contains(&series), "no critical alert uses {series}");
+        }
     }
 
     #[test]

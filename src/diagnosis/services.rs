@@ -10,8 +10,8 @@ use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
 use crate::state::summary::{
-    Affected, FailingClaim, LapsingService, Outage, ServicesSummary, SharedAddress, StoppedService,
-    TiedPreference, UnreachableAddress, Unserved, duration,
+    Affected, FailingClaim, LapsingService, MissingClaim, Outage, ServicesSummary, SharedAddress,
+    StoppedService, TiedPreference, UnreachableAddress, Unserved, duration,
 };
 
 const CHANGE_OPTIONS: &str =
@@ -66,6 +66,11 @@ impl Problems<'_> {
         }
         let what = "Services whose machines disagree about the addresses";
         self.report_rest(Kind::ServiceAddressesDiffer, &services.addresses_differ, what);
+        for claim in &services.missing_claims.first {
+            self.report_missing_claim(claim);
+        }
+        let what = "Services with a machine that lacks --claim";
+        self.report_rest(Kind::ServiceAddressesDiffer, &services.missing_claims, what);
         for shared in &services.shared_addresses.first {
             self.report_shared(shared);
         }
@@ -161,7 +166,9 @@ impl Problems<'_> {
         let text = format!(
             "The program of {lock} keeps failing within five minutes of its start, on every machine that runs it"
         );
-        let fix = format!("See its log there: `sudo journalctl -u ringrift-lock@{lock}.service`");
+        let fix = format!(
+            "See its log there: `sudo journalctl -u ringrift-lock@{lock}.service`. A program that ends on purpose must exit with status 0"
+        );
         self.add(Kind::ProgramFailing, text, fix);
     }
 
@@ -250,6 +257,15 @@ impl Problems<'_> {
             claim(other)
         );
         let fix = format!("Use the same --address options on every machine. {CHANGE_OPTIONS}");
+        self.add(Kind::ServiceAddressesDiffer, text, fix);
+    }
+
+    fn report_missing_claim(&mut self, claim: &MissingClaim) {
+        let MissingClaim { lock, missing_on, present_on } = claim;
+        let text = format!(
+            "{missing_on} lacks the --claim that {present_on} has for the service {lock}, so traffic would not follow the service there"
+        );
+        let fix = format!("Use --claim on every machine. {CHANGE_OPTIONS}");
         self.add(Kind::ServiceAddressesDiffer, text, fix);
     }
 

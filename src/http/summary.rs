@@ -74,9 +74,21 @@ pub(super) fn current(context: &RequestContext<'_>) -> Option<Summary> {
     Some(Summary { age_seconds: seconds(age), ..summary.clone() })
 }
 
-/// Returns the services that this node knows: all of them on the leader, and elsewhere those that
-/// the summary lists.
+/// Returns the services for the metrics: all of them on the leader, and elsewhere those that the summary
+/// lists. One that is down has no health, whatever its holder reports, and is included even without a
+/// client.
 pub(super) fn services(context: &RequestContext<'_>) -> Vec<ServiceInfo> {
-    let listed = || Some(current(context)?.table?.services.listed);
-    describe_all(&context.view).or_else(listed).unwrap_or_default()
+    let summary = current(context).and_then(|summary| summary.table).unwrap_or_default().services;
+    let mut services = describe_all(&context.view).unwrap_or_else(|| summary.listed.clone());
+
+    for lock in summary.down_locks() {
+        if let Some(service) = services.iter_mut().find(|service| service.lock == *lock) {
+            service.health = None;
+        } else {
+            let mut service = ServiceInfo::default();
+            service.lock.clone_from(lock);
+            services.push(service);
+        }
+    }
+    services
 }

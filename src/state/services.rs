@@ -9,10 +9,12 @@ use ringrift_proto::locks::{
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::Health as MemberHealth;
 use ringrift_proto::time::Instant;
-use ringrift_wire::{Eligibility, Health, LAST_RANK, NodeId, Stage};
+use ringrift_wire::{Candidate, Eligibility, Health, LAST_RANK, NodeId, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::summary::{FailingClaim, LapsingService, TiedPreference, UnreachableAddress, Unserved};
+use super::summary::{
+    FailingClaim, LapsingService, MissingClaim, TiedPreference, UnreachableAddress, Unserved,
+};
 use crate::telemetry::View;
 
 /// The preference of the machines that `--prefer` does not list.
@@ -188,6 +190,17 @@ impl<'a> Service<'a> {
         self.record.candidates.iter().position(|entry| addresses(entry) != expected)
     }
 
+    /// Returns the first machine that lacks the claim that another one has.
+    pub(crate) fn missing_claim(self) -> Option<MissingClaim> {
+        let claimant = self.record.candidates.iter().find(|entry| has_claim(entry))?;
+        let other = self.record.candidates.iter().find(|entry| lacks_claim(entry))?;
+        Some(MissingClaim {
+            lock: self.record.lock.to_string(),
+            missing_on: other.node.to_string(),
+            present_on: claimant.node.to_string(),
+        })
+    }
+
     /// Describes the service if its holder's renewals arrive too late to keep its addresses.
     pub(crate) fn lapsing(self) -> Option<LapsingService> {
         let holder = self.holder.filter(|holder| holder.candidate.addresses.are_lapsing())?;
@@ -289,6 +302,14 @@ fn has_address(entry: &CandidateStatus) -> bool {
 
 fn has_claim(entry: &CandidateStatus) -> bool {
     entry.candidate.evidence.is_some_and(|evidence| evidence.has_claim)
+}
+
+fn lacks_claim(entry: &CandidateStatus) -> bool {
+    match entry.candidate.evidence {
+        Some(evidence) => !evidence.has_claim,
+        // A plain lock reports nothing at all. Any other client runs an earlier release, and may claim.
+        None => entry.candidate == Candidate::default(),
+    }
 }
 
 fn addresses(entry: &CandidateStatus) -> BTreeSet<IpAddr> {

@@ -274,18 +274,23 @@ pub struct TableSummary {
 #[serde(default)]
 pub struct ServicesSummary {
     pub count: usize,
-    /// The first services, those with a fault first. They include all that the next three fields
-    /// name, except one that has just lost its last candidate.
+    /// The first services, those with a fault first. They include all that `down`, `no_failover`
+    /// and `addresses_differ` name, except one that has just lost its last candidate.
     pub listed: Vec<ServiceInfo>,
     /// The services that have no healthy machine, or have not been served for their allowance.
     pub down: Affected<String>,
     /// The details of the latter, as far as `down` names them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outages: Vec<Outage>,
+    /// The `listed` services that `down` counts, but has no room to name.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub also_down: Vec<String>,
     /// The services that work, but that no other machine could take over.
     pub no_failover: Affected<String>,
     /// The services whose candidates disagree about the addresses.
     pub addresses_differ: Affected<String>,
+    /// The services with a machine that lacks the `--claim` that another one has.
+    pub missing_claims: Affected<MissingClaim>,
     pub shared_addresses: Affected<SharedAddress>,
     /// The services with an address that a waiter cannot reach.
     pub unreachable: Affected<UnreachableAddress>,
@@ -301,6 +306,14 @@ pub struct ServicesSummary {
     pub crash_loops: Affected<String>,
     /// Why an automatic TTL exceeds the minimum and how to shorten it, in full sentences.
     pub ttl_note: Option<String>,
+}
+
+impl ServicesSummary {
+    /// Returns the names of the services that are reported as down, as far as the summary has them.
+    pub fn down_locks(&self) -> impl Iterator<Item = &String> {
+        let stopped = self.stopped.first.iter().map(|stopped| &stopped.lock);
+        self.down.first.iter().chain(&self.also_down).chain(stopped)
+    }
 }
 
 /// The number of items that have some fault, and the first few of them.
@@ -351,6 +364,15 @@ pub enum Unserved {
 pub struct FailingClaim {
     pub lock: String,
     pub node: String,
+}
+
+/// Two machines of a service, only one of which has `--claim`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MissingClaim {
+    pub lock: String,
+    pub missing_on: String,
+    pub present_on: String,
 }
 
 /// A service whose renewals arrive too late to keep its addresses assigned.

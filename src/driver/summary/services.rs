@@ -68,6 +68,7 @@ struct Faults {
     down: Condition,
     no_failover: Condition,
     addresses_differ: Condition,
+    missing_claim: Condition,
     unreachable: Condition,
     tied_preference: Condition,
 }
@@ -84,8 +85,14 @@ impl Tracker {
         let mut summary = ServicesSummary::default();
         let mut services = Vec::with_capacity(self.services.len());
         for Tracked { record, outage, faults, .. } in self.services.values_mut() {
-            let Faults { down, no_failover, addresses_differ, unreachable, tied_preference } =
-                faults;
+            let Faults {
+                down,
+                no_failover,
+                addresses_differ,
+                missing_claim,
+                unreachable,
+                tied_preference,
+            } = faults;
             let service = Service::new(now, status, record);
             let outage = outage.update(now, status.election.lease_length, service);
             // Without a healthy machine, there is no reason to wait for the whole allowance.
@@ -98,6 +105,10 @@ impl Tracker {
             if record.candidates.is_empty() {
                 continue;
             }
+            if has_lasted && !is_named {
+                summary.also_down.push(record.lock.to_string());
+            }
+
             let is_alone = !is_down && service.has_live_holder() && service.successor().is_err();
             let differs = service.first_disagreement().is_some();
             for (lasted, affected) in [
@@ -108,6 +119,10 @@ impl Tracker {
                 ),
             ] {
                 is_named |= lasted.is_some() && add(affected, || record.lock.to_string());
+            }
+            if let Some(claim) = missing_claim.filter(now, service.missing_claim(), DEGRADED_AFTER)
+            {
+                add(&mut summary.missing_claims, || claim);
             }
             if let Some(claim) = service.failing_claim() {
                 add(&mut summary.failing_claims, || claim);
@@ -131,6 +146,7 @@ impl Tracker {
         services.sort_by_key(|(rank, _)| *rank);
         let services = services.iter().map(|(_, service)| *service);
         summary.listed = services.clone().take(MAX_LISTED_LOCKS).map(describe_briefly).collect();
+        summary.also_down.retain(|lock| summary.listed.iter().any(|listed| listed.lock == *lock));
         summary.shared_addresses = find_shared(&mut self.shared, now, services.clone(), leader);
         summary.ttl_note = explain_ttl(status, services.map(|service| service.record), leader);
         summary

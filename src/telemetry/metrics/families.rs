@@ -283,7 +283,7 @@ families! {
         "Locks that this node has granted as leader.";
     // Services.
     GAUGE ringrift_p2p_service_healthy{lock} = |s| services::healthy(s.services),
-        "1 if the service has a holder that passes its health check or is unchecked.";
+        "1 if the service has a holder that passes its health check or is unchecked, and is not reported as down.";
     GAUGE ringrift_p2p_service_can_fail_over{lock} = |s| services::can_fail_over(s.services),
         "1 if another healthy machine could take over the service.";
     GAUGE ringrift_p2p_service_holder{lock, holder} = |s| services::holders(s.services),

@@ -322,3 +322,29 @@ fn run_that_is_too_short_to_be_seen_resets_the_clock() {
     assert_eq!(timeline.run(64, &records).down.count, 0);
     assert_eq!(timeline.run(1, &records).down.count, 1);
 }
+
+#[test]
+fn every_listed_service_that_is_down_is_known_to_be() {
+    let records: Vec<_> =
+        (0..30).map(|index| service(&format!("web{index}"), &[Failing])).collect();
+    let summary = lasting(&fixtures::leader(), &records, LeaderSetup::default());
+    assert_eq!(summary.listed.len(), MAX_LISTED_LOCKS);
+    assert!(summary.down_locks().eq(summary.listed.iter().map(|service| &service.lock)));
+}
+
+#[test]
+fn waiter_without_a_claim_is_reported_unless_its_release_cannot_tell() {
+    let claimant = Evidence { has_claim: true, ..Evidence::default() };
+    let passing = |evidence| Candidate { health: Passing, evidence, ..Candidate::default() };
+    for (waiter, expected) in [
+        (passing(Some(claimant)), 0),
+        (passing(None), 0),
+        (passing(Some(Evidence::default())), 1),
+        (Candidate::default(), 1),
+    ] {
+        let mut record = with_evidence(Some(claimant), None);
+        record.candidates[1].candidate = waiter;
+        let summary = lasting(&fixtures::leader(), &[record], LeaderSetup::default());
+        assert_eq!(summary.missing_claims.count, expected, "{waiter:?}");
+    }
+}
