@@ -22,10 +22,16 @@ pub(crate) struct Work {
     /// Distinguishes this work's queued actions from those of earlier work.
     pub(crate) id: u64,
     /// The term in which it started.
-    term: u64,
+    pub(crate) term: u64,
     stage: Stage,
     /// Whether the work ignores the request to stop.
     hangs: bool,
+}
+
+impl Work {
+    pub(crate) const fn is_stopping(self) -> bool {
+        matches!(self.stage, Stage::Stopping(_))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -47,6 +47,7 @@ pub(crate) struct Client {
     pub(crate) host: usize,
     pub(crate) lock: LockName,
     pub(crate) ttl: Ttl,
+    pub(crate) rank: u8,
     pub(crate) job: Option<Invocation>,
     pub(crate) candidate: Option<Candidate>,
     /// How long the client's work takes.
@@ -61,6 +62,8 @@ pub(crate) struct Client {
     pub(crate) last_renewal: (Nanos, Nanos),
     /// Whether the leader has asked the client to hand its lock to a waiter.
     pub(crate) was_asked_to_yield: bool,
+    /// Whether the leader has refused a renewal.
+    pub(crate) was_revoked: bool,
     attempt: Attempt,
     boot_id: u128,
     invoked_at: Duration,
@@ -91,6 +94,7 @@ impl Client {
             host,
             lock: lock.parse().expect("invalid lock name"),
             ttl,
+            rank: 0,
             job: None,
             candidate: None,
             work_duration,
@@ -99,6 +103,7 @@ impl Client {
             min_time_left: Duration::MAX,
             last_renewal: (0, 0),
             was_asked_to_yield: false,
+            was_revoked: false,
             attempt: Attempt::new(world.rng.next_u64() >> 11),
             boot_id: world.hosts[host].boot_id,
             invoked_at: local_time(world, host),
@@ -218,6 +223,7 @@ impl Client {
             }
             (Phase::Working { .. }, Some(_)) => {
                 self.min_time_left = Duration::ZERO;
+                self.was_revoked = true;
                 self.stop(Outcome::Interrupted);
             }
             _ => {}
@@ -229,8 +235,8 @@ impl Client {
         let (op, term) = match self.phase {
             Phase::Waiting => {
                 let waited_ms = (local_sent_at - self.invoked_at).as_millis() as u64;
-                let (ttl, job) = (self.ttl, self.job);
-                (LockOp::Acquire { ttl, rank: 0, waited_ms, wait_ms: 60_000, job }, None)
+                let Self { ttl, rank, job, .. } = *self;
+                (LockOp::Acquire { ttl, rank, waited_ms, wait_ms: 60_000, job }, None)
             }
             Phase::Working { token, .. } => {
                 let (ttl, report) = (Some(self.ttl), None);

@@ -1,4 +1,4 @@
-//! Draws overlapping faults of the cluster and of each service, and repairs them.
+//! Draws overlapping faults of the cluster, of each service and of the leader's work, and repairs them.
 
 use ringrift_proto::election::VoterChange;
 use ringrift_proto::locks::LockCommand;
@@ -6,6 +6,7 @@ use ringrift_proto::node::{Command, Fact, Input};
 use ringrift_proto::rng::Rng;
 use ringrift_wire::LockOp;
 
+use super::coordinator::Spec;
 use super::provider::Mode;
 use super::service::{Kind, Server, Service};
 use super::site::Site;
@@ -22,10 +23,23 @@ const WARM_UP: Nanos = 15 * SECOND;
 /// penalties and backoffs that the previous one has left behind.
 const AFTERSHOCK_RATE: u64 = 200;
 
+/// How often a program's fault affects every machine, as a bad deploy does, in permille.
+const DEPLOY_RATE: u64 = 400;
+
+/// The longest run of a program that crashes under `lock`.
+pub(super) const MAX_CRASH_TIME: Nanos = 50 * SECOND;
+
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Host { host: usize, kind: HostFault },
     Service { service: usize, machine: usize, kind: ServiceFault },
+    Work { host: usize, kind: WorkFault },
+}
+
+#[derive(Clone, Copy, Debug)]
+enum WorkFault {
+    Server(Server),
+    HookHangs,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,13 +100,35 @@ impl Faults {
         }
         for _ in 0..self.draw_count(self.host_rate) {
             let fault = self.draw_host_fault(&site.world);
-            self.inject(site, fault);
+            let length = self.draw_length();
+            self.inject(site, fault, length);
         }
         for (service, rate) in rates.into_iter().enumerate() {
             for _ in 0..self.draw_count(rate) {
                 let machine = self.rng.below(site.services[service].machines.len() as u64) as usize;
                 let kind = self.draw_service_fault(&site.services[service]);
-                self.inject(site, Fault::Service { service, machine, kind });
+                let Service { spec, machines, .. } = &site.services[service];
+                let is_deploy = spec.kind == Kind::Plain && chance(&mut self.rng, DEPLOY_RATE);
+                let affected = if is_deploy { 0..machines.len() } else { machine..machine + 1 };
+                let length = self.draw_length();
+                for machine in affected {
+                    self.inject(site, Fault::Service { service, machine, kind }, length);
+                }
+            }
+        }
+
+        // Leader work takes minutes to be judged, so its faults are rarer and last longer.
+        if let Some(coordinator) = &site.coordinator
+            && chance(&mut self.rng, self.service_rate / 3)
+        {
+            let kind = self.draw_work_fault(coordinator.spec);
+            let affected = match site.world.leader() {
+                Some(leader) if !chance(&mut self.rng, DEPLOY_RATE) => leader..leader + 1,
+                _ => 0..site.world.hosts.len(),
+            };
+            let length = 4 * self.draw_length();
+            for host in affected {
+                self.inject(site, Fault::Work { host, kind }, length);
             }
         }
     }
@@ -100,6 +136,9 @@ impl Faults {
     pub(super) fn repair_all(self, site: &mut Site) {
         for (_, fault) in self.active {
             set(site, fault, false);
+        }
+        if let Some(coordinator) = &mut site.coordinator {
+            coordinator.install_everywhere(&mut site.world);
         }
         // A node that was down, or could not write, has missed its `resume`.
         for host in 0..site.world.hosts.len() {
@@ -113,9 +152,12 @@ impl Faults {
         if chance(&mut self.rng, rate) { between(&mut self.rng, 1, 3) } else { 0 }
     }
 
-    fn inject(&mut self, site: &mut Site, fault: Fault) {
+    fn draw_length(&mut self) -> Nanos {
         let (shortest, longest) = [(4, 15), (15, 60), (60, 200)][self.rng.below(3) as usize];
-        let length = between(&mut self.rng, shortest, longest) * SECOND;
+        between(&mut self.rng, shortest, longest) * SECOND
+    }
+
+    fn inject(&mut self, site: &mut Site, fault: Fault, length: Nanos) {
         self.active.push((site.world.now + length, fault));
         set(site, fault, true);
     }
@@ -135,9 +177,23 @@ impl Faults {
         Fault::Host { host, kind }
     }
 
+    fn draw_work_fault(&mut self, spec: Spec) -> WorkFault {
+        let rng = &mut self.rng;
+        match rng.below(8) {
+            0..2 if spec.hook_time.is_some() => WorkFault::HookHangs,
+            0..5 if spec.has_check => WorkFault::Server(Server::Hangs),
+            5 => WorkFault::Server(Server::CrashesAfter(between(rng, 1, 10) * SECOND)),
+            _ => WorkFault::Server(Server::CrashesAfter(between(rng, 20, 70) * SECOND)),
+        }
+    }
+
     fn draw_service_fault(&mut self, service: &Service) -> ServiceFault {
         let (rng, spec) = (&mut self.rng, &service.spec);
         match (rng.below(16), spec.kind) {
+            (roll, Kind::Plain) => {
+                let longest = if roll < 10 { 10 * SECOND } else { MAX_CRASH_TIME };
+                ServiceFault::Server(Server::CrashesAfter(between(rng, SECOND, longest)))
+            }
             (0, _) => ServiceFault::LacksOption,
             (1..4, _) => ServiceFault::Move,
             // docs/services.md, "When a service counts as down": only a check finds a hung program.
@@ -149,7 +205,7 @@ impl Faults {
             (11..13, Kind::FloatingIp) => ServiceFault::WrongCredentials,
             (_, Kind::FloatingIp) => ServiceFault::Provider(Mode::Refuses),
             (..14, Kind::Program) => {
-                ServiceFault::Server(Server::CrashesAfter(between(rng, 1, 50) * SECOND))
+                ServiceFault::Server(Server::CrashesAfter(between(rng, SECOND, MAX_CRASH_TIME)))
             }
             _ => ServiceFault::LinkDown,
         }
@@ -172,6 +228,16 @@ fn set(site: &mut Site, fault: Fault, is_active: bool) {
             let service = &mut site.services[service];
             service.changed_at = now;
             set_service_fault(&mut site.world, service, machine, kind, is_active);
+        }
+        Fault::Work { host, kind } => {
+            let coordinator = site.coordinator.as_mut().expect("the site should have leader work");
+            coordinator.changed_at = Some(now);
+            let environment = &mut coordinator.machines[host].environment;
+            match kind {
+                WorkFault::Server(server) if is_active => environment.server = server,
+                WorkFault::Server(_) => environment.server = Server::Works,
+                WorkFault::HookHangs => environment.hook_hangs = is_active,
+            }
         }
     }
 }

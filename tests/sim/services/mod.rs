@@ -1,14 +1,17 @@
-//! Services under random faults, judged by whether a simulated user reaches a working server.
+//! Services, programs and leader work under random faults, judged by whether a simulated user reaches
+//! a working server.
 //!
 //! Each machine runs the production [`Candidate`](ringrift_p2p::internals::holder::Candidate), and
-//! each node's problems come from the production summary and diagnosis. Servers, programs, checks,
-//! the watchdog and the provider are models.
+//! each node's problems come from the production summary and diagnosis. So does the health of
+//! a leader. Servers, programs, hooks, the checks of services, the watchdog and the provider are models.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `site.rs` | the cluster and its services, and what is really true of them |
 //! | `service.rs` | one service: its machines, and where its users arrive |
 //! | `unit.rs` | the `lock` process of one machine |
+//! | `coordinator.rs` | the leader's work |
+//! | `runs.rs` | how the runs of a program have ended |
 //! | `provider.rs` | the floating IP that claims move |
 //! | `monitor.rs` | what `status` reports on each node |
 //! | `faults.rs` | the faults that a seed draws, and their repair |
@@ -17,16 +20,18 @@
 //! `SIM_RUNS` scales the number of seeds. `SERVICES_SEED=0x2a` runs one seed and prints its timeline.
 
 mod checkers;
+mod coordinator;
 mod faults;
 mod monitor;
 mod provider;
+mod runs;
 mod service;
 mod site;
 mod unit;
 
 use self::checkers::Checkers;
 use self::faults::Faults;
-use self::site::Site;
+use self::site::{Site, Workload};
 use crate::env_u64;
 use crate::options::{Nanos, SECOND};
 
@@ -81,12 +86,21 @@ fn wait_for_calm(site: &mut Site, checkers: &mut Checkers, allowed: &[&str]) -> 
 
 #[test]
 fn services_sweep() {
+    sweep(Workload::Services);
+}
+
+#[test]
+fn leader_work_sweep() {
+    sweep(Workload::LeaderWork);
+}
+
+fn sweep(workload: Workload) {
     let single_seed = env_u64("SERVICES_SEED");
     let runs = env_u64("SIM_RUNS").map_or(1, |runs| runs.div_ceil(SWEEP_RUNS_PER_SEED));
     let first = env_u64("SIM_FIRST").unwrap_or(1);
     let mut failures = 0;
     for seed in single_seed.map_or(first..first + runs, |seed| seed..seed + 1) {
-        let mut site = Site::new(seed, single_seed.is_some());
+        let mut site = Site::new(seed, workload, single_seed.is_some());
         let result = run(&mut site);
         site.timeline.lines().iter().for_each(|line| println!("{line}"));
         if let Err(violation) = result {

@@ -2,12 +2,15 @@
 
 use ringrift_client::api::Problem;
 use ringrift_p2p::internals::config;
-use ringrift_p2p::internals::diagnosis::{Compiler, LatestSummary, Snapshot, problems};
+use ringrift_p2p::internals::diagnosis::{
+    Compiler, LatestSummary, Snapshot, WorkTracker, problems,
+};
 use ringrift_p2p::internals::http::NodeInfo;
 use ringrift_p2p::internals::telemetry::View;
 use ringrift_proto::node::Status;
 use std::sync::Arc;
 
+use super::coordinator::Coordinator;
 use crate::host::address;
 use crate::locks::cluster::status;
 use crate::options::{Nanos, SECOND};
@@ -19,6 +22,7 @@ pub(super) const FETCH_INTERVAL: Nanos = 2 * SECOND;
 /// The output of `status` on one node.
 #[derive(Clone, Debug)]
 pub(super) struct Diagnosis {
+    pub(super) host: usize,
     pub(super) node: String,
     /// Whether the node has just fetched the summary of the current leader.
     pub(super) is_current: bool,
@@ -26,13 +30,22 @@ pub(super) struct Diagnosis {
 }
 
 impl Diagnosis {
+    pub(super) fn with_code(&self, code: &str) -> impl Iterator<Item = &Problem> {
+        self.problems.iter().filter(move |problem| problem.code == code)
+    }
+
     pub(super) fn critical(&self) -> impl Iterator<Item = &Problem> {
         self.problems.iter().filter(|problem| problem.severity == "critical")
     }
 }
 
 pub(super) struct Monitor {
-    infos: Vec<NodeInfo>,
+    pub(super) infos: Vec<NodeInfo>,
+    /// The epoch of the process to which each entry of `infos` belongs.
+    epochs: Vec<Option<u64>>,
+    /// When each host's process last started or ended.
+    pub(super) restarted_at: Vec<Nanos>,
+    trackers: Vec<WorkTracker>,
     compiler: Compiler,
     /// The leader, and the number of leaderships that it had lost before this one.
     leadership: Option<(usize, u64)>,
@@ -46,12 +59,28 @@ pub(super) struct Monitor {
 impl Monitor {
     pub(super) fn new(world: &World) -> Self {
         Self {
-            infos: (0..world.hosts.len()).map(|host| node_info(world, host)).collect(),
+            infos: (0..world.hosts.len()).map(|host| node_info(world, host, "")).collect(),
+            epochs: vec![None; world.hosts.len()],
+            restarted_at: vec![0; world.hosts.len()],
+            trackers: world.hosts.iter().map(|_| WorkTracker::default()).collect(),
             compiler: Compiler::default(),
             leadership: None,
             elected_at: 0,
             leader_status: None,
             diagnoses: Vec::new(),
+        }
+    }
+
+    /// Discards the state of each process that has ended.
+    pub(super) fn follow_restarts(&mut self, world: &World, coordinator: Option<&Coordinator>) {
+        for (host, known_epoch) in self.epochs.iter_mut().enumerate() {
+            let epoch = world.hosts[host].process.as_ref().map(|process| process.epoch);
+            if core::mem::replace(known_epoch, epoch) != epoch {
+                let settings = coordinator.map(|coordinator| coordinator.settings(host));
+                self.infos[host] = node_info(world, host, &settings.unwrap_or_default());
+                self.trackers[host] = WorkTracker::default();
+                self.restarted_at[host] = world.now;
+            }
         }
     }
 
@@ -72,7 +101,8 @@ impl Monitor {
         let Some((leader, _)) = leadership else { return };
         let (status, info) = (self.status(world, leader), &self.infos[leader]);
         let now = status.taken_at;
-        let summary = self.compiler.compile(now, &status, info.local_report(&status), false);
+        let mut summary = self.compiler.compile(now, &status, info.local_report(&status), false);
+        summary.work = Some(self.trackers[leader].lead(View::new(&status, now), info));
         info.summary
             .store(LatestSummary { summary: Some((summary, now)), ..LatestSummary::default() });
         self.leader_status = Some(status);
@@ -89,12 +119,18 @@ impl Monitor {
                     && world.network.is_open(world.now, leader, host)
             });
             if let Some(leader) = source.filter(|&leader| leader != host) {
-                self.compiler.record_fetch(status.node, Ok(info.local_report(&status)));
+                let report = info.local_report(&status);
+                self.trackers[leader].record_report(status.node, report.work);
+                self.compiler.record_fetch(status.node, Ok(report));
                 let summary = self.infos[leader].summary.load().summary.clone();
                 let summary = summary.map(|(summary, _)| (summary, now));
                 info.summary.store(LatestSummary { summary, ..LatestSummary::default() });
             }
+            if world.leader() != Some(host) {
+                self.trackers[host].follow(View::new(&status, now), info);
+            }
             self.diagnoses.push(Diagnosis {
+                host,
                 node: status.node.to_string(),
                 is_current: source.is_some(),
                 problems: problems(&Snapshot::simulated(View::new(&status, now), info)),
@@ -103,8 +139,9 @@ impl Monitor {
     }
 }
 
-fn node_info(world: &World, host: usize) -> NodeInfo {
-    let config = config::parse("voters: [v1]\nhosts: {v1: {address: 10.0.0.1}}\n");
+fn node_info(world: &World, host: usize, settings: &str) -> NodeInfo {
+    let config =
+        config::parse(&format!("voters: [v1]\nhosts: {{v1: {{address: 10.0.0.1}}}}\n{settings}"));
     NodeInfo {
         node: world.hosts[host].id,
         config: Arc::new(config.expect("the configuration should be valid").config),

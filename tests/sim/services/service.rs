@@ -3,12 +3,16 @@
 use ringrift_proto::rng::Rng;
 
 use super::provider::Provider;
+use super::runs::Runs;
 use super::unit::Unit;
 use crate::options::{MS, Nanos, SECOND, between, chance};
 use crate::world::World;
 
 /// How long a program has to pass its first check.
 pub(super) const START_PERIOD: Nanos = 60 * SECOND;
+
+/// The shortest run that ends the report of a program that keeps failing.
+const MIN_RECOVERY_TIME: Nanos = 45 * SECOND;
 
 /// The default grace period of a handover.
 pub(super) const MOVE_GRACE: Nanos = 15 * SECOND;
@@ -21,6 +25,14 @@ pub(super) enum Kind {
     VirtualIp,
     /// A command, and `--address`.
     Program,
+    /// An installed command without any option of a service.
+    Plain,
+}
+
+impl Kind {
+    pub(super) const fn has_command(self) -> bool {
+        matches!(self, Self::Program | Self::Plain)
+    }
 }
 
 /// The options and the timings that all machines of a service share.
@@ -30,6 +42,8 @@ pub(super) struct Spec {
     pub(super) kind: Kind,
     pub(super) has_check: bool,
     pub(super) prefer: Vec<String>,
+    /// The `--rank` of each host.
+    pub(super) ranks: Vec<u8>,
     /// How long a healthy provider or program takes to bring the service up.
     pub(super) start_time: Nanos,
     /// `--claim-timeout`, or the start period.
@@ -71,6 +85,7 @@ pub(super) struct Service {
     pub(super) spec: Spec,
     pub(super) machines: Vec<Machine>,
     pub(super) provider: Provider,
+    pub(super) runs: Runs,
     /// When a user last got a response, and when one last got none.
     pub(super) worked_at: Nanos,
     pub(super) failed_at: Nanos,
@@ -80,20 +95,24 @@ pub(super) struct Service {
 
 impl Service {
     pub(super) fn draw(name: &'static str, kind: Kind, world: &World, rng: &mut Rng) -> Self {
-        let count = if chance(rng, 700) { 2 } else { 3 };
+        let count = if kind != Kind::Plain && chance(rng, 700) { 2 } else { 3 };
         let first = rng.below(world.hosts.len() as u64) as usize;
         let hosts = (first..first + count).map(|host| host % world.hosts.len());
-        let has_check = kind != Kind::Program || chance(rng, 600);
+        let has_check = !kind.has_command() || (kind == Kind::Program && chance(rng, 600));
         let (start_time, start_timeout) = match kind {
             Kind::FloatingIp if chance(rng, 150) => (90 * SECOND, 120 * SECOND),
             Kind::FloatingIp => (between(rng, 100 * MS, 2 * SECOND), START_PERIOD),
             Kind::Program if has_check => (between(rng, 0, 40 * SECOND), START_PERIOD),
-            Kind::Program | Kind::VirtualIp => (0, START_PERIOD),
+            Kind::Program | Kind::Plain | Kind::VirtualIp => (0, START_PERIOD),
         };
-        let prefer = match chance(rng, 300) {
+        let prefer = match kind != Kind::Plain && chance(rng, 300) {
             true => hosts.clone().map(|host| world.hosts[host].name.clone()).collect(),
             false => Vec::new(),
         };
+        let mut ranks = vec![0; world.hosts.len()];
+        if kind == Kind::Plain && chance(rng, 700) {
+            ranks.fill_with(|| rng.below(3) as u8);
+        }
         let stop_time = if kind == Kind::Program { between(rng, 0, MOVE_GRACE) } else { 0 };
         let machines = hosts.map(|host| Machine {
             host,
@@ -103,9 +122,19 @@ impl Service {
             restart_at: 0,
         });
         Self {
-            spec: Spec { name, kind, has_check, prefer, start_time, start_timeout, stop_time },
+            spec: Spec {
+                name,
+                kind,
+                has_check,
+                prefer,
+                ranks,
+                start_time,
+                start_timeout,
+                stop_time,
+            },
             machines: machines.collect(),
             provider: Provider::default(),
+            runs: Runs::default(),
             worked_at: 0,
             failed_at: 0,
             changed_at: 0,
@@ -128,6 +157,11 @@ impl Service {
             machine.penalized_until = machine.penalized_until.max(unit.penalized_until);
             if unit.has_exited {
                 machine.restart_at = now + SECOND;
+                if let Some(run) = unit.ended_run() {
+                    // The next run may have started before any user noticed.
+                    self.failed_at = self.failed_at.max(run.ended_at);
+                    self.runs.record(run);
+                }
             }
         }
         if self.machines.iter().any(|machine| self.answers_users(machine, now, is_off)) {
@@ -144,6 +178,10 @@ impl Service {
                 && machine.environment.server == Server::Works;
         }
         machine.unit.as_ref().is_some_and(|unit| unit.has_address() && unit.responds(now))
+    }
+
+    pub(super) fn recovery_time(&self) -> Nanos {
+        self.runs.recovery_time(MIN_RECOVERY_TIME)
     }
 
     /// Returns the unit that has a valid grant.

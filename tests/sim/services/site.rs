@@ -6,6 +6,7 @@ use ringrift_wire::VoterSet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::coordinator::Coordinator;
 use super::monitor::{FETCH_INTERVAL, Monitor};
 use super::service::{Kind, Service};
 use super::unit::Unit;
@@ -18,9 +19,28 @@ use crate::world::World;
 const STEP: Nanos = 100 * MS;
 const COMPILE_INTERVAL: Nanos = 500 * MS;
 
+/// Claims have the most states, so they get the most services.
+const SERVICES: [(&str, Kind); 6] = [
+    ("shop", Kind::FloatingIp),
+    ("forum", Kind::FloatingIp),
+    ("blog", Kind::FloatingIp),
+    ("wiki", Kind::VirtualIp),
+    ("billing", Kind::Program),
+    ("mailer", Kind::Plain),
+];
+
+/// What a site runs. Broken leader work keeps causing elections, each of which would excuse a service,
+/// so the two have separate sites.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Workload {
+    Services,
+    LeaderWork,
+}
+
 pub(super) struct Site {
     pub(super) world: World,
     pub(super) services: Vec<Service>,
+    pub(super) coordinator: Option<Coordinator>,
     pub(super) monitor: Monitor,
     /// Whether each machine has lost power.
     pub(super) is_off: Vec<bool>,
@@ -36,9 +56,9 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn new(seed: u64, keep_timeline: bool) -> Self {
+    pub(super) fn new(seed: u64, workload: Workload, keep_timeline: bool) -> Self {
         let mut rng = Rng::new(seed ^ 0x5e41_1ce5);
-        let options = Options {
+        let mut options = Options {
             voters: if chance(&mut rng, 750) { 3 } else { 5 },
             observers: 1,
             ineligible: rng.below(2) as usize,
@@ -47,26 +67,37 @@ impl Site {
             fault_kinds: vec![FaultKind::Disk, FaultKind::Operator, FaultKind::Cut],
             ..failover::options(seed)
         };
+        if workload == Workload::LeaderWork {
+            options.work_grace = SECOND;
+            options.shortest_lease = Some(2_800 * MS);
+        }
         let mut world = World::new(options, Mutation::None, false);
         let hosts = world.hosts.len();
         (0..hosts).for_each(|host| world.start(host));
-        // Claims have the most states, so they get the most services.
-        let services = [
-            ("shop", Kind::FloatingIp),
-            ("forum", Kind::FloatingIp),
-            ("blog", Kind::FloatingIp),
-            ("wiki", Kind::VirtualIp),
-            ("billing", Kind::Program),
-        ];
-        let services = services.map(|(name, kind)| Service::draw(name, kind, &world, &mut rng));
+
         let mut timeline = Timeline::new(keep_timeline);
-        for service in &services {
-            timeline.note(0, "", || format!("{:?}", service.spec));
+        let mut services = Vec::new();
+        let mut coordinator = None;
+        match workload {
+            Workload::Services => {
+                for (name, kind) in SERVICES {
+                    let service = Service::draw(name, kind, &world, &mut rng);
+                    timeline.note(0, "", || format!("{:?}", service.spec));
+                    services.push(service);
+                }
+            }
+            Workload::LeaderWork => {
+                let work = coordinator.insert(Coordinator::draw(&world, &mut rng));
+                let lacking = Vec::from_iter((0..hosts).filter(|&host| work.lacks_work(host)));
+                timeline.note(0, "", || format!("{:?}, except on hosts {lacking:?}", work.spec));
+            }
         }
+
         Self {
             monitor: Monitor::new(&world),
             world,
-            services: services.into(),
+            services,
+            coordinator,
             is_off: vec![false; hosts],
             is_isolated: vec![false; hosts],
             disk_failures: BTreeMap::new(),
@@ -76,7 +107,7 @@ impl Site {
         }
     }
 
-    /// Advances everything, and returns any violation of the election's own rules.
+    /// Advances everything, and returns any violation of mutual exclusion or of the election's rules.
     pub(super) fn run_for_a_second(&mut self) -> Result<(), String> {
         for (&host, &known_at) in &self.disk_failures {
             if self.world.now >= known_at {
@@ -89,8 +120,15 @@ impl Site {
             if let Some(violation) = &self.world.violation {
                 return Err(format!("{violation:?}"));
             }
+            self.monitor.follow_restarts(&self.world, self.coordinator.as_ref());
             for service in &mut self.services {
                 service.step(&mut self.world, &self.is_off);
+                if service.units().filter(|unit| unit.tenure.is_some()).count() > 1 {
+                    return Err(format!("safe: {} has two holders", service.spec.name));
+                }
+            }
+            if let Some(coordinator) = &mut self.coordinator {
+                coordinator.step(&mut self.world, &self.monitor.infos);
             }
             if self.world.now.is_multiple_of(COMPILE_INTERVAL) {
                 self.monitor.compile(&self.world);
@@ -131,14 +169,26 @@ impl Site {
         self.world.newest_voters(&Vec::from_iter(0..self.world.hosts.len()))
     }
 
+    fn is_witness(&self, host: usize) -> bool {
+        let Options { voters, ineligible, .. } = self.world.options;
+        (voters - ineligible..voters).contains(&host)
+    }
+
+    /// Returns the voters that are not witnesses.
+    pub(super) fn possible_leaders(&self) -> Vec<usize> {
+        let voters = self.voters();
+        let mut hosts = Vec::from_iter(0..self.world.hosts.len());
+        hosts.retain(|&host| voters.contains(self.world.hosts[host].id) && !self.is_witness(host));
+        hosts
+    }
+
     /// Returns whether the voters for which `is_usable` holds could elect one of their number.
     pub(super) fn can_elect(&self, is_usable: impl Fn(usize) -> bool) -> bool {
         let (voters, world) = (self.voters(), &self.world);
-        let witnesses = world.options.voters - world.options.ineligible..world.options.voters;
         let mut usable = Vec::from_iter(0..world.hosts.len());
         usable.retain(|&host| world.is_voter_of(&voters, host) && is_usable(host));
         usable.len() >= voters.quorum()
-            && usable.iter().any(|host| !witnesses.contains(host) && !world.is_drained(*host))
+            && usable.iter().any(|&host| !self.is_witness(host) && !world.is_drained(host))
     }
 
     /// Returns whether a connected quorum can write, and includes a voter that may lead.
@@ -160,6 +210,10 @@ impl Site {
                 state += &format!("; {node} {stage:?} {health:?}");
             }
             states.push((service.spec.name.to_owned(), state));
+        }
+        if let Some(coordinator) = &self.coordinator {
+            let state = if coordinator.worked_at == now { "up" } else { "DOWN" };
+            states.push(("work".to_owned(), state.to_owned()));
         }
         for diagnosis in &self.monitor.diagnoses {
             let codes: Vec<&str> =

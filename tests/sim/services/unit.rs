@@ -9,6 +9,7 @@ use ringrift_p2p::internals::holder::{
 use ringrift_wire::Ttl;
 
 use super::provider::{Call, Provider};
+use super::runs::Run;
 use super::service::{Environment, Kind, MOVE_GRACE, START_PERIOD, Server, Spec};
 use crate::host::duration;
 use crate::locks::client::{Client, Phase};
@@ -59,7 +60,8 @@ pub(super) struct Unit {
     client: Client,
     check: Check,
     healthy_since: Nanos,
-    /// When the release of the lock began.
+    /// When the lock was last acquired, and when its release began.
+    acquired_at: Option<Nanos>,
     released_at: Option<Nanos>,
     is_claim_due: bool,
     /// Whether the process exits after its release, instead of waiting again.
@@ -67,7 +69,9 @@ pub(super) struct Unit {
 }
 
 fn new_client(world: &mut World, host: usize, spec: &Spec) -> Client {
-    Client::new(world, host, spec.name, Ttl::Auto { grace_ms: 2_000 }, Nanos::MAX)
+    let mut client = Client::new(world, host, spec.name, Ttl::Auto { grace_ms: 2_000 }, Nanos::MAX);
+    client.rank = spec.ranks[host];
+    client
 }
 
 impl Unit {
@@ -77,7 +81,7 @@ impl Unit {
         spec: Spec,
         environment: Environment,
     ) -> Self {
-        let has_command = spec.kind == Kind::Program;
+        let has_command = spec.kind.has_command();
         let parts = Parts {
             has_command,
             has_check: spec.has_check,
@@ -98,6 +102,7 @@ impl Unit {
             spec,
             check: Check::default(),
             healthy_since: world.now,
+            acquired_at: None,
             released_at: None,
             is_claim_due: false,
             is_exiting: false,
@@ -121,7 +126,7 @@ impl Unit {
 
     /// Returns whether the server or the program answers a request that reaches this machine.
     pub(super) fn responds(&self, now: Nanos) -> bool {
-        let is_up = self.spec.kind != Kind::Program
+        let is_up = !self.spec.kind.has_command()
             || self.run_time(now).is_some_and(|time| time >= self.spec.start_time);
         is_up && self.environment.server != Server::Hangs
     }
@@ -133,6 +138,19 @@ impl Unit {
 
     fn run_time(&self, now: Nanos) -> Option<Nanos> {
         Some(now - self.tenure?.started_at?)
+    }
+
+    /// Returns the run that has ended, if the leader has confirmed its release in time.
+    pub(super) fn ended_run(&self) -> Option<Run> {
+        if self.client.is_active() || self.client.min_time_left.is_zero() {
+            return None;
+        }
+        Some(Run {
+            host: self.host,
+            started_at: self.acquired_at?,
+            ended_at: self.released_at?,
+            has_failed: self.report.condition.health == Health::Failing,
+        })
     }
 
     /// Releases the lock and exits, as for a restart of the unit.
@@ -166,7 +184,7 @@ impl Unit {
             self.run_check(world);
             self.follow_grant(world);
             self.run_claim(world, provider);
-            if self.spec.kind == Kind::Program {
+            if self.spec.kind.has_command() {
                 self.supervise(world);
             }
         }
@@ -249,8 +267,7 @@ impl Unit {
     fn follow_grant(&mut self, world: &World) {
         let Some((token, deadline)) = self.client.token().zip(self.client.deadline(world)) else {
             if self.released_at.is_none() && self.client.phase != Phase::Waiting {
-                self.handle(world, Event::Revoked("the lock was lost".to_owned()));
-                self.end_tenure(world.now);
+                self.on_grant_ended(world);
             }
             return;
         };
@@ -265,7 +282,17 @@ impl Unit {
             Event::Granted { token, deadline, yields: self.client.was_asked_to_yield },
         );
         if is_new {
+            self.acquired_at = Some(world.now);
             self.assign(world);
+        }
+    }
+
+    /// Without a command, only the candidate ends a tenure, and nobody tells it of an expiry.
+    fn on_grant_ended(&mut self, world: &World) {
+        if self.spec.kind.has_command() || self.tenure.is_none() {
+            self.end_tenure(world.now);
+        } else if self.client.was_revoked {
+            self.handle(world, Event::Revoked("the lock was lost".to_owned()));
         }
     }
 
@@ -348,7 +375,10 @@ impl Unit {
         if !self.report.condition.health.is_healthy() {
             self.healthy_since = world.now;
         }
-        if self.client.may_send(world) {
+        // A plain lock describes itself only to report a failure.
+        let has_report =
+            self.spec.kind != Kind::Plain || self.report.condition.health == Health::Failing;
+        if has_report && self.client.may_send(world) {
             self.client.candidate = Some(self.describe(world));
         }
         self.client.poll(world);
@@ -356,11 +386,13 @@ impl Unit {
 
     fn describe(&self, world: &World) -> ringrift_wire::Candidate {
         let mut service = ServiceReport::default();
-        if self.spec.kind != Kind::FloatingIp && !self.environment.lacks_option {
+        if matches!(self.spec.kind, Kind::VirtualIp | Kind::Program)
+            && !self.environment.lacks_option
+        {
             service.addresses.push([10, 0, 1, self.spec.kind as u8].into());
         }
         service.prefer.clone_from(&self.spec.prefer);
-        service.has_program = self.spec.kind == Kind::Program;
+        service.has_program = self.spec.kind.has_command();
         service.short_ttl = !service.has_program;
         service.claim_failing = self.report.is_claim_failing;
         service.health = self.report.condition.health;

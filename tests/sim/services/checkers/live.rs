@@ -1,8 +1,11 @@
 //! If a connected quorum can write, the machines have the same options, and one of them could serve,
-//! the service works within the documented time, counted from the latest fault or repair.
+//! the service works within the documented time, counted from the latest fault or repair. Likewise,
+//! leader work and a program under a plain lock reach a machine on which they do not fail.
 
 use super::Timing;
 use crate::options::{Nanos, SECOND};
+use crate::services::coordinator::{self, CHECK_INTERVAL, Coordinator, HOOK_DEADLINE};
+use crate::services::faults::MAX_CRASH_TIME;
 use crate::services::provider::Mode;
 use crate::services::service::{Environment, Kind, Machine, START_PERIOD, Server, Service};
 use crate::services::site::Site;
@@ -31,6 +34,9 @@ impl Live {
         timing: Timing,
     ) -> Result<(), String> {
         let (now, spec) = (site.world.now, &service.spec);
+        if spec.kind == Kind::Plain {
+            return self.check_plain(site, service, timing);
+        }
         if service.worked_at == now {
             return Ok(());
         }
@@ -56,6 +62,95 @@ impl Live {
         }
         Ok(())
     }
+
+    fn check_plain(
+        &mut self,
+        site: &Site,
+        service: &Service,
+        timing: Timing,
+    ) -> Result<(), String> {
+        let now = site.world.now;
+        let works = service.holder().is_some_and(|unit| unit.environment.server == Server::Works);
+        let mut able = service.machines.iter().filter(|machine| is_able(site, machine));
+        if works
+            || !site.has_writable_quorum()
+            || !able.any(|machine| gets_a_turn(service, machine))
+        {
+            self.due_at = now;
+        }
+
+        let since =
+            self.due_at.max(service.changed_at).max(site.changed_at + ELECTION + timing.ttl);
+        let turns = service.machines.len() as Nanos;
+        if now > since + turns * (MAX_CRASH_TIME + HANDOVER) {
+            return Err(format!("live: {} has not reached a healthy machine", service.spec.name));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_leader_work(
+        &mut self,
+        site: &Site,
+        work: &Coordinator,
+    ) -> Result<(), String> {
+        let now = site.world.now;
+        let voters = site.possible_leaders();
+        let could_serve =
+            site.has_writable_quorum() && voters.iter().any(|&host| could_lead(site, work, host));
+        // docs/hooks.md, "When the work counts as down": a leader that lacks the work stays.
+        let may_stay = site.world.leader().is_some_and(|leader| {
+            let works = work.machines[leader].environment.server == Server::Works;
+            work.lacks_work(leader) || (works && work.worked_at == now)
+        });
+        if may_stay || !could_serve {
+            self.due_at = now;
+        }
+
+        // A hook that already hangs still runs until its deadline.
+        let changed_at = work.changed_at.unwrap_or(0) + HOOK_DEADLINE;
+        let since = self.due_at.max(changed_at).max(site.changed_at + ELECTION);
+        let mut limit = trial_time(work.spec, coordinator::Environment::default());
+        for host in voters {
+            if !could_lead(site, work, host) {
+                limit += trial_time(work.spec, work.machines[host].environment);
+            }
+        }
+        if now > since + limit {
+            let seconds = (now - since) / SECOND;
+            return Err(format!("live: the work has not reached a healthy voter in {seconds} s"));
+        }
+        Ok(())
+    }
+}
+
+/// docs/runbook.md, "A program keeps failing": two machines that rank higher pass a plain lock between
+/// them, even if the program fails on both.
+fn gets_a_turn(service: &Service, machine: &Machine) -> bool {
+    let ranks = &service.spec.ranks;
+    service.machines.iter().filter(|other| ranks[other.host] < ranks[machine.host]).count() < 2
+}
+
+/// docs/hooks.md, "Health checks": a voter that has failed as the leader relieves no other for a while.
+fn could_lead(site: &Site, work: &Coordinator, host: usize) -> bool {
+    let machine = &work.machines[host];
+    site.is_connected(host)
+        && !site.world.is_drained(host)
+        && !site.disk_failures.contains_key(&host)
+        && machine.environment == coordinator::Environment::default()
+        && machine.penalized_until <= site.world.now
+}
+
+/// Returns how long a voter takes to be elected, and then to bring the work up or to find it broken.
+fn trial_time(spec: coordinator::Spec, environment: coordinator::Environment) -> Nanos {
+    if environment.hook_hangs {
+        return ELECTION + HOOK_DEADLINE;
+    }
+    let program_time = match environment.server {
+        Server::Works => spec.start_time,
+        Server::Hangs => spec.start_period + 3 * CHECK_INTERVAL,
+        Server::CrashesAfter(time) => 3 * time,
+    };
+    ELECTION + spec.hook_time.unwrap_or(0) + program_time
 }
 
 /// docs/services.md, "Which machine holds the lock": a drained machine relieves no unhealthy one, and

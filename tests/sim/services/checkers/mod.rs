@@ -1,5 +1,6 @@
-//! The properties of services. They are checked once a second, against what users experience and
-//! never against a holder's report. Each exemption cites the part of the manual that allows it.
+//! The properties of services, programs and leader work. They are checked once a second, against what
+//! users experience and never against a holder's report. Each exemption cites the part of the manual
+//! that allows it.
 
 mod disks;
 mod live;
@@ -36,16 +37,24 @@ impl Timing {
 pub(super) struct Checkers {
     disks: Disks,
     services: Vec<(Timing, Truthful, Quiet, Live)>,
+    leader_work: (Truthful, Quiet, Live),
 }
 
 impl Checkers {
     pub(super) fn new(site: &Site) -> Self {
         let services = site.services.iter().map(|_| Default::default()).collect();
-        Self { disks: Disks::default(), services }
+        Self { disks: Disks::default(), services, leader_work: Default::default() }
     }
 
     pub(super) fn check(&mut self, site: &mut Site) -> Result<(), String> {
         let loss = site.world.last_loss.take();
+        if let Some(coordinator) = &site.coordinator {
+            let (truthful, quiet, live) = &mut self.leader_work;
+            truthful.check_leader_work(site, coordinator)?;
+            quiet.check_leader_work(site, coordinator)?;
+            return live.check_leader_work(site, coordinator);
+        }
+
         self.disks.check(site, loss)?;
         for (service, (timing, truthful, quiet, live)) in
             site.services.iter().zip(&mut self.services)

@@ -1,16 +1,22 @@
 //! Once users have been without a service for its allowance, counted from the latest election at the
-//! earliest, `status --check` fails on every node that has a current summary.
+//! earliest, `status --check` fails on every node that has a current summary. The same holds for leader
+//! work, whose outage is counted across elections, and for a program that keeps failing.
 
 use ringrift_client::api::Problem;
+use std::collections::BTreeMap;
 
 use super::Timing;
 use crate::options::{Nanos, SECOND};
+use crate::services::coordinator::{CHECK_INTERVAL, Coordinator, HOOK_DEADLINE};
 use crate::services::monitor::FETCH_INTERVAL;
-use crate::services::service::{MOVE_GRACE, Service};
+use crate::services::service::{Kind, MOVE_GRACE, Service};
 use crate::services::site::Site;
 
 /// docs/runbook.md, "What `status` cannot see": a renewal and a fetch of the summary take this long.
 const REPORT_DELAY: Nanos = 2 * SECOND + FETCH_INTERVAL;
+
+/// The same section: how long a change of the cluster may take to show on every node.
+const SETTLING_TIME: Nanos = 30 * SECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Truthful {
@@ -18,6 +24,12 @@ pub(super) struct Truthful {
     since: Nanos,
     /// How much of it has been spent in grace periods.
     stopping_for: Nanos,
+    /// How much of the outage of leader work each node has been able to observe.
+    observed: BTreeMap<usize, Nanos>,
+    /// The longest lease during that outage.
+    lease: Nanos,
+    /// When the leader's program was last not in a crash loop.
+    stable_at: Nanos,
 }
 
 impl Truthful {
@@ -27,13 +39,17 @@ impl Truthful {
         service: &Service,
         timing: Timing,
     ) -> Result<(), String> {
+        if service.spec.kind == Kind::Plain {
+            check_crash_loop(site, service)?;
+        }
+
         let now = site.world.now;
         let since = match is_invisible(site, service) {
             true => now,
             false => service.worked_at.max(site.monitor.elected_at),
         };
         if since > self.since {
-            *self = Self { since, stopping_for: 0 };
+            *self = Self { since, ..Self::default() };
         }
         let mut grace = self.stopping_for.min(MOVE_GRACE);
         if service.holder().and_then(|unit| unit.tenure?.stopping_since).is_some() {
@@ -54,6 +70,138 @@ impl Truthful {
         }
         Ok(())
     }
+
+    pub(super) fn check_leader_work(
+        &mut self,
+        site: &Site,
+        work: &Coordinator,
+    ) -> Result<(), String> {
+        let now = site.world.now;
+        self.follow_outage(site, work);
+        if !now.is_multiple_of(FETCH_INTERVAL) {
+            return Ok(());
+        }
+
+        // docs/hooks.md, "When the work counts as down".
+        let mut allowance = self.lease + MOVE_GRACE + work.spec.start_period;
+        if work.spec.hook_time.is_some() {
+            allowance += HOOK_DEADLINE;
+        }
+        if work.spec.has_check {
+            allowance += 2 * CHECK_INTERVAL;
+        }
+
+        // That the leader is unhealthy spreads by gossip, not with the summary.
+        let keeps_failing = now > self.stable_at.max(site.changed_at) + SETTLING_TIME;
+        for diagnosis in site.monitor.diagnoses.iter().filter(|diagnosis| diagnosis.is_current) {
+            if diagnosis.with_code("no_quorum").next().is_some() {
+                continue;
+            }
+            let observed = self.observed.entry(diagnosis.host).or_default();
+            if now >= site.monitor.elected_at + FETCH_INTERVAL {
+                *observed += FETCH_INTERVAL;
+            }
+            if diagnosis.with_code("leader_unhealthy").next().is_some() {
+                continue;
+            }
+            if *observed > allowance + REPORT_DELAY {
+                let seconds = *observed / SECOND;
+                return Err(format!(
+                    "truthful: the work has been down for {seconds} s, but {diagnosis:?}"
+                ));
+            }
+            if keeps_failing {
+                return Err(format!("truthful: the work keeps failing, but {diagnosis:?}"));
+            }
+        }
+        check_missing_work(site, work)
+    }
+
+    fn follow_outage(&mut self, site: &Site, work: &Coordinator) {
+        let now = site.world.now;
+        let leader = site.world.leader();
+        if !leader.is_some_and(|leader| work.machines[leader].keeps_failing()) {
+            self.stable_at = now;
+        }
+
+        // docs/hooks.md, "When the work counts as down": the clock starts with the third failed check,
+        // work that few voters have is optional, and a restart of a node may lose its count.
+        let detection_time = if work.spec.has_check { 3 * CHECK_INTERVAL } else { SECOND };
+        let is_optional = leader.is_some_and(|leader| work.lacks_work(leader))
+            && 2 * count_reporting_work(site, work) < site.possible_leaders().len();
+        if now <= work.worked_at + detection_time || is_optional {
+            self.observed.clear();
+        }
+        self.observed.retain(|&host, _| now > site.monitor.restarted_at[host] + SECOND);
+
+        if work.failed_at + SETTLING_TIME < now {
+            self.lease = 0;
+        }
+        if let Some(status) = &site.monitor.leader_status {
+            self.lease = self.lease.max(status.election.lease_length.as_nanos() as Nanos);
+        }
+    }
+}
+
+/// Counts the possible leaders that have the work, and that can tell the leader so.
+fn count_reporting_work(site: &Site, work: &Coordinator) -> usize {
+    let mut hosts = site.possible_leaders();
+    hosts.retain(|&host| site.is_connected(host) && !work.lacks_work(host));
+    hosts.len()
+}
+
+/// Checks that every follower that lacks the work is named in advance.
+fn check_missing_work(site: &Site, work: &Coordinator) -> Result<(), String> {
+    let world = &site.world;
+    let is_settled = world.now > site.changed_at.max(site.monitor.elected_at) + SETTLING_TIME;
+    if !is_settled || !site.disk_failures.is_empty() || count_reporting_work(site, work) == 0 {
+        return Ok(());
+    }
+
+    for host in site.possible_leaders() {
+        let is_successor =
+            site.is_connected(host) && !world.is_drained(host) && world.leader() != Some(host);
+        if !is_successor || !work.lacks_work(host) {
+            continue;
+        }
+        let name = &world.hosts[host].name;
+        for diagnosis in site.monitor.diagnoses.iter().filter(|diagnosis| diagnosis.is_current) {
+            if !diagnosis
+                .with_code("cannot_take_over")
+                .any(|problem| problem.text.starts_with(name))
+            {
+                return Err(format!("truthful: {name} lacks the work, but {diagnosis:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a program is reported once it has failed on every machine that gets a turn.
+fn check_crash_loop(site: &Site, service: &Service) -> Result<(), String> {
+    let now = site.world.now;
+    let streak = Vec::from_iter(service.runs.streak(site.changed_at.max(site.monitor.elected_at)));
+    // Even if the best machine gets every other turn, the queue has gone round by then.
+    if streak.len() < 2 * service.machines.len() || !now.is_multiple_of(FETCH_INTERVAL) {
+        return Ok(());
+    }
+    let Some(holder) = service.holder() else { return Ok(()) };
+    let is_untried = streak.iter().all(|run| run.host != holder.host);
+    let has_recovered = now + REPORT_DELAY >= streak[0].ended_at + service.recovery_time();
+    if is_untried || has_recovered {
+        return Ok(());
+    }
+
+    for diagnosis in site.monitor.diagnoses.iter().filter(|diagnosis| diagnosis.is_current) {
+        if !diagnosis.critical().any(|problem| explains(problem, service)) {
+            let name = service.spec.name;
+            return Err(format!(
+                "truthful: {name} has failed {} times, but {diagnosis:?}",
+                streak.len()
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a problem concerns this service. Any other might as well be absent.

@@ -1,0 +1,326 @@
+//! The leader's work: a program under `exec`, perhaps with an `on_gain` hook and a health check.
+//!
+//! The world starts and stops the work of each term. This module models what the work does in between,
+//! and passes that to the production code that judges the leader's health.
+
+use ringrift_p2p::internals::health::{CheckResults, HealthTracker, Streak, WorkStatus};
+use ringrift_p2p::internals::http::NodeInfo;
+use ringrift_proto::election::{Event, LossCause};
+use ringrift_proto::node::{Fact, Input};
+use ringrift_proto::rng::Rng;
+use ringrift_proto::time::Instant;
+use std::sync::Arc;
+
+use super::runs::{Run, Runs};
+use super::service::{START_PERIOD, Server};
+use crate::host::{CrashKind, duration};
+use crate::options::{MS, Nanos, SECOND, between, chance};
+use crate::world::World;
+
+/// The defaults of `hooks.deadline` and `health.interval`.
+pub(super) const HOOK_DEADLINE: Nanos = 30 * SECOND;
+pub(super) const CHECK_INTERVAL: Nanos = 5 * SECOND;
+
+/// docs/hooks.md: the restart delays, the shortest run that is a recovery, and how long a failure as
+/// leader counts.
+const MIN_RESTART_DELAY: Nanos = 250 * MS;
+const MAX_RESTART_DELAY: Nanos = 30 * SECOND;
+const MIN_RECOVERY_TIME: Nanos = 30 * SECOND;
+const PENALTY: Nanos = 600 * SECOND;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Spec {
+    /// How long a healthy `on_gain` takes, if there is one.
+    pub(super) hook_time: Option<Nanos>,
+    pub(super) has_check: bool,
+    /// How long a healthy program takes to come up.
+    pub(super) start_time: Nanos,
+    pub(super) start_period: Nanos,
+}
+
+/// The circumstances in which a machine's work runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Environment {
+    pub(super) server: Server,
+    pub(super) hook_hangs: bool,
+    /// The node was started with `run`, and has neither the hook nor the check.
+    pub(super) lacks_work: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Machine {
+    pub(super) environment: Environment,
+    /// Until when a failure as leader may count against this machine.
+    pub(super) penalized_until: Nanos,
+    runs: Runs,
+    node: Option<Node>,
+}
+
+/// The state that lasts as long as a node's process.
+struct Node {
+    epoch: u64,
+    status: WorkStatus,
+    health: HealthTracker,
+    results: Arc<CheckResults>,
+    streak: Streak,
+    next_check_at: Nanos,
+    term: Option<Term>,
+}
+
+/// The work of one term.
+#[derive(Clone, Copy)]
+struct Term {
+    started_at: Nanos,
+    hook_hangs: bool,
+    /// When the current run began, or the next one will.
+    run_starts_at: Option<Nanos>,
+    restart_delay: Nanos,
+    /// The consecutive failures since the program last recovered.
+    failures: usize,
+}
+
+pub(super) struct Coordinator {
+    pub(super) spec: Spec,
+    pub(super) machines: Vec<Machine>,
+    /// When a user last got a response, and when one last got none.
+    pub(super) worked_at: Nanos,
+    pub(super) failed_at: Nanos,
+    /// When a fault of the work last began or ended.
+    pub(super) changed_at: Option<Nanos>,
+}
+
+impl Coordinator {
+    pub(super) fn draw(world: &World, rng: &mut Rng) -> Self {
+        let has_check = chance(rng, 600);
+        let start_period =
+            if has_check && chance(rng, 200) { 3 * START_PERIOD } else { START_PERIOD };
+        let spec = Spec {
+            hook_time: chance(rng, 500).then(|| between(rng, 0, 10 * SECOND)),
+            has_check,
+            start_time: if has_check { between(rng, 0, start_period * 2 / 3) } else { 0 },
+            start_period,
+        };
+
+        let lacking_rate = if chance(rng, 350) { 400 } else { 0 };
+        let mut machines = Vec::new();
+        for _ in &world.hosts {
+            let mut machine = Machine::default();
+            machine.environment.lacks_work = chance(rng, lacking_rate);
+            machines.push(machine);
+        }
+        Self { spec, machines, worked_at: 0, failed_at: 0, changed_at: None }
+    }
+
+    /// Returns the settings that describe the work of `host`.
+    pub(super) fn settings(&self, host: usize) -> String {
+        let mut settings = String::new();
+        if self.lacks_work(host) {
+            return settings;
+        }
+        if self.spec.hook_time.is_some() {
+            settings += "hooks: {on_gain: [prepare]}\n";
+        }
+        if self.spec.has_check {
+            let seconds = self.spec.start_period / SECOND;
+            settings += &format!("health: {{command: [check], start_period: {seconds}s}}\n");
+        }
+        settings
+    }
+
+    pub(super) fn lacks_work(&self, host: usize) -> bool {
+        self.machines[host].environment.lacks_work
+    }
+
+    /// Restarts each node that lacks the work with it, as the warning advises.
+    pub(super) fn install_everywhere(&mut self, world: &mut World) {
+        for (host, machine) in self.machines.iter_mut().enumerate() {
+            if core::mem::take(&mut machine.environment.lacks_work) {
+                world.crash(host, CrashKind::Killed);
+                world.start(host);
+                self.changed_at = Some(world.now);
+            }
+        }
+    }
+
+    /// Runs the work on every machine, and then sends a user's request.
+    pub(super) fn step(&mut self, world: &mut World, infos: &[NodeInfo]) {
+        for (host, machine) in self.machines.iter_mut().enumerate() {
+            machine.step(world, host, self.spec, &infos[host]);
+        }
+        if self.machines.iter().any(|machine| machine.responds(world.now, self.spec)) {
+            self.worked_at = world.now;
+        } else {
+            self.failed_at = world.now;
+        }
+    }
+}
+
+impl Machine {
+    fn term(&self) -> Option<Term> {
+        self.node.as_ref()?.term
+    }
+
+    fn responds(&self, now: Nanos, spec: Spec) -> bool {
+        let Some(started_at) = self.term().and_then(|term| term.run_starts_at) else {
+            return false;
+        };
+        now >= started_at + spec.start_time && self.environment.server != Server::Hangs
+    }
+
+    /// Returns whether three consecutive runs have failed in this term, without a recovery since.
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.term().is_some_and(|term| term.failures >= 3)
+    }
+
+    pub(super) fn recovery_time(&self) -> Nanos {
+        self.runs.recovery_time(MIN_RECOVERY_TIME)
+    }
+
+    fn step(&mut self, world: &mut World, host: usize, spec: Spec, info: &NodeInfo) {
+        let Some(process) = &world.hosts[host].process else {
+            self.node = None;
+            return;
+        };
+        if self.environment.lacks_work {
+            return;
+        }
+        self.node.take_if(|node| node.epoch != process.epoch);
+        let node = self.node.get_or_insert_with(|| Node::new(process.epoch, info));
+
+        node.follow_leadership(world, host, self.environment, info);
+        node.run_hook(world, host, spec);
+        self.run_program(world, host);
+        if self.term().is_some() && self.environment != Environment::default() {
+            self.penalized_until = world.now + PENALTY + HOOK_DEADLINE;
+        }
+
+        let responds = self.responds(world.now, spec);
+        if let Some(node) = &mut self.node {
+            node.run_check(world, host, responds, info);
+            node.report(world, host, info);
+        }
+    }
+
+    fn run_program(&mut self, world: &World, host: usize) {
+        let now = world.now;
+        let recovery_time = self.recovery_time();
+        let Some(Node { term: Some(term), status, .. }) = &mut self.node else { return };
+        let Some(started_at) = term.run_starts_at else { return };
+        let run_time = now.saturating_sub(started_at);
+        if term.failures >= 3 && run_time >= recovery_time {
+            term.failures = 0;
+        }
+        if !matches!(self.environment.server, Server::CrashesAfter(time) if run_time >= time) {
+            return;
+        }
+
+        self.runs.record(Run { host, started_at, ended_at: now, has_failed: true });
+        term.failures = self.runs.streak(term.started_at).count().min(term.failures + 1);
+        if run_time >= MAX_RESTART_DELAY {
+            term.restart_delay = 0;
+        }
+        term.restart_delay = (2 * term.restart_delay).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
+        term.run_starts_at = Some(now + term.restart_delay);
+        let delay = duration(term.restart_delay);
+        status.exits.record(local_time(world, host), 1, duration(run_time), delay);
+    }
+}
+
+impl Node {
+    fn new(epoch: u64, info: &NodeInfo) -> Self {
+        let results = Arc::<CheckResults>::default();
+        let check = info.config.health.as_ref().map(|check| (check, Arc::clone(&results)));
+        let command = Some("coordinator".to_owned());
+        Self {
+            epoch,
+            status: WorkStatus { configured: true, command, ..WorkStatus::default() },
+            health: HealthTracker::new(check, true, None),
+            results,
+            streak: Streak::default(),
+            next_check_at: 0,
+            term: None,
+        }
+    }
+
+    /// Begins and ends the work of a term when the world does.
+    fn follow_leadership(
+        &mut self,
+        world: &World,
+        host: usize,
+        environment: Environment,
+        info: &NodeInfo,
+    ) {
+        let work = world.leader_work[host];
+        let previous = core::mem::replace(&mut self.status.term, work.map(|work| work.term));
+        self.status.is_stopping = work.is_some_and(|work| work.is_stopping());
+        if previous != self.status.term || self.status.is_stopping {
+            self.term = None;
+            self.status.is_ready = false;
+        }
+        if previous == self.status.term {
+            return;
+        }
+
+        if let (Some(term), Some(cause)) = (previous, world.last_loss) {
+            let event = Event::LeadershipLost { term, cause };
+            self.health.on_event(local_time(world, host), &event, info.unhealthy.load().as_deref());
+        }
+        if work.is_some() && !self.status.is_stopping {
+            self.status.exits.begin_term();
+            self.term = Some(Term {
+                started_at: world.now,
+                hook_hangs: environment.hook_hangs,
+                run_starts_at: None,
+                restart_delay: 0,
+                failures: 0,
+            });
+        }
+    }
+
+    fn run_hook(&mut self, world: &mut World, host: usize, spec: Spec) {
+        let Some(term) = &mut self.term else { return };
+        let length = if term.hook_hangs { HOOK_DEADLINE } else { spec.hook_time.unwrap_or(0) };
+        if self.status.is_ready || world.now < term.started_at + length {
+            return;
+        }
+
+        if term.hook_hangs {
+            self.term = None;
+            world.feed(host, Input::Fact(Fact::GiveUp { cause: LossCause::WorkFailed }));
+        } else {
+            term.run_starts_at = Some(world.now);
+            self.status.is_ready = true;
+            self.status.exits.run_starts_at = Some(local_time(world, host));
+        }
+    }
+
+    fn run_check(&mut self, world: &World, host: usize, passes: bool, info: &NodeInfo) {
+        let Some(check) = &info.config.health else { return };
+        if world.now >= self.next_check_at {
+            self.next_check_at = world.now + CHECK_INTERVAL;
+            let result = if passes { Ok(()) } else { Err("timed out".to_owned()) };
+            self.results.record(&mut self.streak, check.into(), local_time(world, host), result);
+        }
+    }
+
+    /// Publishes the state of the work and the voter's health, as the engine does.
+    fn report(&mut self, world: &mut World, host: usize, info: &NodeInfo) {
+        let is_leader = world.leader() == Some(host);
+        let problem = self.health.problem(local_time(world, host), is_leader, &self.status);
+        self.status.check = self.health.work_check();
+        for fact in self.health.changes(problem.is_none()) {
+            world.feed(host, Input::Fact(fact));
+        }
+
+        if info.unhealthy.load().as_deref() != problem.as_ref() {
+            info.unhealthy.store(problem.map(Arc::new));
+        }
+        if **info.work.load() != self.status {
+            info.work.store(Arc::new(self.status.clone()));
+        }
+    }
+}
+
+fn local_time(world: &World, host: usize) -> Instant {
+    world.hosts[host].clock.local(world.now)
+}
