@@ -125,7 +125,8 @@ fn every_node_reports_the_faults_of_services_until_they_are_repaired() {
     isolated.unreachable.send_replace(Vec::new());
     let (code, printed) = fixture.run(OBSERVER, "status --check");
     assert!(code == Some(1) && !printed.contains('\u{1b}'), "{printed}");
-    assert!(printed.contains("dns 10.77.0.101 - - none"), "{printed}");
+    assert!(printed.contains("dns 10.77.0.101 - down none"), "{printed}");
+    fixture.wait_printed(OBSERVER, "locks", &format!("web 10.77.0.100 {a} down"));
     for metrics in ALL.map(|node| fixture.metrics(node)) {
         for series in [
             "ringrift_p2p_problem{problem=\"service_down\"} 1",

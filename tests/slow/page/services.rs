@@ -18,7 +18,7 @@ fn services_are_listed_and_reasons_stay_text() {
     let rows = "[...document.querySelectorAll('#services tr')].map(row => row.innerText.replace(/\\s+/g, ' '))";
     let node = format!("({}|{})", NAMES[0], NAMES[1]);
     browser.wait(&format!("/^web 10.0.0.100 2001:\\S+ {node} passing to {node}/.test({rows}[1])"));
-    browser.wait(&format!("{rows}[0].includes('failing {markup} none')"));
+    browser.wait(&format!("{rows}[0].includes('down {markup} none')"));
     assert_eq!(browser.evaluate("document.querySelectorAll('main img').length"), 0);
     browser.wait("document.getElementById('ttl-note').innerText.includes('it must outlast')");
     assert_readable(&browser, "services");
