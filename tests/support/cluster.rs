@@ -8,7 +8,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs::{self};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -180,7 +179,8 @@ impl Cluster {
         self.command_of(node, Node::named(NAMES[node]).without_supervisor())
     }
 
-    /// Returns a command that runs a node with these options on `host`, with the cluster's configuration.
+    /// Returns a command that runs a node with these options on `host`, with the cluster's
+    /// configuration.
     pub fn command_of(&self, host: usize, options: Node) -> Command {
         let mut command = options.command(program(self.net(host)));
         command.current_dir(self.dir.path());

@@ -61,7 +61,8 @@ impl ConfigFile {
     }
 }
 
-/// Writes a key file in `dir`, with a key that consists of `byte`. Returns the setting that enables it.
+/// Writes a key file in `dir`, with a key that consists of `byte`. Returns the setting that
+/// enables it.
 pub fn write_key_file(dir: &Path, byte: u8) -> String {
     let path = dir.join("keys");
     fs::write(&path, format!("{byte:02x}").repeat(32)).expect("write the key file");

@@ -4,7 +4,6 @@ use core::time::Duration;
 use ringrift_proto::rng::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
-use std::io::BufRead as _;
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::thread;

@@ -2,7 +2,6 @@
 
 use rustix::process::Pid;
 use std::fs;
-use std::io::BufRead as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 
