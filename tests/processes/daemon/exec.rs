@@ -145,8 +145,8 @@ fn exit_status_is_propagated() {
 /// transferred.
 #[test]
 fn step_down_waits_for_slow_shutdown() {
-    let mut cluster = on_loopback(3, Timing { heartbeat_ms: 400, lease_ms: 10_000 });
-    cluster.config.replace("  lease: 10000ms\n", "  lease: auto\n");
+    let mut cluster = on_loopback(3, Timing::AUTO);
+    assert!(cluster.config.read().contains("lease: auto"));
     let journal = Journal::of(&cluster);
     let watch = cluster.watch();
     let log_shutdown = r#"echo "end exec $RINGRIFT_TERM $RINGRIFT_NODE_ID" >> "$JOURNAL""#;
