@@ -92,3 +92,34 @@ pub(super) fn services(context: &RequestContext<'_>) -> Vec<ServiceInfo> {
     }
     services
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::fixtures::{context_at, info_of};
+    use crate::state::summary::{LatestSummary, TableSummary};
+    use crate::telemetry::fixtures::{self, NOW};
+
+    #[test]
+    fn service_that_is_down_has_no_health_in_the_metrics() {
+        let mut table = TableSummary::default();
+        for lock in ["up", "unclaimed"] {
+            let mut service = ServiceInfo::default();
+            service.lock = lock.to_owned();
+            service.health = Some("passing".to_owned());
+            table.services.listed.push(service);
+        }
+        table.services.down.first = vec!["unclaimed".to_owned(), "gone".to_owned()];
+
+        let status = fixtures::follower();
+        let info = info_of(&status);
+        let leader_id = status.leader_at(NOW).unwrap().to_string();
+        let summary = Summary { leader_id, table: Some(table), ..Summary::default() };
+        info.summary.store(LatestSummary { summary: Some((summary, NOW)), ..Default::default() });
+
+        let services = services(&context_at(&status, &info, NOW));
+        let healths =
+            Vec::from_iter(services.iter().map(|info| (&*info.lock, info.health.as_deref())));
+        assert_eq!(healths, [("up", Some("passing")), ("unclaimed", None), ("gone", None)]);
+    }
+}

@@ -1,6 +1,7 @@
 //! The end-to-end tests of the daemon that wait for more than ten seconds.
 
 mod hooks;
+mod leader_work;
 mod lock_api;
 mod lock_command;
 mod locks;

@@ -5,6 +5,7 @@
 mod browser;
 mod labels;
 mod large_cluster;
+mod leader_work;
 mod services;
 
 use browser::Browser;

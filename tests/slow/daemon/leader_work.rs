@@ -1,0 +1,78 @@
+//! Leader work that is not served, which every node must report once its allowance has passed.
+
+use core::time::Duration;
+use std::fs;
+use std::time::Instant;
+
+use support::daemon::work_status::{ALL, Fixture, OBSERVER, VOTERS};
+use support::node::Node;
+use support::{NAMES, poll_until};
+
+/// No allowance is shorter.
+const MIN_ALLOWANCE: Duration = Duration::from_secs(60);
+
+/// Waits until every node reports an outage that began after `since`.
+#[track_caller]
+fn expect_outage(fixture: &Fixture, since: Instant, reason: &str) {
+    let reported = poll_until(MIN_ALLOWANCE * 3, || {
+        // The wait is long, and other tests need the CPU.
+        std::thread::sleep(Duration::from_secs(1));
+        fixture.problems(OBSERVER).into_iter().find(|problem| problem["code"] == "leader_unhealthy")
+    });
+    assert!(reported.is_some() && since.elapsed() >= MIN_ALLOWANCE, "{}", fixture.dump(&ALL));
+
+    fixture.expect(&ALL, "leader_unhealthy", &["has been down for", reason]);
+    assert_eq!(fixture.run(OBSERVER, "status --check").0, Some(1));
+}
+
+#[test]
+fn voter_without_the_command_is_a_warning_until_it_leads() {
+    let mut fixture = Fixture::new();
+    let [first, second, lacking] = VOTERS;
+    for node in [first, second] {
+        let options = Node::named(NAMES[node]).exec(&["env", "KEY=hunter2", "sleep", "600"]);
+        fixture.cluster.start_with(node, fixture.cluster.command_of(node, options));
+    }
+    fixture.cluster.start(lacking);
+    fixture.cluster.start(OBSERVER);
+    fixture.cluster.transfer_to(first);
+
+    let warning = fixture.expect(&ALL, "cannot_take_over", &[NAMES[lacking], "`exec`"]);
+    assert!(warning["fix"].as_str().unwrap().contains("priority: never"), "{warning}");
+    fixture.wait_status(OBSERVER, &format!("work `env`: running on {} for", NAMES[first]));
+    let (code, json) = fixture.run(OBSERVER, "status --check --json");
+    assert!(code == Some(0) && !json.contains("hunter2"), "{json}");
+
+    let since = Instant::now();
+    fixture.cluster.transfer_to(lacking);
+    expect_outage(&fixture, since, "lacks the `exec` command");
+    assert_eq!(fixture.roles()[0], lacking);
+
+    fixture.cluster.transfer_to(second);
+    fixture.wait_status(OBSERVER, &format!("running on {}", NAMES[second]));
+    support::wait_for("a passing check", || {
+        (fixture.run(OBSERVER, "status --check").0 == Some(0)).then_some(())
+    });
+}
+
+#[test]
+fn hook_that_hangs_on_every_voter_is_reported_despite_the_elections() {
+    let mut fixture = Fixture::new();
+    let repaired = fixture.cluster.dir.path().join("repaired");
+    let hook = format!("[sh, -c, 'test -e {} || sleep 600']", repaired.display());
+    fixture.cluster.config.append(&format!("hooks: {{on_gain: {hook}, deadline: 8s}}\n"));
+    let since = Instant::now();
+    fixture.cluster.start_all();
+    for node in ALL {
+        fixture.cluster.wait_until_up(node);
+    }
+
+    expect_outage(&fixture, since, "`on_gain` hook has not succeeded");
+    assert!(fixture.cluster.status(OBSERVER).number("leader_changes") > 2);
+
+    fs::write(repaired, "").expect("create the file");
+    for node in VOTERS {
+        fixture.run(node, "resume");
+    }
+    fixture.wait_healthy();
+}
