@@ -64,7 +64,8 @@ struct Failure {
 impl Failure {
     /// Returns whether a tenure that has lasted from `since` until `now` is a recovery.
     fn is_overcome(self, now: Instant, since: Instant) -> bool {
-        since >= self.at && now.since(since) >= self.recovery_time
+        // `since` is derived from the holder's clock, and may drift to before the previous tenure's end.
+        now.since(since.max(self.at)) >= self.recovery_time
     }
 }
 
