@@ -20,29 +20,50 @@ impl<'a> Problems<'a> {
         Some(format!("The leader's work has been down for {length}: {}", outage.reason))
     }
 
-    pub(super) fn check_work_outage(&mut self) {
+    /// Returns the leader if it is unhealthy, and is not already handing over.
+    pub(super) fn unhealthy_leader(&self) -> Option<NodeId> {
         let view = self.context.view;
-        let Some(text) = self.describe_work_outage() else { return };
-        let leader = view.leader.and_then(|leader| view.voter(leader));
-        if leader.is_some_and(|leader| leader.priority.eligibility == Eligibility::Unhealthy) {
-            // `check_health` has included the outage in its entry.
-            return;
+        let leader = view.leader?;
+        // The summary is preferred because gossip can take more than half a minute to bring a change in
+        // the leader's eligibility.
+        let is_unhealthy = match self.work_summary() {
+            Some(work) if work.state == WorkState::Stopping => false,
+            Some(_) => self.voter_summary(leader)?.faults.unhealthy.is_some(),
+            None => view.voter(leader)?.priority.eligibility == Eligibility::Unhealthy,
+        };
+        is_unhealthy.then_some(leader)
+    }
+
+    pub(super) fn check_work_outage(&mut self) {
+        // `check_health` includes the outage in its entry for an unhealthy leader.
+        if self.unhealthy_leader().is_none()
+            && let Some(text) = self.describe_work_outage()
+        {
+            self.add(Kind::LeaderUnhealthy, text, self.outage_remedy());
+        }
+    }
+
+    fn outage_remedy(&self) -> String {
+        let mut fix =
+            "`ringrift-p2p history` lists the recent leaders. Check their logs".to_owned();
+        if self.context.info.installation.is_service {
+            fix += ": `sudo journalctl -u ringrift-p2p`";
         }
 
-        let is_missing = self.work_summary().is_some_and(|work| work.state == WorkState::Missing);
-        let fix = if is_missing && let Some(leader) = view.leader {
-            missing_work_remedy(leader)
-        } else {
-            let log_hint = if self.context.info.installation.is_service {
-                ": `sudo journalctl -u ringrift-p2p`"
-            } else {
-                ""
-            };
-            format!(
-                "`ringrift-p2p history` lists the recent leaders. Check their logs{log_hint}. If the work needs longer to start, raise `hooks.deadline` or `health.start_period`"
-            )
+        let Some((leader, work)) = self.context.view.leader.zip(self.work_summary()) else {
+            return fix;
         };
-        self.add(Kind::LeaderUnhealthy, text, fix);
+        match work.state {
+            WorkState::Missing => format!(
+                "{}. Until then, transfer leadership to a voter that has the work",
+                missing_work_remedy(leader)
+            ),
+            WorkState::Preparing => fix + ". If the hook needs longer, raise `hooks.deadline`",
+            WorkState::Unhealthy => {
+                fix + ". If the work needs longer to start, raise `health.start_period`"
+            }
+            _ => fix,
+        }
     }
 
     /// Reports a voter that may lead, but lacks a part of the work that another one has.

@@ -537,10 +537,10 @@ impl<'a> Problems<'a> {
     /// Reports voters whose health check or leader work is failing.
     fn check_health(&mut self) {
         let view = self.context.view;
-        let unhealthy =
-            self.voters_where(|voter| voter.priority.eligibility == Eligibility::Unhealthy);
-        let (leading, others): (Vec<NodeId>, Vec<NodeId>) =
-            unhealthy.into_iter().partition(|&id| view.leader == Some(id));
+        let leading = Vec::from_iter(self.unhealthy_leader());
+        let others = self.voters_where(|voter| {
+            voter.priority.eligibility == Eligibility::Unhealthy && view.leader != Some(voter.id)
+        });
         for (kind, ids) in [(Kind::LeaderUnhealthy, leading), (Kind::Unhealthy, others)] {
             let Some(&first) = ids.first() else { continue };
             let (are, they) =

@@ -5,7 +5,7 @@
 use crate::options::{Nanos, SECOND};
 use crate::services::coordinator::{CHECK_INTERVAL, Coordinator};
 use crate::services::monitor::FETCH_INTERVAL;
-use crate::services::service::{Kind, MOVE_GRACE, Service};
+use crate::services::service::{Kind, MOVE_GRACE, START_PERIOD, Service};
 use crate::services::site::Site;
 use crate::services::unit::Unit;
 
@@ -72,8 +72,11 @@ impl Quiet {
         let has_recovered = leader.is_some_and(|leader| {
             works_for > work.machines[leader].recovery_time() + CLEARING_DELAY
         });
+        // A voter that lacks the work does not know its start period either.
+        let start_period =
+            if with_work < voters.len() { START_PERIOD } else { work.spec.start_period };
         let is_moving =
-            work.changed_at.is_none() && now < self.proven_at + MOVE_GRACE + work.spec.start_period;
+            work.changed_at.is_none() && now < self.proven_at + MOVE_GRACE + start_period;
         if !(has_recovered || is_moving) || !now.is_multiple_of(FETCH_INTERVAL) {
             return Ok(());
         }

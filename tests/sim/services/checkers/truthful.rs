@@ -91,8 +91,7 @@ impl Truthful {
             allowance += 2 * CHECK_INTERVAL;
         }
 
-        // That the leader is unhealthy spreads by gossip, not with the summary.
-        let keeps_failing = now > self.stable_at.max(site.changed_at) + SETTLING_TIME;
+        let keeps_failing = now > self.stable_at + REPORT_DELAY;
         for diagnosis in site.monitor.diagnoses.iter().filter(|diagnosis| diagnosis.is_current) {
             if diagnosis.with_code("no_quorum").next().is_some() {
                 continue;
