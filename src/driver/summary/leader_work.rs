@@ -158,7 +158,7 @@ impl WorkTracker {
             if self.uninformed.update(view.now, true, FIRST_SUMMARY_TIMEOUT).is_some() {
                 self.expectation = Expectation::Nothing;
             }
-            Some("the leader is changing".to_owned())
+            info.summary.work_outage.load().is_some().then(|| "the leader is changing".to_owned())
         };
         self.publish(info, reason);
     }
@@ -211,7 +211,8 @@ impl WorkTracker {
         if work.times_served > 0 {
             self.clock = reported;
         } else {
-            // The leader may have restarted during the outage, and missed its beginning.
+            // The leader may have restarted during the outage, and missed its beginning. Its account
+            // already includes this step, so compare the two as they were before it.
             self.clock.merge(Clock { unserved: unserved.saturating_sub(elapsed), ..reported });
             self.clock.unserved += elapsed;
         }

@@ -160,6 +160,8 @@ fn clock_pauses_without_a_quorum_or_evidence() {
         node.lead(90, &hanging());
         node.follow(600, &situation);
         assert_eq!(node.outage(), None);
+        node.follow(1, &Situation::NoSummary);
+        assert_eq!(node.outage(), None);
         node.lead(1, &hanging());
         assert_eq!(node.outage(), Some(91));
     }
