@@ -818,6 +818,14 @@ tests:
       - expr: 'ALERTS{alertstate="firing"}'
         eval_time: 3m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftProgramFailing",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftProblem fires for a program that keeps recovering and failing again
+    interval: 1m
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="program_failing"}', values: '1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 17m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftProblem",alertstate="firing",job="ringrift",problem="program_failing",severity="warning"}', value: 1}]
   - name: RingriftProgramFailing is quiet after a brief outage of a dependency
     interval: 15s
     input_series:

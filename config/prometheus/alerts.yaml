@@ -256,9 +256,11 @@ groups:
             Other voters reach both, so a firewall between them is probably blocking port 8770. `ringrift-p2p status` names them.
           runbook: docs/runbook.md#nodes-cannot-reach-each-other
       - alert: RingriftProblem
-        # The excluded problems either have their own alert, or reflect an operator's decision.
+        # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps
+        # recovering and failing again may never reach its own alert.
         expr: >-
           max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          or max by (job, problem) (changes(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
