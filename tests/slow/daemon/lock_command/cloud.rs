@@ -19,32 +19,37 @@ fn claim_recovers_and_a_failed_repeat_is_only_reported() {
     machine.wait_for_health("passing");
 }
 
-/// The services that must not be reported start first, so their allowance ends first too.
 #[test]
 fn only_an_unserved_service_with_evidence_is_down_after_its_allowance() {
+    assert_only_an_unclaimed_service_is_down(&Machine::new());
+}
+
+/// That release does not report whether a holder has claimed its service.
+#[test(part = "old-releases")]
+fn service_with_a_holder_of_0_6_0_is_not_down() {
     let old = released_binary("0.6.0");
     let machine = Machine::new();
+    let options = "--health true --notify 'test $RINGRIFT_STATE = standby || touch legacy'";
+    let _holder = machine.start(&format!("exec {} lock legacy --ttl 10s {options}", old.display()));
+    machine.wait_for_file("legacy");
+    let _waiter = machine.start("exec $P lock legacy --ttl 10s --claim true");
+    assert_only_an_unclaimed_service_is_down(&machine);
+}
+
+/// The services that must not be reported start first, so their allowance ends first too.
+fn assert_only_an_unclaimed_service_is_down(machine: &Machine) {
     let mut locks = Vec::new();
-    for (program, name, options) in [
-        ("$P", "claimed", "--claim 'touch claimed'"),
-        ("$P", "checked", "--health true -- sh -c 'touch checked; exec sleep 600'"),
-        (
-            old.to_str().unwrap(),
-            "legacy",
-            "--health true --notify 'test $RINGRIFT_STATE = standby || touch legacy'",
-        ),
-        ("$P", "legacy", "--claim true"),
-        (
-            "$P",
-            "unclaimed",
-            "--health true --notify 'test $RINGRIFT_STATE = standby || touch unclaimed'",
-        ),
-        ("$P", "unclaimed", "--claim true"),
+    for (name, options) in [
+        ("claimed", "--claim 'touch claimed'"),
+        ("checked", "--health true -- sh -c 'touch checked; exec sleep 600'"),
+        ("unclaimed", "--health true --notify 'test $RINGRIFT_STATE = standby || touch unclaimed'"),
+        ("unclaimed", "--claim true"),
     ] {
         let ttl = if name == "unclaimed" { "12s" } else { "10s" };
-        locks.push(machine.start(&format!("exec {program} lock {name} --ttl {ttl} {options}")));
+        locks.push(machine.start(&format!("exec $P lock {name} --ttl {ttl} {options}")));
         machine.wait_for_file(name);
     }
+
     let down = poll_until(WAIT_TIMEOUT * 3, || {
         let mut problems = machine.cluster.status(0).0["problems"].as_array()?.clone();
         problems.retain(|problem| problem["code"] == "service_down");
@@ -55,6 +60,6 @@ fn only_an_unserved_service_with_evidence_is_down_after_its_allowance() {
     assert!(text.contains("unclaimed") && text.contains("--claim"), "{text}");
     assert_ne!(machine.run("$P status --check").0, 0);
 
-    locks[4].signal(Signal::TERM);
+    locks[2].signal(Signal::TERM);
     machine.wait_for_problem("service_down", false);
 }

@@ -51,6 +51,11 @@ fn release_0_5_0_starts_with_the_files_of_a_worker() {
     roll_back_a_worker("0.5.0");
 }
 
+#[test(part = "old-releases")]
+fn release_0_6_0_starts_with_the_files_of_a_worker() {
+    roll_back_a_worker("0.6.0");
+}
+
 fn roll_back_a_worker(release: &str) {
     require_tools();
     let release = released_binary(release);
