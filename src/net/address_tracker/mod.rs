@@ -3,7 +3,8 @@
 //! 1. The address that `setup` saved, or that the configuration gives, applies whenever the machine
 //!    has it.
 //! 2. Any other address is kept while the machine has it, unless no voter and no reachable peer is
-//!    routed from it.
+//!    routed from it. Any IPv6 source address in its prefix counts, because the kernel prefers the
+//!    newest one, which may be temporary or belong to a service.
 //! 3. A Tailscale address is replaced only by one that Tailscale confirms. While `tailscaled`
 //!    restarts, and always in userspace mode, the route to the tailnet is the default route, whose
 //!    source address no peer can reach.
@@ -70,6 +71,12 @@ pub struct Route {
     is_voter: bool,
     /// Whether the peer has been heard from since the route got this source address.
     is_confirmed: bool,
+}
+
+impl Route {
+    fn is_from(&self, ip: IpAddr) -> bool {
+        self.source == ip || (ip.is_ipv6() && is_same_network(self.source, ip))
+    }
 }
 
 /// The facts that the tracker may need. It requests them one by one, because some are expensive.
@@ -172,7 +179,7 @@ impl AddressTracker {
             return if is_assigned { None } else { machine.tailscale_ip(current) };
         }
         let routes = machine.routes();
-        if is_assigned && routes.iter().any(|route| route.source == current) {
+        if is_assigned && routes.iter().any(|route| route.is_from(current)) {
             return None;
         }
         // Another member may be on a network that the voters cannot reach, such as a container bridge.

@@ -8,7 +8,7 @@ use ringrift_proto::time::Instant;
 use std::collections::BTreeMap;
 
 use super::{Machine, Route};
-use crate::config::local_addrs::{self, machine_has, source_address};
+use crate::config::local_addrs::{self, machine_has, stable_source};
 use crate::config::shared_range::{may_be_own_tailscale_address, tun_addresses};
 use crate::config::{Config, is_tailscale};
 use crate::net::tailscale::{self, Tailscale};
@@ -66,7 +66,7 @@ struct Observation<'a> {
 impl Observation<'_> {
     /// Returns the address at which `peer` sees this machine, unless it runs on the same one.
     fn source_towards(&mut self, peer: SocketAddr) -> Option<IpAddr> {
-        let routed = source_address(peer).ok();
+        let routed = stable_source(peer.ip());
         if routed.is_some_and(|source| source.is_loopback() || source == peer.ip()) {
             return None;
         }

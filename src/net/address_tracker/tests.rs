@@ -82,6 +82,14 @@ fn guess_is_kept_while_any_peer_uses_it() {
 }
 
 #[test]
+fn second_ipv6_address_does_not_replace_the_first() {
+    let [own, service] = ["fd00::1", "fd00::200"].map(|ip| ip.parse().unwrap());
+    let tracker = &mut start(Origin::Guessed, own);
+    assert_eq!(update(tracker, machine(&[service, own], &[service]), own), None);
+    assert_eq!(update(tracker, machine(&[service], &[service]), own), Some(service));
+}
+
+#[test]
 fn another_network_needs_a_response_unless_the_node_is_alone() {
     let routes = vec![Route { source: LAN, is_voter: true, is_confirmed: false }];
     for (machine, expected) in [
