@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 use core::fmt::Write as _;
 use ringrift_client::api::{
-    ElectionStatusResponse, MembersResponse, StandbyEntry, VoterChangeRequest, VoterEntry,
-    VotersResponse,
+    ElectionStatusResponse, ExtendedVotersResponse, MembersResponse, StandbyEntry,
+    VoterChangeRequest, VoterEntry, VotersResponse,
 };
 
 use super::confirm::confirm_off;
@@ -104,11 +104,15 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
     let mut text = String::new();
     let change = match &args.command {
         None => {
-            let (json, voters) = node.read::<VotersResponse>("/voters")?;
+            let (json, voters) = node.read::<ExtendedVotersResponse>("/voters")?;
             if args.json {
                 return Ok(json);
             }
-            return render(&voters, &witnesses(&node), args.color.painter());
+            text = render(&voters.base, &witnesses(&node), args.color.painter())?;
+            for (name, to) in voters.pending_moves.iter() {
+                writeln!(text, "pending: {name} moves to {to} once every voter reaches it there")?;
+            }
+            return Ok(text);
         }
         Some(VotersCommand::Export) => {
             let (json, voters) = node.read::<VotersResponse>("/voters")?;

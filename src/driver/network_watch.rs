@@ -41,8 +41,12 @@ fn poll(
 ) -> Vec<Input> {
     let mut changes = Vec::new();
     let listed = status.voter_set.get(info.node).map(|own| own.address);
-    if let Some(address) = tracker.update(&mut observer.observe(&info.config, status), listed) {
-        changes.push(Input::Resolved { peer: info.node, addresses: vec![address] });
+    match tracker.update(&mut observer.observe(&info.config, status), listed) {
+        Some(new) if new.is_planned => changes.push(Input::MovePlanned(new.address)),
+        Some(new) => {
+            changes.push(Input::Resolved { peer: info.node, addresses: vec![new.address] });
+        }
+        None => {}
     }
     let (old, new) = (info.address.ip(), tracker.advertised_ip());
     if new != old {

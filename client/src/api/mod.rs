@@ -12,7 +12,7 @@
 //! | `POST /election/trigger` | [`TriggerRequest`], [`TriggerResponse`] |
 //! | `POST /election/transfer` | [`TransferTarget`], [`OperatorResponse`] |
 //! | `POST /election/step_down`, `drain`, `resume` | [`OperatorResponse`] |
-//! | `GET /voters` | [`VotersResponse`] |
+//! | `GET /voters` | [`ExtendedVotersResponse`] |
 //! | `POST /voters` | [`VoterChangeRequest`], [`OperatorResponse`] |
 //! | `GET /locks` | [`ExtendedLocksResponse`], which extends [`LocksResponse`] |
 //! | `POST /locks` | [`LocksRequest`], [`OperatorResponse`] |
@@ -79,7 +79,9 @@ pub use status::{
     VoterReach, WorkInfo,
 };
 
-pub use voters::{NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse};
+pub use voters::{
+    ExtendedVotersResponse, NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
+};
 
 /// A JSON object keyed by node name, which preserves the order of the response.
 pub type ByName<T> = IndexMap<String, T>;

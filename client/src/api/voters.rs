@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ByName;
+
 /// The response to `GET /voters`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VotersResponse {
@@ -47,6 +49,19 @@ pub struct VotersResponse {
     pub file: Option<String>,
     /// Why the cluster has not been bootstrapped yet, or `None` once it has.
     pub waiting: Option<String>,
+}
+
+/// The response to `GET /voters`: a [`VotersResponse`] with the fields added after 0.7.0.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedVotersResponse {
+    /// The fields of earlier releases.
+    #[serde(flatten)]
+    pub base: VotersResponse,
+    /// The new gossip address of each voter that is waiting for all the others to reach it there.
+    /// Only voters report this.
+    #[serde(default, skip_serializing_if = "ByName::is_empty")]
+    pub pending_moves: ByName<String>,
 }
 
 /// The node that is added to or removed from the voter set next.

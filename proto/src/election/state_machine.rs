@@ -563,6 +563,11 @@ impl Election {
         self.leader_state()?.voter_changer.invited()
     }
 
+    /// Returns the address to which this leader is moving `voter`.
+    pub(crate) fn destination_of(&self, voter: NodeId) -> Option<SocketAddr> {
+        self.leader_state()?.voter_changer.destination_of(voter)
+    }
+
     /// Returns when this voter's uninterrupted leadership began.
     pub fn leads_since(&self) -> Option<Instant> {
         self.leader_state().map(|leader| leader.since)

@@ -226,14 +226,22 @@ impl Identity {
             return None;
         }
         let addrs = &member.addrs;
-        let returns_to_declared =
-            addrs.is_declared_addr(from) && !(new_process && addrs.is_confirmed());
+        let returns_to_declared = if new_process {
+            addrs.is_declared_addr(from) && !addrs.is_confirmed()
+        } else {
+            addrs.takes_precedence(from)
+        };
         if let Some(previous) =
             addrs.in_use().filter(|&previous| previous != from && !returns_to_declared)
             && let Some(last_seen) =
                 addrs.last_seen_in_use().filter(|_| member.health.is_reachable())
         {
             let first_ack_at = *challenge.first_ack_at.get_or_insert(cx.now);
+            if challenge.previous_acked && !new_process && addrs.is_alias(from) {
+                // A backoff would delay the switch to the alias if the other network fails.
+                self.challenges.remove(&id);
+                return None;
+            }
             if challenge.previous_acked {
                 // Both addresses respond. That is a duplicate only if the processes differ, since a
                 // single process may have two addresses. Keep the challenge until its backoff ends.
@@ -256,6 +264,18 @@ impl Identity {
             cx.table.relocated().iter().filter(|id| !self.challenges.contains_key(id));
         let with_address = |&id| Some((id, cx.table.get(id)?.addrs.nth_preferred(round)?));
         unchallenged.filter_map(with_address).take(MAX_RELOCATED).collect()
+    }
+}
+
+/// Returns whether a datagram from `from` suggests that `member` has moved there.
+pub(super) fn may_have_moved(member: &Member, from: SocketAddr, cx: &Context) -> bool {
+    let addrs = &member.addrs;
+    if addrs.in_use() == Some(from) {
+        false
+    } else if addrs.is_alias(from) {
+        addrs.last_seen_in_use().is_none_or(|at| cx.since(at) >= cx.interval() * SILENCE_INTERVALS)
+    } else {
+        !addrs.is_validated(from)
     }
 }
 

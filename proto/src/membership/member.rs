@@ -160,9 +160,17 @@ impl Member {
         self.addrs.election_addr()
     }
 
-    /// Returns whether `addr` is the member's address in use or one of its declared addresses.
+    /// Returns whether `addr` is the member's address in use or one of its declared addresses. With
+    /// a key, an alias counts too. Without one, the source of the second ack could be forged.
     pub(crate) fn has_address(&self, addr: SocketAddr) -> bool {
-        self.address() == Some(addr) || self.addrs.is_declared_addr(addr)
+        self.address() == Some(addr)
+            || self.addrs.is_declared_addr(addr)
+            || (self.addrs.has_key && self.has_alias(addr))
+    }
+
+    /// Returns whether the member's process has proved to be at both `addr` and the address in use.
+    pub(crate) fn has_alias(&self, addr: SocketAddr) -> bool {
+        self.addrs.is_alias(addr)
     }
 
     /// Returns the identity of the member's process, once a datagram has arrived directly from it.

@@ -52,6 +52,8 @@ pub enum Input {
     TableStored { succeeded: bool },
     /// The set of addresses in Tailscale's range that are on a LAN has changed.
     SharedLan(SharedLan),
+    /// This node has a new address, while the one in the voter set still works.
+    MovePlanned(SocketAddr),
     /// The host name of a peer was resolved.
     Resolved {
         peer: NodeId,

@@ -12,6 +12,7 @@
 //!    therefore adopted only once a peer has responded over its route, or if there are no peers.
 //! 5. An address that the machine has never had may belong to a NAT router, and is kept, unless it is
 //!    in the machine's own network.
+//! 6. While the address in the voter set still works, a move away from it is only *planned*.
 //!
 //! The other nodes decide for themselves whether votes from a new address count.
 
@@ -92,6 +93,14 @@ pub trait Machine {
     fn has_peers(&self) -> bool;
 }
 
+/// A new address for the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    pub address: SocketAddr,
+    /// Whether the voter set should keep the old address until all voters reach this one.
+    pub is_planned: bool,
+}
+
 /// Follows the address at which this node is reached.
 #[derive(Debug)]
 pub struct AddressTracker {
@@ -102,7 +111,7 @@ pub struct AddressTracker {
     /// The addresses that this node has moved away from.
     former: BTreeSet<IpAddr>,
     /// The address that the protocol was last given.
-    announced: Option<SocketAddr>,
+    announced: Option<Announcement>,
 }
 
 impl AddressTracker {
@@ -140,7 +149,7 @@ impl AddressTracker {
         &mut self,
         machine: &mut impl Machine,
         listed: Option<SocketAddr>,
-    ) -> Option<SocketAddr> {
+    ) -> Option<Announcement> {
         if let Some(ip) = self.choose(machine).filter(|ip| *ip != self.current.ip()) {
             self.former.insert(self.current.ip());
             self.current.set_ip(ip);
@@ -150,7 +159,10 @@ impl AddressTracker {
             self.was_tailscale = Some(machine.may_be_tailscale(self.current.ip()));
         }
         let address = self.address_to_announce(machine, listed)?;
-        (self.announced.replace(address) != Some(address)).then_some(address)
+        let is_planned =
+            listed.is_some_and(|old| old.ip() != address.ip() && is_in_use(machine, old.ip()));
+        let announcement = Announcement { address, is_planned };
+        (self.announced.replace(announcement) != Some(announcement)).then_some(announcement)
     }
 
     /// Returns the address to use, or `None` to keep the current one.
@@ -219,6 +231,16 @@ impl AddressTracker {
             None => (self.announced.is_some() || !self.former.is_empty()).then_some(current),
         }
     }
+}
+
+/// Returns whether a voter is reached from `ip`. Until one has responded, the routes alone decide.
+fn is_in_use(machine: &mut impl Machine, ip: IpAddr) -> bool {
+    let mut routes = machine.routes();
+    routes.retain(|route| route.is_voter);
+    if routes.iter().any(|route| route.is_confirmed) {
+        routes.retain(|route| route.is_confirmed);
+    }
+    routes.iter().any(|route| route.source == ip)
 }
 
 /// Returns whether the addresses share a /16 (IPv4) or /64 (IPv6) prefix, as those of one site do.

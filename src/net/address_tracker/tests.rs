@@ -61,7 +61,7 @@ fn update(
     mut machine: FakeMachine,
     listed: IpAddr,
 ) -> Option<IpAddr> {
-    tracker.update(&mut machine, Some((listed, 8770).into())).map(|address| address.ip())
+    tracker.update(&mut machine, Some((listed, 8770).into())).map(|new| new.address.ip())
 }
 
 #[test]
@@ -71,6 +71,16 @@ fn saved_address_applies_whenever_the_machine_has_it() {
     assert_eq!(update(tracker, machine(&[LAN, TUNNEL], &[]), TUNNEL), Some(TUNNEL));
     assert_eq!(update(tracker, machine(&[LAN, TUNNEL], &[LAN]), TUNNEL), None);
     assert_eq!(tracker.advertised_ip(), TUNNEL);
+}
+
+#[test]
+fn move_is_planned_while_a_voter_is_reached_from_the_old_address() {
+    let mut tracker = AddressTracker::new(Origin::Saved(TUNNEL), (TUNNEL, 8770).into(), Some(LAN));
+    for (used, is_planned) in [([LAN, TUNNEL], true), ([TUNNEL, TUNNEL], false)] {
+        let announcement =
+            tracker.update(&mut machine(&[LAN, TUNNEL], &used), Some((LAN, 8770).into()));
+        assert_eq!(announcement, Some(Announcement { address: (TUNNEL, 8770).into(), is_planned }));
+    }
 }
 
 #[test]

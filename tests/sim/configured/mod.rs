@@ -8,6 +8,7 @@
 mod addresses;
 mod diagnostics;
 mod labels;
+mod moves;
 mod name_conflicts;
 mod net;
 mod non_voting;

@@ -47,6 +47,8 @@ pub(crate) struct Process {
     pub(crate) boot: Boot,
     /// The address on which it sends and receives.
     pub(crate) address: SocketAddr,
+    /// Its address on a second, slower network, from which it sends to that network.
+    pub(crate) second_address: Option<SocketAddr>,
     pub(crate) disk: Disk,
     /// The process is paused or killed, and datagrams to it are lost.
     pub(crate) stopped: bool,
@@ -121,14 +123,23 @@ impl Net {
         let unix = 1_766_000_000 + self.now.as_nanos() / 1_000_000_000;
         let boot = Boot { sequence: unix + self.boots, nonce: self.rng.next_u64() };
         let seed = self.rng.next_u64();
-        let params = node_params(&self.config, id(name), boot, unix, advertised, seed, false);
+        let mut params = node_params(&self.config, id(name), boot, unix, advertised, seed, false);
+        params.setup.bootstraps_alone = self.boots == 1 && self.config.voters == [id(name)];
         let promise = RestoredPromise::Unknown { last_possible: self.now };
         let disk = disk.unwrap_or((self.boots, None));
         let (store, record) = disk.clone();
         let restored = Restored { store, may_release: record.is_some(), record, promise };
         let node = Node::new(params, restored, self.now);
         let (stopped, events) = (false, Vec::new());
-        self.processes.push(Process { node, boot, address, disk, stopped, events });
+        self.processes.push(Process {
+            node,
+            boot,
+            address,
+            second_address: None,
+            disk,
+            stopped,
+            events,
+        });
         let index = self.processes.len() - 1;
         self.drain(index);
         index
@@ -209,7 +220,13 @@ impl Net {
     }
 
     fn send(&mut self, index: usize, to: SocketAddr, message: Message) {
-        let Process { node: _, boot, address, .. } = self.processes[index];
+        let Process { boot, mut address, second_address, .. } = self.processes[index];
+        let mut delay = MILLISECOND;
+        if self.processes.iter().any(|process| process.second_address == Some(to)) {
+            let Some(source) = second_address else { return };
+            address = source;
+            delay *= 10;
+        }
         let sender = self.node(index).status(self.now).node;
         self.next_sequence += 1;
         if matches!(message, Message::PreVote(_) | Message::VoteRequest(_)) {
@@ -226,7 +243,7 @@ impl Net {
         }
         let jitter =
             if self.is_ordered { Duration::ZERO } else { self.rng.duration_below(MILLISECOND * 2) };
-        let arrival = self.now + MILLISECOND + jitter;
+        let arrival = self.now + delay + jitter;
         let envelope = Envelope { sender, boot, message };
         self.in_flight.insert((arrival, self.next_sequence), (to, address, envelope));
     }
@@ -254,8 +271,9 @@ impl Net {
             return false;
         };
         self.now = self.now.max(at);
-        let target =
-            self.processes.iter().position(|process| process.address == to && !process.stopped);
+        let target = self.processes.iter().position(|process| {
+            (process.address == to || process.second_address == Some(to)) && !process.stopped
+        });
         if let Some(target) = target {
             self.deliver(target, from, envelope);
         }
