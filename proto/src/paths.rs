@@ -25,7 +25,8 @@
 //! 6. An overloaded machine responds late, which looks like blocked UDP, and dialling adds to its
 //!    load. So only the few *critical* peers, with which leases or locks are at stake, are dialled
 //!    freely. The others share a budget of dials, and their streams are closed as soon as one test
-//!    passes.
+//!    passes. Voters have a budget of their own, so that a dial to one never waits for the dials to
+//!    workers.
 //! 7. When many peers are lost, they must not use up what the others need. Half of the budget is
 //!    reserved for first dials, and gossip to silent peers is [expendable](Paths::is_expendable).
 
@@ -199,9 +200,6 @@ struct DialBudget {
     refilled_at: Instant,
     /// The same for the larger budget that applies while this node evidently depends on TCP.
     tcp_refilled_at: Instant,
-    /// The last response from any peer over UDP, and over a stream.
-    udp_response_at: Option<Instant>,
-    stream_response_at: Option<Instant>,
 }
 
 impl DialBudget {
@@ -216,14 +214,12 @@ impl DialBudget {
     const BURST: Duration = Duration::from_secs(8);
 
     /// Spends one dial. Returns `false` if the budget is empty.
-    fn spend(&mut self, now: Instant, is_redial: bool) -> bool {
-        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.since(at) < BLOCKED_AFTER);
-        let (refilled_at, interval) =
-            if is_recent(self.stream_response_at) && !is_recent(self.udp_response_at) {
-                (&mut self.tcp_refilled_at, Self::TCP_INTERVAL)
-            } else {
-                (&mut self.refilled_at, Self::INTERVAL)
-            };
+    fn spend(&mut self, now: Instant, is_redial: bool, depends_on_tcp: bool) -> bool {
+        let (refilled_at, interval) = if depends_on_tcp {
+            (&mut self.tcp_refilled_at, Self::TCP_INTERVAL)
+        } else {
+            (&mut self.refilled_at, Self::INTERVAL)
+        };
         let burst = if is_redial { Self::BURST / 2 } else { Self::BURST };
         let is_available = now.until(*refilled_at) < burst;
         if is_available {
@@ -238,6 +234,30 @@ impl DialBudget {
     }
 }
 
+/// The dial budgets of the voters and of all other peers (rule 6).
+#[derive(Clone, Debug, Default)]
+struct DialBudgets {
+    voter_addresses: Vec<SocketAddr>,
+    voters: DialBudget,
+    others: DialBudget,
+    /// The last response from any peer over UDP, and over a stream.
+    udp_response_at: Option<Instant>,
+    stream_response_at: Option<Instant>,
+}
+
+impl DialBudgets {
+    fn of(&mut self, peer: SocketAddr) -> &mut DialBudget {
+        if self.voter_addresses.contains(&peer) { &mut self.voters } else { &mut self.others }
+    }
+
+    /// Spends one dial to `peer`. Returns `false` if its budget is empty.
+    fn spend(&mut self, now: Instant, peer: SocketAddr, is_redial: bool) -> bool {
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.since(at) < BLOCKED_AFTER);
+        let depends_on_tcp = is_recent(self.stream_response_at) && !is_recent(self.udp_response_at);
+        self.of(peer).spend(now, is_redial, depends_on_tcp)
+    }
+}
+
 /// The transport state of all peers.
 #[derive(Clone, Debug)]
 pub struct Paths {
@@ -246,7 +266,7 @@ pub struct Paths {
     checks: BTreeSet<(Instant, SocketAddr)>,
     /// Streams that the driver has yet to be told to close.
     closing: Vec<StreamId>,
-    budget: DialBudget,
+    budgets: DialBudgets,
     /// Generates the test nonces.
     rng: Rng,
 }
@@ -286,9 +306,15 @@ impl Paths {
             peers: BTreeMap::new(),
             checks: BTreeSet::new(),
             closing: Vec::new(),
-            budget: DialBudget::default(),
+            budgets: DialBudgets::default(),
             rng: Rng::new(seed),
         }
+    }
+
+    /// Sets the addresses of the voters.
+    pub fn set_voters(&mut self, addresses: impl Iterator<Item = SocketAddr>) {
+        self.budgets.voter_addresses.clear();
+        self.budgets.voter_addresses.extend(addresses);
     }
 
     /// Records an outgoing datagram and returns its transport, or `None` if `to` is the address of
@@ -374,9 +400,9 @@ impl Paths {
         peer.clear_pending();
         if transport == Transport::Udp {
             peer.udp_response_at = Some(now);
-            self.budget.udp_response_at = Some(now);
+            self.budgets.udp_response_at = Some(now);
         } else {
-            self.budget.stream_response_at = Some(now);
+            self.budgets.stream_response_at = Some(now);
         }
         if let Transport::Stream(id) = transport
             && peer.streams.last() != Some(&id)
@@ -432,7 +458,7 @@ impl Paths {
         };
         peer.test = None;
         peer.udp_response_at = Some(now);
-        self.budget.udp_response_at = Some(now);
+        self.budgets.udp_response_at = Some(now);
         if peer.streams.is_empty() {
             peer.clear_pending();
             return;
@@ -440,7 +466,7 @@ impl Paths {
         peer.tests_passed += 1;
         if !peer.is_critical(now) {
             peer.close_at = Some(now + BRIEF_LINGER);
-            self.budget.suspend(now);
+            self.budgets.of(from).suspend(now);
         } else if peer.tests_passed >= TESTS_TO_PASS {
             peer.close_at = Some(now + LINGER);
         }
@@ -494,7 +520,8 @@ impl Paths {
                 self.closing.append(&mut peer.streams);
             }
             Some(Step::Dial)
-                if !peer.is_critical(now) && !self.budget.spend(now, peer.is_redial()) =>
+                if !peer.is_critical(now)
+                    && !self.budgets.spend(now, address, peer.is_redial()) =>
             {
                 // The budget is empty. Postpone the dial once: by then the first streams may have
                 // shown that this node depends on TCP, which raises the limit.
@@ -720,6 +747,18 @@ mod tests {
             paths.route(at_ms(5_000), to, Kind::Ping);
         }
         assert!(poll_until(&mut paths, 6_000).contains(&(5_900, Action::Dial(peer()))));
+    }
+
+    #[test]
+    fn dials_to_workers_do_not_delay_a_dial_to_a_voter() {
+        let mut paths = Paths::new(1);
+        paths.set_voters([peer()].into_iter());
+        for to in lost_peers(100).chain([peer()]) {
+            paths.route(at_ms(0), to, Kind::Ping);
+        }
+        let actions = poll_until(&mut paths, 900);
+        assert!(actions.contains(&(900, Action::Dial(peer()))));
+        assert_eq!(dials(&actions).len(), 8 + 1);
     }
 
     #[test]

@@ -155,8 +155,11 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             return Ok(engine.exit_code());
         }
         let now = clock.now();
-        receiver.tick(now, &engine.published_status());
-        sources.service_manager.tick(now, &engine.published_status());
+        let status = engine.published_status();
+        engine.socket().observe(&status);
+        receiver.tick(now, &status);
+        sources.service_manager.tick(now, &status);
+        drop(status);
         let deadlines = [engine.next_deadline(), sources.service_manager.next_deadline()];
         let sleep = sleep_duration(now, deadlines.into_iter().flatten().min());
         let wakeup = wait(&timer, sleep, &receiver, &mut sources).await;

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::udp::Socket;
 use crate::peer::known_hosts::KnownHosts;
 use crate::telemetry::Metrics;
+use ringrift_proto::node::Status;
 use ringrift_proto::paths::{self, Action, Paths, StreamId, Transport};
 use ringrift_proto::time::Instant;
 
@@ -72,6 +73,12 @@ impl PeerTransport {
             tcp_peers,
             metrics,
         }
+    }
+
+    /// Follows the node's view of the cluster.
+    pub fn observe(&mut self, status: &Status) {
+        let voters = status.voters.iter().filter_map(|voter| status.member(voter.id)?.address);
+        self.paths.set_voters(voters.map(|address| self.hosts.canonical(address)));
     }
 
     /// Publishes the set of peers that are reached over TCP.

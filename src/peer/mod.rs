@@ -152,6 +152,12 @@ impl Peers {
         &self.legacy_processes
     }
 
+    /// Returns whether all gossip must be authenticated with a key.
+    #[must_use]
+    pub fn requires_key(&self) -> bool {
+        self.secrets.load().plaintext() == PlaintextPolicy::Deny
+    }
+
     /// Returns whether this is the gossip address of a member, a voter or a configured host.
     #[must_use]
     pub fn is_known_address(&self, address: SocketAddr) -> bool {

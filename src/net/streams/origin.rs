@@ -13,7 +13,8 @@
 //! 3. Only members' addresses, and a stream's source at the gossip port, are dialled, so
 //!    unauthenticated peers cannot direct connections at third parties. Tailscale in userspace mode
 //!    hides the source, so the claimed address replaces it there, provided that it is on the
-//!    tailnet.
+//!    tailnet. With a key, only members can name an address, so one that is being challenged is
+//!    dialled too. A worker without UDP could not otherwise be admitted by the other workers.
 //! 4. A nonce is confirmed only once, so an eavesdropper gains nothing by replaying it.
 //! 5. A host with several addresses is dialled at all of them, since any can fail.
 
@@ -52,7 +53,7 @@ impl Origins {
 
     /// Opens a stream to the host that has this address.
     pub(super) async fn dial(self: &Arc<Self>, to: SocketAddr) -> io::Result<Channel> {
-        if !self.peers.is_known_address(to) {
+        if !self.peers.requires_key() && !self.peers.is_known_address(to) {
             return Err(io::Error::other("not a member's address"));
         }
         let dial = |address| {
