@@ -58,7 +58,7 @@ fn member_info(context: &RequestContext<'_>, member: &MemberStatus) -> MemberInf
         since_seconds: context.seconds_since(member.since),
         boot_sequence: member.sequence,
         incarnation: member.incarnation,
-        address: member.address.map(|address| address.to_string()),
+        address: context.gossip_address(member.id).map(|address| address.to_string()),
         via: member.address.map(|address| transport_name(context, address).to_owned()),
         rtt_ms: member.round_trip.map(millis),
         packet_loss_rate: f64::from(member.loss_permille) / 1e3,

@@ -94,7 +94,7 @@ impl Peers {
 
     pub(super) fn target(&self, node: NodeId) -> io::Result<Target> {
         let status = self.status.load();
-        let located = status.member(node).and_then(|member| Some((member, member.address?)));
+        let located = status.member(node).zip(status.listed_address(node));
         let (member, address) =
             located.ok_or_else(|| io::Error::other("its address is not known yet"))?;
         // Trust the confirmation only while the member is reachable. A dead process may have been

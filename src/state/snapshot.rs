@@ -29,6 +29,6 @@ impl<'a> Snapshot<'a> {
         if id == self.view.status.node {
             return Some(self.info.address.get());
         }
-        self.view.status.member(id).and_then(|member| member.address)
+        self.view.status.listed_address(id)
     }
 }

@@ -58,6 +58,11 @@ impl Context {
         timeout * self.health.factor()
     }
 
+    /// Returns whether this node advertises a Tailscale address.
+    pub(super) fn is_on_tailnet(&self) -> bool {
+        self.shared_lan.is_tailscale(self.me.address.ip())
+    }
+
     /// Returns whether the table can hold another member.
     pub(super) fn has_capacity(&self) -> bool {
         self.table.len() < self.params.max_members

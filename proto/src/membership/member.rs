@@ -96,6 +96,11 @@ impl Member {
         self.addrs.in_use()
     }
 
+    /// Returns the Tailscale address at which the member has answered, if another one is in use.
+    pub(crate) fn tailnet_address(&self) -> Option<SocketAddr> {
+        self.addrs.listed_tailnet()
+    }
+
     /// Returns whether a silence of several seconds may be routine for this member.
     pub(super) fn may_be_changing_path(&self, lan: &SharedLan) -> bool {
         let has_crashed = self.crashed.is_some_and(|boot| self.is_boot(boot));
@@ -135,7 +140,8 @@ impl Member {
     /// Returns this node's view as an update, or `None` if the state or the address is unknown.
     pub(super) fn update(&self) -> Option<Update> {
         let Claim { sequence, incarnation, state } = self.claim()?;
-        Some(Update { member: self.id, address: self.address()?, sequence, incarnation, state })
+        let address = self.tailnet_address().or(self.address())?;
+        Some(Update { member: self.id, address, sequence, incarnation, state })
     }
 
     /// Returns whether the member is reachable, but at an address from which its votes do not

@@ -2,7 +2,7 @@
 
 use super::net::{LEASE, Net, SECOND, addr, id, voters};
 use core::net::SocketAddr;
-use ringrift_p2p::internals::config::Config;
+use ringrift_p2p::internals::config::{self, Config};
 use ringrift_proto::membership::{self, Health, Unroutable};
 use ringrift_proto::node::{Event, Input};
 use ringrift_wire::{Envelope, Gossip, Message};
@@ -47,6 +47,22 @@ fn voter_behind_nat_keeps_vote_after_rebinding() {
 }
 
 #[test]
+fn worker_is_listed_at_its_tailnet_address_once_it_has_answered_there() {
+    let text = "voters: [a]\nhosts: {a: 203.0.113.1}\nmembership: {open: true}";
+    let mut net = Net::new(config::parse(text).unwrap().config, 1);
+    let [router, tailnet] = ["203.0.113.9:40000", "100.64.0.9:8770"].map(addr);
+    let voter = net.start_advertising("a", addr("203.0.113.1:8770"), addr("100.64.0.1:8770"), None);
+    let worker = net.start_advertising("w", router, tailnet, None);
+    let listed = |net: &Net| net.node(voter).status(net.now).listed_address(id("w"));
+    net.run(SECOND * 30);
+    assert_eq!(listed(&net), Some(router));
+
+    net.processes[voter].second_address = Some(addr("100.64.0.1:8770"));
+    net.processes[worker].second_address = Some(tailnet);
+    assert!(net.run_until(SECOND * 15, |net| listed(net) == Some(tailnet)).is_some());
+}
+
+#[test]
 fn forged_datagram_does_not_move_member() {
     let mut net = Net::with_voters(voters(""), 2);
     let leader = net.wait_for_leader();
@@ -83,7 +99,7 @@ fn voter_never_seen_at_configured_address_has_no_vote() {
 fn config_with_host_name() -> Config {
     let mut config = voters("");
     let host = config.hosts.get_mut(&id("v3")).unwrap();
-    host.address = ringrift_p2p::internals::config::Address::Name("v3.example".to_owned());
+    host.address = config::Address::Name("v3.example".to_owned());
     config
 }
 
