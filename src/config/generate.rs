@@ -94,13 +94,8 @@ impl Config {
             let entry = config.hosts.entry(*id);
             let host =
                 entry.or_insert_with(|| Host::with_address(Address::Ip(address.ip()), &self.http));
-            if core::mem::take(&mut host.omits_address) {
-                host.address = Address::Ip(address.ip());
-            }
-            if let Address::Ip(ip) = &mut host.address {
-                *ip = address.ip();
-                // The primary address must not be repeated as a fallback.
-                host.more_addresses.retain(|other| other != ip);
+            if core::mem::take(&mut host.omits_address) || host.address.ip().is_some() {
+                host.set_primary(address.ip());
             }
             if host.port != address.port() {
                 (host.port, host.http_port) = (address.port(), address.port());

@@ -39,6 +39,8 @@ group! {
         omits_address: bool,
         /// Fallback addresses, in order of preference.
         more_addresses: Vec<IpAddr>,
+        /// How many of those are written in `address`. A further one comes from `tailscale_ip`.
+        listed_fallbacks: usize,
         /// The value of `tailscale_ip`, shown in `/status`.
         tailscale_ip: Option<String>
     {
@@ -224,6 +226,25 @@ impl Host {
         let wait = Bind::default_wait([None, bind]);
         Self::defaults(address, port, bind, wait, HostPriority::Unnumbered)
     }
+
+    /// Returns the entries of `address` if it is a list of several, and otherwise nothing.
+    #[must_use]
+    pub fn address_list(&self) -> Vec<IpAddr> {
+        if self.listed_fallbacks == 0 {
+            return Vec::new();
+        }
+        let fallbacks = self.more_addresses.iter().copied().take(self.listed_fallbacks);
+        self.address.ip().into_iter().chain(fallbacks).collect()
+    }
+
+    /// Sets the primary address, which must not be repeated as a fallback.
+    pub(super) fn set_primary(&mut self, ip: IpAddr) {
+        self.address = Address::Ip(ip);
+        if let Some(index) = self.more_addresses.iter().position(|other| *other == ip) {
+            self.more_addresses.remove(index);
+            self.listed_fallbacks -= usize::from(index < self.listed_fallbacks);
+        }
+    }
 }
 
 /// Parses `NAME: ADDRESS`, which is shorthand for `NAME: {address: ADDRESS}`.
@@ -281,6 +302,7 @@ fn host(
         configured.clone().or_else(|| tailscale.clone()).or(ssh).unwrap_or_else(from_name);
     let (mut host, section) = Host::with_address(address, http_default).read(section);
     host.omits_address = !is_voter && !has_address;
+    host.listed_fallbacks = more_addresses.len();
     host.more_addresses = more_addresses;
     if let (Some(Address::Ip(configured)), Some(Address::Ip(tailscale_ip))) =
         (&configured, &tailscale)
@@ -448,6 +470,21 @@ mod tests {
         let addresses: Vec<_> =
             config.hosts.values().map(|host| host.address.to_string()).collect();
         assert_eq!(addresses, ["10.0.0.1", "b", "c", "d", "100.64.0.5"]);
+    }
+
+    #[test]
+    fn tailscale_ip_never_becomes_part_of_a_list() {
+        let text = "voters: [a, b]\nhosts:\n  a: {address: 10.0.0.1, tailscale_ip: 100.64.0.1}\n  \
+                    b: {address: [10.0.0.2, 10.1.0.2], tailscale_ip: 100.64.0.2}\n";
+        let config = parse(text).unwrap().config;
+        let joining = ("c".parse().unwrap(), "10.0.0.3:8770".parse().unwrap());
+        let joined = config.for_joining_node(&[].into(), joining, "/k".as_ref());
+        for text in [text, &config.to_yaml(), &joined] {
+            let hosts = parse(text).unwrap().config.hosts.into_values().take(2);
+            let counts: Vec<_> =
+                hosts.map(|host| (host.address_list().len(), host.more_addresses.len())).collect();
+            assert_eq!(counts, [(0, 1), (2, 2)], "{text}");
+        }
     }
 
     #[test]

@@ -188,13 +188,11 @@ impl Config {
         let Some(local) = &self.local else { return };
         let address = Address::Ip(local.address);
         self.is_unlisted |= !self.hosts.contains_key(&me);
-        let host =
-            self.hosts.entry(me).or_insert_with(|| Host::with_address(address.clone(), &self.http));
+        let host = self.hosts.entry(me).or_insert_with(|| Host::with_address(address, &self.http));
         if host.omits_address
             || host.address.ip().is_some_and(|ip| local.former_addresses.contains(&ip))
         {
-            host.address = address;
-            host.more_addresses.retain(|ip| *ip != local.address);
+            host.set_primary(local.address);
         }
         // Bind to the permanent IPv6 address. Peers record the source address of datagrams, and a
         // temporary address would be gone after a reboot.

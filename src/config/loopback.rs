@@ -51,6 +51,7 @@ pub fn on_loopback(config: &Config, layout: Layout) -> Config {
         host.bind_wait = Duration::ZERO;
         host.tailscale_ip = None;
         host.more_addresses.clear();
+        host.listed_fallbacks = 0;
         let last_octet = match layout {
             Layout::Addresses => number,
             Layout::Ports => {

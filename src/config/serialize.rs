@@ -42,9 +42,7 @@ impl Config {
 
 impl Host {
     fn to_value(&self, default: &HttpConfig) -> Value {
-        let secondary = self.more_addresses.iter().map(ToString::to_string);
-        let addresses: Vec<String> =
-            core::iter::once(self.address.to_string()).chain(secondary).collect();
+        let addresses = self.address_list();
         let default_wait = Bind::default_wait([self.bind, self.http_bind]);
         // Omit values that match their defaults.
         let port = (self.http_port != default.port.unwrap_or(self.port)).then_some(self.http_port);
@@ -56,7 +54,7 @@ impl Host {
                 "address",
                 match addresses.as_slice() {
                     _ if self.omits_address => None,
-                    [only] => Some(json!(only)),
+                    [] => Some(json!(self.address.to_string())),
                     _ => Some(json!(addresses)),
                 },
             ),
