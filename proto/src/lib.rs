@@ -12,6 +12,7 @@
 //! | [`election`] | electing at most one leader, which holds a lease from a quorum of voters |
 //! | [`locks`] | named locks and job history, replicated among the voters |
 //! | [`paths`] | choosing between UDP and the TCP fallback |
+//! | [`path_monitor`] | monitoring each address of the hosts that have an address list |
 //! | [`time`], [`rng`] | instants without `now()`, and a seeded generator |
 //! | `setup`, `sender` | the identity of this node, and of the sender of a datagram |
 //! | [`past_promises`] | when a voter last made a promise |
@@ -38,6 +39,7 @@ pub mod locks;
 pub mod membership;
 pub mod node;
 pub mod past_promises;
+pub mod path_monitor;
 pub mod paths;
 pub mod rng;
 mod sender;
