@@ -7,6 +7,7 @@ use core::time::Duration;
 use ringrift_wire::{
     Beacon, Eligibility, Message, NodeId, Priority, Release, VoterNotice, VoterSet, VoterSetId,
 };
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -41,6 +42,8 @@ pub(crate) struct Context {
     pub(crate) setup: Setup,
     pub(crate) params: Params,
     pub(super) shared_lan: SharedLan,
+    /// The nodes that Tailscale's outages do not cut off from this one.
+    pub(super) second_paths: BTreeSet<NodeId>,
     /// The interval between membership probes.
     pub(super) probe_interval: Duration,
     pub(crate) started_at: Instant,
@@ -164,19 +167,39 @@ impl Context {
     }
 
     pub(super) fn with_work_grace(&self, lease: Duration) -> Duration {
+        self.lease_from(lease, self.is_over_tailscale())
+    }
+
+    /// Returns the shortest lease that default TTLs assume for `holder`. Without a second path, it
+    /// suffers Tailscale's outages although the voters do not, so their short lease is no guide.
+    pub(super) fn min_lease_for(&self, holder: NodeId) -> Duration {
+        if holder == self.setup.id || self.second_paths.contains(&holder) {
+            return Duration::ZERO;
+        }
+        self.lease_from(Duration::ZERO, self.tailscale_voters().next().is_some())
+    }
+
+    fn lease_from(&self, lease: Duration, is_over_tailscale: bool) -> Duration {
         let work_grace = self.work_grace_in_lease();
         // Measuring Tailscale's outages first would cost several elections, and again after every
         // restart, so assume them from the start.
         let wants_long_lease = !work_grace.is_zero() || self.params.long_lease_on_tailscale;
-        let expects_outages = wants_long_lease && self.is_over_tailscale();
+        let expects_outages = wants_long_lease && is_over_tailscale;
         let lease = if expects_outages { self.params.lease.max } else { lease };
         (lease + work_grace).min(self.params.max_lease)
     }
 
-    /// Returns whether any other voter has a Tailscale address.
+    /// Returns whether any other voter is reached over Tailscale alone.
     fn is_over_tailscale(&self) -> bool {
-        let mut others = self.voters().voters().iter().filter(|voter| voter.id != self.setup.id);
-        others.any(|voter| self.shared_lan.is_tailscale(voter.address.ip()))
+        self.tailscale_voters().any(|id| !self.second_paths.contains(&id))
+    }
+
+    /// Returns the other voters that have a Tailscale address.
+    fn tailscale_voters(&self) -> impl Iterator<Item = NodeId> {
+        let others = self.voters().voters().iter().filter(|voter| voter.id != self.setup.id);
+        others
+            .filter(|voter| self.shared_lan.is_tailscale(voter.address.ip()))
+            .map(|voter| voter.id)
     }
 
     /// Explains why the leader's `lease` exceeds the minimum. `lease` includes the grace period for

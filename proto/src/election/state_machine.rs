@@ -132,6 +132,7 @@ impl Election {
         let out = Outbox { queue: VecDeque::new(), last_request_id: setup.boot.nonce, wake: None };
         let mut cx = Context {
             shared_lan: SharedLan::default(),
+            second_paths: BTreeSet::new(),
             known_voters: Arc::default(),
             peers: Peers::new(params.max_rtt_budget()),
             leader: LeaderView::default(),
@@ -397,6 +398,16 @@ impl Election {
     /// Updates which addresses in Tailscale's range are on a LAN.
     pub fn set_shared_lan(&mut self, lan: SharedLan) {
         self.cx.shared_lan = lan;
+    }
+
+    /// Updates which nodes have a path outside Tailscale.
+    pub(crate) fn set_second_paths(&mut self, nodes: BTreeSet<NodeId>) {
+        self.cx.second_paths = nodes;
+    }
+
+    /// Returns the shortest lease that default TTLs assume for `holder`.
+    pub(crate) fn min_lease_for(&self, holder: NodeId) -> Duration {
+        self.cx.min_lease_for(holder)
     }
 
     /// Updates this node's own address.

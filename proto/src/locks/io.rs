@@ -52,6 +52,10 @@ pub struct Requester {
     pub candidate: Option<Candidate>,
     /// The round-trip time between the leader and the node.
     pub round_trip: Duration,
+    /// The shortest lease that default TTLs assume for the node.
+    pub min_lease: Duration,
+    /// Since when the node has been [stranded](crate::path_monitor).
+    pub stranded_since: Option<Instant>,
 }
 
 impl Requester {
@@ -66,6 +70,8 @@ impl Requester {
             caller: None,
             candidate: None,
             round_trip: Duration::ZERO,
+            min_lease: Duration::ZERO,
+            stranded_since: None,
         }
     }
 }

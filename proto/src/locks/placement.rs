@@ -1,8 +1,9 @@
 //! Decides which client should have a lock: the order of its waiters, and when its holder should
 //! yield.
 //!
-//! Drain outranks health, which outranks preference. None of this affects safety, because a holder
-//! that is asked to yield keeps the lock until it releases it or the grant expires.
+//! Drain outranks health, which outranks being [stranded](crate::path_monitor), which outranks
+//! preference. None of this affects safety, because a holder that is asked to yield keeps the lock
+//! until it releases it or the grant expires.
 
 use core::time::Duration;
 use ringrift_wire::{Candidate, Health, LAST_RANK, LockName, LockOp, NodeId};
@@ -51,6 +52,7 @@ impl Condition {
 pub(super) struct Standing {
     pub(super) fitness: Fitness,
     failed_recently: bool,
+    is_stranded: bool,
     pub(super) rank: u8,
 }
 
@@ -70,9 +72,16 @@ impl Standing {
                 condition: candidate.map(Condition::of).unwrap_or_default(),
             },
             failed_recently: candidate.is_some_and(|candidate| candidate.failed_recently),
+            is_stranded: is_stranded(request),
             rank: preference(request).unwrap_or(rank),
         }
     }
+}
+
+/// Returns whether clients cannot reach the requester. A virtual IP does not depend on Tailscale.
+fn is_stranded(request: &Request) -> bool {
+    request.from.stranded_since.is_some()
+        && request.from.candidate.is_none_or(|candidate| candidate.addresses.is_empty())
 }
 
 fn preference(request: &Request) -> Option<u8> {
@@ -87,9 +96,12 @@ pub(super) fn is_settled(now: Instant, request: &Request) -> bool {
     })
 }
 
-/// Returns whether an operator may move the lock from `holder` to `waiter`. A move to a drained
-/// or less healthy machine would only be reversed.
+/// Returns whether an operator may move the lock from `holder` to `waiter`. A move to a drained,
+/// stranded or less healthy machine would only be reversed.
 pub(super) fn can_move(holder: Option<&Request>, waiter: &Request) -> bool {
+    if is_stranded(waiter) {
+        return false;
+    }
     let holder = holder.map(Standing::of).unwrap_or_default().fitness;
     let waiter = Standing::of(waiter).fitness;
     if waiter.is_unable || waiter.is_drained {
@@ -137,6 +149,12 @@ pub(super) fn should_yield<'a>(
     }
     if fitness != own.fitness {
         return fitness < own.fitness;
+    }
+    if is_stranded(next) {
+        return false;
+    }
+    if own.is_stranded && fitness == Fitness::default() && !failed_recently {
+        return true;
     }
     let is_preferred = preference(next).zip(preference(holder)).is_some_and(|(new, old)| new < old);
     is_preferred && is_settled(now, next)

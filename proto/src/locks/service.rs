@@ -98,6 +98,14 @@ pub trait Members {
     fn round_trip(&self, id: NodeId) -> Duration;
     /// Returns the round-trip time to a node that default TTLs allow for.
     fn distance(&self, id: NodeId) -> Duration;
+    /// Returns the shortest lease that default TTLs assume for a node.
+    fn min_lease(&self, _id: NodeId) -> Duration {
+        Duration::ZERO
+    }
+    /// Returns since when clients cannot reach a node, although this one can.
+    fn stranded_since(&self, _id: NodeId) -> Option<Instant> {
+        None
+    }
 }
 
 /// An input to the lock service.
@@ -437,7 +445,14 @@ impl LockService {
         let retransmits = node == cx.me
             || matches!(message, Message::JobRequest(_) | Message::ServiceRequest(_))
             || matches!(self.revisions.get(&node), Some((_, 1..)));
-        let mut from = Requester { address, retransmits, round_trip, ..Requester::local(node) };
+        let mut from = Requester {
+            address,
+            retransmits,
+            round_trip,
+            min_lease: cx.members.min_lease(node),
+            stranded_since: cx.members.stranded_since(node),
+            ..Requester::local(node)
+        };
         let request = match message {
             Message::LockRequest(request) => Some(**request),
             Message::JobRequest(job) => {

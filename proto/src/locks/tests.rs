@@ -28,6 +28,7 @@ struct Leader {
     lock: LockName,
     caller: Option<Caller>,
     candidate: Option<Candidate>,
+    stranded: Vec<(NodeId, Instant)>,
 }
 
 impl Leader {
@@ -60,6 +61,7 @@ impl Leader {
             lock,
             caller: None,
             candidate: None,
+            stranded: Vec::new(),
         }
     }
 
@@ -90,6 +92,11 @@ impl Leader {
         let from = Requester {
             caller: self.caller,
             candidate: self.candidate,
+            stranded_since: self
+                .stranded
+                .iter()
+                .find(|(other, _)| *other == id(node))
+                .map(|&(_, since)| since),
             retransmits: self.candidate.is_some(),
             ..Requester::local(id(node))
         };

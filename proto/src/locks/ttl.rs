@@ -91,11 +91,12 @@ impl GrantDuration {
         ttl: Ttl,
         renewal_time: Duration,
     ) -> Self {
+        let lease = cx.lease.max(holder.min_lease);
         let round_trip = holder.round_trip.max(cx.round_trip);
         match ttl {
             Ttl::Fixed { ms } => Self::of(cx, from_millis(ms)),
             Ttl::Auto { .. } if holder.candidate.as_ref().is_some_and(gets_address_ttl) => {
-                let (mut ttl, mut cause) = address_ttl(cx.lease, round_trip, drift_ppm);
+                let (mut ttl, mut cause) = address_ttl(lease, round_trip, drift_ppm);
                 // Renewals are sent one at a time, and a grant counts from when it was requested.
                 // So it is two round trips old when the next one arrives.
                 let congested =
@@ -108,7 +109,7 @@ impl GrantDuration {
                 Self { required: duration.length.min(MIN_ADDRESS_GRANT), cause, ..duration }
             }
             Ttl::Auto { grace_ms } => {
-                Self::of(cx, default_ttl(cx.lease, round_trip, drift_ppm, from_millis(grace_ms)))
+                Self::of(cx, default_ttl(lease, round_trip, drift_ppm, from_millis(grace_ms)))
             }
         }
     }

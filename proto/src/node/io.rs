@@ -10,6 +10,7 @@ use crate::election::record::Write;
 use crate::election::{self, Command, Fact, LossCause, Reply};
 use crate::locks::TableWrite;
 use crate::membership;
+use crate::path_monitor::PathReport;
 use crate::tailscale::SharedLan;
 use crate::time::Instant;
 
@@ -52,6 +53,8 @@ pub enum Input {
     TableStored { succeeded: bool },
     /// The set of addresses in Tailscale's range that are on a LAN has changed.
     SharedLan(SharedLan),
+    /// The verdicts of the [path monitor](crate::path_monitor) have changed.
+    Paths(PathReport),
     /// This node has a new address, while the one in the voter set still works.
     MovePlanned(SocketAddr),
     /// The host name of a peer was resolved.

@@ -16,6 +16,7 @@ use crate::locks::{
     LockServiceStatus, OwnLease, StoredTable,
 };
 use crate::membership::{Health, Member, Membership, Sender, Trust};
+use crate::path_monitor::PathReport;
 use crate::time::Instant;
 
 /// The parts of a node that the lock service may read.
@@ -24,6 +25,7 @@ struct Surroundings<'a> {
     membership: &'a Membership,
     removals: &'a Removals,
     voters: &'a VoterSet,
+    paths: &'a PathReport,
 }
 
 impl Surroundings<'_> {
@@ -106,6 +108,14 @@ impl locks::Members for Surroundings<'_> {
             .unwrap_or_default()
     }
 
+    fn min_lease(&self, id: NodeId) -> Duration {
+        self.election.min_lease_for(id)
+    }
+
+    fn stranded_since(&self, id: NodeId) -> Option<Instant> {
+        self.paths.stranded.get(&id).copied()
+    }
+
     fn distance(&self, id: NodeId) -> Duration {
         match self.election.params().lease_memory {
             LeaseMemory::Long => self.round_trip(id),
@@ -142,9 +152,9 @@ impl Node {
     }
 
     pub(super) fn lock_status(&self, now: Instant) -> LockServiceStatus {
-        let Self { election, membership, standbys, voters, .. } = self;
+        let Self { election, membership, standbys, voters, paths, .. } = self;
         let surroundings =
-            Surroundings { election, membership, removals: &standbys.removals, voters };
+            Surroundings { election, membership, removals: &standbys.removals, voters, paths };
         self.locks.status(&surroundings.context(now))
     }
 
@@ -153,9 +163,9 @@ impl Node {
     }
 
     fn with_locks(&mut self, action: impl FnOnce(&mut locks::LockService, &Context<'_>)) {
-        let Self { election, membership, standbys, voters, locks, now, .. } = self;
+        let Self { election, membership, standbys, voters, paths, locks, now, .. } = self;
         let surroundings =
-            Surroundings { election, membership, removals: &standbys.removals, voters };
+            Surroundings { election, membership, removals: &standbys.removals, voters, paths };
         action(locks, &surroundings.context(*now));
     }
 

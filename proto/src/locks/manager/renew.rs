@@ -86,7 +86,7 @@ impl LockManager {
         &mut self,
         cx: LeaderContext,
         replica: &mut Replica,
-        request: Request,
+        mut request: Request,
         token: u64,
     ) {
         let lock = request.lock;
@@ -136,6 +136,10 @@ impl LockManager {
         );
         if request.from.candidate.is_some() && lease.last_request == Some(request.id) {
             lease.latency.on_response(cx.now, request.id);
+        }
+        // An explicit TTL states how long an outage the work should sit out.
+        if matches!(ttl, Ttl::Fixed { .. }) {
+            request.from.stranded_since.take_if(|since| cx.now.since(*since) < length);
         }
         let yields = self.prepare_handover(cx, replica, &request);
         let result = LockResult::Granted {

@@ -78,6 +78,44 @@ fn drain_outranks_health() {
 }
 
 #[test]
+fn stranded_holder_yields_only_to_a_healthy_connected_waiter() {
+    let healthy = with(Health::Passing);
+    let addresses = Addresses::new(&[[10, 0, 0, 9].into()]).unwrap();
+    let with_address = Candidate { addresses, ..healthy };
+    // The stranded nodes, the holder a, the waiter b, and whether the holder yields.
+    for case in [
+        (&["a"][..], healthy, healthy, true),
+        (&["a"], preferred(0, 600), preferred(1, 0), true),
+        (&["a"], healthy, with(Health::Failing), false),
+        (&["a"], with(Health::Failing), with(Health::Failing), false),
+        (&["a"], with_address, with_address, false),
+        (&["a", "b"], healthy, healthy, false),
+        (&["b"], preferred(1, 600), preferred(0, 600), false),
+    ] {
+        let (stranded, holder, waiter, expected) = case;
+        let mut leader = Leader::with_holder();
+        leader.stranded = stranded.iter().map(|node| (id(node), leader.cx.now)).collect();
+        leader.report("b", waiter, WAIT);
+        assert_eq!(leader.yields(holder, false), expected, "{case:?}");
+    }
+}
+
+#[test]
+fn stranded_holder_first_waits_for_its_explicit_ttl() {
+    let healthy = with(Health::Passing);
+    let mut leader = Leader::new();
+    leader.report("a", healthy, acquire(Ttl::Fixed { ms: 600_000 }, 0));
+    leader.stranded = vec![(id("a"), leader.cx.now), (id("b"), leader.cx.now)];
+    leader.advance(SECOND * 599);
+    leader.report("b", healthy, WAIT);
+    leader.report("c", healthy, WAIT);
+    assert!(!leader.yields(healthy, false));
+    leader.advance(SECOND);
+    assert!(leader.yields(healthy, false));
+    assert_eq!(leader.hand_over().as_deref(), Some("c"));
+}
+
+#[test]
 fn health_outranks_preference_in_the_queue() {
     let mut leader = Leader::with_holder();
     let failed = Candidate { health: Health::Unchecked, failed_recently: true, ..preferred(1, 0) };
