@@ -31,6 +31,7 @@
 //! 3. The output of [`Config::to_yaml`] parses back to the same configuration.
 
 mod address;
+mod address_lists;
 mod bind;
 mod convert;
 mod cross_checks;

@@ -191,7 +191,9 @@ pub fn derived_params(config: &Config, runs_exec: bool) -> DerivedParams {
         host.address.ip().is_some_and(|ip| host.declares_tailscale(ip) || is_tailscale(ip))
     };
     let has_names = hosts.clone().any(|host| host.address.ip().is_none());
-    let wants_long_lease = voters > 1 && (has_work || config.wants_long_lease_on_tailscale());
+    let wants_long_lease = voters > 1
+        && (has_work || config.wants_long_lease_on_tailscale())
+        && !config.expects_second_paths();
     let min = if wants_long_lease && hosts.any(is_on_tailnet) { range.max } else { range.min };
     let depends_on_names = wants_long_lease && has_names && min < range.max;
     let (memory, _) = config.lease_memory(runs_exec);

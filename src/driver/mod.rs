@@ -156,7 +156,9 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
         }
         let now = clock.now();
         let status = engine.published_status();
-        engine.socket().observe(&status);
+        if let Some(report) = engine.socket().observe(now, &status) {
+            engine.on_network_change(Input::Paths(report));
+        }
         receiver.tick(now, &status);
         sources.service_manager.tick(now, &status);
         drop(status);

@@ -51,7 +51,7 @@ impl Receiver {
         voters: BTreeMap<NodeId, Vec<SocketAddr>>,
         streams: Streams,
     ) -> Self {
-        let Streams { opened, activity, dial: _ } = streams;
+        let Streams { opened, activity, .. } = streams;
         let peer_sockets = PeerSockets::new(voters);
         Self {
             socket,

@@ -12,10 +12,13 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
+use super::multipath::Multipath;
+use super::probe::Probe;
 use super::udp::Socket;
 use crate::peer::known_hosts::KnownHosts;
 use crate::telemetry::Metrics;
 use ringrift_proto::node::Status;
+use ringrift_proto::path_monitor::PathReport;
 use ringrift_proto::paths::{self, Action, Paths, StreamId, Transport};
 use ringrift_proto::time::Instant;
 
@@ -25,17 +28,12 @@ const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of requests kept for retransmission over a new stream.
 const MAX_PENDING_REQUESTS: usize = 64;
 
-/// The length of a UDP connectivity probe: a zero byte, [`PROBE_REQUEST`] or [`PROBE_REPLY`], and a
-/// nonce. No protocol datagram starts with a zero byte.
-const PROBE_LEN: usize = 10;
-const PROBE_REQUEST: u8 = 1;
-const PROBE_REPLY: u8 = 2;
-
 /// The UDP socket and the TCP streams through which this node reaches its peers.
 #[derive(Debug)]
 pub struct PeerTransport {
     socket: Arc<Socket>,
     paths: Paths,
+    multipath: Multipath,
     dial: mpsc::Sender<SocketAddr>,
     send_queues: BTreeMap<StreamId, mpsc::Sender<(Kind, Vec<u8>)>>,
     /// The last unanswered request to each peer, which is retransmitted when a stream opens.
@@ -55,6 +53,7 @@ impl PeerTransport {
     #[must_use]
     pub fn new(
         socket: Arc<Socket>,
+        multipath: Multipath,
         dial: mpsc::Sender<SocketAddr>,
         hosts: Arc<KnownHosts>,
         tcp_peers: Arc<ArcSwap<BTreeSet<SocketAddr>>>,
@@ -64,6 +63,7 @@ impl PeerTransport {
         Self {
             socket,
             paths: Paths::new(seed),
+            multipath,
             dial,
             send_queues: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
@@ -75,10 +75,11 @@ impl PeerTransport {
         }
     }
 
-    /// Follows the node's view of the cluster.
-    pub fn observe(&mut self, status: &Status) {
+    /// Follows the node's view of the cluster. Returns the state of the paths if it has changed.
+    pub fn observe(&mut self, now: Instant, status: &Status) -> Option<PathReport> {
         let voters = status.voters.iter().filter_map(|voter| status.member(voter.id)?.address);
         self.paths.set_voters(voters.map(|address| self.hosts.canonical(address)));
+        self.multipath.tick(now, status)
     }
 
     /// Publishes the set of peers that are reached over TCP.
@@ -96,6 +97,10 @@ impl PeerTransport {
     /// Returns the UDP address to use for a host: the first of its addresses from which a datagram
     /// arrived recently.
     fn address_in_use(&self, host: SocketAddr) -> SocketAddr {
+        // Only the faster of two copies is recorded, which says nothing against the first address.
+        if self.multipath.is_confirmed(host) {
+            return host;
+        }
         let addresses = self.hosts.addresses_of(host);
         let last_received_at = |address: &SocketAddr| self.last_received_at.get(address).copied();
         let latest = addresses.iter().filter_map(last_received_at).max();
@@ -103,6 +108,30 @@ impl PeerTransport {
             last_received_at(address).map(|at| at + paths::RESPONSE_TIMEOUT) >= latest
         };
         addresses.iter().copied().find(is_recent).unwrap_or(host)
+    }
+
+    /// Sends a datagram to one or more addresses of `host`. Fails only if it was sent to none.
+    fn send_udp(
+        &self,
+        now: Instant,
+        kind: Kind,
+        datagram: &[u8],
+        host: SocketAddr,
+    ) -> io::Result<()> {
+        let current = self.address_in_use(host);
+        let is_unresponsive = self.paths.is_unresponsive(now, host);
+        let mut is_sent = false;
+        for other in self.hosts.addresses_of(host).into_iter().filter(|other| *other != current) {
+            // Even an unconfirmed address is tried once the host is unresponsive. Requests also go
+            // to the canonical address, so that it is used again once it recovers.
+            is_sent |= if is_unresponsive || (kind.is_request() && other == host) {
+                self.socket.send(datagram, other).is_ok()
+            } else {
+                self.multipath.send_copy(datagram, other)
+            };
+        }
+        let result = self.socket.send(datagram, current);
+        if is_sent { Ok(()) } else { result }
     }
 
     /// Registers a new stream to `host`. With `needs_proof`, it is closed unless it soon delivers a
@@ -136,28 +165,23 @@ impl PeerTransport {
 
     /// Handles a UDP connectivity probe. Returns false if the datagram is not one.
     pub fn handle_probe(&mut self, now: Instant, datagram: &[u8], from: SocketAddr) -> bool {
-        let [0, kind @ (PROBE_REQUEST | PROBE_REPLY), nonce @ ..] = datagram else { return false };
-        let Ok(nonce) = <[u8; PROBE_LEN - 2]>::try_from(nonce) else { return false };
-        let (host, nonce) = (self.hosts.canonical(from), u64::from_be_bytes(nonce));
-        if *kind == PROBE_REPLY {
+        let Some((probe, nonce)) = Probe::decode(datagram) else { return false };
+        let host = self.hosts.canonical(from);
+        if probe != Probe::Request {
+            self.multipath.on_reply(from, nonce, probe);
             self.paths.on_test_response(now, host, nonce);
             if self.paths.has_stream(host) {
                 self.publish_tcp_peers();
             }
-        } else if !self.paths.is_own_test(host, nonce) {
+        } else if !self.paths.is_own_test(host, nonce)
+            && let Some(reply) = self.multipath.reply_to(from, nonce)
+        {
             // Reply only to a peer's probe. Our own can come back, because userspace Tailscale
             // echoes datagrams sent to an unbound port.
-            let _lost = self.socket.send(&encode_probe(PROBE_REPLY, nonce), from);
+            let _lost = self.socket.send(&reply.encode(nonce), from);
         }
         true
     }
-}
-
-fn encode_probe(kind: u8, nonce: u64) -> [u8; PROBE_LEN] {
-    let mut probe = [0; PROBE_LEN];
-    probe[1] = kind;
-    probe[2..].copy_from_slice(&nonce.to_be_bytes());
-    probe
 }
 
 /// A destination for outgoing datagrams.
@@ -205,23 +229,16 @@ impl DatagramSink for PeerTransport {
                 {
                     self.pending_requests.insert(host, (kind, datagram.to_vec()));
                 }
-                // One failed address must not make the leader lose its lease, so all other
-                // addresses are tried as soon as the host is unresponsive. Requests also go to the
-                // canonical address, so that it is used again once it recovers.
-                let (current, is_unresponsive) =
-                    (self.address_in_use(host), self.paths.is_unresponsive(now, host));
-                for other in
-                    self.hosts.addresses_of(host).into_iter().filter(|other| *other != current)
-                {
-                    if is_unresponsive || (kind.is_request() && other == host) {
-                        let _lost = self.socket.send(datagram, other);
-                    }
-                }
-                self.socket.send(datagram, current)
+                self.send_udp(now, kind, datagram, host)
             }
             Some(Transport::Stream(id)) => {
-                if self.paths.uses_both(now, host) {
-                    let _lost = self.socket.send(datagram, self.address_in_use(host));
+                let current = self.paths.uses_both(now, host).then(|| self.address_in_use(host));
+                for address in self.hosts.addresses_of(host) {
+                    if Some(address) == current {
+                        let _lost = self.socket.send(datagram, address);
+                    } else {
+                        self.multipath.send_copy(datagram, address);
+                    }
                 }
                 // A full queue drops the datagram, like a full socket buffer.
                 if let Some(send_queue) = self.send_queues.get(&id) {
@@ -234,6 +251,7 @@ impl DatagramSink for PeerTransport {
     }
 
     fn on_received(&mut self, now: Instant, kind: Kind, from: SocketAddr, via: Transport) {
+        self.multipath.on_datagram(from);
         match via {
             Transport::Stream(id) => {
                 self.unverified.remove(&id);
@@ -277,7 +295,7 @@ impl DatagramSink for PeerTransport {
                         && self.socket.is_congested() => {}
                 Action::Test(to, nonce) => {
                     for address in self.hosts.addresses_of(to) {
-                        let _lost = self.socket.send(&encode_probe(PROBE_REQUEST, nonce), address);
+                        let _lost = self.socket.send(&Probe::Request.encode(nonce), address);
                     }
                 }
                 // Dropping the queue stops the stream's task.
@@ -289,6 +307,6 @@ impl DatagramSink for PeerTransport {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.paths.next_deadline()
+        self.paths.next_deadline().into_iter().chain(self.multipath.next_deadline()).min()
     }
 }

@@ -140,7 +140,7 @@ async fn check(
     let voters = config.voters_hash();
     let config = with_current_voters(config, me, ip, env).await;
     let others = config.voters.iter().filter(|id| **id != me);
-    let targets: Vec<Target> = others.map(|&id| target(options.port, &config, id)).collect();
+    let targets: Vec<Target> = others.map(|&id| target(options.port, &config, me, id)).collect();
     let progress = Progress::start(format!("probing {} voters", targets.len()));
     let directory = config::data_dir(None, config.data_dir.as_deref(), me, env).unwrap_or_default();
     let disk = tokio::task::spawn_blocking(move || disk::measure(&directory));
@@ -155,8 +155,13 @@ async fn check(
         if tailscale_before.is_ok() { tailscale::try_query(true).await } else { tailscale_before };
     let (outage, tailscale) = (outage_of(&tailscale), tailscale.ok());
     let members = query_local(&config, me, ip, "/members").await;
+    let lists = config.address_lists();
     for finding in &mut findings {
-        finding.inbound = finding.inbound.or_else(|| is_reachable(&members, &finding.id));
+        // If one address of a list is silent, the node may be hearing the voter at another.
+        let has_list = lists.keys().any(|id| id.as_str() == finding.id);
+        if !has_list || finding.responder != Responder::Unresponsive {
+            finding.inbound = finding.inbound.or_else(|| is_reachable(&members, &finding.id));
+        }
         finding.moved_to = actual_address(&members, finding);
     }
     drop(progress);
@@ -208,13 +213,20 @@ fn check_ports(port: Option<u16>, config: &Config, me: NodeId) -> (u16, u16) {
     port.map_or(configured, |port| (port, port))
 }
 
-fn target(port: Option<u16>, config: &Config, id: NodeId) -> Target {
+fn target(port: Option<u16>, config: &Config, me: NodeId, id: NodeId) -> Target {
     let host = config.hosts.get(&id);
     let (gossip, http) = check_ports(None, config, id);
     let (udp, tcp) = check_ports(port, config, id);
     let address = host.map(|host| host.address.clone());
     let address = address.unwrap_or_else(|| Address::Name(id.to_string()));
-    Target { id, address, udp, tcp, gossip, http }
+    // The other addresses may be open only to the hosts that have a list.
+    let mut fallbacks = Vec::new();
+    if config.address_lists().contains_key(&me)
+        && let Some(host) = host
+    {
+        fallbacks.extend(host.address_list().into_iter().skip(1));
+    }
+    Target { id, address, fallbacks, udp, tcp, gossip, http }
 }
 
 /// Replaces the voters in `config` with those known to the local node, or else with those of its

@@ -57,6 +57,8 @@ const CLOCK_SAMPLES: usize = 3;
 pub(super) struct Target {
     pub(super) id: NodeId,
     pub(super) address: Address,
+    /// The other addresses of the voter's list.
+    pub(super) fallbacks: Vec<IpAddr>,
     /// The UDP port of the voter's check.
     pub(super) udp: u16,
     /// The TCP port of the voter's check.
@@ -122,6 +124,8 @@ pub(super) struct VoterResult {
     pub(super) moved_to: Option<String>,
     /// Other addresses of the voter's host name, which did not respond although `address` did.
     pub(super) unresponsive_addresses: Vec<IpAddr>,
+    /// The other addresses of the voter's list at which TCP or UDP fails.
+    pub(super) failed_fallbacks: Vec<IpAddr>,
     pub(super) responder: Responder,
     /// Whether short HTTP responses arrive but long ones do not.
     pub(super) loses_large_packets: bool,
@@ -205,12 +209,27 @@ pub(super) async fn probe_voter(
         }
     }
     let mut finding = best.unwrap_or_else(|| template.clone());
+    // One at a time, because a node has one counter for the probes of all its addresses.
+    for candidate in identify_all(&target.fallbacks, template.port, &template).await {
+        let ip = candidate.ip;
+        if fails(candidate, target, prober).await {
+            finding.failed_fallbacks.push(ip);
+        }
+    }
     finding.unresponsive_addresses = template.unresponsive_addresses;
     finding.inbound = match finding.inbound {
         None if prober.log().has_received_from(target.id) => Some(true),
         inbound => inbound,
     };
     finding
+}
+
+/// Returns whether TCP or UDP is known to fail at an address.
+async fn fails(candidate: Candidate, target: &Target, prober: &Prober) -> bool {
+    if candidate.url.is_none() {
+        return candidate.finding.responder != Responder::Restricted;
+    }
+    probe_address(candidate, target, prober).await.arrived == Some(0)
 }
 
 /// One of a voter's addresses, and what is listening there.

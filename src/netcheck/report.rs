@@ -121,6 +121,15 @@ impl Report<'_> {
         }
         let mut advice = Vec::new();
         let mut add = |text: String| advice.push(format!("{id}: {text}"));
+        if finding.has_tcp() {
+            for ip in &finding.failed_fallbacks {
+                add(format!(
+                    "responds at {}, but not at {ip}, which is also in its address list: allow TCP \
+                     and UDP {port} there, and do not set `bind`",
+                    address.ip()
+                ));
+            }
+        }
         if !finding.unresponsive_addresses.is_empty() {
             let addresses: Vec<String> =
                 finding.unresponsive_addresses.iter().map(ToString::to_string).collect();

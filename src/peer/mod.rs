@@ -158,6 +158,12 @@ impl Peers {
         self.secrets.load().plaintext() == PlaintextPolicy::Deny
     }
 
+    /// Returns the gossip keys if they are [required](Peers::requires_key), and otherwise none.
+    #[must_use]
+    pub fn required_keys(&self) -> Vec<Key> {
+        if self.requires_key() { self.secrets.load().gossip_keys.clone() } else { Vec::new() }
+    }
+
     /// Returns whether this is the gossip address of a member, a voter or a configured host.
     #[must_use]
     pub fn is_known_address(&self, address: SocketAddr) -> bool {

@@ -92,6 +92,22 @@ impl Peers {
         Ok(matches!(self.handshake(stream, address, &hello).await, Ok(Handshake::Complete(_))))
     }
 
+    /// Tests whether `node` accepts connections at exactly this address.
+    ///
+    /// # Errors
+    /// Fails if the address is unreachable or, with a key, if the node cannot be authenticated.
+    pub async fn test_address(&self, node: NodeId, address: SocketAddr) -> io::Result<()> {
+        let stream = self.dialer.connect(address).await?;
+        if !self.requires_key() {
+            return Ok(());
+        }
+        let hello = self.hello(Some(self.target(node)?), Purpose::Read);
+        match self.handshake(stream, address, &hello).await? {
+            Handshake::Complete(_) => Ok(()),
+            Handshake::Declined(refusal) => Err(io::Error::other(refusal)),
+        }
+    }
+
     pub(super) fn target(&self, node: NodeId) -> io::Result<Target> {
         let status = self.status.load();
         let located = status.member(node).zip(status.listed_address(node));

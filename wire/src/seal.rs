@@ -96,6 +96,8 @@ pub enum BlobKind {
     Reply,
     /// An empty blob whose tag proves possession of an invitation.
     Invitation,
+    /// An empty blob whose tag authenticates the answer to a path probe.
+    PathAnswer,
 }
 
 impl BlobKind {
@@ -104,12 +106,14 @@ impl BlobKind {
             Self::Command => b"command ",
             Self::Reply => b"answer  ",
             Self::Invitation => b"invite  ",
+            Self::PathAnswer => b"path    ",
         }
     }
 }
 
 impl Key {
-    /// Encrypts a blob. `random` must be freshly generated for each call.
+    /// Encrypts a blob. `random` must be freshly generated for each call, unless the
+    /// plaintext of this kind is always empty.
     #[must_use]
     pub fn seal_blob(&self, kind: BlobKind, random: [u8; 16], plaintext: &[u8]) -> Vec<u8> {
         let mut body = plaintext.to_vec();

@@ -329,6 +329,11 @@ fn summary(
     );
     let no_failover = "none (requires at least three voters)";
     out += &line("failover", if total < 3 { no_failover } else { &failover });
+    if config.has_short_worker_ttls(runs_exec) {
+        let advice = "give services on machines without an address list `--ttl 15s`, so that they \
+                      outlast a restart of Tailscale on the leader";
+        out += &line("workers", advice);
+    }
     // The file does not rank voters that have joined since.
     if matches_file {
         let order = order(config).join(", ");
@@ -358,6 +363,7 @@ fn warnings(
 ) -> Vec<String> {
     let config = &loaded.config;
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
+    warnings.extend(config.address_list_warnings());
     let may_vote = me.filter(|me| cluster.may_vote(config, *me));
     let program_errors = match prediction {
         Some(Prediction { unchecked, label_warnings, program_errors, .. }) => {

@@ -32,7 +32,7 @@ use ringrift_wire::Kind;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
@@ -79,6 +79,8 @@ pub struct Streams {
     pub opened: mpsc::Receiver<OpenedStream>,
     /// Notified when a stream opens, receives a datagram or closes.
     pub activity: Arc<Notify>,
+    /// The thread's runtime, for other connections that must not delay the event loop.
+    pub runtime: Handle,
 }
 
 /// Creates a queue for connections that the HTTP server hands over.
@@ -102,6 +104,7 @@ struct Opener {
 /// Fails if the thread or its runtime cannot be created.
 pub fn spawn(peers: Arc<Peers>, mut incoming: mpsc::Receiver<Incoming>) -> io::Result<Streams> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
     let (dial, mut dials) = mpsc::channel::<SocketAddr>(MAX_OPENING);
     let (to_loop, opened) = mpsc::channel(MAX_OPENING);
     let activity = Arc::new(Notify::new());
@@ -135,7 +138,7 @@ pub fn spawn(peers: Arc<Peers>, mut incoming: mpsc::Receiver<Incoming>) -> io::R
             }
         });
     })?;
-    Ok(Streams { dial, opened, activity })
+    Ok(Streams { dial, opened, activity, runtime: handle })
 }
 
 impl Opener {
