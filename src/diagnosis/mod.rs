@@ -16,6 +16,7 @@ pub(crate) mod advice;
 mod disks;
 mod leader_work;
 pub(crate) mod members;
+mod paths;
 mod services;
 mod settings;
 mod stalls;
@@ -104,6 +105,7 @@ kinds! {
         "two services, or a service and the leader, claim the same address",
     TailscaleDown = "tailscale_down" Warning: "Tailscale is stopped or logged out on this machine, or its daemon is down",
     TailscaleKeyExpiring = "tailscale_key_expiring" Warning: "this machine's Tailscale key expires within two weeks",
+    PathDown = "path_down" Warning: "a live host cannot be reached at one of the addresses in its list",
     LockTableFailed = "lock_table_failed" Warning: "this node or the leader cannot write its copy of the lock table",
     CannotTakeOver = "cannot_take_over" Warning:
         "a voter could not replace the leader, because it lacks the leader work or cannot run it, or its lock table is behind",
@@ -183,6 +185,7 @@ pub fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
     let mut problems = Problems { context, latest: &latest, summary, entries: Vec::new() };
     problems.check_leadership();
     problems.check_tailscale();
+    problems.check_paths();
     problems.check_voters();
     problems.check_peers();
     problems.check_local_node();
@@ -562,6 +565,7 @@ impl<'a> Problems<'a> {
             }
             let fix = match local_reason.as_deref() {
                 Some(Unhealthy::CheckPending) => "Wait for the next run of the check".to_owned(),
+                Some(Unhealthy::Stranded) => paths::stranded_remedy(&[view.status.node]),
                 Some(Unhealthy::Address(reason)) => {
                     let hint = keepalived_hint([reason.as_str()].into_iter());
                     format!("Fix the cause; the node then recovers by itself{hint}")

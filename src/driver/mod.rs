@@ -157,7 +157,7 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
         let now = clock.now();
         let status = engine.published_status();
         if let Some(report) = engine.socket().observe(now, &status) {
-            engine.on_network_change(Input::Paths(report));
+            engine.on_paths(report);
         }
         receiver.tick(now, &status);
         sources.service_manager.tick(now, &status);

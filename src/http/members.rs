@@ -9,7 +9,7 @@ use ringrift_client::api::{
 use super::context::{RequestContext, millis, name, names};
 use crate::diagnosis::members::{address_refused, conflict};
 use crate::state::member_filter::MemberFilter;
-use ringrift_proto::node::status::{Health, LinkQuality, MemberStatus, ReachabilityRow};
+use ringrift_proto::node::status::{LinkQuality, MemberStatus, ReachabilityRow};
 
 /// Builds the response. This node is listed first.
 pub(super) fn response(
@@ -20,7 +20,7 @@ pub(super) fn response(
     let local_member = MemberInfo {
         node_id: context.node_id(),
         is_self: true,
-        state: Health::Alive.into_str().to_owned(),
+        state: context.view.health_of(status.node).into_str().to_owned(),
         since_seconds: context.seconds_since(status.started_at),
         boot_sequence: Some(status.boot.sequence),
         incarnation: status.incarnation,
@@ -54,7 +54,7 @@ fn member_info(context: &RequestContext<'_>, member: &MemberStatus) -> MemberInf
     MemberInfo {
         node_id: member.id.to_string(),
         is_self: false,
-        state: member.health.into_str().to_owned(),
+        state: context.view.health_of(member.id).into_str().to_owned(),
         since_seconds: context.seconds_since(member.since),
         boot_sequence: member.sequence,
         incarnation: member.incarnation,

@@ -134,6 +134,9 @@ pub struct Summary {
     pub work: Option<WorkSummary>,
     /// The reachable voters, including the leader.
     pub voters: BTreeMap<String, VoterSummary>,
+    /// The hosts that have told the leader that they are cut off from the tailnet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stranded: Vec<String>,
     pub commit_stall: Option<CommitStall>,
     /// `None` until the leader has recovered the lock table.
     pub table: Option<TableSummary>,
@@ -489,6 +492,19 @@ impl LatestSummary {
         let (summary, compiled_at) = self.summary.as_ref()?;
         let age = now.since(*compiled_at);
         (summary.leader_id == leader?.as_str() && age < MAX_AGE).then_some((summary, age))
+    }
+
+    /// Adds the stranded hosts that the leader knows of, because this node may not probe them.
+    pub fn mark_stranded(&self, status: &mut Status) {
+        let now = status.taken_at;
+        // The leader compiles the summary from its status, so its entries would never go away.
+        let leader = status.leader_at(now).filter(|leader| *leader != status.node);
+        let Some((summary, _)) = self.get(leader, now) else { return };
+        for id in summary.stranded.iter().filter_map(|name| name.parse().ok()) {
+            if id != status.node {
+                status.paths.stranded.entry(id).or_insert(now);
+            }
+        }
     }
 
     /// Discounts the voters that do not acknowledge the leader, so that every count derived from

@@ -244,13 +244,19 @@ impl<'a> View<'a> {
         self.status.voters.iter().find(|voter| voter.id == id)
     }
 
-    /// Returns a node's membership state. This node is always alive.
+    /// Returns a node's membership state, in which a stranded node is a suspect. Otherwise, this
+    /// node is always alive.
     #[must_use]
     pub fn health_of(&self, id: NodeId) -> Health {
-        if id == self.status.node {
-            return Health::Alive;
+        let health = if id == self.status.node {
+            Health::Alive
+        } else {
+            self.status.member(id).map_or(Health::Unknown, |member| member.health)
+        };
+        if health == Health::Alive && self.status.paths.stranded.contains_key(&id) {
+            return Health::Suspect;
         }
-        self.status.member(id).map_or(Health::Unknown, |member| member.health)
+        health
     }
 
     /// Returns whether a node counts as reachable.

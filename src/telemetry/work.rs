@@ -28,6 +28,8 @@ pub enum Unhealthy {
     CrashLoop(String),
     /// This machine cannot hold the leader's virtual IP, as described.
     Address(String),
+    /// Clients on the tailnet cannot reach this machine.
+    Stranded,
 }
 
 impl fmt::Display for Unhealthy {
@@ -35,6 +37,7 @@ impl fmt::Display for Unhealthy {
         match self {
             Self::CheckPending => f.write_str("its health check has not passed yet"),
             Self::CheckFailing(error) => write!(f, "its health check is failing: {error}"),
+Self::Stranded => f.write_str("it is cut off from the tailnet"),
             Self::HeldDown => f.write_str(
                 "its health check is passing again, but it stays unhealthy for up to ten minutes after repeated failures as leader",
             ),

@@ -143,7 +143,7 @@ refusals! {
                          nothing has changed. If {by} is powered off, try again in a few seconds";
     NotHeld { lock: LockName } = "NOT_HELD", "no machine holds {lock}";
     NotWaiting { lock: LockName, by: NodeId, to: NodeId } =
-        "NOT_WAITING", "{to} is not waiting for {lock}, which {by} holds";
+        "NOT_WAITING", "{to} is not waiting for {lock}, which {by} holds, or is unhealthy or stranded";
     MoveToDrained { lock: LockName, to: NodeId } =
         "DRAINED", "{to} is drained or was removed, so it would hand {lock} back; nothing has changed. \
                     Run `ringrift-p2p resume` on {to} first";

@@ -90,6 +90,8 @@ pub struct PathReport {
     /// The stranded hosts, which may include this one, and when each became known as such.
     pub stranded: BTreeMap<NodeId, Instant>,
     pub down: Vec<DownPath>,
+    /// Whether a path over Tailscale is down, and none works.
+    pub is_off_tailnet: bool,
 }
 
 /// The paths from this node to the other hosts that have an address list.
@@ -186,7 +188,7 @@ impl PathMonitor {
         let answer = Answer {
             is_authentic: false,
             came_over_tailscale: self.lan.is_tailscale(source.ip()),
-            is_on_tailnet: self.hosts.values().any(|host| host.is_on_tailnet(RECENT)),
+            is_on_tailnet: self.is_on_tailnet(),
             reaches_you_over_tcp: self.hosts.get(&id).is_some_and(Host::is_reached_over_tcp),
             is_stranded: self.tailnet.is_lasting(),
         };
@@ -236,6 +238,10 @@ impl PathMonitor {
     fn path(&self, address: SocketAddr) -> Option<&Path> {
         let host = self.hosts.get(self.owners.get(&address)?)?;
         host.paths.iter().find(|path| path.address == address)
+    }
+
+    fn is_on_tailnet(&self) -> bool {
+        self.hosts.values().any(|host| host.is_on_tailnet(RECENT))
     }
 
     /// Applies rule 1.
@@ -292,6 +298,8 @@ impl PathMonitor {
                 }
             }
         }
+        report.is_off_tailnet = !self.is_on_tailnet()
+            && report.down.iter().any(|path| self.lan.is_tailscale(path.address.ip()));
         report
     }
 }

@@ -41,6 +41,7 @@ pub struct HealthTracker {
     check: Option<Check>,
     /// The check of whether this machine could hold the virtual IP.
     address: Option<Arc<CheckResults>>,
+    is_stranded: bool,
     leadership: Option<Leadership>,
     /// The last failure as leader, and when it expires.
     remembered_failure: Option<(Unhealthy, Instant)>,
@@ -159,9 +160,18 @@ impl HealthTracker {
         }
     }
 
-    /// Returns why this machine cannot hold the virtual IP. That is never remembered.
+    /// Records whether this machine is [stranded](ringrift_proto::path_monitor).
+    pub(super) const fn set_stranded(&mut self, is_stranded: bool) {
+        self.is_stranded = is_stranded;
+    }
+
+    /// Returns why clients could not reach this machine as the leader: at the virtual IP if there
+    /// is one, and otherwise at its own address. That is never remembered.
     fn address_problem(&self) -> Option<Unhealthy> {
-        match &**self.address.as_ref()?.status.load() {
+        let Some(virtual_ip) = &self.address else {
+            return self.is_stranded.then_some(Unhealthy::Stranded);
+        };
+        match &**virtual_ip.status.load() {
             CheckStatus::Failing { why, .. } => Some(Unhealthy::Address(why.clone())),
             CheckStatus::Pending | CheckStatus::Passing => None,
         }
@@ -372,6 +382,18 @@ mod tests {
         harness.set_passing();
         harness.is_unhealthy_after(1, true);
         assert_eq!(harness.health.work_check(), WorkCheck::Passing);
+    }
+
+    #[test]
+    fn stranded_leader_is_unhealthy_unless_it_has_a_virtual_ip() {
+        for (address, expected) in [(None, Some(Unhealthy::Stranded)), (Some(Arc::default()), None)]
+        {
+            let mut health = HealthTracker::new(None, true, address);
+            health.set_stranded(true);
+            assert_eq!(health.problem(Instant::ZERO, true, &WorkStatus::default()), expected);
+            health.set_stranded(false);
+            assert_eq!(health.problem(Instant::ZERO, false, &WorkStatus::default()), None);
+        }
     }
 
     #[test]

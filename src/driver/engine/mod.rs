@@ -88,6 +88,7 @@ use ringrift_proto::membership;
 use ringrift_proto::node::{
     Command, CrashRelease, Event, Fact, Input, Output, Persisted, Refused, Reply, Status, Write,
 };
+use ringrift_proto::path_monitor::PathReport;
 use ringrift_proto::paths::Transport;
 use ringrift_proto::time::Instant;
 use unreadable::UnreadableTracker;
@@ -403,6 +404,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.handle(change);
     }
 
+    /// Handles new verdicts of the path monitor.
+    pub fn on_paths(&mut self, report: PathReport) {
+        self.health.set_stranded(report.stranded.contains_key(&self.sender.id));
+        self.handle(Input::Paths(report));
+        self.tick_health();
+    }
+
     /// Begins a graceful shutdown. Further calls have no effect.
     pub fn stop(&mut self) {
         if self.stopping_since.is_none() {
@@ -622,7 +630,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     fn publish(&mut self, now: Instant, pending_events: u64) {
         let included_events = self.handles.events.progress.sent().saturating_add(pending_events);
         let mut status = self.node.status(now);
-        self.handles.info.summary.load().mark_unacknowledged(&mut status);
+        let summary = self.handles.info.summary.load();
+        summary.mark_unacknowledged(&mut status);
+        summary.mark_stranded(&mut status);
         self.leaderless.log(now, &status);
         let lease = status.lease.map(|lease| lease.ends_at);
         let valid_until = lease.or_else(|| status.follows.map(|leader| leader.valid_until()));

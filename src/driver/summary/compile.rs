@@ -139,6 +139,7 @@ impl Compiler {
             }),
             work: None,
             voters,
+            stranded: status.paths.stranded.keys().map(ToString::to_string).collect(),
             commit_stall: stall.filter(|stall| now.since(stall.since) >= STALL_AFTER).map(
                 |stall| CommitStall {
                     seconds: seconds(now.since(stall.since)),

@@ -176,7 +176,11 @@ fn is_lock_unit(name: &OsStr) -> bool {
 
 /// Returns whether the other machines lose their quorum when this one leaves.
 fn is_needed_for_quorum(node: &StatusResponse) -> bool {
-    let others = node.voters.values().filter(|voter| !voter.is_self && voter.state == "alive");
+    // A stranded voter is listed as a suspect, but responds and votes.
+    let others = node
+        .voters
+        .values()
+        .filter(|voter| !voter.is_self && (voter.state == "alive" || voter.alive));
     node.alive_peers > 0
         && node.voters.contains_key(&node.node_id)
         && others.count() < node.voter_quorum_size

@@ -66,7 +66,7 @@ fn run(status: &Weak<ArcSwap<Status>>, report: impl Fn(TailscaleHealth)) {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Peers {
     reachable_voters: Vec<(NodeId, IpAddr)>,
-    /// There are other members, and none of them is reachable.
+    /// There are other members, and none of them is reachable over Tailscale.
     is_isolated: bool,
 }
 
@@ -77,7 +77,8 @@ impl Peers {
         let voters = reachable().filter_map(|member| status.voter_set.get(member.id));
         Self {
             reachable_voters: voters.map(|voter| (voter.id, voter.address.ip())).collect(),
-            is_isolated: others().next().is_some() && reachable().next().is_none(),
+            is_isolated: status.paths.is_off_tailnet
+                || (others().next().is_some() && reachable().next().is_none()),
         }
     }
 }

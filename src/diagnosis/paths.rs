@@ -1,0 +1,58 @@
+//! Reports the listed addresses at which a live host cannot be reached.
+
+use ringrift_proto::node::format_list;
+use ringrift_proto::path_monitor::DownPath;
+use ringrift_wire::NodeId;
+
+use super::{Kind, Problems};
+
+impl Problems<'_> {
+    pub(super) fn check_paths(&mut self) {
+        let status = self.context.view.status;
+        let stranded: Vec<NodeId> = status.paths.stranded.keys().copied().collect();
+        if !stranded.is_empty() {
+            let verb = if stranded.len() == 1 { "is" } else { "are" };
+            let text = format!(
+                "{} {verb} cut off from the tailnet, so work moves to other machines where possible",
+                format_list(&stranded)
+            );
+            self.add(Kind::PathDown, text, stranded_remedy(&stranded));
+        }
+
+        let is_explained = |path: &DownPath| {
+            status.shared_lan.is_tailscale(path.address.ip())
+                && (stranded.contains(&path.host) || stranded.contains(&status.node))
+        };
+        let unexplained = status.paths.down.iter().filter(|path| !is_explained(path));
+        let (unrecognized, silent): (Vec<_>, Vec<_>) =
+            unexplained.partition(|path| path.is_source_unknown);
+        if !silent.is_empty() {
+            let text = format!(
+                "There is no steady response from {}, although another address works",
+                describe(&silent)
+            );
+            let fix = "On both machines, check that network, its firewall for UDP, and that `bind` is not set";
+            self.add(Kind::PathDown, text, fix.to_owned());
+        }
+        if !unrecognized.is_empty() {
+            let text = format!(
+                "This node reaches {} from an address or port that is not listed there",
+                describe(&unrecognized)
+            );
+            let fix = "Give every machine the same `hosts`. Behind NAT, list the translated address, and keep the port unchanged";
+            self.add(Kind::PathDown, text, fix.to_owned());
+        }
+    }
+}
+
+pub(super) fn stranded_remedy(hosts: &[NodeId]) -> String {
+    format!(
+        "Check `tailscale status` on {}. A node recovers 10 s after Tailscale does",
+        format_list(hosts)
+    )
+}
+
+fn describe(paths: &[&DownPath]) -> String {
+    let paths = paths.iter().map(|path| format!("{} at {}", path.host, path.address.ip()));
+    paths.collect::<Vec<_>>().join(", ")
+}
