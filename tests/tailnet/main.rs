@@ -13,6 +13,7 @@ mod addresses;
 mod diagnosis;
 mod recordings;
 mod service;
+mod two_paths;
 mod userspace;
 mod work;
 

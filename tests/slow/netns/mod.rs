@@ -24,6 +24,7 @@ mod slow_lock;
 mod soak;
 mod tcp_fallback;
 mod trigger;
+mod two_networks;
 mod virtual_ip;
 
 use core::time::Duration;

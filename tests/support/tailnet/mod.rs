@@ -10,6 +10,7 @@
 //! namespaces.
 
 pub mod cluster;
+pub mod two_paths;
 
 use core::time::Duration;
 use rustix::process::Signal;
@@ -113,7 +114,7 @@ impl Tailnet {
         let hub = Process::start(hub, dir.path(), "hub");
         let mut tailnet = Self { machines: Vec::new(), _hub: hub, wan, dir };
         wait_for("the hub", || tailnet.control("GET", "/generate_204").then_some(()));
-        for ((number, name), &mode) in (1..).zip(["a", "b", "c", "d", "e"]).zip(modes) {
+        for ((number, name), &mode) in (1..).zip(["a", "b", "c", "d", "e", "f"]).zip(modes) {
             let mut machine = tailnet.boot(number, name, mode);
             machine.start_tailscaled();
             machine.log_in();
@@ -184,6 +185,25 @@ impl Machine {
     /// Returns the Tailscale address of the machine's first registration.
     pub fn ip(&self) -> String {
         format!("100.64.0.{}", self.number)
+    }
+
+    /// Returns the address of the machine's router.
+    pub fn public_ip(&self) -> String {
+        format!("198.18.0.{}", self.number)
+    }
+
+    /// Makes the machine's router forward the node's port, as a cloud's one-to-one NAT does.
+    pub fn publish_port(&self) {
+        self.router.nft(&format!(
+            "table ip nat {{ chain published {{ type nat hook prerouting priority -100; \
+             iifname eth0 meta l4proto {{ tcp, udp }} th dport 8770 dnat to 192.168.{}.10; }}; }}",
+            self.number
+        ));
+    }
+
+    /// Makes the machine's router forward or drop the node's own datagrams.
+    pub fn set_public_path(&self, is_up: bool) {
+        set_filter(&self.router, "public", "forward", (!is_up).then_some("udp dport 8770 drop"));
     }
 
     /// Prepares a command on the machine. `ringrift-p2p` and `tailscale` are in its path.
@@ -294,10 +314,10 @@ impl Machine {
         self.start_tailscaled();
     }
 
-    /// Makes the machine's router forward or drop UDP. Without UDP, Tailscale falls back to the
-    /// relay.
+    /// Makes the machine's router forward or drop Tailscale's UDP. Without it, Tailscale falls back
+    /// to the relay.
     pub fn set_direct(&self, is_up: bool) {
-        set_filter(&self.router, "direct", "forward", (!is_up).then_some("meta l4proto udp drop"));
+        set_filter(&self.router, "direct", "forward", (!is_up).then_some("udp dport != 8770 drop"));
     }
 
     /// Makes the machine's router forward or drop all traffic.
@@ -305,10 +325,10 @@ impl Machine {
         set_filter(&self.router, "uplink", "forward", (!is_up).then_some("drop"));
     }
 
-    /// Makes the machine's router discard its UDP mappings and use `port` for new ones.
+    /// Makes the machine's router discard its UDP mappings and use `port` for Tailscale's new ones.
     pub fn remap(&self, port: u16) {
         self.router.nft(&format!(
-            "insert rule ip nat out oifname eth0 meta l4proto udp masquerade to :{port}"
+            "insert rule ip nat out oifname eth0 udp dport != 8770 masquerade to :{port}"
         ));
         let deleted = self.router.command("conntrack").args(["-D", "-p", "udp"]).output();
         assert!(deleted.expect("failed to run conntrack").status.success(), "there was no mapping");
