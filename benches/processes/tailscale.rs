@@ -11,12 +11,13 @@
 //!    the short outages.
 //!
 //! The part [`routine`] covers membership and alerts beside Serf, and [`takeover`] times each kind of
-//! work.
+//! work. [`two_paths`] measures voters that also list a public address.
 //!
 //! Needs root and `tests/tailnet/build`. `BENCH_RUNS` sets the number of failovers, by default 8.
 
 mod routine;
 mod takeover;
+mod two_paths;
 
 use core::time::Duration;
 use rustix::process::Signal;
@@ -48,14 +49,14 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy)]
 enum Contender {
     Ringrift { settings: &'static str, has_exec: bool },
-    Etcd,
+    Etcd { has_pre_vote: bool },
 }
 
 const CONTENDERS: [(&str, Contender); 4] = [
     ("default", Contender::Ringrift { settings: "", has_exec: false }),
     ("default, with exec", Contender::Ringrift { settings: "", has_exec: true }),
     ("lease 700ms", Contender::Ringrift { settings: "election: {lease: 700ms}", has_exec: false }),
-    ("etcd", Contender::Etcd),
+    ("etcd", Contender::Etcd { has_pre_vote: false }),
 ];
 
 impl Contender {
@@ -78,10 +79,11 @@ impl Contender {
                 }
                 machine.start_node(node)
             }
-            Self::Etcd => {
+            Self::Etcd { has_pre_vote } => {
                 let command = format!(
                     "etcd --name {} --data-dir data --listen-peer-urls {peer} \
-                     --initial-advertise-peer-urls {peer} --initial-cluster {}",
+                     --initial-advertise-peer-urls {peer} --initial-cluster {} \
+                     --pre-vote={has_pre_vote}",
                     machine.name,
                     list(|machine| format!("{}=http://{}:2380", machine.name, machine.ip())),
                     peer = format_args!("http://{}:2380", machine.ip()),
@@ -98,7 +100,7 @@ impl Contender {
                 let mut status = machine.status();
                 (status["node_id"].take(), status["leader_id"].take(), status["term"].take())
             }
-            Self::Etcd => {
+            Self::Etcd { .. } => {
                 let mut status = machine.json("POST", 2379, "/v3/maintenance/status");
                 let own_id = status.pointer("/header/member_id")?.clone();
                 (own_id, status["leader"].take(), status["raftTerm"].take())
@@ -220,6 +222,7 @@ pub fn run() {
     if is_selected("takeover") {
         takeover::run();
     }
+    two_paths::run();
 }
 
 fn run_failover() {

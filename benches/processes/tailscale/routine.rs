@@ -25,17 +25,17 @@ pub const SETTINGS: &str =
 const RESTART_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
-enum Event {
+pub enum Event {
     Restart,
     Relay,
     Remap,
 }
 
 /// Each machine suffers each of these.
-const EVENTS: [Event; 4] = [Event::Restart, Event::Relay, Event::Restart, Event::Remap];
+pub const EVENTS: [Event; 4] = [Event::Restart, Event::Relay, Event::Restart, Event::Remap];
 
 impl Event {
-    fn inflict(self, machine: &mut Machine) {
+    pub fn inflict(self, machine: &mut Machine) {
         match self {
             Self::Restart => machine.restart_tailscaled(RESTART_TIME),
             Self::Relay => machine.set_direct(false),
@@ -54,7 +54,7 @@ fn start_serf(machine: &Machine, seed: &Machine) -> Process {
         .spawn("serf", &format!("serf agent -bind {ip} -retry-join {seed} -retry-interval 1s >&2"))
 }
 
-fn start_prometheus(machine: &Machine, machines: &[Machine]) -> Prometheus {
+pub fn start_prometheus(machine: &Machine, machines: &[Machine]) -> Prometheus {
     let targets = machines.iter().map(|machine| format!("{}:8770", machine.ip())).collect();
     let settings = Settings {
         jobs: &[("ringrift", targets)],
@@ -70,13 +70,13 @@ fn start_prometheus(machine: &Machine, machines: &[Machine]) -> Prometheus {
 }
 
 /// Returns the name of each alert that has fired.
-fn fired_alerts(prometheus: &Prometheus) -> Option<Vec<String>> {
+pub fn fired_alerts(prometheus: &Prometheus) -> Option<Vec<String>> {
     let fired = prometheus.query(r#"max_over_time(ALERTS{alertstate="firing"}[1h])"#)?;
     fired.iter().map(|series| series["metric"]["alertname"].as_str().map(str::to_owned)).collect()
 }
 
 /// Returns how many deaths each node has declared.
-fn node_deaths(machines: &[Machine]) -> Vec<usize> {
+pub fn node_deaths(machines: &[Machine]) -> Vec<usize> {
     let count = |machine: &Machine| {
         machine.run("ringrift-p2p events -n 1000 --json").matches("member_died").count()
     };
