@@ -67,6 +67,7 @@ fn start() -> Handle {
         lock_table_error: Default::default(),
         broken_programs: Default::default(),
         summary: Default::default(),
+        history: Default::default(),
         tailscale: ArcSwap::default(),
         unreadable: Default::default(),
         forward_limit: Default::default(),

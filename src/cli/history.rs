@@ -1,12 +1,16 @@
-//! `history`: lists the elections that a node has seen, newest first.
+//! `history`: lists the past leaders, newest first.
 
+use clap::Args;
 use core::fmt::{self, Write as _};
 use core::time::Duration;
 use ringrift_client::api::{ElectionRecord, ElectionStatusResponse, StatusResponse};
 use serde_json::json;
+use std::time::UNIX_EPOCH;
 
 use super::target::ShowArgs;
 use crate::exit::Failure;
+use crate::node_client::NodeUrl;
+use crate::state::history::{Period, PeriodState, Timeline, TimelineResponse};
 use crate::terminal::text::{millis, or_dash, seconds, short_time, wrap};
 use crate::terminal::{Painter, Style, table_lines, with_header};
 
@@ -14,22 +18,124 @@ use crate::terminal::{Painter, Style, table_lines, with_header};
 const NO_WINNER: &str = "none";
 const CURRENT: &str = "current";
 
-/// Fetches the election history and returns the text to print.
+/// The arguments of `history`.
+#[derive(Debug, Args)]
+pub struct HistoryArgs {
+    /// The node and the output format.
+    #[command(flatten)]
+    pub show: ShowArgs,
+    /// Print the merged records of the voters as JSON
+    #[arg(long, conflicts_with = "json")]
+    pub timeline_json: bool,
+}
+
+/// One row of the table, and the reasons that are printed below it.
+struct Entry {
+    cells: [String; 6],
+    reasons: Vec<String>,
+}
+
+/// Fetches the history and returns the text to print.
 ///
 /// # Errors
 /// Exit status 64 if the node is unknown, and 69 if it is unreachable or its response is invalid.
-pub fn run(args: &ShowArgs) -> Result<String, Failure> {
-    let node = args.node.target().find()?;
-    let (_, election) = node.read::<ElectionStatusResponse>("/election/status")?;
-    if args.json {
+pub fn run(args: &HistoryArgs) -> Result<String, Failure> {
+    let node = args.show.node.target().find()?;
+    if args.show.json {
+        let (_, election) = node.read::<ElectionStatusResponse>("/election/status")?;
         return Ok(format!("{:#}\n", json!(election.last_elections)));
     }
+
+    let painter = args.show.color.painter();
+    let (_, response) = node.read::<TimelineResponse>("/election/status?timeline=cluster")?;
+    match response.timeline {
+        Some(timeline) if args.timeline_json => Ok(format!("{:#}\n", json!(timeline))),
+        Some(timeline) => Ok(describe_timeline(&timeline, painter)?),
+        None if args.timeline_json => Err(Failure::unavailable(
+            "the node runs an earlier release, which has no timeline; upgrade it, or use --json",
+        )),
+        None => describe_elections(&node, painter),
+    }
+}
+
+fn describe_timeline(timeline: &Timeline, painter: Painter) -> Result<String, fmt::Error> {
+    let mut out = String::new();
+    let now = timestamp(timeline.now_unix_ms);
+    let entries: Vec<Entry> =
+        timeline.periods.iter().map(|period| period_entry(period, &now)).collect();
+    if entries.is_empty() {
+        writeln!(out, "no elections since this node started")?;
+    } else {
+        write_table(&mut out, &entries, painter)?;
+    }
+
+    if !timeline.missing_voters.is_empty() {
+        writeln!(out, "\nThe history may be incomplete, because these voters could not be asked:")?;
+    }
+    for (voter, reason) in &timeline.missing_voters {
+        writeln!(out, "    {}", wrap(&format!("{voter}: {reason}"), 4))?;
+    }
+    Ok(out)
+}
+
+fn period_entry(period: &Period, now: &str) -> Entry {
+    let election = period.election.as_ref();
+    let mut reasons = Vec::new();
+    if let Some(election) = election {
+        reasons.push(format!("elected because {}", election.why));
+    }
+
+    let mut tenure = seconds(period.length_ms() as f64 / 1e3);
+    match (period.state, &period.ended) {
+        (PeriodState::Led, Some(ending)) => reasons.push(format!("ended: {}", ending.why)),
+        (PeriodState::Led, None) if period.is_current => tenure = CURRENT.to_owned(),
+        (PeriodState::Led, None) => reasons.push("no responding node saw it end".to_owned()),
+        (PeriodState::Leaderless, _) if period.is_current => tenure += " so far",
+        (PeriodState::Leaderless, _) => {}
+        (PeriodState::Unknown, _) => {
+            reasons.push("no responding node has a record of this time".to_owned());
+        }
+    }
+
+    let leader = match period.state {
+        PeriodState::Led => or_dash(period.leader_id.as_ref()),
+        PeriodState::Leaderless => NO_WINNER.to_owned(),
+        PeriodState::Unknown => "unknown".to_owned(),
+    };
+    // The votes of a re-election are not kept.
+    let counted = election.filter(|election| election.voters > 0);
+    let cells = [
+        leader,
+        short_time(&timestamp(period.since_unix_ms), now),
+        tenure,
+        or_dash(period.term),
+        or_dash(counted.map(|election| format!("{} of {}", election.votes, election.voters))),
+        or_dash(counted.map(|election| election_time(election.duration_seconds))),
+    ];
+    Entry { cells, reasons }
+}
+
+fn timestamp(unix_ms: u64) -> String {
+    /// The end of the year 9999. A later time, as from a damaged file, cannot be formatted.
+    const MAX_UNIX_MS: u64 = 253_402_300_799_000;
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_UNIX_MS));
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+fn election_time(duration: f64) -> String {
+    if duration < 1.0 { millis(duration * 1e3) } else { seconds(duration) }
+}
+
+/// Lists the elections of a node that runs 0.7.0 or an earlier release.
+fn describe_elections(node: &NodeUrl, painter: Painter) -> Result<String, Failure> {
+    let (_, election) = node.read::<ElectionStatusResponse>("/election/status")?;
     if election.last_elections.is_empty() {
         return Ok(String::from("no elections since this node started\n"));
     }
+
     let now = node.read::<StatusResponse>("/status").map(|(_, status)| status.timestamp);
     let mut out = String::new();
-    render(&mut out, &election, &now.unwrap_or_default(), usize::MAX, args.color.painter())?;
+    render(&mut out, &election, &now.unwrap_or_default(), usize::MAX, painter)?;
     Ok(out)
 }
 
@@ -56,46 +162,56 @@ pub(super) fn render(
     limit: usize,
     painter: Painter,
 ) -> fmt::Result {
-    let row = |record: &ElectionRecord| {
-        let tenure = match &record.ended {
-            _ if election.current() == Some(record) => String::from(CURRENT),
-            ended => or_dash(ended.as_ref().map(|end| seconds(end.lasted_seconds))),
-        };
-        let granted = record.votes.values().filter(|vote| *vote == "granted").count();
-        let voters = record.votes.len();
-        let duration = record.duration_seconds;
-        let duration = if duration < 1.0 { millis(duration * 1e3) } else { seconds(duration) };
-        [
-            record.winner.clone().unwrap_or_else(|| String::from(NO_WINNER)),
-            short_time(&elected_at(record), now),
-            tenure,
-            record.term.to_string(),
-            or_dash(
-                (granted > 0 || (voters > 0 && record.winner.is_none()))
-                    .then(|| format!("{granted} of {voters}")),
-            ),
-            or_dash((voters > 0 || record.duration_seconds > 0.0).then_some(duration)),
-        ]
+    let mut entries = Vec::new();
+    for record in election.last_elections.iter().take(limit) {
+        entries.push(election_entry(record, election.current() == Some(record), now));
+    }
+    write_table(out, &entries, painter)
+}
+
+fn election_entry(record: &ElectionRecord, is_current: bool, now: &str) -> Entry {
+    let mut reasons = Vec::new();
+    if record.cause != "observed" {
+        let outcome = if record.winner.is_some() { "elected" } else { "election held" };
+        reasons.push(format!("{outcome} because {}", record.why));
+    }
+    if let Some(end) = &record.ended {
+        reasons.push(format!("ended: {}", end.why));
+    }
+
+    let tenure = if is_current {
+        String::from(CURRENT)
+    } else {
+        or_dash(record.ended.as_ref().map(|end| seconds(end.lasted_seconds)))
     };
-    let past: Vec<&ElectionRecord> = election.last_elections.iter().take(limit).collect();
+    let granted = record.votes.values().filter(|vote| *vote == "granted").count();
+    let voters = record.votes.len();
+    let has_votes = granted > 0 || (voters > 0 && record.winner.is_none());
+    let was_timed = voters > 0 || record.duration_seconds > 0.0;
+    let cells = [
+        record.winner.clone().unwrap_or_else(|| String::from(NO_WINNER)),
+        short_time(&elected_at(record), now),
+        tenure,
+        record.term.to_string(),
+        or_dash(has_votes.then(|| format!("{granted} of {voters}"))),
+        or_dash(was_timed.then(|| election_time(record.duration_seconds))),
+    ];
+    Entry { cells, reasons }
+}
+
+fn write_table(out: &mut String, entries: &[Entry], painter: Painter) -> fmt::Result {
     let header = ["LEADER", "SINCE (UTC)", "TENURE", "TERM", "VOTES", "ELECTION"];
-    let rows = with_header(header, past.iter().map(|record| row(record)));
+    let rows = with_header(header, entries.iter().map(|entry| entry.cells.clone()));
     let lines = table_lines(&rows, painter, |column, row| match column {
         0 if row[0] == NO_WINNER => Some(Style::Bad),
         0 if row[2] == CURRENT => Some(Style::Bold),
         _ => None,
     });
-    for (index, line) in lines.iter().enumerate() {
+    let Some((header, lines)) = lines.split_first() else { return Ok(()) };
+
+    writeln!(out, "{header}")?;
+    for (line, Entry { reasons, .. }) in lines.iter().zip(entries) {
         writeln!(out, "{line}")?;
-        let Some(past) = index.checked_sub(1).and_then(|index| past.get(index)) else { continue };
-        let mut reasons = Vec::new();
-        if past.cause != "observed" {
-            let outcome = if past.winner.is_some() { "elected" } else { "election held" };
-            reasons.push(format!("{outcome} because {}", past.why));
-        }
-        if let Some(end) = past.ended.as_ref().filter(|_| election.current() != Some(*past)) {
-            reasons.push(format!("ended: {}", end.why));
-        }
         if !reasons.is_empty() {
             writeln!(out, "    {}", painter.paint(Style::Dim, &wrap(&reasons.join("; "), 4)))?;
         }

@@ -104,10 +104,12 @@ pub enum CliCommand {
     Events(events::EventsArgs),
     /// Show past leaders and why leadership changed
     ///
-    /// A node keeps the last 50 elections that it has seen since it started. The former leader
-    /// knows exactly why its leadership ended; the other voters show what it announced. Times are
-    /// in UTC.
-    History(target::ShowArgs),
+    /// The node merges its own records, which survive restarts, with those of the voters that respond
+    /// within 2 seconds. `none` is a time without a leader, and `unknown` one that none of these nodes
+    /// has observed. Times are in UTC.
+    ///
+    /// --json prints only the last 50 elections that this node has seen since it started.
+    History(history::HistoryArgs),
     /// Transfer leadership to the highest-ranked other voter
     StepDown(operator::NodeArgs),
     /// Transfer leadership to a specific voter

@@ -40,7 +40,7 @@ pub struct StatusArgs {
     /// Explain why there is no leader, why this node is not the leader, or why no other voter takes
     /// over
     ///
-    /// Also prints each voter's last response and the last 10 elections. `history` shows up to 50.
+    /// Also prints each voter's last response and the last 10 elections. `history` goes further back.
     #[arg(long, conflicts_with = "json")]
     pub why: bool,
     /// Refresh periodically, every 2 seconds by default

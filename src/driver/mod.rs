@@ -22,6 +22,7 @@
 //! 4. A violated invariant terminates the process immediately, with exit status 70.
 
 pub mod engine;
+mod history;
 pub mod key_reload;
 mod network_watch;
 pub mod receive;

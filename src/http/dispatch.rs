@@ -24,6 +24,7 @@ use super::client::Client;
 use super::connections::ConnectionSlot;
 use super::context::RequestContext;
 use super::guard::ConnAddrs;
+use super::history;
 use super::leader_wait::LongPoll;
 use super::operator;
 use super::peer::Peer;
@@ -124,6 +125,9 @@ impl Server {
                     Ok(stream) => return stream.into(),
                     Err(response) => response,
                 }
+            }
+            Ok((Route::Get(_), _)) if let Some(scope) = history::requested_scope(&parts.uri) => {
+                self.election_status_with_timeline(scope).await.closing()
             }
             Ok((Route::Get(page), caller)) => {
                 if let Some(wait) = leader_wait {

@@ -42,6 +42,7 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
         lock_table_error: Default::default(),
         broken_programs: Default::default(),
         summary: Default::default(),
+        history: Default::default(),
         tailscale: Default::default(),
         unreadable: Default::default(),
         forward_limit: Default::default(),

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::connections::ConnectionSlot;
 use super::response::{HttpResponse, Payload};
 use super::state::Server;
-use super::{operator, route, status};
+use super::{history, operator, route, status};
 use crate::config::text::decode_strict;
 use crate::peer::{CommandError, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
@@ -95,6 +95,9 @@ impl Server {
             (Method::POST, path) if is_command => Ok(self.execute_forwarded(path, &body).await),
             (Method::GET, "/status") => {
                 Ok(self.with_context(|context| status::page(context, true, false)))
+            }
+            (Method::GET, _) if let Some(scope) = history::requested_scope(&parts.uri) => {
+                Ok(self.election_status_with_timeline(scope).await)
             }
             (Method::GET, SUMMARY_PATH) => self.summary(&parts.uri, slot).await,
             (Method::GET, "/locks") => Ok(self.locks(&parts.uri).await),

@@ -70,6 +70,7 @@ mod feed;
 pub(crate) mod fixtures;
 mod forwarded;
 mod guard;
+mod history;
 mod invocations;
 mod join_conflicts;
 mod join_limiter;

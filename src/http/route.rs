@@ -111,7 +111,7 @@ const ROUTES: [(&str, Access, Route); 31] = [
     (
         "/election/status",
         Read,
-        expensive(|request| fields::election_status(&election::response(request.context))),
+        expensive(|request| fields::election_status(&election::response(request.context), None)),
     ),
     ("/members", Read, expensive(members_page)),
     ("/voters", Read, expensive(|request| json(&voters::response(request.context)))),

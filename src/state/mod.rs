@@ -3,6 +3,7 @@
 //! The driver and its tasks publish to [`NodeInfo`]. Readers combine it with the protocol's status
 //! in a [`Snapshot`], and never wait for a writer.
 
+pub mod history;
 mod host_metrics;
 mod installation;
 pub mod leader_work;

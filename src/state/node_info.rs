@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Installation;
+use super::history::LocalHistory;
 use super::leader_work::WorkSetup;
 use super::summary::{LocalFaults, SummaryFeed, SummaryResponse, truncate};
 use crate::compat::state::Shadow;
@@ -49,6 +50,8 @@ pub struct NodeInfo {
     pub broken_programs: ArcSwap<Vec<String>>,
     /// The state of the work in the whole cluster, according to the leader.
     pub summary: SummaryFeed,
+    /// The leaderships that this node has seen, as of a few seconds ago.
+    pub history: ArcSwap<LocalHistory>,
     /// The state of Tailscale, updated by its monitor.
     pub tailscale: ArcSwap<TailscaleHealth>,
     /// The PID of the supervisor process, if there is one.

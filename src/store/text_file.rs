@@ -19,7 +19,8 @@ pub(super) fn read(data_dir: &Path, file: &str) -> String {
     })
 }
 
-fn write(data_dir: &Path, file: &str, text: &str) -> io::Result<()> {
+/// Replaces a file, and waits until that is durable.
+pub(crate) fn write(data_dir: &Path, file: &str, text: &str) -> io::Result<()> {
     let temporary = data_dir.join(file).with_extension("new");
     let mut output = File::create(&temporary)?;
     output.write_all(text.as_bytes())?;

@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 
 use super::orchestrator;
 use crate::http::response::HttpResponse;
+use crate::state::history::Timeline;
 
 /// Serializes a body that redeclares fields of a struct that it flattens. The later value replaces
 /// the earlier one and keeps its position, whereas serializing straight to text would repeat the
@@ -83,6 +84,8 @@ struct LegacyElectionStatus<'a> {
     priority: Vec<LegacyRankedVoter<'a>>,
     why: LegacyReasons<'a>,
     takeover: Option<&'a PreemptionInfo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeline: Option<&'a Timeline>,
 }
 
 #[derive(Serialize)]
@@ -111,7 +114,10 @@ pub(crate) fn members(current: &ExtendedMembersResponse) -> HttpResponse {
 }
 
 /// Returns the response to `GET /election/status`.
-pub(crate) fn election_status(current: &ElectionStatusResponse) -> HttpResponse {
+pub(crate) fn election_status(
+    current: &ElectionStatusResponse,
+    timeline: Option<&Timeline>,
+) -> HttpResponse {
     let priority = current
         .priority
         .iter()
@@ -122,6 +128,7 @@ pub(crate) fn election_status(current: &ElectionStatusResponse) -> HttpResponse 
         priority: priority.collect(),
         why: LegacyReasons { current: &current.why, no_takeover },
         takeover: current.preemption.as_ref(),
+        timeline,
     };
     HttpResponse::json(StatusCode::OK, &merge(&body))
 }
@@ -160,7 +167,7 @@ mod tests {
         let (leader, info) = (fixtures::leader(), info());
         let mut current = election::response(&context(&leader, &info));
         current.priority[0].ineligible = Some("drained".to_owned());
-        let body = parse(&election_status(&current));
+        let body = parse(&election_status(&current, None));
         assert_eq!(body["priority"][0]["drained"], true);
         assert_eq!(body["priority"][1]["drained"], false);
         assert_eq!(body["why"]["no_takeover"], current.why.no_preemption.unwrap());

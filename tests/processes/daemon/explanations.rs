@@ -62,8 +62,9 @@ fn followers_show_what_the_leader_announced() {
     let mut cluster = three_voters();
     cluster.start_all();
     cluster.transfer_to(0);
+    // Unlike `history`, this lists only the node's own records.
     let wait_everywhere = |cluster: &Cluster, nodes: &[usize], expected: &str| {
-        nodes.iter().for_each(|node| wait_output(cluster, *node, &["history"], expected));
+        nodes.iter().for_each(|node| wait_output(cluster, *node, &["status", "--why"], expected));
     };
     cluster.transfer_to(1);
     wait_everywhere(&cluster, &ALL[1..], "ended: it transferred leadership");

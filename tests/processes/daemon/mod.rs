@@ -19,6 +19,7 @@ mod forward;
 mod forward_tampering;
 mod gossip_streams;
 mod health;
+mod history;
 mod hooks;
 mod http_guide;
 mod labels;

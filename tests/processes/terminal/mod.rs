@@ -46,7 +46,7 @@ fn respond(stream: TcpStream, directory: &str) {
     let (mut path, mut last_event_id) = (String::new(), None);
     for line in BufReader::new(&stream).lines().map_while(Result::ok) {
         if let Some(rest) = line.strip_prefix("GET /") {
-            path = rest.split(' ').next().unwrap_or_default().replace('/', "_");
+            path = rest.split([' ', '?']).next().unwrap_or_default().replace('/', "_");
         }
         if let Some(id) = line.to_lowercase().strip_prefix("last-event-id: ") {
             last_event_id = id.rsplit('-').next().and_then(|number| number.parse::<usize>().ok());

@@ -155,6 +155,7 @@ fn node_info(world: &World, host: usize, settings: &str) -> NodeInfo {
         lock_table_error: Default::default(),
         broken_programs: Default::default(),
         summary: Default::default(),
+        history: Default::default(),
         tailscale: Default::default(),
         keys: Default::default(),
         unreadable: Default::default(),
