@@ -271,3 +271,34 @@ fn earlier_partitions_do_not_slow_failover() {
         }
     }
 }
+
+#[test]
+fn reported_loss_and_round_trips_match_the_network() {
+    // The loss in each direction, and the range for a ping and its ack together, in permille.
+    for (round_trip, loss, expected) in
+        [(20 * MS, 0, 0..=0), (150 * MS, 0, 0..=0), (150 * MS, 100, 130..=250)]
+    {
+        let delay = round_trip / 2;
+        let quality = LinkQuality { delay_min: delay, ..LinkQuality::reliable(delay) };
+        let mut sim = Sim::started(Options { quality, ..default_options(3) });
+        sim.advance(120 * SECOND);
+        assert!(sim.leader().is_some());
+        sim.network.set_quality(LinkQuality { loss, ..quality });
+
+        let mut losses = [const { Vec::new() }; 3];
+        for _ in 0..60 {
+            sim.advance(10 * SECOND);
+            for (host, losses) in losses.iter_mut().enumerate() {
+                for member in &crate::locks::cluster::status(&sim, host).members {
+                    let measured =
+                        member.round_trip.expect("it has been probed").as_nanos() as Nanos;
+                    assert!(measured.abs_diff(round_trip) <= round_trip / 5, "{host}: {member:?}");
+                    losses.push(usize::from(member.loss_permille));
+                }
+            }
+        }
+
+        let means = losses.map(|losses| losses.iter().sum::<usize>() / losses.len());
+        assert!(means.iter().all(|mean| expected.contains(mean)), "{quality:?}: {means:?}");
+    }
+}

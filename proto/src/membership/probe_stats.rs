@@ -146,10 +146,13 @@ impl ProbeStats {
     }
 
     /// Records the result of a probe.
-    pub(super) fn add_probe(&mut self, answered: bool, directly: bool) {
-        let lost = if directly { 0 } else { 1_000 };
-        self.loss_permille = ((u32::from(self.loss_permille) * 7 + lost) / 8) as u16;
+    pub(super) const fn add_probe(&mut self, answered: bool) {
         *if answered { &mut self.answered } else { &mut self.failed } += 1;
+    }
+
+    pub(super) fn add_loss_sample(&mut self, acked_directly: bool) {
+        let lost = if acked_directly { 0 } else { 1_000 };
+        self.loss_permille = ((u32::from(self.loss_permille) * 7 + lost) / 8) as u16;
     }
 
     /// Records a late ack for a probe that was counted as lost.
