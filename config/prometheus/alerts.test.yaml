@@ -437,6 +437,14 @@ tests:
       - expr: 'ALERTS{alertname="RingriftForgery",alertstate="firing"}'
         eval_time: 10m
         exp_samples: []
+  - name: RingriftForgery is quiet after a network check
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_datagrams_rejected_total{job="ringrift",instance="a",reason="network_check"}', values: '0 0 68x20'}
+    promql_expr_test:
+      - expr: 'count(ALERTS{alertname="RingriftForgery",alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: []
   - name: RingriftWorkFails fires
     interval: 15s
     input_series:

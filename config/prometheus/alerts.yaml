@@ -213,7 +213,7 @@ groups:
       - alert: RingriftForgery
         expr: >-
           increase(ringrift_p2p_foreign_addresses_total[10m]) > 0
-          or sum by (job, instance) (increase(ringrift_p2p_datagrams_rejected_total{reason!="replayed"}[10m])) > 60
+          or sum by (job, instance) (increase(ringrift_p2p_datagrams_rejected_total{reason!~"replayed|network_check"}[10m])) > 60
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} is receiving datagrams from an unexpected source'

@@ -409,7 +409,7 @@ async fn probe_check(
 async fn probe_node(url: &NodeUrl, prober: &Prober, nonce: u64, finding: &mut VoterResult) {
     let Some(to) = finding.address else { return };
     let clock = read_clock(Some(url), NODE_CLOCK).await;
-    finding.round_trip = clock.map(|reading| reading.rtt);
+    finding.round_trip = measure_round_trip(url).await;
     let mut rejected = rejected_datagrams(url).await;
     finding.sent = SHORT_PROBES;
     let mut sequence = 0;
@@ -435,6 +435,15 @@ async fn probe_node(url: &NodeUrl, prober: &Prober, nonce: u64, finding: &mut Vo
         }
     }
     finding.clock_drift = measure_drift(clock, Some(url), NODE_CLOCK).await;
+}
+
+/// Returns the shortest of several TCP handshakes. A whole request would take two round trips.
+async fn measure_round_trip(url: &NodeUrl) -> Option<Duration> {
+    let mut samples = Vec::new();
+    for _ in 0..CLOCK_SAMPLES {
+        samples.extend(url.time_handshake(HTTP_TIMEOUT).await);
+    }
+    samples.into_iter().min()
 }
 
 /// Returns the total number of datagrams that a node has rejected, for any reason.

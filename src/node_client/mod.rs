@@ -118,6 +118,13 @@ impl NodeUrl {
         }
     }
 
+    /// Measures a TCP handshake, which takes one round trip.
+    pub async fn time_handshake(&self, timeout: Duration) -> Option<Duration> {
+        let start = std::time::Instant::now();
+        let _stream = tokio::time::timeout(timeout, self.connect()).await.ok()?.ok()?;
+        Some(start.elapsed())
+    }
+
     pub fn host(&self) -> &str {
         &self.host
     }

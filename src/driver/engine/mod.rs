@@ -320,8 +320,10 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 trace!(%from, "duplicate datagram");
             }
             Err(error) => {
-                metrics.rejected.add([error.as_str()], 1);
-                if check::Datagram::decode(datagram).is_none() {
+                if check::Datagram::decode(datagram).is_some() {
+                    metrics.rejected.add([Metrics::NETWORK_CHECK], 1);
+                } else {
+                    metrics.rejected.add([error.as_str()], 1);
                     if let DecodeError::Version(version) = *error
                         && self.version_skew.on_rejected(now, version, from)
                     {

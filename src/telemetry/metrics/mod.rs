@@ -100,6 +100,9 @@ const REFUSALS: [&str; 8] =
     ["voter_set", "term", "voted", "promised", "abstaining", "store", "leader_alive", "lease"];
 
 impl Metrics {
+    /// The reason for rejecting a probe of `check --net`, which measures delivery by that counter.
+    pub const NETWORK_CHECK: &str = "network_check";
+
     /// Creates the metrics of `node`. `log` supplies the count of dropped log lines.
     #[must_use]
     pub fn new(node: NodeId, config: &Config, log: Option<Arc<LogQueue>>) -> Self {
@@ -107,11 +110,13 @@ impl Metrics {
         let transfers = election::LossCause::ALL
             .into_iter()
             .flat_map(|cause| outcomes.map(|outcome| [cause.as_str(), outcome]));
+        let rejections =
+            DecodeError::ALL.map(|error| error.as_str()).into_iter().chain([Self::NETWORK_CHECK]);
         Self {
             totals: Totals::default(),
             sent: Traffic::new(),
             received: Traffic::new(),
-            rejected: CounterVec::new(DecodeError::ALL.map(|reason| [reason.as_str()])),
+            rejected: CounterVec::new(rejections.map(|reason| [reason])),
             loop_delay: Histogram::new(LOOP_DELAY_BUCKETS),
             writes: Histogram::new(WRITE_BUCKETS),
             node,

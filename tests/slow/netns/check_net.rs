@@ -1,6 +1,7 @@
 //! `check --net` between hosts: it must identify the failing direction and protocol, and have no
 //! side effects.
 
+use core::time::Duration;
 use serde_json::Value;
 use std::path::Path;
 
@@ -201,4 +202,19 @@ fn checks_running_nodes_without_side_effects() {
     let (stopped_host, advice) = finding(&report, 3);
     assert_eq!(stopped_host["answers"], "closed", "{report:#}");
     assert!(advice.contains("ringrift-p2p check --net --listen --port 8770"), "{advice}");
+}
+
+#[test]
+fn distant_node_has_its_real_round_trip_and_sees_no_forgery() {
+    let network = Network::slow(2, Duration::from_millis(50)..Duration::from_millis(51));
+    let mut cluster = network.cluster(TIMING);
+    cluster.start(1);
+    cluster.wait_until_up(1);
+
+    let (voter, _) = finding(&check(&cluster, &[]).1, 1);
+    assert!(voter["rtt_ms"].as_f64().is_some_and(|ms| (100.0..180.0).contains(&ms)), "{voter}");
+
+    let rejected = "ringrift_p2p_datagrams_rejected_total";
+    let probes = cluster.metric(1, &format!("{rejected}{{reason=\"network_check\"}}"));
+    assert!(probes >= 50.0 && probes == cluster.metric(1, rejected), "{probes}");
 }
