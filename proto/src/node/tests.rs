@@ -6,7 +6,9 @@ use crate::election::record::{RestoredPromise, VoteRecord};
 use crate::election::test_network::{STORE, params, setup, voter_set};
 use crate::membership::Params as MembershipParams;
 use core::net::Ipv4Addr;
-use ringrift_wire::{Ack, Beacon, Envelope, Gossip, Heartbeat, Message, Ping, VoterSetReply};
+use ringrift_wire::{
+    Ack, Beacon, Envelope, Gossip, Heartbeat, LockOp, LockRequest, Message, Ping, VoterSetReply,
+};
 
 const NOW: Instant = Instant::from_nanos(1_000_000_000);
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -205,6 +207,24 @@ fn foreign_address_events_are_rate_limited() {
     }
     assert_eq!(events, 1);
     assert_eq!(node.status(NOW).counters.foreign_addresses, 1_000);
+}
+
+/// A node that has just started knows neither the workers nor, if it is new, the voter set.
+#[test]
+fn early_messages_are_not_forgeries() {
+    let mut node = new_voter(1);
+    let set = node.status(NOW).voter_set.id;
+    let heartbeat = Heartbeat { set, term: 1, request_id: 1, lease_ms: 1_000, voters: None };
+    let lock = "web".parse().unwrap();
+    let request = LockRequest { term: 1, id: 1, age_ms: 0, lock, attempt: 1, op: LockOp::Withdraw };
+    let request = Message::LockRequest(Box::new(request));
+
+    node.handle_input(NOW, datagram(address("b"), "b", Message::Heartbeat(heartbeat)));
+    node.handle_input(NOW, datagram(address("w"), "w", request.clone()));
+    assert_eq!(node.status(NOW).counters.foreign_addresses, 0);
+
+    node.handle_input(NOW, datagram(address("x"), "c", request));
+    assert_eq!(node.status(NOW).counters.foreign_addresses, 1);
 }
 
 /// Invariant 3: a restarted voter does not know which of a dead leader's datagrams are replays.
