@@ -445,6 +445,24 @@ tests:
       - expr: 'count(ALERTS{alertname="RingriftForgery",alertstate="firing"})'
         eval_time: 3m
         exp_samples: []
+  - name: RingriftWorkFails is quiet after a network outage
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_work_failures_total{job="ringrift",instance="a"}', values: '0 0 1x20'}
+      - {series: 'ringrift_p2p_lease_resignations_total{job="ringrift",instance="a"}', values: '0 0 1x20'}
+    promql_expr_test:
+      - expr: 'count(ALERTS{alertname="RingriftWorkFails",alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: []
+  - name: RingriftWorkFails fires for a failure beside a network outage
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_work_failures_total{job="ringrift",instance="a"}', values: '0 0 1 2x20'}
+      - {series: 'ringrift_p2p_lease_resignations_total{job="ringrift",instance="a"}', values: '0 0 1x20'}
+    promql_expr_test:
+      - expr: 'count(ALERTS{alertname="RingriftWorkFails",alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: RingriftWorkFails fires
     interval: 15s
     input_series:

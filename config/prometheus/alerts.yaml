@@ -222,7 +222,10 @@ groups:
             ringrift_p2p_datagrams_rejected_total shows which.
           runbook: SECURITY.md
       - alert: RingriftWorkFails
-        expr: increase(ringrift_p2p_work_failures_total[15m]) > 0
+        # A lost lease is not the fault of the work. A node that lacks the second metric warns of both.
+        expr: >-
+          increase(ringrift_p2p_work_failures_total[15m]) > 0
+          unless increase(ringrift_p2p_work_failures_total[15m]) - increase(ringrift_p2p_lease_resignations_total[15m]) < 0.5
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} resigned because its leader work failed'

@@ -697,6 +697,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let lease_end = self.node.lease_end();
         if work.tick(self.clock.now(), lease_end) {
             warn!("lease not renewed; stopping leader work");
+            self.handles.metrics.totals.lease_resignations.add(1);
             self.handles.metrics.totals.work_failures.add(1);
         }
         let mut status = work.status();

@@ -36,6 +36,7 @@ pub struct Totals {
     /// Datagrams that the kernel refused to send.
     pub unsent: AtomicValue,
     pub work_failures: AtomicValue,
+    pub lease_resignations: AtomicValue,
     pub work_restarts: AtomicValue,
     pub clock_steps: AtomicValue,
     pub suspends: AtomicValue,
@@ -341,6 +342,8 @@ families! {
         "Duration of a durable write to the vote store, or of a disk check.";
     COUNTER ringrift_p2p_work_failures_total = |s| &s.totals.work_failures,
         "Times that this leader resigned because a hook failed or its lease was about to expire.";
+    COUNTER ringrift_p2p_lease_resignations_total = |s| &s.totals.lease_resignations,
+        "Times that this leader stopped its work because its lease was about to expire. These also count as work failures.";
     COUNTER ringrift_p2p_work_restarts_total = |s| &s.totals.work_restarts,
         "Times that the `exec` command exited and was restarted.";
     COUNTER ringrift_p2p_clock_steps_total = |s| &s.totals.clock_steps,

@@ -147,6 +147,9 @@ fn lose_hook_finishes_before_lease_expires() {
             .find(|line| (line.phase.as_str(), line.kind.as_str()) == ("end", "lose"))
     });
     assert!(lose_line.rest.ends_with("cause=lease_thin"), "{lose_line:?}");
+    for counter in ["ringrift_p2p_work_failures_total", "ringrift_p2p_lease_resignations_total"] {
+        assert_eq!(cluster.metric(leader, counter), 1.0, "{counter}");
+    }
     for node in ALL.into_iter().filter(|&node| node != leader) {
         let pids = cluster.net(node).pids();
         for pid in pids.into_iter().filter_map(rustix::process::Pid::from_raw) {
