@@ -214,3 +214,22 @@ tests:
     std::fs::write(dir.path().join("tests.yaml"), tests).unwrap();
     run_checked(promtool.args(["test", "rules"]).arg(dir.path().join("tests.yaml")));
 }
+
+/// A range query would keep the last value of every series that has ended, such as a former leader's.
+#[test]
+fn stat_panels_show_only_the_present() {
+    let dashboard: Value =
+        serde_json::from_str(&read_repo_file("config/grafana/ringrift.json")).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+    let stats = Vec::from_iter(panels.iter().filter(|panel| panel["type"] == "stat"));
+    assert!(!stats.is_empty());
+
+    for panel in stats {
+        for target in panel["targets"].as_array().unwrap() {
+            assert!(target["instant"] == true && target["range"] == false, "{target}");
+        }
+        // Grafana paints a panel without data in the colour of its first threshold.
+        let base = &panel["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"];
+        assert!(panel["options"]["colorMode"] == "none" || base != "green", "{}", panel["title"]);
+    }
+}
