@@ -190,7 +190,7 @@ impl Context {
     }
 
     /// Returns whether any other voter is reached over Tailscale alone.
-    fn is_over_tailscale(&self) -> bool {
+    pub(super) fn is_over_tailscale(&self) -> bool {
         self.tailscale_voters().any(|id| !self.second_paths.contains(&id))
     }
 

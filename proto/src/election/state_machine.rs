@@ -485,6 +485,7 @@ impl Election {
         ElectionStatus {
             lease_length,
             worst_gap: (!cx.params.lease.is_fixed()).then(|| cx.auto_lease.worst_gap()),
+            is_over_tailscale: cx.is_over_tailscale(),
             lease_cause: lease_cause
                 .filter(|cause| leading.is_some() || *cause != LeaseCause::RoundTrips),
             leaderless_since: cx.journal.leaderless_since,

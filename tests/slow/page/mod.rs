@@ -366,3 +366,20 @@ fn problems_match_across_interfaces() {
     assert_readable(&browser, "no-quorum");
     assert!(seen_codes.len() >= 3, "{seen_codes:?}");
 }
+
+#[test]
+fn former_leader_shows_no_votes_or_responses_of_its_own_term() {
+    let (cluster, browser) = start_cluster(|_| {});
+    let (former, _) = cluster.wait_agreed(&ALL);
+    open(&cluster, &browser, former);
+    let shows_acks = "document.getElementById('voters').innerText.includes('acknowledged')";
+    let votes =
+        "[...document.querySelectorAll('[data-label=\"Voted for\"]')].map(cell => cell.innerText)";
+    let shows_votes = format!("{votes}.includes('{}')", NAMES[former]);
+    browser.wait(&format!("{shows_acks} && {shows_votes}"));
+
+    let successor = (former + 1) % ALL.len();
+    cluster.transfer_to(successor);
+    browser.wait(&shows_leader(successor));
+    browser.wait(&format!("!{shows_acks} && !{shows_votes}"));
+}

@@ -348,3 +348,18 @@ fn waiter_without_a_claim_is_reported_unless_its_release_cannot_tell() {
         assert_eq!(summary.missing_claims.count, expected, "{waiter:?}");
     }
 }
+
+#[test]
+fn no_shorter_lease_is_suggested_over_tailscale_alone() {
+    let mut status = fixtures::leader();
+    status.election.lease_length = SECOND * 11;
+    let mut record = service("web", &[Passing]);
+    record.ttl = Some(SECOND * 14);
+    record.ttl_cause = Some(TtlCause::Lease(SECOND * 11));
+
+    for is_over_tailscale in [false, true] {
+        status.election.is_over_tailscale = is_over_tailscale;
+        let note = explain_ttl(&status, [&record].into_iter(), LeaderSetup::default()).unwrap();
+        assert_eq!(note.contains("election.lease"), !is_over_tailscale, "{note}");
+    }
+}
