@@ -29,8 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_POSTPONEMENT: Duration = Duration::from_secs(30);
 
 /// How often the current period is stored again, which bounds what a power cut makes unknown. Followers
-/// leave that to the leader.
+/// spare their disks, because their records matter only if the leader does not return.
 const LEADER_CHECKPOINT: Duration = Duration::from_secs(600);
+const FOLLOWER_CHECKPOINT: Duration = Duration::from_secs(3_600);
 const LEADERLESS_CHECKPOINT: Duration = Duration::from_secs(60);
 
 /// How long a stopping node waits for the last write.
@@ -77,9 +78,9 @@ fn run(status: &ArcSwap<Status>, info: &NodeInfo, stop: &Receiver<()>) {
         }
 
         let checkpoint = match status.leader_at(now) {
-            Some(leader) if leader == status.node || has_failed => Some(LEADER_CHECKPOINT),
-            Some(_) => None,
-            None => Some(LEADERLESS_CHECKPOINT),
+            Some(leader) if leader == status.node => LEADER_CHECKPOINT,
+            Some(_) => FOLLOWER_CHECKPOINT,
+            None => LEADERLESS_CHECKPOINT,
         };
         if !schedule.advance(now, has_changed, checkpoint) && !is_stopping {
             continue;
@@ -103,12 +104,11 @@ struct Schedule {
 
 impl Schedule {
     /// Records one poll, and returns whether to write now.
-    fn advance(&mut self, now: Instant, has_changed: bool, checkpoint: Option<Duration>) -> bool {
+    fn advance(&mut self, now: Instant, has_changed: bool, checkpoint: Duration) -> bool {
         let is_due = if has_changed {
             now.since(*self.changed_since.get_or_insert(now)) >= MAX_POSTPONEMENT
         } else {
-            let age = now.since(self.written_at);
-            self.changed_since.is_some() || checkpoint.is_some_and(|interval| age >= interval)
+            self.changed_since.is_some() || now.since(self.written_at) >= checkpoint
         };
 
         if is_due {
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     /// Returns the seconds at which 100 s of polls write, if the history changes until `changes_until`.
-    fn writes(changes_until: u64, checkpoint: Option<Duration>) -> Vec<u64> {
+    fn writes(changes_until: u64, checkpoint: Duration) -> Vec<u64> {
         let mut schedule = Schedule { written_at: Instant::ZERO, changed_since: None };
         let mut polls = Vec::from_iter((0..100).step_by(2));
         polls.retain(|&second| {
@@ -153,9 +153,9 @@ mod tests {
 
     #[test]
     fn writes_wait_for_the_election_to_settle() {
-        assert!(writes(0, None).is_empty());
-        assert_eq!(writes(4, None), [4]);
-        assert_eq!(writes(40, None), [30, 40]);
-        assert_eq!(writes(4, Some(LEADERLESS_CHECKPOINT)), [4, 64]);
+        assert!(writes(0, LEADER_CHECKPOINT).is_empty());
+        assert_eq!(writes(4, LEADER_CHECKPOINT), [4]);
+        assert_eq!(writes(40, LEADER_CHECKPOINT), [30, 40]);
+        assert_eq!(writes(4, LEADERLESS_CHECKPOINT), [4, 64]);
     }
 }

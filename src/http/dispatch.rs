@@ -127,6 +127,8 @@ impl Server {
                 }
             }
             Ok((Route::Get(_), _)) if let Some(scope) = history::requested_scope(&parts.uri) => {
+                // Like a long poll, this may be evicted while it waits for other nodes.
+                client.slot.set_idle();
                 self.election_status_with_timeline(scope).await.closing()
             }
             Ok((Route::Get(page), caller)) => {

@@ -121,6 +121,7 @@ fn status(node: &str) -> Status {
                 started_at: ago(140),
                 took: Duration::from_millis(12),
                 ended: None,
+                lapsed_at: None,
                 votes: BTreeMap::from([
                     (id(VOTERS[0]), VoteOutcome::Granted),
                     (id(VOTERS[1]), VoteOutcome::Refused),

@@ -340,7 +340,16 @@ impl Campaign {
         let Phase::Vote(Round { term, votes, .. }) = self.phase else { return None };
         let (cause, started_at) = (self.cause.reason(), self.began_at);
         let took = now.since(started_at);
-        Some(PastElection { term, cause, winner, started_at, took, ended: None, votes })
+        Some(PastElection {
+            term,
+            cause,
+            winner,
+            started_at,
+            took,
+            ended: None,
+            lapsed_at: None,
+            votes,
+        })
     }
 }
 

@@ -43,6 +43,8 @@ pub struct PastElection {
     pub took: Duration,
     /// When and why the winner's leadership ended, once known.
     pub ended: Option<(Instant, Reason)>,
+    /// When this node's own lease ran out. After a pause, that is long before it has noticed the end.
+    pub lapsed_at: Option<Instant>,
     /// How each voter responded, as far as this node knows.
     pub votes: BTreeMap<NodeId, VoteOutcome>,
 }
@@ -51,7 +53,7 @@ impl PastElection {
     /// Creates an entry with zero duration and no votes.
     pub(super) fn new(now: Instant, term: u64, cause: Reason, winner: Option<NodeId>) -> Self {
         let (took, votes) = (Duration::ZERO, BTreeMap::new());
-        Self { term, cause, winner, started_at: now, took, ended: None, votes }
+        Self { term, cause, winner, started_at: now, took, ended: None, lapsed_at: None, votes }
     }
 }
 
@@ -268,6 +270,13 @@ impl History {
             && entry.ended.is_none()
         {
             entry.ended = Some((now, cause));
+        }
+    }
+
+    /// Records when the lease of this node's leadership in `term` ran out.
+    pub fn record_lapse(&mut self, term: u64, at: Instant) {
+        if let Some(entry) = self.find_mut(term) {
+            entry.lapsed_at = Some(at);
         }
     }
 

@@ -958,6 +958,7 @@ impl Election {
         if matches!(cause, LossCause::LeaseExpired | LossCause::LeaseExpiring) {
             // A process that was paused notices the end of its lease late.
             let takes_effect_at = now.min(leader.anchor + cx.lease());
+            cx.journal.history.record_lapse(term, takes_effect_at);
             cx.outage = Some(Outage { since: leader.anchor, takes_effect_at });
         }
         let leader_id = cx.leader.leader(now).map(|hint| hint.id);

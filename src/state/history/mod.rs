@@ -198,7 +198,8 @@ fn leadership(won: &PastElection, clock: WallClock) -> Period {
         leader_id: won.winner.map(|winner| winner.to_string()),
         term: Some(won.term),
         since_unix_ms: clock.unix_ms(won.started_at + won.took),
-        until_unix_ms: clock.unix_ms(won.ended.map_or(clock.now, |(at, _)| at)),
+        until_unix_ms: clock
+            .unix_ms(won.ended.map_or(clock.now, |(at, _)| won.lapsed_at.unwrap_or(at))),
         is_current: won.ended.is_none(),
         election: (won.cause.code != OBSERVED).then_some(election),
         ended: won.ended.map(|(_, reason)| Ending {

@@ -72,6 +72,22 @@ fn hung_voter_is_named() {
 }
 
 #[test]
+fn paused_leader_has_led_only_until_its_lease_ran_out() {
+    let mut cluster = on_loopback(1, Timing::STEADY);
+    cluster.start(0);
+    cluster.wait_agreed(&[0]);
+
+    cluster.signal(0, Signal::STOP);
+    thread::sleep(Duration::from_millis(Timing::STEADY.lease_ms + 1_500));
+    cluster.signal(0, Signal::CONT);
+    cluster.wait_agreed(&[0]);
+
+    let periods = periods(&cluster, 0);
+    assert_eq!(periods[1]["state"], "leaderless", "{periods:#?}");
+    assert_eq!(periods[2]["ended"]["cause"], "lease_expired", "{periods:#?}");
+}
+
+#[test]
 fn broken_file_costs_only_the_history() {
     let mut cluster = on_loopback(1, Timing::LONG);
     let file = cluster.store(0).join("history.json");
