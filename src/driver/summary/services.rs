@@ -245,10 +245,9 @@ fn explain_ttl<'a>(
     let (lock, ttl, cause) = extended.min_by_key(|(_, ttl, _)| Reverse(*ttl))?;
     let cause = match cause {
         // Any shorter lease would expire during Tailscale's routine outages.
-        TtlCause::Lease(lease) if status.election.is_over_tailscale => format!(
-            "it must outlast the leader's lease of {}. For faster failover, give the voters a second path beside Tailscale",
-            format_duration(lease)
-        ),
+        TtlCause::Lease(lease) if status.election.is_over_tailscale => {
+            format!("it must outlast the leader's lease of {}", format_duration(lease))
+        }
         TtlCause::Lease(lease) => format!(
             "it must outlast the leader's lease of {}. {}",
             format_duration(lease),
