@@ -37,7 +37,7 @@ impl fmt::Display for Unhealthy {
         match self {
             Self::CheckPending => f.write_str("its health check has not passed yet"),
             Self::CheckFailing(error) => write!(f, "its health check is failing: {error}"),
-Self::Stranded => f.write_str("it is cut off from the tailnet"),
+            Self::Stranded => f.write_str("it is cut off from the tailnet"),
             Self::HeldDown => f.write_str(
                 "its health check is passing again, but it stays unhealthy for up to ten minutes after repeated failures as leader",
             ),

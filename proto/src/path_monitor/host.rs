@@ -117,10 +117,9 @@ impl Host {
         self.tcp_age < TCP_VALIDITY
     }
 
-    /// Returns whether either side connects to the other's first address.
-    fn has_tcp(&self) -> bool {
-        self.is_reached_over_tcp()
-            || self.answer(RECENT).is_some_and(|answer| answer.reaches_you_over_tcp)
+    /// Returns whether the host connects to this node's first address.
+    pub(super) fn connects_over_tcp(&self) -> bool {
+        self.answer(RECENT).is_some_and(|answer| answer.reaches_you_over_tcp)
     }
 
     /// Returns the first address if the host answers, but not there.
@@ -131,14 +130,17 @@ impl Host {
 
     /// Returns whether Tailscale has connected this node with the host within `max_age`.
     pub(super) fn is_on_tailnet(&self, max_age: u32) -> bool {
-        let Some(first) = self.paths.first().filter(|path| path.is_tailscale) else { return false };
-        (first.answer_age < max_age && first.answer.came_over_tailscale) || self.has_tcp()
+        if self.is_reached_over_tcp() && self.paths.first().is_some_and(|path| path.is_tailscale) {
+            return true;
+        }
+        self.paths.iter().any(|path| {
+            path.is_tailscale && path.answer_age < max_age && path.answer.came_over_tailscale
+        })
     }
 
     /// Returns whether the host cannot answer, but echoes probes at its Tailscale address.
     pub(super) fn echoes_on_tailnet(&self) -> bool {
-        self.is_unknown()
-            && self.paths.first().is_some_and(|path| path.is_tailscale && path.only_echoes())
+        self.is_unknown() && self.paths.iter().any(|path| path.is_tailscale && path.only_echoes())
     }
 
     pub(super) fn has_second_path(&self) -> bool {
@@ -157,7 +159,7 @@ impl Host {
             }
         } else if self.datagram_age < RECENT || self.answer(RECENT).is_some() {
             // The paths of a lost host keep their state, so that its loss leaves the lease short.
-            let has_tcp = self.has_tcp();
+            let has_tcp = self.is_reached_over_tcp() || self.connects_over_tcp();
             for (index, path) in self.paths.iter_mut().enumerate() {
                 path.outage.record(path.answer_age == 0 || (index == 0 && has_tcp));
             }

@@ -261,7 +261,7 @@ impl PathMonitor {
         if !own_address.is_some_and(|address| self.lan.is_tailscale(address.ip())) {
             return false;
         }
-        if self.hosts.values().any(|host| host.is_on_tailnet(1)) {
+        if self.hosts.values().any(|host| host.is_on_tailnet(1) || host.connects_over_tcp()) {
             return false;
         }
         // An echo may be forged, so it can keep work in place, but cannot bring it back.

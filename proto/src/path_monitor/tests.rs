@@ -253,6 +253,22 @@ fn flapping_second_path_does_not_count() {
 }
 
 #[test]
+fn peers_may_list_their_tailscale_address_last() {
+    for link in [Link::Up, Link::InboundTcp] {
+        let mut mesh = Mesh::new(0);
+        let mut lists = mesh.monitors[0].lists.clone();
+        lists.values_mut().skip(1).for_each(|list| list.reverse());
+        mesh.monitors = (0..HOSTS).map(|host| PathMonitor::new(id(host), lists.clone())).collect();
+        mesh.links[0][TAILNET] = link;
+        mesh.run_checking(30, |mesh| mesh.assert_stranded(&[]));
+
+        mesh.links[0][TAILNET] = Link::Down;
+        mesh.run(15);
+        mesh.assert_stranded(&[0]);
+    }
+}
+
+#[test]
 fn lost_host_keeps_its_second_path() {
     let mut mesh = Mesh::new(0);
     mesh.links[1] = [Link::Down; 2];
