@@ -47,7 +47,7 @@ fn voter_behind_nat_keeps_vote_after_rebinding() {
 }
 
 #[test]
-fn worker_is_listed_at_its_tailnet_address_once_it_has_answered_there() {
+fn worker_is_listed_at_its_tailnet_address_while_it_answers_there() {
     let text = "voters: [a]\nhosts: {a: 203.0.113.1}\nmembership: {open: true}";
     let mut net = Net::new(config::parse(text).unwrap().config, 1);
     let [router, tailnet] = ["203.0.113.9:40000", "100.64.0.9:8770"].map(addr);
@@ -60,6 +60,10 @@ fn worker_is_listed_at_its_tailnet_address_once_it_has_answered_there() {
     net.processes[voter].second_address = Some(addr("100.64.0.1:8770"));
     net.processes[worker].second_address = Some(tailnet);
     assert!(net.run_until(SECOND * 15, |net| listed(net) == Some(tailnet)).is_some());
+    assert_eq!(net.run_until(SECOND * 130, |net| listed(net) != Some(tailnet)), None);
+
+    net.processes[worker].second_address = None;
+    assert!(net.run_until(SECOND * 125, |net| listed(net) == Some(router)).is_some());
 }
 
 #[test]
