@@ -2,7 +2,7 @@
 
 use clap::Args;
 use core::net::IpAddr;
-use ringrift_wire::NodeId;
+use ringrift_wire::{MAX_VOTERS, NodeId};
 
 use crate::install::setup::SetupOptions;
 
@@ -23,6 +23,13 @@ pub struct SetupArgs {
     /// contacting this machine. This option does not remove a machine from its present cluster.
     #[arg(long, conflicts_with_all = ["join", "replace", "remove"])]
     pub new_cluster: bool,
+    /// Number of voters in the new cluster, which must be odd
+    ///
+    /// Pass it on the first machine. The machines that join inherit it, and become voters until
+    /// there are this many. Three voters tolerate one failure, and five tolerate two. Default: 3.
+    #[arg(long, value_name = "N", value_parser = parse_voter_count,
+          conflicts_with_all = ["replace", "remove"])]
+    pub voters: Option<u8>,
     /// Name of this machine in the cluster
     ///
     /// Default: the host name, up to the first dot.
@@ -73,11 +80,19 @@ pub struct SetupArgs {
     pub purge: bool,
 }
 
+fn parse_voter_count(text: &str) -> Result<u8, String> {
+    match text.parse::<u8>() {
+        Ok(count) if !count.is_multiple_of(2) && usize::from(count) <= MAX_VOTERS => Ok(count),
+        _ => Err(format!("expected an odd number from 1 to {MAX_VOTERS}")),
+    }
+}
+
 impl From<SetupArgs> for SetupOptions {
     fn from(args: SetupArgs) -> Self {
         Self {
             join: args.join,
             new_cluster: args.new_cluster,
+            voters: args.voters,
             node: args.node,
             address: args.address,
             proxy: args.proxy,

@@ -23,6 +23,7 @@ pub fn for_bootstrap_node(
     address: SocketAddr,
     key_file: &Path,
     cluster: Option<&str>,
+    voter_count: u8,
 ) -> String {
     let cluster =
         cluster.map(|name| format!("cluster: {}\n", inline(&json!(name)))).unwrap_or_default();
@@ -30,7 +31,8 @@ pub fn for_bootstrap_node(
     let address = host(address);
     let key_file = inline(&json!(key_file));
     format!(
-        "{HEADER}{cluster}voters: [{name}]\nhosts:\n  {name}: {address}\nelection: {{failback: false, voter_count: 3}}\n\
+        "{HEADER}{cluster}voters: [{name}]\nhosts:\n  {name}: {address}\n\
+         election: {{failback: false, voter_count: {voter_count}}}\n\
          gossip: {{key_file: {key_file}}}\nhttp: {{readers: [private], admin_group: {ADMIN_GROUP}}}\n"
     )
 }
@@ -174,7 +176,7 @@ mod tests {
     fn joining_file_only_adds_hosts() {
         let keys = Path::new("/etc/ringrift/keys");
         let bootstrap_file =
-            for_bootstrap_node(id("a"), host_address(1), keys, Some("ringrift-1f"));
+            for_bootstrap_node(id("a"), host_address(1), keys, Some("ringrift-1f"), 5);
         let loaded = parse(&bootstrap_file).unwrap();
         assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
         let known_nodes = BTreeMap::from([(id("a"), host_address(1)), (id("b"), host_address(2))]);

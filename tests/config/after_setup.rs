@@ -9,8 +9,13 @@ use crate::{address, election_order, host, id, valid};
 const KEYS: &str = "/etc/ringrift/keys";
 
 fn edited(lines: &str) -> LoadedConfig {
-    let file =
-        generate::for_bootstrap_node(id("a"), ([10, 0, 0, 1], 8770).into(), Path::new(KEYS), None);
+    let file = generate::for_bootstrap_node(
+        id("a"),
+        ([10, 0, 0, 1], 8770).into(),
+        Path::new(KEYS),
+        None,
+        3,
+    );
     valid(&format!("{file}{lines}\n"))
 }
 

@@ -22,6 +22,8 @@ use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
 use crate::startup::role::Role;
 
+const DEFAULT_VOTER_COUNT: u8 = 3;
+
 const TAILSCALE_NOTE: &str = "Set `election.lease_memory: long` to keep the leader through Tailscale's \
     path changes; replacing a lost leader then takes about 10 s.\n";
 
@@ -78,7 +80,9 @@ impl<'a> Bootstrap<'a> {
             plan.notes += TAILSCALE_NOTE;
         }
         let endpoint = SocketAddr::new(address, DEFAULT_PORT);
-        let text = for_bootstrap_node(name, endpoint, &layout.key_file, cluster.as_deref());
+        let voter_count = options.voters.unwrap_or(DEFAULT_VOTER_COUNT);
+        let text =
+            for_bootstrap_node(name, endpoint, &layout.key_file, cluster.as_deref(), voter_count);
         let config = parse_config(&text)?;
         let local = LocalNode { proxy: options.proxy.clone(), ..LocalNode::new(name, address) };
         plan_files(context, plan, local, &config, text, keys)

@@ -31,6 +31,7 @@ pub(super) fn no_options() -> SetupOptions {
     SetupOptions {
         join: None,
         new_cluster: false,
+        voters: None,
         node: None,
         address: None,
         proxy: None,

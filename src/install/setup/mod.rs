@@ -100,6 +100,12 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
             "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
         ));
     }
+    if options.voters.is_some() && token.is_some() {
+        return Err(Failure::usage(
+            "--voters is only for the first machine: one that has a join token inherits the \
+             number. Nothing has changed",
+        ));
+    }
     let member = Member::resolve(options, &layout)?;
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
 

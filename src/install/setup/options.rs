@@ -9,6 +9,7 @@ pub struct SetupOptions {
     /// The join token, or `-` to read it from standard input.
     pub join: Option<String>,
     pub new_cluster: bool,
+    pub voters: Option<u8>,
     pub node: Option<String>,
     pub address: Option<IpAddr>,
     pub proxy: Option<String>,

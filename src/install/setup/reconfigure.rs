@@ -108,6 +108,7 @@ impl<'a> ExistingMachine<'a> {
         if let Some(token) = token {
             self.check_cluster(token)?;
         }
+        self.check_voter_count()?;
         match self.saved_node().filter(|_| manifest.lists(&layout.config)) {
             Some(local) => self.choose_managed(local, token),
             None => self.choose_unmanaged(),
@@ -133,6 +134,21 @@ impl<'a> ExistingMachine<'a> {
                 ..LocalNode::new(self.name, address)
             })
         })
+    }
+
+    /// Fails if `--voters` differs from the configuration, of which other machines may have copies.
+    fn check_voter_count(&self) -> Result<(), Failure> {
+        let Context { options, layout, .. } = self.context;
+        match options.voters {
+            Some(count) if count != self.config.election.voter_count => Err(refuse(&format!(
+                "--voters applies only to a new cluster, and {} is already set up. Set \
+                 `voter_count: {count}` under `election` in {} on every machine, and restart the \
+                 nodes one at a time",
+                self.name,
+                layout.config.display()
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Fails if `--non-voting` is given on a voter.
@@ -425,6 +441,7 @@ impl Update<'_> {
                 address,
                 &layout.key_file,
                 Some(&cluster),
+                self.machine.config.election.voter_count,
             )));
         }
         if local.address != self.saved.address && self.machine.can_start_over() {

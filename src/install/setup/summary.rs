@@ -167,8 +167,20 @@ impl ClusterState {
         // reported tolerance includes every live voter.
         let has_full_tolerance =
             !all_voters_alive || self.failure_tolerance == (self.voters.len() - 1) / 2;
-        (self.voters.len() >= self.target_size || self.potential_voters < self.target_size)
+        self.voters.len() >= self.attainable_size()
             && (discovery_timed_out || (self.knows_all_peers && has_full_tolerance))
+    }
+
+    /// Returns the number of voters that the live nodes allow. Below its target, a cluster grows
+    /// only to an odd size.
+    const fn attainable_size(&self) -> usize {
+        if self.potential_voters >= self.target_size {
+            self.target_size
+        } else if self.potential_voters.is_multiple_of(2) {
+            self.potential_voters.saturating_sub(1)
+        } else {
+            self.potential_voters
+        }
     }
 }
 
@@ -198,7 +210,7 @@ fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
     };
     let tolerance = match (voters.len(), alive.len(), failure_tolerance) {
         (1, 1, _) => format!("{leader} is the leader of a single-node cluster."),
-        (1, 2, _) if cluster.potential_voters == 2 => {
+        (1, 2, _) if cluster.potential_voters == 2 && cluster.target_size > 1 => {
             "Two machines cannot survive a failure: add a third.\n\
             A small one will do if it joins with `--witness`: it then votes, but never leads."
                 .to_owned()

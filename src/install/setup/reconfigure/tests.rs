@@ -25,8 +25,10 @@ impl Machine {
         let fixture = Fixture::new();
         let layout = &fixture.layout;
         let address = SocketAddr::new(OWN_IP, DEFAULT_PORT);
-        fixture
-            .install(&layout.config, &for_bootstrap_node(id("a"), address, &layout.key_file, None));
+        fixture.install(
+            &layout.config,
+            &for_bootstrap_node(id("a"), address, &layout.key_file, None, 5),
+        );
         fixture.install(&layout.key_file, &keygen::run().unwrap());
         fixture.install(&LocalNode::path(&layout.config), &local.to_json());
         Self { fixture, name: local.name, running: None }
@@ -140,6 +142,23 @@ fn second_run_has_no_steps() {
     for local in [own("a"), LocalNode { witness: true, ..own("b") }] {
         assert!(Machine::managed(&local).plan(&no_options()).unwrap().steps.is_empty());
     }
+}
+
+#[test]
+fn voter_count_can_be_repeated_but_not_changed() {
+    let machine = Machine::managed(&own("a"));
+    let voters = |count| SetupOptions { voters: Some(count), ..no_options() };
+    assert!(machine.plan(&voters(5)).unwrap().steps.is_empty());
+    assert_fails(machine.plan(&voters(7)), Exit::Refused, "voter_count: 7");
+}
+
+#[test]
+fn renamed_first_machine_keeps_its_voter_count() {
+    let machine = Machine::managed(&own("a"));
+    machine.fixture.apply(machine.plan(&named("b")).unwrap());
+    let config = config::parse(&machine.config_text()).unwrap().config;
+    assert_eq!(config.voters, [id("b")]);
+    assert_eq!(config.election.voter_count, 5);
 }
 
 #[test]

@@ -207,6 +207,24 @@ fn replaced_bootstrap_node_stays_removed() {
 }
 
 #[test]
+fn first_machine_chooses_the_number_of_voters() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(5);
+    let [a, others @ ..] =
+        [0, 1, 2, 3, 4].map(|index| Machine::new(["a", "b", "c", "d", "e"][index], &nets[index]));
+    for count in ["0", "4", "11", "a,b,c"] {
+        let (succeeded, output) = a.run(&format!("./ringrift-p2p setup --voters {count}"));
+        assert!(!succeeded && output.contains("an odd number"), "{output}");
+    }
+
+    let _node_a = a.set_up("--new-cluster --voters 5");
+    let join = a.join_option();
+    others[0].assert_refused(&format!("./ringrift-p2p setup --voters 5 {join}"), "first machine");
+    let _nodes = others.each_ref().map(|machine| machine.set_up(&join));
+    a.wait_output("ringrift-p2p voters", "survives 2 more failures");
+}
+
+#[test]
 fn fourth_machine_is_standby_with_custom_http_port() {
     require_tools();
     let (_hub, nets) = bridged_hosts(4);
