@@ -24,15 +24,39 @@ notify_with_retry() {
     until notify; do sleep 1; done
 }
 
-case $RINGRIFT_HOOK in
-on_gain)
+# Replaces the worker service with the leader service, and waits until that has started.
+start_leader() {
     # The orchestrator ignores SIGTERM for almost a minute.
     systemctl kill --signal=KILL ringrift-python
-    systemctl start ringrift-python-leader
+    systemctl start "$@" ringrift-python-leader
+}
+
+case ${1:-$RINGRIFT_HOOK} in
+on_gain)
+    start_leader || exit
+    # When the node stops or dies, systemd stops the watcher first, so it cannot start the leader again.
+    systemd-run --quiet --collect --unit=ringrift-python-watch -p BindsTo=ringrift-p2p.service \
+        -p After='ringrift-p2p.service ringrift-python-leader.service' "$0" watch
     ;;
-on_lose) systemctl stop ringrift-python-leader ;;
+on_lose)
+    # There is no watcher if on_gain has not finished.
+    systemctl stop ringrift-python-watch 2>/dev/null
+    systemctl stop ringrift-python-leader
+    ;;
 # Run in the background, because the next hook may be the one that starts the leader.
 on_leader_change) notify_with_retry & ;;
-# Called by ringrift-python-leader.service.
-*) notify_with_retry ;;
+# After a crash or a restart, the orchestrator comes back as a worker although this machine is still elected.
+watch)
+    while sleep 3; do
+        # This job mode never cancels a stop or a restart that is in progress.
+        systemctl is-active --quiet ringrift-python-leader || start_leader --job-mode=fail
+    done
+    ;;
+# Called by ringrift-python-leader.service, which should fail at once if the orchestrator exits while it starts.
+*)
+    until notify; do
+        kill -0 "$MAINPID" || exit
+        sleep 1
+    done
+    ;;
 esac

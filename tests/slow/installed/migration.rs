@@ -10,8 +10,8 @@ use super::{documented_commands, read_repo_file};
 use support::bridge::{SUBNET_PREFIX, bridged_hosts};
 use support::http::Client;
 use support::net::Net;
-use support::poll_until;
 use support::systemd::{SCRIPT_TIMEOUT, System};
+use support::{poll_until, wait_for};
 
 const PAGE: &str = "docs/migration.md";
 
@@ -87,14 +87,14 @@ wait_until is_leader
 echo 'noticed'
 "#;
 
-/// Runs the section about keeping the legacy program for its jobs. The test crashes all programs on
-/// the host by creating the file `crash`.
+/// Runs the section about keeping the legacy program for its jobs. It then runs the commands of
+/// [`run_on`].
 const KEEP_LEGACY_SCRIPT: &str = r#"
 INSTALL
 wait_until legacy_responds
 KEEP
 until [ -e /mnt/shared/end ]; do
-    if [ -e /mnt/shared/crash ]; then rm /mnt/shared/crash; pkill -9 -f p2p_orchestrator; fi
+    if [ -s /mnt/shared/command ]; then . /mnt/shared/command; rm /mnt/shared/command; fi
     sleep 0.1
 done
 "#;
@@ -140,8 +140,17 @@ fn documented_migration_and_rollback_work() {
 
 /// Returns the `/status` of a host's legacy program.
 fn legacy_status(host: &Net) -> Option<Value> {
+    status_at(host, 8770)
+}
+
+/// Returns the term of a host's node.
+fn term(host: &Net) -> u64 {
+    wait_for("the node's term", || status_at(host, 8771)?["term"].as_u64())
+}
+
+fn status_at(host: &Net, port: u16) -> Option<Value> {
     let deadline = Instant::now() + Duration::from_secs(2);
-    let address: SocketAddr = "127.0.0.1:8770".parse().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], port));
     let request = || {
         Client::connect(address).ok()?.request("GET", "/status", || Instant::now() > deadline).ok()
     };
@@ -172,35 +181,95 @@ fn wait_single_leader(systems: &[Option<System>], hosts: &[Net], excluded: Optio
         let all_follow = statuses
             .iter()
             .all(|(_, report)| report.as_ref().is_some_and(|status| status["leader_id"] == *name));
-        (all_follow && Some(*leader) != excluded).then_some(*leader)
+        // A worker that has just restarted still has the role that it stored.
+        let is_coordinator = status.as_ref()?["is_coordinator"] == true;
+        (all_follow && is_coordinator && Some(*leader) != excluded).then_some(*leader)
     });
     let elected = elected.unwrap_or_else(|| panic!("no leader that all follow:\n{}", logs()));
     eprintln!("host {elected} leads after {:.1} s", started_at.elapsed().as_secs_f64());
     elected
 }
 
-#[test]
-#[ignore = "requires the package of dist/build, and root: cargo test --test slow -- --ignored migration"]
-fn legacy_program_follows_leadership() {
-    let (_hub, hosts) = bridged_hosts(3);
+/// Boots three hosts that keep the legacy program for its jobs.
+fn boot_with_legacy(hosts: &[Net]) -> Vec<Option<System>> {
     let page = read_repo_file(PAGE);
     let yaml = page.split_once("```yaml\n").and_then(|(_, rest)| rest.split_once("```")).unwrap().0;
     let yaml = yaml.replace("\n   ", "\n").replace("10.0.0.", SUBNET_PREFIX);
+    // Without failback, only a fault or a command moves leadership.
+    let yaml = yaml + "election.failback: false";
     let boot = |(host, name): (&Net, &str)| {
         let network = format!("--net={}", host.path());
         Some(System::boot(&["nsenter", &network], &script(name, yaml.trim(), KEEP_LEGACY_SCRIPT)))
     };
-    let mut systems: Vec<_> = hosts.iter().zip(["a", "b", "c"]).map(boot).collect();
+    hosts.iter().zip(["a", "b", "c"]).map(boot).collect()
+}
+
+/// Runs a command, which must succeed, on a host of [`boot_with_legacy`].
+#[track_caller]
+fn run_on(systems: &[Option<System>], host: usize, command: &str) {
+    let system = systems[host].as_ref().expect("the host should be running");
+    system.write("command", command);
+    wait_for(command, || {
+        assert!(!system.has("rc"), "{}", system.read("out"));
+        (!system.has("command")).then_some(())
+    });
+}
+
+/// Returns a command that makes the legacy program run a Python statement whenever it starts as the
+/// leader.
+fn on_leader_start(statement: &str) -> String {
+    let program = "/root/ringrift/scripts/p2p_orchestrator.py";
+    format!("sed -i '/^is_coordinator =/a if is_coordinator: {statement}' {program}")
+}
+
+#[test]
+#[ignore = "requires the package of dist/build, and root: cargo test --test slow -- --ignored migration"]
+fn legacy_leader_restarts_in_place_until_it_cannot_start() {
+    const CRASH: &str = "systemctl kill --signal=KILL ringrift-python-leader";
+    let (_hub, hosts) = bridged_hosts(3);
+    let systems = boot_with_legacy(&hosts);
+    let leader = wait_single_leader(&systems, &hosts, None);
+    let first_term = term(&hosts[leader]);
+
+    let slow_restart = format!("{}; {CRASH}", on_leader_start("time.sleep(25)"));
+    for fault in [CRASH, "systemctl restart ringrift-python", CRASH, &slow_restart] {
+        run_on(&systems, leader, "wait_until 'systemctl is-active -q ringrift-python-leader'");
+        run_on(&systems, leader, fault);
+        assert_eq!(wait_single_leader(&systems, &hosts, None), leader, "{fault}");
+        assert_eq!(term(&hosts[leader]), first_term, "{fault}");
+    }
+
+    run_on(&systems, leader, &format!("{}; {CRASH}", on_leader_start("exit(1)")));
+    wait_single_leader(&systems, &hosts, Some(leader));
+}
+
+#[test]
+#[ignore = "requires the package of dist/build, and root: cargo test --test slow -- --ignored migration"]
+fn legacy_leader_may_start_slowly() {
+    let (_hub, hosts) = bridged_hosts(3);
+    let systems = boot_with_legacy(&hosts);
+    let leader = wait_single_leader(&systems, &hosts, None);
+    let successor = (leader + 1) % 3;
+
+    // This exceeds the defaults of both `health.start_period` and `TimeoutStartSec`.
+    run_on(&systems, successor, &on_leader_start("time.sleep(100)"));
+    let name = ["a", "b", "c"][successor];
+    run_on(&systems, leader, &format!("ringrift-p2p transfer --url localhost:8771 --to {name}"));
+    assert_eq!(wait_single_leader(&systems, &hosts, Some(leader)), successor);
+}
+
+#[test]
+#[ignore = "requires the package of dist/build, and root: cargo test --test slow -- --ignored migration"]
+fn legacy_program_follows_leadership() {
+    let (_hub, hosts) = bridged_hosts(3);
+    let mut systems = boot_with_legacy(&hosts);
     let first_leader = wait_single_leader(&systems, &hosts, None);
     // Crash every program on the leader's machine. They restart as followers.
-    systems[first_leader].as_ref().expect("the leader should be running").write("crash", "");
+    run_on(&systems, first_leader, "pkill -9 -f p2p_orchestrator");
     let second_leader = wait_single_leader(&systems, &hosts, Some(first_leader));
     // Lose the new leader's machine altogether.
     systems[second_leader] = None;
-    let third_leader = wait_single_leader(&systems, &hosts, Some(second_leader));
-    assert!(
-        legacy_status(&hosts[third_leader]).is_some_and(|status| status["is_coordinator"] == true)
-    );
+    wait_single_leader(&systems, &hosts, Some(second_leader));
     for mut system in systems.into_iter().flatten() {
         system.write("end", "");
         eprintln!("{}", system.wait());
