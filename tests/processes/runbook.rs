@@ -11,13 +11,6 @@ const SYSTEM_COMMANDS: [&str; 3] = ["systemctl ", "sudo journalctl ", "df "];
 /// The legacy runbook's command for stopping a node.
 const PKILL: &str = "pkill -f p2p_orchestrator";
 
-/// Returns the bash blocks of a page.
-fn bash_blocks(page: &str) -> Vec<String> {
-    let page = documents::text(page);
-    let blocks = page.split("```bash\n").skip(1);
-    blocks.filter_map(|rest| Some(rest.split_once("\n```")?.0.to_owned())).collect()
-}
-
 #[test]
 fn runbook_commands_work() {
     needs(&["curl", "jq"]);
@@ -25,7 +18,7 @@ fn runbook_commands_work() {
     cluster.start_all();
     cluster.wait_agreed(&[0, 1, 2, 3, 4]);
     cluster.wait_settled();
-    let blocks = bash_blocks("docs/runbook.md");
+    let blocks = documents::code_blocks("docs/runbook.md", "bash");
     assert!(blocks.len() > 10, "{blocks:#?}");
     let bin_dir = std::path::Path::new(env!("CARGO_BIN_EXE_ringrift-p2p")).parent();
     let bin_dir = bin_dir.unwrap().display();

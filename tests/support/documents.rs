@@ -98,3 +98,18 @@ pub fn recipe_in(page: &str, heading: &str, language: &str) -> String {
     let (_, block) = section.split_once(&format!("```{language}\n")).expect(language);
     block.split("```").next().unwrap_or_default().to_owned()
 }
+
+/// Returns the code blocks of a page that are in `language`.
+#[track_caller]
+pub fn code_blocks(page: &str, language: &str) -> Vec<String> {
+    let page = text(page);
+    let opening = format!("{language}\n");
+    let blocks = page.split("```").filter_map(|block| block.strip_prefix(&opening));
+    blocks.map(ToOwned::to_owned).collect()
+}
+
+/// Like [`code_blocks`], but checks their number, so that a new one cannot go untested.
+#[track_caller]
+pub fn all_blocks<const N: usize>(page: &str, language: &str) -> [String; N] {
+    code_blocks(page, language).try_into().expect("the number of code blocks has changed")
+}

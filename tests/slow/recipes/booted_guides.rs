@@ -1,11 +1,11 @@
-//! Follows `docs/cloud.md` and `docs/membership.md` verbatim, under systemd.
+//! Follows `docs/cloud.md`, `docs/membership.md` and `docs/hooks.md` verbatim, under systemd.
 
 use std::fs;
 use tempfile::TempDir;
 
 use super::booted_keepalived::START_NGINX;
 use support::bridge::{Bridge, bridged_hosts};
-use support::documents::text;
+use support::documents::all_blocks;
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::systemd::machine::Machine;
@@ -47,14 +47,6 @@ impl Site {
     }
 }
 
-/// Returns all the shell blocks of a page, so that a new one cannot go untested.
-#[track_caller]
-fn shell_blocks<const N: usize>(page: &str) -> [String; N] {
-    let page = text(page);
-    let blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    blocks.map(ToOwned::to_owned).collect::<Vec<_>>().try_into().unwrap()
-}
-
 #[track_caller]
 fn wait_for_output(machine: &Machine, script: &str, expected: &str) {
     machine.wait_until(&format!("sleep 0.1; output=$({script}); [ \"$output\" = '{expected}' ]"));
@@ -64,7 +56,7 @@ fn wait_for_output(machine: &Machine, script: &str, expected: &str) {
 fn cloud_guide_sends_clients_to_the_healthy_holder() {
     needs(&["nginx"]);
     let [create, forward, fetch, balancer_check, claim_script, credentials, add_claim, stop_server] =
-        shell_blocks("docs/cloud.md");
+        all_blocks("docs/cloud.md", "sh");
     let site = Site::boot();
     for machine in &site.machines[1..] {
         machine.run(&format!("/tmp/dist/ringrift-p2p setup --join {}", site.join_token));
@@ -94,7 +86,8 @@ fn cloud_guide_sends_clients_to_the_healthy_holder() {
 
 #[test(part = "systemd")]
 fn membership_guide_tracks_the_workers() {
-    let [join, list_h100, relabel, script, watch, first_boot] = shell_blocks("docs/membership.md");
+    let [join, list_h100, relabel, script, watch, first_boot] =
+        all_blocks("docs/membership.md", "sh");
     let site = Site::boot();
     let [a, b, c] = &site.machines;
     b.run(&format!("cd /tmp/dist; {}", join.replace("TOKEN", &site.join_token)));
@@ -116,4 +109,24 @@ fn membership_guide_tracks_the_workers() {
 
     b.run("systemctl stop ringrift-p2p");
     wait_for_output(a, "cat /usr/local/bin/workers", "");
+}
+
+#[test(part = "systemd")]
+fn exec_drop_in_keeps_the_legacy_process_name() {
+    needs(&["pkill"]);
+    let [drop_in] = all_blocks("docs/hooks.md", "ini");
+    let site = Site::boot();
+    let a = &site.machines[0];
+    a.install("worker", "while sleep 60; do :; done");
+    a.run(&format!(
+        "mkdir -p /srv/app /etc/systemd/system/ringrift-p2p.service.d
+         echo '{drop_in}' >/etc/systemd/system/ringrift-p2p.service.d/override.conf
+         systemctl daemon-reload
+         systemctl restart ringrift-p2p"
+    ));
+    a.wait_until("pgrep -x worker");
+
+    a.run("pkill -f p2p_orchestrator");
+    wait_for_output(a, "systemctl show -P NRestarts ringrift-p2p", "1");
+    a.wait_until("pgrep -x worker");
 }
