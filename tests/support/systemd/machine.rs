@@ -19,9 +19,10 @@ sudo() { "$@"; }
 export -f sudo
 export HOME=/root
 cd /mnt/shared
+mkfifo /run/never
 for ((n = 1; ; n++)); do
     [ ! -e $n.out ] || continue # It ran before a reboot.
-    until [ -e $n.ready ]; do sleep 0.02; done
+    until [ -e $n.ready ]; do read -t 0.02 <>/run/never || true; done # Sleeps without forking.
     status=0
     bash -e $n.sh >$n.out 2>&1 || status=$?
     echo $status >$n.status
