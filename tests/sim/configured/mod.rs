@@ -2,7 +2,7 @@
 //!
 //! The simulator's hosts have fixed addresses and generated parameters. These tests need addresses
 //! that change, host names, arbitrary node names and the configuration's defaults, so they run on
-//! the small in-memory network in [`net`]. `tests/addressing` covers some of the same cases with
+//! the small in-memory network in [`net`]. `tests/processes/addressing` covers some of the same cases with
 //! real processes.
 
 mod addresses;
