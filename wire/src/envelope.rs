@@ -17,7 +17,7 @@ const MAGIC: [u8; 2] = *b"RR";
 pub const OLDEST_VERSION: u8 = 1;
 
 /// The newest format version that this build reads and writes. Version 2 exists only in the builds
-/// with which `tests/upgrade` exercises a format change.
+/// with which `tests/slow/upgrade` exercises a format change.
 pub const VERSION: u8 = if cfg!(feature = "next-version") { 2 } else { 1 };
 
 /// A datagram that makes a node of the first 0.1.0 release log that it needs an upgrade. It is a

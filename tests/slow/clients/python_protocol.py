@@ -20,7 +20,7 @@ from leadership import Lock, LockError, _Timing
 
 HELD = {"state": "held", "term": 1, "error_code": "HELD", "error": "b holds x"}
 FREE = {"state": "free", "term": 1}
-VECTORS = pathlib.Path(__file__).parents[2] / "client/src/session/timing.json"
+VECTORS = pathlib.Path(__file__).parents[3] / "client/src/session/timing.json"
 
 
 def grant(ttl, **fields):
