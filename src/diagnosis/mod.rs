@@ -610,25 +610,35 @@ impl<'a> Problems<'a> {
         }
     }
 
+    /// Returns whether a node has been listed as alive for long enough that the reachability rows,
+    /// both its own and those of the others, should have caught up.
+    fn is_steadily_alive(&self, id: NodeId) -> bool {
+        let view = self.context.view;
+        if let Some(member) = view.status.member(id)
+            && view.now.since(member.since) < PERSISTENCE_THRESHOLD
+        {
+            return false;
+        }
+        view.is_reachable(id) && view.status.suppressed_until(id).is_none()
+    }
+
     /// Returns the pairs of voters that cannot reach each other although other voters reach both.
     fn unconnected_voters(&self) -> BTreeSet<[NodeId; 2]> {
         let view = self.context.view;
-        let is_listed_alive =
-            |id| view.is_reachable(id) && view.status.suppressed_until(id).is_none();
         let mut pairs: BTreeSet<[NodeId; 2]> = BTreeSet::new();
         for row in &view.status.reachability {
             // Just after startup, this node has not heard from the others yet.
             let is_own = row.reporter == view.status.node;
             let reported_at = if is_own { view.status.started_at } else { row.received_at };
             let is_fresh = view.now.since(reported_at) < PERSISTENCE_THRESHOLD;
-            if is_fresh || !is_listed_alive(row.reporter) {
+            if is_fresh || !self.is_steadily_alive(row.reporter) {
                 continue;
             }
-            let unreachable =
-                row.links.iter().filter(|(peer, link)| link.is_none() && is_listed_alive(*peer));
-            pairs.extend(
-                unreachable.map(|&(peer, _)| [row.reporter.min(peer), row.reporter.max(peer)]),
-            );
+            for &(peer, link) in &row.links {
+                if link.is_none() && self.is_steadily_alive(peer) {
+                    pairs.insert([row.reporter.min(peer), row.reporter.max(peer)]);
+                }
+            }
         }
         pairs
     }
@@ -805,7 +815,7 @@ mod tests {
     use crate::http::fixtures::{context_at, info};
     use crate::telemetry::fixtures::{self, NOW};
     use ringrift_proto::membership::Health;
-    use ringrift_proto::node::status::Status;
+    use ringrift_proto::node::status::{ReachabilityRow, Status};
 
     /// Returns the text of each problem with this code that names `node`.
     fn texts(status: &Status, code: &str, node: NodeId) -> Vec<String> {
@@ -863,6 +873,22 @@ mod tests {
         assert_eq!(status.voters_alive(), voters_alive);
         let texts = texts(&status, "voters_missing", id);
         assert!(matches!(&texts[..], [text] if text.contains("40 s")), "{texts:?}");
+    }
+
+    #[test]
+    fn voter_that_has_just_returned_is_not_reported_as_unconnected() {
+        let mut status = fixtures::leader();
+        let id = other_live_voter(&status);
+        let received_at = NOW - Duration::from_secs(30);
+        status.reachability = vec![
+            ReachabilityRow { reporter: status.node, received_at: NOW, links: vec![(id, None)] },
+            ReachabilityRow { reporter: id, received_at, links: vec![(status.node, None)] },
+        ];
+        assert_eq!(texts(&status, "voters_unconnected", id).len(), 1);
+
+        let member = status.members.iter_mut().find(|member| member.id == id).unwrap();
+        member.since = NOW - Duration::from_secs(1);
+        assert!(texts(&status, "voters_unconnected", id).is_empty());
     }
 
     #[test]
