@@ -164,6 +164,8 @@ pub struct Engine<M, S, C> {
     /// `None` until [`Engine::watch_disk`].
     disk_watchdog: Option<DiskWatchdog>,
     clock_monitor: ClockMonitor,
+    /// When the previous tick expected the next timeout.
+    expected_timeout: Option<Instant>,
     leaderless: Leaderless,
     version_skew: VersionSkew,
     unreadable: UnreadableTracker,
@@ -211,6 +213,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             crash_release: None,
             disk_watchdog: None,
             clock_monitor: ClockMonitor::default(),
+            expected_timeout: None,
             leaderless: Leaderless::default(),
             version_skew: VersionSkew::default(),
             unreadable: UnreadableTracker::default(),
@@ -237,15 +240,28 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         &mut self.socket
     }
 
-    /// Runs everything that is due. Called on each iteration of the event loop.
-    pub fn tick(&mut self) {
+    /// Fires the node's timeout if it is due, and records how late the event loop is.
+    fn tick_node(&mut self) {
         let now = self.clock.now();
-        if let Some(deadline) = self.node.poll_timeout().filter(|deadline| deadline.at <= now) {
-            let lateness = now.since(deadline.at);
+        let mut next = self.node.poll_timeout();
+        if let Some(deadline) = next
+            && deadline.at <= now
+        {
+            // An input, such as a member's departure, can produce a deadline that is long past. The
+            // loop is not to blame for that.
+            let due_at = deadline.at.max(self.expected_timeout.unwrap_or(now));
+            let lateness = now.since(due_at);
             self.handles.metrics.loop_delay.observe(lateness);
             trace!(reason = deadline.reason, late_us = lateness.as_micros(), "deadline");
             self.handle(Input::Timeout);
+            next = self.node.poll_timeout();
         }
+        self.expected_timeout = next.map(|deadline| deadline.at.max(now));
+    }
+
+    /// Runs everything that is due. Called on each iteration of the event loop.
+    pub fn tick(&mut self) {
+        self.tick_node();
         // Handle only the failed writes that are queued now, since each may cause another.
         for _ in 0..self.failed_writes.len() {
             if let Some(persisted) = self.failed_writes.pop_front() {

@@ -5,6 +5,7 @@ use super::publish::{MAX_SAVED_INTERVALS, PUBLISH_INTERVAL};
 use super::*;
 use crate::system::clock::tests::SteppedClock;
 use crate::telemetry::fixtures;
+use crate::telemetry::metrics::MetricType;
 use ringrift_proto::election::Event as ElectionEvent;
 use ringrift_proto::election::record::Promise;
 use ringrift_proto::node::Deadline;
@@ -573,4 +574,26 @@ fn status_is_published_before_reply() {
     harness.engine.on_command(Command::Resume, Some(to));
     assert!(matches!(reply.try_recv(), Ok(Reply::Done { .. })));
     assert_eq!(*harness.published(), fixtures::leader());
+}
+
+#[test]
+fn loop_delay_ignores_a_deadline_that_was_set_in_the_past() {
+    let Harness { mut engine, clock, .. } = harness(1);
+    let second = Duration::from_secs(1);
+    engine.node.deadline = Some(clock.now() + second);
+    engine.tick();
+
+    engine.node.deadline = Some(clock.now() - second * 100);
+    engine.tick();
+
+    engine.node.deadline = Some(clock.now() + second);
+    engine.tick();
+    clock.advance(second * 3);
+    engine.tick();
+
+    let sample = engine.handles.metrics.loop_delay.sample(&[]);
+    let metric = sample.metric(MetricType::HISTOGRAM, Vec::new());
+    let delays = metric.get_histogram();
+    assert_eq!(delays.get_sample_count(), 2);
+    assert_eq!(Duration::from_secs_f64(delays.get_sample_sum()), second * 2);
 }
