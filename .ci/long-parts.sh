@@ -104,6 +104,12 @@ part_mesh() {
   run_tests cargo test --release --test slow netns::mesh -- --ignored --nocapture --test-threads 1
 }
 
+# Builds the fleet of docs/fleet.md, operates it, and checks its alerts, metrics and dashboard.
+part_fleet() {
+  need system_packages tailnet_binaries
+  run_tests cargo test --test tailnet fleet -- --ignored --nocapture
+}
+
 # Twenty path changes and restarts of tailscaled while work runs.
 part_tailnet_soak() {
   need system_packages tailnet_binaries

@@ -30,10 +30,24 @@ pub struct PacketDelay {
 impl PacketDelay {
     /// Starts delaying every packet that arrives at `hosts`, except on their loopback interfaces.
     pub fn start<'a>(hosts: impl IntoIterator<Item = &'a Net>, delay: Range<Duration>) -> Self {
+        Self::with_rule(hosts, "-A INPUT ! -i lo", delay)
+    }
+
+    /// Starts delaying the packets that arrive on `eth0`, before any firewall can accept them.
+    /// Tunnelled packets are therefore delayed exactly once.
+    pub fn on_uplink(host: &Net, delay: Duration) -> Self {
+        Self::with_rule([host], "-t mangle -A PREROUTING -i eth0", delay..delay)
+    }
+
+    fn with_rule<'a>(
+        hosts: impl IntoIterator<Item = &'a Net>,
+        rule: &str,
+        delay: Range<Duration>,
+    ) -> Self {
         let (stop, delay) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(delay)));
         let start_for_host = |(index, host): (u64, &Net)| {
             let queue = host.within(Queue::open).expect("open the netfilter queue");
-            host.iptables("-A INPUT ! -i lo -j NFQUEUE --queue-num 0");
+            host.iptables(&format!("{rule} -j NFQUEUE --queue-num 0"));
             let (stop, delay) = (Arc::clone(&stop), Arc::clone(&delay));
             thread::spawn(move || release_when_due(index, &queue, &stop, &delay))
         };

@@ -24,14 +24,14 @@ pub struct Settings<'a> {
     pub scrape_timeout: Duration,
 }
 
-/// A running Prometheus, which is killed on drop.
+/// A running Prometheus.
 pub struct Prometheus {
-    _process: Process,
+    _process: Option<Process>,
     net: Arc<Net>,
 }
 
 impl Prometheus {
-    /// Starts Prometheus in `net`, with its files in `dir`.
+    /// Starts Prometheus in `net`, with its files in `dir`. It is killed on drop.
     pub fn start(net: &Arc<Net>, dir: &Path, settings: &Settings) -> Self {
         needs(&["curl", "prometheus"]);
         let mut jobs = Vec::new();
@@ -54,11 +54,16 @@ impl Prometheus {
         let mut command = net.command("prometheus");
         command.current_dir(dir).args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"]);
         command.args(["--web.listen-address", ADDRESS, "--log.level=warn"]);
-        Self { _process: Process::start(command, dir, "prometheus"), net: Arc::clone(net) }
+        Self { _process: Some(Process::start(command, dir, "prometheus")), net: Arc::clone(net) }
+    }
+
+    /// Refers to a Prometheus that the host's own systemd runs.
+    pub fn installed_on(net: &Arc<Net>) -> Self {
+        Self { _process: None, net: Arc::clone(net) }
     }
 
     /// Sends a request to a route below `/api/v1`, and returns the `data` of the response.
-    fn get(&self, route: &str, parameters: &[(&str, &str)]) -> Option<Value> {
+    pub fn get(&self, route: &str, parameters: &[(&str, &str)]) -> Option<Value> {
         let mut curl = self.net.command("curl");
         curl.args(["-sf", "--get", &format!("http://{ADDRESS}/api/v1/{route}")]);
         for (name, value) in parameters {

@@ -1,7 +1,7 @@
 //! Tests on real Tailscale. They need root and Go, so they run only on request:
 //!
 //! ```sh
-//! tests/tailnet/build && cargo test --test tailnet -- --ignored --skip soak
+//! tests/tailnet/build && cargo test --test tailnet -- --ignored --skip soak --skip fleet
 //! ```
 
 #![cfg(test)]
@@ -11,6 +11,7 @@ extern crate ringrift_test;
 
 mod addresses;
 mod diagnosis;
+mod fleet;
 mod recordings;
 mod service;
 mod two_paths;

@@ -90,9 +90,17 @@ pub struct Machine {
 }
 
 /// Returns the directory that `tests/tailnet/build` has filled.
-fn binaries_dir() -> PathBuf {
+pub fn binaries_dir() -> PathBuf {
     let default = || file("target/tailnet");
     env::var_os("RINGRIFT_TAILNET").map_or_else(default, PathBuf::from)
+}
+
+/// Returns the command that registers a machine with the coordination server.
+pub fn login_command() -> String {
+    format!(
+        "tailscale up --login-server=http://{HUB}:{CONTROL_PORT} --accept-dns=false \
+         --advertise-tags=tag:server --timeout=60s"
+    )
 }
 
 impl Tailnet {
@@ -123,9 +131,20 @@ impl Tailnet {
         tailnet
     }
 
+    /// Creates an empty host with the public address 198.18.0.`number`.
+    pub fn add_public_host(&self, number: u8) -> Net {
+        let host = self.wan.add_host(number.into(), Ipv4Addr::new(198, 18, 0, number));
+        host.ip(&format!("route add default via {HUB}"));
+        host
+    }
+
+    /// Forwards or drops all traffic of the public address 198.18.0.`number`.
+    pub fn set_connected(&self, number: u8, is_connected: bool) {
+        self.wan.set_forwarding(number.into(), is_connected);
+    }
+
     fn boot(&self, number: u8, name: &'static str, mode: Mode) -> Machine {
-        let router = self.wan.add_host(number.into(), Ipv4Addr::new(198, 18, 0, number));
-        router.ip(&format!("route add default via {HUB}"));
+        let router = self.add_public_host(number);
         let net = router.add_routed_host("lan", Ipv4Addr::new(192, 168, number, 10));
         router.nft(NAT_RULES);
 
@@ -295,10 +314,7 @@ impl Machine {
 
     /// Registers the machine with the coordination server.
     pub fn log_in(&self) {
-        self.run(&format!(
-            "tailscale up --login-server=http://{HUB}:{CONTROL_PORT} --accept-dns=false --advertise-tags=tag:server \
-             --timeout=60s"
-        ));
+        self.run(&login_command());
     }
 
     pub fn stop_tailscaled(&mut self) {

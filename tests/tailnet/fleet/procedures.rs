@@ -1,0 +1,186 @@
+//! What happens to the fleet: the manual's procedures, and faults.
+
+use serde_json::Value;
+
+use super::guide::{CONFIG, FIREWALL, install_coordinator};
+use super::instruments::{Instruments, WINDOW};
+use super::site::{Role, Site};
+use support::documents::{code_blocks, recipe_in, text};
+use support::wait_for;
+
+/// Returns the first shell block in a section of the manual.
+fn commands(page: &str, heading: &str) -> String {
+    recipe_in(&text(page), heading, "sh")
+}
+
+fn term(site: &Site) -> u64 {
+    site.wait_leader().status()["term"].as_u64().unwrap()
+}
+
+fn transfer_to(site: &Site, name: &str) {
+    let leader = site.wait_leader();
+    if leader.name != name {
+        leader.run(&format!("ringrift-p2p transfer --to {name}"));
+    }
+    assert_eq!(site.wait_leader().name, name);
+}
+
+/// Waits until both paths work everywhere, which lets the leader drop Tailscale's long lease.
+fn wait_short_lease(site: &Site) {
+    site.wait_leader().wait_until("curl -s localhost:8770/status | jq -e '.lease_length < 10'");
+}
+
+/// Applies a configuration with the manual's rolling restart.
+fn apply_config(site: &Site, config: &str) {
+    let script = commands("docs/configuration.md", "Change a setting");
+    let remote_script = script.split('\'').nth(1).expect("the argument of ssh");
+    for node in site.nodes() {
+        node.write("edited.yaml", config);
+        node.run(&format!("bash -c '{remote_script}' <edited.yaml"));
+    }
+}
+
+pub fn measure_loss(site: &mut Site, instruments: &mut Instruments) {
+    wait_short_lease(site);
+    // The estimates need time to forget the restarts of the installation.
+    instruments.observe(2 * WINDOW);
+    for node in site.nodes() {
+        instruments.check_no_loss(&format!("node='{}'", node.name));
+    }
+}
+
+pub fn check_network(site: &mut Site, instruments: &mut Instruments) {
+    for from in [&site["a"], &site["e"]] {
+        let output = from.run("ringrift-p2p check --net --json 2>/dev/null");
+        let report: Value = serde_json::from_str(&output).expect(&output);
+        let findings = report["voters"].as_array().expect(&output);
+        assert_eq!(findings.len(), 4, "{output}");
+        for finding in findings {
+            let to = &site[finding["node_id"].as_str().expect(&output)];
+            let reported = finding["rtt_ms"].as_f64().expect(&output);
+            let expected = from.plausible_round_trip_ms(to);
+            if !expected.contains(&reported) {
+                instruments.report(&format!(
+                    "the round trip from {} to {} is {reported:.0} ms, not in {expected:?}",
+                    from.name, to.name
+                ));
+            }
+        }
+    }
+}
+
+/// Loses 30% of the datagrams to the worker, and of those from the leader to two followers.
+pub fn drop_packets(site: &mut Site, instruments: &mut Instruments) {
+    transfer_to(site, "a");
+    let from_leader = format!("ip saddr {{ {}, {} }}", site["a"].ip(), site["a"].public_ip());
+    // Between voters, a datagram is lost only if both its copies are.
+    let faults = [("w1", "", 30), ("b", &from_leader, 55), ("e", &from_leader, 55)];
+    for (name, source, percent) in faults {
+        site[name].net.nft(&format!(
+            "table inet lossy {{ chain input {{ type filter hook input priority 0; \
+             {source} udp dport 8770 numgen random mod 100 < {percent} drop; }}; }}"
+        ));
+    }
+
+    instruments.observe(2 * WINDOW);
+    instruments.wait_loss("node='w1'", 0.3);
+    instruments.wait_loss("node='a',peer=~'b|e'", 0.3);
+    instruments.check_no_loss("node='a',peer=~'c|d'");
+    for (name, ..) in faults {
+        site[name].net.nft("delete table inet lossy");
+    }
+}
+
+pub fn measure_round_trips(site: &mut Site, instruments: &mut Instruments) {
+    instruments.wait_round_trips(site);
+}
+
+pub fn type_runbook(site: &mut Site, _: &mut Instruments) {
+    let first_term = term(site);
+    for block in code_blocks("docs/runbook.md", "bash") {
+        let output = site.wait_leader().run(&format!("set -o pipefail\n{block}"));
+        assert!(!output.contains("leader: no"), "{block}\n{output}");
+    }
+    assert!(term(site) > first_term, "the runbook's trigger should cause an election");
+}
+
+/// Forces a leadership change as the legacy runbook does. Each machine has its own PID namespace.
+pub fn kill_leader(site: &mut Site, _: &mut Instruments) {
+    let first_term = term(site);
+    site.wait_leader().run("pkill -f p2p_orchestrator");
+    wait_for("an election", || (term(site) > first_term).then_some(()));
+}
+
+pub fn restart_nodes(site: &mut Site, _: &mut Instruments) {
+    let config = site["a"].run(&format!("cat {CONFIG}"));
+    apply_config(site, &format!("{config}\nvoters_replace_after: 20m"));
+}
+
+pub fn update_tailscale(site: &mut Site, instruments: &mut Instruments) {
+    wait_short_lease(site);
+    let first_term = term(site);
+    for voter in site.voters() {
+        voter.run("systemctl stop tailscaled; sleep 3; systemctl start tailscaled");
+        site["monitor"].wait_until(&format!("curl -sf -m 1 {}:8770/ready", voter.ip()));
+    }
+    if term(site) != first_term {
+        instruments.report("the leader did not keep its lease");
+    }
+}
+
+pub fn reboot_leader(site: &mut Site, instruments: &mut Instruments) {
+    let name = site.wait_leader().name;
+    let script = commands("docs/operations.md", "Reboot a machine");
+    site[name].run(script.strip_suffix("sudo reboot\n").expect(&script));
+    site.reboot(name);
+
+    assert_ne!(site.wait_leader().name, name);
+    instruments.wait_alert("Drained");
+    site[name].run("ringrift-p2p resume");
+}
+
+pub fn cut_off_leader(site: &mut Site, instruments: &mut Instruments) {
+    let name = site.wait_leader().name;
+    site.set_connected(name, false);
+    wait_for("the coordinator to move", || site.coordinator().filter(|host| host.name != name));
+    instruments.wait_alert("NodeAbsent");
+    site.set_connected(name, true);
+}
+
+pub fn lose_worker(site: &mut Site, instruments: &mut Instruments) {
+    site.lose("w1");
+    instruments.wait_alert("NotScraped");
+    let leader = site.wait_leader();
+    leader.wait_until("sleep 0.5; ringrift-p2p members --label role=worker --state dead | grep w1");
+    leader.run("ringrift-p2p voters remove w1");
+}
+
+/// Loses the leader `c` for good, and follows "Replace a machine".
+pub fn replace_lost_leader(site: &mut Site, instruments: &mut Instruments) {
+    transfer_to(site, "c");
+    let old_address = site["c"].public_ip();
+    site.lose("c");
+    let leader = site.wait_leader();
+    instruments.wait_alert("NodeAbsent");
+    instruments.observe(4);
+    instruments.check_dashboard(site, Some(leader));
+
+    site.boot("f", Role::Voter, 40);
+    let a = &site["a"];
+    let new = &site["f"];
+    let firewall = a.run(&format!("cat {FIREWALL}")).replace(&old_address, &new.public_ip());
+    for voter in site.voters() {
+        voter.write(FIREWALL, &firewall);
+        voter.run(&format!("nft -f {FIREWALL}"));
+    }
+
+    let token = a.run("ringrift-p2p invite --quiet");
+    new.run(&commands("docs/operations.md", "Replace a machine").replace("TOKEN", &token));
+    install_coordinator(new);
+    new.run("systemctl restart ringrift-p2p");
+
+    let hosts = format!("\nhosts:\n  f: {{address: [{}, {}]}}\n", new.ip(), new.public_ip());
+    apply_config(site, &a.run(&format!("cat {CONFIG}")).replace("\nhosts:\n", &hosts));
+    transfer_to(site, "f");
+    wait_short_lease(site);
+}
