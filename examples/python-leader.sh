@@ -48,8 +48,11 @@ on_leader_change) notify_with_retry & ;;
 # After a crash or a restart, the orchestrator comes back as a worker although this machine is still elected.
 watch)
     while sleep 3; do
+        systemctl is-active --quiet ringrift-python-leader && continue
+        # A restart of the node also restarts the watcher, unless on_lose stops it in time.
+        curl -sf -m 5 -o /dev/null localhost:8771/leader || continue
         # This job mode never cancels a stop or a restart that is in progress.
-        systemctl is-active --quiet ringrift-python-leader || start_leader --job-mode=fail
+        start_leader --job-mode=fail
     done
     ;;
 # Called by ringrift-python-leader.service, which should fail at once if the orchestrator exits while it starts.
