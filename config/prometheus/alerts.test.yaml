@@ -179,6 +179,16 @@ tests:
       - expr: 'ALERTS{alertname="RingriftLeaseThin",alertstate="firing"}'
         eval_time: 3m
         exp_samples: []
+  - name: RingriftLeaseThin is quiet when a second path shortens the lease again
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_leader_lease_seconds{job="ringrift",instance="a"}', values: '4x4 10 4x20'}
+      - {series: 'ringrift_p2p_lease_length_seconds{job="ringrift",instance="a"}', values: '4.5x3 11 11 4.5x20'}
+      - {series: 'ringrift_p2p_lease_covers_tailscale{job="ringrift",instance="a"}', values: '0x3 1 1 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLeaseThin",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
   - name: RingriftLeaseThin is quiet on followers
     interval: 15s
     input_series:

@@ -97,9 +97,10 @@ groups:
       - alert: RingriftLeaseThin
         # Two of four renewals were missed. A lease that is renewed in time stays above one half.
         # The long lease for Tailscale is exempt, because a routine path change is meant to use most of it.
+        # With a second path, that lease comes and goes, so the exemption must outlast the samples.
         expr: >-
           min by (job) (min_over_time(ringrift:lease_left:ratio[5m])) < 0.4
-          unless on (job) ringrift_p2p_lease_covers_tailscale == 1
+          unless on (job) max_over_time(ringrift_p2p_lease_covers_tailscale[6m]) == 1
         labels: {severity: warning}
         annotations:
           summary: The leader's lease nearly expired
