@@ -628,9 +628,8 @@ impl<'a> Problems<'a> {
         let mut pairs: BTreeSet<[NodeId; 2]> = BTreeSet::new();
         for row in &view.status.reachability {
             // Just after startup, this node has not heard from the others yet.
-            let is_own = row.reporter == view.status.node;
-            let reported_at = if is_own { view.status.started_at } else { row.received_at };
-            let is_fresh = view.now.since(reported_at) < PERSISTENCE_THRESHOLD;
+            let stable_since = row.stable_since.max(view.status.started_at);
+            let is_fresh = view.now.since(stable_since) < PERSISTENCE_THRESHOLD;
             if is_fresh || !self.is_steadily_alive(row.reporter) {
                 continue;
             }
@@ -876,13 +875,40 @@ mod tests {
     }
 
     #[test]
+    fn own_link_must_stay_down_as_long_as_that_of_another_voter() {
+        let mut status = fixtures::leader();
+        let id = other_live_voter(&status);
+        for (seconds, expected) in [(9, 0), (10, 1)] {
+            let stable_since = NOW - Duration::from_secs(seconds);
+            let links = vec![(id, None)];
+            status.reachability = vec![ReachabilityRow {
+                reporter: status.node,
+                received_at: NOW,
+                stable_since,
+                links,
+            }];
+            assert_eq!(texts(&status, "voters_unconnected", id).len(), expected);
+        }
+    }
+
+    #[test]
     fn voter_that_has_just_returned_is_not_reported_as_unconnected() {
         let mut status = fixtures::leader();
         let id = other_live_voter(&status);
         let received_at = NOW - Duration::from_secs(30);
         status.reachability = vec![
-            ReachabilityRow { reporter: status.node, received_at: NOW, links: vec![(id, None)] },
-            ReachabilityRow { reporter: id, received_at, links: vec![(status.node, None)] },
+            ReachabilityRow {
+                reporter: status.node,
+                received_at: NOW,
+                stable_since: received_at,
+                links: vec![(id, None)],
+            },
+            ReachabilityRow {
+                reporter: id,
+                received_at,
+                stable_since: received_at,
+                links: vec![(status.node, None)],
+            },
         ];
         assert_eq!(texts(&status, "voters_unconnected", id).len(), 1);
 

@@ -284,8 +284,12 @@ fn members_reports_suspicion_and_refutation() {
     accusations.suppressed_until = Some(NOW + Duration::from_secs(8));
     let link = LinkQuality { round_trip: Duration::from_millis(2), loss: 50 };
     let hears = vec![(a, Some(link)), (b, None)];
-    status.reachability =
-        vec![ReachabilityRow { reporter: status.node, received_at: status.taken_at, links: hears }];
+    status.reachability = vec![ReachabilityRow {
+        reporter: status.node,
+        received_at: status.taken_at,
+        stable_since: status.taken_at,
+        links: hears,
+    }];
     let body = json(&get(&status, "/members"));
     let member = &body["members"][1];
     assert_eq!(member["suspicion"]["by"], a.as_str());
