@@ -22,7 +22,10 @@ fn work_leaves_a_leader_only_if_tailscale_stays_down() {
     site.start_work(leader);
     let starts = site.start_count();
 
-    site.voters[leader].restart_tailscaled(Duration::from_secs(5));
+    // On a busy machine, a restart of `tailscaled` can itself take the 10 s that strand a node.
+    site.voters[leader].net.iptables("-I INPUT -i tailscale0 -j DROP");
+    std::thread::sleep(Duration::from_secs(5));
+    site.voters[leader].net.iptables("-D INPUT -i tailscale0 -j DROP");
     site.voters.tailnet.wait_direct();
     site.workers[0].wait_until("ringrift-p2p lock -w 30s contact -- sleep 1");
     assert_eq!(site.start_count(), starts, "{}", site.voters.logs());
