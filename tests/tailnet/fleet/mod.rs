@@ -50,7 +50,8 @@ const STEPS: [Step; 12] = [
     Step {
         name: "a drain and a reboot",
         run: procedures::reboot_leader,
-        alerts: &[ELECTION, VOTER_DOWN, REJOINING, &["Drained"]],
+        // At boot, the node can start before Tailscale has connected.
+        alerts: &[ELECTION, VOTER_DOWN, REJOINING, &["Drained", "Problem:tailscale_down"]],
     },
     Step {
         name: "a network outage at the leader",
