@@ -1,4 +1,4 @@
-//! Typed forms of the lock states and error codes that responses carry as strings.
+//! Typed forms of the states and codes that responses carry as strings.
 
 /// Declares an enum whose variants each have a name in the HTTP API.
 macro_rules! named_enum {
@@ -91,5 +91,78 @@ named_enum! {
         Unidentified = "UNIDENTIFIED",
         /// A new leader is waiting for existing holders to renew.
         Unsettled = "UNSETTLED",
+    }
+}
+
+named_enum! {
+    /// The state of a member, as the responding node sees it.
+    pub enum MemberState {
+        /// The member is responding.
+        Alive = "alive",
+        /// The member has missed a probe, and may still refute the suspicion.
+        Suspect = "suspect",
+        /// The member has stopped responding to the leader. Reported only for a lock's holder.
+        Unresponsive = "unresponsive",
+        /// The member has been declared dead.
+        Dead = "dead",
+        /// The member has shut down gracefully.
+        Left = "left",
+        /// The node has not heard from the member.
+        Unknown = "unknown",
+    }
+}
+
+named_enum! {
+    /// The reason why a voter may not lead.
+    pub enum Ineligibility {
+        /// An operator has drained the voter.
+        Drained = "drained",
+        /// The voter is a witness.
+        NeverLeads = "never_leads",
+        /// The voter's leader work has failed recently.
+        WorkFailed = "work_failed",
+        /// The voter leads only if no healthy voter can.
+        Unhealthy = "unhealthy",
+    }
+}
+
+named_enum! {
+    /// The outcome of a job's run.
+    pub enum JobOutcome {
+        /// The run has not ended yet.
+        Running = "running",
+        /// The command ran to its end, with any exit status.
+        Finished = "finished",
+        /// The command was stopped before it had finished.
+        Interrupted = "interrupted",
+        /// The command did not start.
+        NotStarted = "not_started",
+        /// The job's lock expired without a report.
+        Lost = "lost",
+    }
+}
+
+named_enum! {
+    /// The severity of a problem. The most severe sorts first.
+    #[derive(PartialOrd, Ord)]
+    pub enum Severity {
+        /// The cluster, or some of its work, is not functioning.
+        Critical = "critical",
+        /// The cluster is functioning, but another failure may stop it.
+        Warning = "warning",
+        /// A deliberate state that an operator may have forgotten about.
+        Info = "info",
+    }
+}
+
+named_enum! {
+    /// The problem codes that clients act on. Other codes are available only as strings.
+    pub enum ProblemCode {
+        /// The leader grants no locks, because the record of earlier grants may be incomplete.
+        LocksQuarantined = "locks_quarantined",
+        /// The node is still running, although an operator has replaced or removed it.
+        Removed = "removed",
+        /// The node cannot fetch the state of locks and jobs from the leader.
+        SummaryMissing = "summary_missing",
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ByName;
+use super::{ByName, Ineligibility};
 
 /// The response to `GET /election/status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -103,6 +103,15 @@ pub struct RankedVoter {
     pub last: bool,
     /// The voter's most recent response to an election message.
     pub said: Option<VoterWord>,
+}
+
+impl RankedVoter {
+    /// Returns why the voter may not lead. `None` also stands for a reason that this release does
+    /// not know, so test the field to learn whether the voter is eligible.
+    #[must_use]
+    pub fn ineligibility(&self) -> Option<Ineligibility> {
+        Ineligibility::from_name(self.ineligible.as_deref()?)
+    }
 }
 
 /// A voter's most recent response to an election message.

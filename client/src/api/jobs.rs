@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::JobOutcome;
+
 /// The response to `GET /jobs` and `GET /jobs/NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -66,4 +68,12 @@ pub struct JobRun {
     /// The command's exit status, or 128 plus the signal that killed it. Clients of 0.2.0 report
     /// none.
     pub exit_status: Option<u8>,
+}
+
+impl JobRun {
+    /// Returns the outcome, or `None` if this release does not know it.
+    #[must_use]
+    pub fn outcome(&self) -> Option<JobOutcome> {
+        JobOutcome::from_name(&self.outcome)
+    }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ErrorCode, LockState};
+use super::{ErrorCode, LockState, MemberState};
 
 /// The body of `POST /locks/NAME`. An empty request acquires the lock if it is free.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -345,6 +345,15 @@ pub struct ExtendedLockInfo {
     /// Whether an operator has removed or replaced the holder's node.
     #[serde(default)]
     pub holder_removed: bool,
+}
+
+impl ExtendedLockInfo {
+    /// Returns the state of the holder's node, or `None` if it is absent or this release does not
+    /// know it.
+    #[must_use]
+    pub fn holder_state(&self) -> Option<MemberState> {
+        MemberState::from_name(self.holder_state.as_deref()?)
+    }
 }
 
 impl From<LockInfo> for ExtendedLockInfo {

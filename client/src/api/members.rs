@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use super::ByName;
+use super::{ByName, MemberState};
 
 /// The response to `GET /members`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -88,6 +88,14 @@ pub struct MemberInfo {
     pub conflict: Option<String>,
     /// A description of an address of this node that was rejected, and why.
     pub address_refused: Option<String>,
+}
+
+impl MemberInfo {
+    /// Returns the state, or `None` if this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<MemberState> {
+        MemberState::from_name(&self.state)
+    }
 }
 
 /// A suspicion that a member has failed.

@@ -27,8 +27,8 @@
 //! - Durations are in seconds with microsecond precision, unless the field name says otherwise.
 //!   Timestamps are RFC 3339 in UTC.
 //! - Enumerated values such as roles and states are strings, so that a client can read responses
-//!   from a newer node that has more of them. Methods named after the fields return a [`LockState`]
-//!   or an [`ErrorCode`].
+//!   from a newer node that has more of them. Methods such as [`MemberInfo::state`] and
+//!   [`Problem::severity`] return them as enums.
 //! - A value that the node does not know is `None` (`null` in JSON). It is never guessed.
 //! - Fields added in later releases are `#[serde(default)]`, so that a newer client can read
 //!   responses from an older node.
@@ -48,7 +48,9 @@ mod voters;
 
 use indexmap::IndexMap;
 
-pub use codes::{ErrorCode, LockState};
+pub use codes::{
+    ErrorCode, Ineligibility, JobOutcome, LockState, MemberState, ProblemCode, Severity,
+};
 pub use election::{
     ElectionEnd, ElectionRecord, ElectionStatusResponse, LeaseInfo, PreemptionInfo, PromiseInfo,
     RankedVoter, Reasons, VoterResponseInfo, VoterWord,

@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ByName, LockInfo, OldNodeFields, OldStatusFields};
+use super::{
+    ByName, Ineligibility, LockInfo, MemberState, OldNodeFields, OldStatusFields, ProblemCode,
+    Severity,
+};
 
 /// The response to `GET /status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -164,6 +167,20 @@ pub struct Problem {
     pub fix: Option<String>,
 }
 
+impl Problem {
+    /// Returns the code, if it is one that clients act on.
+    #[must_use]
+    pub fn code(&self) -> Option<ProblemCode> {
+        ProblemCode::from_name(&self.code)
+    }
+
+    /// Returns the severity, or `None` if this release does not know it.
+    #[must_use]
+    pub fn severity(&self) -> Option<Severity> {
+        Severity::from_name(&self.severity)
+    }
+}
+
 /// The voter that is due to preempt a working leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NextLeader {
@@ -218,6 +235,21 @@ pub struct VoterInfo {
     pub conflict: Option<String>,
     /// A description of an address of this node that was rejected, and why.
     pub address_refused: Option<String>,
+}
+
+impl VoterInfo {
+    /// Returns the state, or `None` if this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<MemberState> {
+        MemberState::from_name(&self.state)
+    }
+
+    /// Returns why the voter may not lead. `None` also stands for a reason that this release does
+    /// not know, so test the field to learn whether the voter is eligible.
+    #[must_use]
+    pub fn ineligibility(&self) -> Option<Ineligibility> {
+        Ineligibility::from_name(self.ineligible.as_deref()?)
+    }
 }
 
 /// A summary of the voters' health.
@@ -333,6 +365,14 @@ pub struct PeerInfo {
     pub conflict: Option<String>,
 }
 
+impl PeerInfo {
+    /// Returns the state, or `None` if this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<MemberState> {
+        MemberState::from_name(&self.state)
+    }
+}
+
 /// A summary of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KnownPeer {
@@ -358,6 +398,14 @@ pub struct KnownPeer {
     pub capabilities: Vec<String>,
     /// Always 0.
     pub load_score: u64,
+}
+
+impl KnownPeer {
+    /// Returns the state, or `None` if this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<MemberState> {
+        MemberState::from_name(&self.state)
+    }
 }
 
 /// Identifies the configuration that a node is running with.

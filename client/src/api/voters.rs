@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ByName;
+use super::{ByName, MemberState};
 
 /// The response to `GET /voters`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -95,10 +95,17 @@ pub struct VoterEntry {
 }
 
 impl VoterEntry {
+    /// Returns the state, or `None` if this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<MemberState> {
+        MemberState::from_name(&self.state)
+    }
+
     /// Returns whether this voter's vote currently counts.
     #[must_use]
     pub fn can_vote(&self) -> bool {
-        self.problem.is_none() && matches!(self.state.as_str(), "alive" | "suspect")
+        self.problem.is_none()
+            && matches!(self.state(), Some(MemberState::Alive | MemberState::Suspect))
     }
 }
 
@@ -111,6 +118,14 @@ pub struct StandbyEntry {
     pub state: String,
     /// How long the node has been in this state.
     pub since_seconds: f64,
+}
+
+impl StandbyEntry {
+    /// Returns the state, or `None` if this release does not know it.
+    #[must_use]
+    pub fn state(&self) -> Option<MemberState> {
+        MemberState::from_name(&self.state)
+    }
 }
 
 /// The body of `POST /voters`, which specifies one change.
