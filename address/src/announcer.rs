@@ -43,9 +43,11 @@ fn run(
     let mut due = now() + FIRST_INTERVAL;
     // The first round directly follows the search that preceded the assignment.
     let mut lookups = 0;
+
     while let Ok([false, _]) = wait_readable([stopped.as_fd(), neighbors.queries()], Some(due)) {
         // Sending fails only if the link is down, which ends the hold.
         let _ = neighbors.answer_queries(hold_id);
+
         if now() >= due {
             due = now() + INTERVAL;
             if let Ok(duplicate) = neighbors.find_duplicate(lookups) {

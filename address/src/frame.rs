@@ -128,6 +128,7 @@ impl Codec {
                 if (header[6], header[7], kind) != (ICMPV6, HOP_LIMIT, ADVERTISEMENT) {
                     return None;
                 }
+
                 let mac = target_mac(rest.strip_prefix(&ip.octets())?);
                 // A switch's reply is solicited and includes the MAC address, which hosts omit from
                 // a reply to a unicast solicitation.
@@ -135,6 +136,7 @@ impl Codec {
                 Claim { mac: mac.unwrap_or(sender), is_from_host }
             }
         };
+
         (claim.mac != self.mac).then_some(claim)
     }
 

@@ -53,10 +53,12 @@ pub(crate) fn no_interface(ip: IpAddr) -> io::Error {
 fn select<'a>(ip: IpAddr, links: &'a [Link], addresses: &[Assigned]) -> Option<&'a Link> {
     let links = links.iter().filter(|link| link.has_flags(IFF_UP) && !link.has_flags(IFF_LOOPBACK));
     let link = |index| links.clone().find(|link| link.index == index);
+
     let usual = netlink::direct_route(ip, None).filter(|route| route.is_main);
     if let Some(link) = usual.and_then(|route| link(route.interface)) {
         return Some(link);
     }
+
     // A gateway or another table has taken precedence, so ask for the route through each link. A
     // VPN such as Tailscale has its own table, which may include the machine's own subnet.
     let routes = links.clone().filter_map(|link| {
@@ -67,6 +69,7 @@ fn select<'a>(ip: IpAddr, links: &'a [Link], addresses: &[Assigned]) -> Option<&
     let routes = routes.chain(netlink::main_routes(ip));
     let routes = routes.filter(|route| link(route.interface).is_some());
     let best = routes.min_by_key(|route| (!route.is_main, Reverse(route.prefix_len), route.metric));
+
     // No lookup finds a table that is selected by the source address or by a mark.
     best.and_then(|route| link(route.interface)).or_else(|| {
         let neighbors = addresses.iter().filter(|own| own.is_neighbor(ip));
@@ -83,6 +86,7 @@ fn check_carrier(link: &Link, links: &[Link]) -> io::Result<()> {
     if !has_carrier(link) {
         return Err(io::Error::other(format!("{} has no carrier", link.name)));
     }
+
     let parent = |child: &&Link| links.iter().find(|link| Some(link.index) == child.parent);
     let stack = core::iter::successors(Some(link), parent).take(MAX_NESTING);
     for bridge in stack.filter(|link| link.kind == "bridge") {
@@ -98,6 +102,7 @@ fn check_carrier(link: &Link, links: &[Link]) -> io::Result<()> {
             )));
         }
     }
+
     Ok(())
 }
 

@@ -72,6 +72,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(64);
         }
     };
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

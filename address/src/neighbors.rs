@@ -60,6 +60,7 @@ impl Neighbors {
             .retain(|own| own.interface == interface.index && own.ip != ip && !own.is_virtual());
         // A host may ignore a request from another subnet.
         let source = addresses.iter().min_by_key(|own| !own.is_neighbor(ip)).map(|own| own.ip);
+
         let ethertype = if ip.is_ipv4() { ETHERTYPE_ARP } else { ETHERTYPE_IPV6 };
         let link = link_address(interface)?;
         Ok(Self {
@@ -115,8 +116,10 @@ impl Neighbors {
     fn find_host(&self, lookups: u32) -> io::Result<Option<Mac>> {
         // Discard what has arrived since the last search.
         self.discovery.pending().for_each(drop);
+
         // Linux answers ARP on every interface, so a holder may hear from its own other ports.
         let local_macs: Vec<Mac> = netlink::links()?.iter().filter_map(|link| link.mac).collect();
+
         let mut suspects: Vec<Mac> = Vec::new();
         let mut attempts_left = lookups;
         while attempts_left > 0 {
@@ -125,6 +128,7 @@ impl Neighbors {
                 suspects => suspects.iter().flat_map(|mac| self.codec.probes(*mac)).collect(),
             };
             requests.iter().try_for_each(|request| self.request(request))?;
+
             let is_news = |claim: &Claim| match suspects.contains(&claim.mac) {
                 true => claim.is_from_host,
                 false => suspects.len() < MAX_SUSPECTS && !local_macs.contains(&claim.mac),
@@ -139,6 +143,7 @@ impl Neighbors {
                 None => attempts_left -= 1,
             }
         }
+
         Ok(None)
     }
 
@@ -181,6 +186,7 @@ impl PacketSocket {
     fn open(ethertype: u16, link: LinkAddr) -> io::Result<Self> {
         // The socket stays unbound, because binding is as slow as closing.
         let socket = packet_socket(ethertype)?;
+
         if ethertype == ETHERTYPE_IPV6 {
             // On a busy server, other traffic would crowd the replies out of the socket's buffer.
             let instruction = |code: u32, skip_if_false, operand| {
@@ -194,6 +200,7 @@ impl PacketSocket {
                 instruction(libc::BPF_RET, 0, 0),
             ])?;
         }
+
         Ok(Self { socket, link })
     }
 

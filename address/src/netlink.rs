@@ -196,6 +196,7 @@ fn request_up_to(
     let flags = ((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes();
     // The socket is used once, so the sequence number and the port ID can stay zero.
     let message = [&length[..], &kind.to_ne_bytes(), &flags, &[0; 8], payload].concat();
+
     let socket = open()?;
     send(socket.as_raw_fd(), &message, MsgFlags::empty())?;
 

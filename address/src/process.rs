@@ -34,6 +34,7 @@ pub(crate) fn run_private(ip: IpAddr) -> io::Result<()> {
     let mut signals = SigSet::all();
     signals.remove(Signal::SIGCONT);
     signals.thread_set_mask()?;
+
     // The process would otherwise be named after /proc/self/exe.
     let _ = nix::sys::prctl::set_name(c"ringrift-address");
 
@@ -52,11 +53,13 @@ pub(crate) fn run_private(ip: IpAddr) -> io::Result<()> {
         if has_ended && in_use.take().is_none() {
             break;
         }
+
         if has_client {
             let in_use = in_use.as_ref().map(io::PipeWriter::try_clone).transpose()?;
             accept(&listener, ip, id, &state, in_use)?;
         }
     }
+
     // A connection that was opened after the parent's exit may still hold the address.
     state.close(ip)
 }
@@ -67,6 +70,7 @@ fn start(ip: IpAddr) -> io::Result<UnixListener> {
         let hint = "run it as root, or with CAP_NET_ADMIN and CAP_NET_RAW";
         Refusal::Unprivileged(format!("{error}; {hint}"))
     })?;
+
     // An abstract socket is scoped to the network namespace, as the address is.
     let name = SocketAddr::from_abstract_name(format!("{PROGRAM}/{ip}"))?;
     let listener = UnixListener::bind_addr(&name).map_err(|error| match error.kind() {
@@ -75,6 +79,7 @@ fn start(ip: IpAddr) -> io::Result<UnixListener> {
         )),
         _ => error,
     })?;
+
     // An earlier instance may have left the address behind.
     netlink::remove_virtual(ip)?;
     Ok(listener)
@@ -94,6 +99,7 @@ fn accept(
         let _ = stream.write_all(b"ringrift-address and the node run as different users\n");
         return Ok(());
     }
+
     let state = state.clone();
     thread::Builder::new().spawn(move || {
         // An error means that the client is gone.

@@ -107,8 +107,10 @@ impl Refusal {
         if let Some(details) = line.strip_prefix(UNPRIVILEGED) {
             return Some(Self::Unprivileged(details.to_owned()));
         }
+
         let (ip, rest) = line.split_at(line.find(' ')?);
         let ip = ip.parse().ok()?;
+
         // A report to the leader shortens a long line, and ends it with an ellipsis.
         let is =
             |text: &str| rest.strip_suffix("...").map_or(rest == text, |s| text.starts_with(s));

@@ -39,13 +39,16 @@ impl Response {
             let kind = libc::c_int::from(u16::from_ne_bytes([kind_0, kind_1]));
             let flags = libc::c_int::from(u16::from_ne_bytes([flags_0, flags_1]));
             self.is_interrupted |= flags & libc::NLM_F_DUMP_INTR != 0;
+
             if kind == libc::NLMSG_ERROR || kind == libc::NLMSG_DONE {
                 let code = i32::from_ne_bytes(*payload.first_chunk().ok_or(Errno::EBADMSG)?);
                 return if code < 0 { Err(Errno::from_raw(code.wrapping_neg())) } else { Ok(true) };
             }
+
             self.payloads.push(payload.to_vec());
             datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
+
         Ok(false)
     }
 }
@@ -126,6 +129,7 @@ impl Link {
         let mac = find(attributes, libc::IFLA_ADDRESS).filter(|_| is_ethernet);
         let info = find(attributes, libc::IFLA_LINKINFO).unwrap_or_default();
         let is_parent_local = find(attributes, libc::IFLA_LINK_NETNSID).is_none();
+
         Some(Self {
             index: number(&header[4..])?,
             name: text(find(attributes, libc::IFLA_IFNAME)?),
@@ -164,6 +168,7 @@ impl DirectRoute {
         if has_gateway.is_some() || is_made_up || prefix_len == 0 {
             return None;
         }
+
         Some(Self {
             interface: number(find(attributes, libc::RTA_OIF)?)?,
             destination: address(find(attributes, libc::RTA_DST)?)?,

@@ -116,6 +116,7 @@ impl Connection {
         let mut lines = BufReader::new(stream);
         let mut responses = stream;
         let mut line = String::new();
+
         loop {
             match lines.read_line(&mut line) {
                 Ok(0) => return Ok(()),
@@ -127,6 +128,7 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait(stream)?,
                 Err(error) => return Err(error),
             }
+
             if let Err(error) = self.renew() {
                 eprintln!("cannot keep {}: {error}", self.ip);
             }
@@ -138,6 +140,7 @@ impl Connection {
         let Some(held) = &self.held else {
             return wait_readable([stream.as_fd()], None).map(drop);
         };
+
         held.alarm.set(held.lifetime.next_check(now()))?;
         let fds = [stream.as_fd(), held.alarm.as_fd(), held.link_changes.as_fd()];
         if let [_, _, true] = wait_readable(fds, None)? {
@@ -204,11 +207,13 @@ impl Connection {
         if addresses.iter().any(|own| own.ip == ip && !own.is_virtual()) {
             return Err(Refusal::AlreadyAssigned(ip).into());
         }
+
         let interface = Interface::for_address(ip, &addresses)?;
         // While the address is assigned, its local route hides whether the route to its subnet still
         // exists. That route goes with the machine's own address.
         let has_subnet =
             addresses.iter().any(|own| own.interface == interface.index && own.is_neighbor(ip));
+
         let mut state = self.state.lock();
         if !addresses.iter().any(|own| own.ip == ip) {
             state.had_subnet = has_subnet;
@@ -223,6 +228,7 @@ impl Connection {
         if deadline > now() + MAX_LEASE {
             return Err(clock_mismatch());
         }
+
         let shared = self.state.clone();
         let mut state = shared.lock();
         self.ensure_not_released(&state)?;
@@ -231,6 +237,7 @@ impl Connection {
             self.end_hold();
             return self.assign(deadline).inspect_err(|_| self.end_hold());
         };
+
         held.set_deadline(deadline)?;
         state.holder = Some(Holder { id: self.id, deadline });
         drop(state);
@@ -252,6 +259,7 @@ impl Connection {
         let link_changes = LinkChanges::subscribe()?;
         let interface = self.usable_interface()?;
         let neighbors = Neighbors::open(ip, &interface)?;
+
         let unused_probe = self.state.lock().unused_probe.take();
         let (duplicate, ended_at) = match unused_probe {
             Some(probe)
@@ -261,10 +269,12 @@ impl Connection {
             }
             _ => (neighbors.find_duplicate(ATTEMPTS)?, now()),
         };
+
         // The carrier may have been lost while probing.
         if self.usable_interface()? != interface {
             return Err(io::Error::other(format!("{} has changed", interface.name)));
         }
+
         let (lifetime, alarm) = (Lifetime::default(), Alarm::new()?);
         let mut held = Hold { interface, lifetime, alarm, link_changes, announcer: None };
         held.set_deadline(deadline)?;
@@ -281,10 +291,12 @@ impl Connection {
             }
             return Err(Refusal::Expiring.into());
         }
+
         state.duplicate = duplicate;
         if let Some(duplicate) = duplicate {
             return Err(duplicate_error(ip, duplicate));
         }
+
         state.holder = Some(Holder { id: self.id, deadline });
         held.update_lifetime(ip)?;
         announce(ip, &neighbors);
@@ -297,6 +309,7 @@ impl Connection {
             if !state.is_held_by(id) {
                 return;
             }
+
             state.duplicate = duplicate;
             match duplicate {
                 // An announcement would divert that host's clients.
@@ -304,6 +317,7 @@ impl Connection {
                 None => announce(ip, neighbors),
             }
         })?);
+
         self.held = Some(held);
         Ok(())
     }
