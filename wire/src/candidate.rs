@@ -113,6 +113,7 @@ impl<Context> Decode<Context> for Candidate {
         if flags & !(HAS_PROGRAM | SHORT_TTL | CLAIM_FAILING | HAS_EVIDENCE) != 0 {
             return Err(DecodeError::Other(BAD_FLAG));
         }
+
         Ok(Self {
             health,
             reason,

@@ -60,12 +60,14 @@ pub fn encode_as(
     buffer: &mut [u8; MAX_DATAGRAM],
 ) -> Result<usize, EncodeError> {
     validate(envelope)?;
+
     let writer = SliceWriter::new(&mut buffer[HEADER_LEN..]);
     let mut encoder = EncoderImpl::new(writer, CONFIG);
     let Envelope { sender, boot, message } = envelope;
     // After validation, the only possible error is a full buffer.
     write_payload(&mut encoder, version, *sender, *boot, message)
         .map_err(|_| EncodeError::TooLong)?;
+
     let length = HEADER_LEN + encoder.into_writer().bytes_written();
     write_header(&mut buffer[..length], version, cluster_tag, boot.nonce);
     Ok(length)
@@ -78,18 +80,21 @@ pub fn encode_as(
 /// and the payload from front to back.
 pub fn decode(datagram: &[u8], cluster_tag: u32) -> Result<Envelope, DecodeError> {
     let (version, nonce, payload) = read_header(datagram, cluster_tag)?;
+
     let mut decoder = DecoderImpl::new(SliceReader::new(payload), CONFIG, ());
     let sender = NodeId::decode(&mut decoder).map_err(classify)?;
     let sequence = u64::decode(&mut decoder).map_err(classify)?;
     let code = u8::decode(&mut decoder).map_err(classify)?;
     let kind = Kind::from_code(code).ok_or(DecodeError::UnknownKind(code))?;
     let message = Message::decode_body(kind, &mut decoder).map_err(classify)?;
+
     if version > 1 && u64::decode(&mut decoder).map_err(classify)? != TRIAL_FIELD {
         return Err(DecodeError::Choice);
     }
     if decoder.reader().peek_read(1).is_some() {
         return Err(DecodeError::Trailing);
     }
+
     let boot = Boot { sequence, nonce };
     if datagram_len(version, sender, boot, &message) != datagram.len() {
         return Err(DecodeError::NotMinimal);

@@ -120,6 +120,7 @@ fn check_preamble(datagram: &[u8]) -> Result<(&[u8; HEADER_LEN], &[u8]), DecodeE
     if datagram.len() > MAX_DATAGRAM {
         return Err(DecodeError::TooLong);
     }
+
     if header[0..2] != MAGIC {
         return Err(DecodeError::Magic);
     }
@@ -129,6 +130,7 @@ fn check_preamble(datagram: &[u8]) -> Result<(&[u8; HEADER_LEN], &[u8]), DecodeE
     if header[3] & !SEALED != 0 {
         return Err(DecodeError::Flags(header[3]));
     }
+
     Ok((header, payload))
 }
 

@@ -62,15 +62,18 @@ impl Labels {
             if labels.contains_key(&key) {
                 return Err(LabelError::Duplicate(key));
             }
+
             length += key.len() + value.len();
             labels.insert(key, value);
         }
+
         if labels.len() > MAX_LABELS {
             return Err(LabelError::TooMany(labels.len()));
         }
         if length > MAX_LABEL_BYTES {
             return Err(LabelError::TooLong(length));
         }
+
         Ok(Self(Arc::new(labels)))
     }
 

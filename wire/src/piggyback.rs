@@ -45,6 +45,7 @@ fn encode<E: Encoder>(
     if updates.len() > MAX_UPDATES {
         return Err(EncodeError::Other(TOO_MANY_UPDATES));
     }
+
     let mut descriptor = updates.len() as u8;
     if kind_flag {
         descriptor |= KIND_FLAG;
@@ -52,6 +53,7 @@ fn encode<E: Encoder>(
     if beacon.is_some() {
         descriptor |= BEACON_FLAG;
     }
+
     descriptor.encode(encoder)?;
     if let Some(beacon) = beacon {
         beacon.encode(encoder)?;
@@ -65,10 +67,12 @@ fn decode<D: Decoder>(decoder: &mut D, flags: u8) -> Result<Piggyback, DecodeErr
     if descriptor & !COUNT_MASK & !flags != 0 {
         return Err(DecodeError::Other(BAD_FLAG));
     }
+
     let count = usize::from(descriptor & COUNT_MASK);
     if count > MAX_UPDATES {
         return Err(DecodeError::Other(TOO_MANY_UPDATES));
     }
+
     let beacon = if descriptor & BEACON_FLAG == 0 { None } else { Some(Beacon::decode(decoder)?) };
     let mut updates = Updates::with_capacity(count);
     for _ in 0..count {

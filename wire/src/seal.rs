@@ -228,13 +228,16 @@ pub fn seal(
     if sealed > MAX_DATAGRAM || length < HEADER_LEN {
         return Err(EncodeError::TooLong);
     }
+
     buffer.copy_within(HEADER_LEN..length, BODY_OFFSET);
     buffer[HEADER_LEN..BODY_OFFSET].copy_from_slice(&counter.to_le_bytes());
+
     let datagram = &mut buffer[..sealed];
     let header = header_without_checksum(datagram, SEALED);
     let nonce = datagram_nonce(boot_nonce(&header), counter);
     let (body, tag) = datagram[BODY_OFFSET..].split_at_mut(length - HEADER_LEN);
     tag.copy_from_slice(&key.encrypt(&nonce, &header, body));
+
     finish_header(datagram);
     Ok(sealed)
 }
@@ -254,10 +257,12 @@ pub fn open<'a>(
     if flags == PLAIN {
         return Err(DecodeError::Plaintext);
     }
+
     let (header, rest) = datagram.split_first_chunk_mut().ok_or(DecodeError::Truncated)?;
     let (counter, rest) = rest.split_first_chunk_mut().ok_or(DecodeError::Truncated)?;
     let (body, tag) = rest.split_last_chunk_mut().ok_or(DecodeError::Truncated)?;
     let counter = u64::from_le_bytes(*counter);
+
     let mut header: [u8; HEADER_LEN] = *header;
     header[CHECKSUM].fill(0);
     let cipher_nonce = datagram_nonce(nonce, counter);
