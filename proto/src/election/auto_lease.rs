@@ -415,6 +415,7 @@ impl AutoLease {
         let first_contact =
             Contact { nonce, next_due_at: now, measure_from: next_due_at + next_due_at.since(now) };
         let Contact { next_due_at: due, measure_from, .. } = previous.unwrap_or(first_contact);
+
         let gap = now.since(due);
         let is_partition = gap > self.range.max;
         let measure_from = if is_partition { now + RECONNECT_GRACE } else { measure_from };
@@ -491,11 +492,13 @@ impl AutoLease {
         let peer_gap = self.peer_gaps.worst().length;
         let unexplained_gap =
             quorum_gap.max(peer_gap).saturating_sub(self.quorum_rtt * LOSS_ROUND_TRIPS);
+
         let conservative = self.range.conservative(self.heartbeat).min;
         let limit = match self.memory {
             LeaseMemory::Short => conservative,
             LeaseMemory::Long => self.range.max,
         };
+
         self.step_surviving(quorum_gap * 5 / 4)
             .max(self.step_surviving(peer_gap * 5 / 4).min(self.step(SINGLE_VOTER_MAX_STEP)))
             .max(self.step_surviving(unexplained_gap * GAP_GROWTH_FACTOR).min(conservative))

@@ -134,6 +134,7 @@ impl Discovery {
         self.reply_to_waiting(cx);
         // Expire old replies: the host may have died or lost its disk since.
         self.fresh_hosts.retain(|_, host| now.since(host.replied_at) < REPLY_TTL);
+
         if !cx.voters().is_empty() || cx.stopping {
             return false;
         }
@@ -141,6 +142,7 @@ impl Discovery {
         {
             return true;
         }
+
         if now >= self.retry.next_at() {
             if self.outstanding.is_empty() {
                 self.retry = Backoff::new(now, cx.peers.rtt_budget(), MAX_RETRY_DELAY);
@@ -150,6 +152,7 @@ impl Discovery {
                 self.query(now, cx, id);
             }
         }
+
         cx.out.wake_at(self.retry.next_at(), "voter set");
         false
     }
@@ -180,6 +183,7 @@ impl Discovery {
         {
             return;
         }
+
         self.send_request(now, cx, id);
     }
 
@@ -202,11 +206,13 @@ impl Discovery {
             // The host has restarted since its reply, possibly with a different disk.
             self.fresh_hosts.remove(&from);
         }
+
         if !cx.safety.is_durable() {
             // The requester would assume that the set is already durable here.
             self.waiting_hosts.insert(from, request.request_id);
             return;
         }
+
         send_voter_set(cx, from, request.request_id);
         if cx.voters().is_empty() {
             self.waiting_hosts.insert(from, request.request_id);
@@ -243,8 +249,10 @@ impl Discovery {
                 && self.awaiting_second_reply.get(&from) == Some(&reply.request_id) => {}
             None => return,
         }
+
         self.awaiting_second_reply.remove(&from);
         let was_foreign = self.foreign.remove(&from);
+
         if let Some(voters) = &reply.voters {
             if !cx.is_plausible_term(now, voters.id.term) || voters.is_empty() {
                 return;
@@ -287,16 +295,19 @@ impl Discovery {
         if 2 * missing.len() >= cx.setup.initial_voters.len() {
             return Reply::Refused(Refused::TooFewLeft);
         }
+
         let previous = core::mem::replace(&mut self.missing, missing.iter().copied().collect());
         let bootstrap_node = self.bootstrap_node(cx);
         if bootstrap_node != Some(cx.setup.id) {
             self.missing = previous;
             return Reply::NotBootstrapNode { bootstrap_node };
         }
+
         if self.try_bootstrap(now, cx) {
             let note = Some("the cluster has been bootstrapped".to_owned());
             return Reply::Done { leader: None, term: cx.term(), note };
         }
+
         let status = self.status(cx);
         self.missing = previous;
         let names = status.unresponsive.iter().chain(&status.mismatched);
@@ -322,9 +333,11 @@ impl Discovery {
             |id: &NodeId| self.fresh_hosts.get(id).map(|host| host.seed == own_seed_hash);
         let voters_where =
             |state| expected.iter().copied().filter(move |id| seed_matches(id) == state);
+
         let unresponsive: Vec<NodeId> = voters_where(None).collect();
         let mismatched = voters_where(Some(false)).collect();
         let has_majority = 2 * unresponsive.len() < cx.setup.initial_voters.len();
+
         BootstrapStatus {
             unresponsive,
             mismatched,
@@ -364,6 +377,7 @@ impl Discovery {
         {
             return false;
         }
+
         let others = self.fresh_hosts.iter().filter(|(id, _)| cx.setup.initial_voters.contains(id));
         let others =
             others.map(|(&id, host)| Voter { id, store: host.store, address: host.address });
@@ -372,10 +386,12 @@ impl Discovery {
         voters.cluster = seed_hash(cx);
         let seed_count = u8::try_from(cx.setup.initial_voters.len()).unwrap_or(u8::MAX);
         voters.target_size = seed_count.max(cx.setup.voter_count);
+
         let count = voters.len();
         cx.safety.force_voter_set(cx.unix_now(now), voters);
         cx.journal.skip_to_term(cx.safety.record().term);
         cx.out.notify(Event::ClusterBootstrapped { voters: count });
+
         self.reply_to_waiting(cx);
         true
     }

@@ -152,6 +152,7 @@ impl Campaign {
         // Discard replies from nodes that are no longer voters.
         self.replies.retain(|id, _| voters.contains(id));
         let next_at = self.poll.send_due(now, cx, &voters, self.priority);
+
         let policy = cx.retry_policy();
         let is_outranked = |reply: &&LastReply| matches!(reply.result, PreVoteResult::Outranked(_));
         let outranked_at =
@@ -159,10 +160,12 @@ impl Campaign {
         let outranked_until =
             outranked_at.map_or(now, |at| at + policy.max_delay + policy.first_delay).max(now);
         let free_at = self.quorum_free_at(now, cx).max(self.yield_until.unwrap_or(now));
+
         if outranked_until <= now && free_at <= now && cx.ineligible(now).is_none() {
             let expected = self.willing_voters(now, policy).map(|(id, _)| id).collect();
             self.start_vote(now, cx, self.highest_term, expected);
         }
+
         if !self.is_voting() {
             cx.out.wake_at(next_at, "pre-vote");
             if outranked_until > now {
@@ -207,6 +210,7 @@ impl Campaign {
         policy: RetryPolicy,
     ) -> Option<Duration> {
         let sent_at = self.poll.match_reply(from, reply.request_id)?;
+
         let result = reply.result;
         let free_at = sent_at
             + match result {
@@ -218,6 +222,7 @@ impl Campaign {
                 }
                 PreVoteResult::Outranked(_) => policy.max_delay / 2,
             };
+
         // Poll again shortly before a promise expires, or when the reason for a rejection should
         // have cleared.
         let earliest_retry = now + policy.first_delay;
@@ -226,6 +231,7 @@ impl Campaign {
             PreVoteResult::WouldGrant { .. } => (free_at - policy.first_delay).max(earliest_retry),
             PreVoteResult::Rejected(_) | PreVoteResult::Outranked(_) => free_at.max(earliest_retry),
         };
+
         // If the leader has released its term, voters that are still bound will receive that
         // release shortly, so poll them again sooner.
         let is_bound = match result {
@@ -242,14 +248,17 @@ impl Campaign {
             release_retry.record_attempt(now);
             retry_at = retry_at.min(release_retry.next_at());
         }
+
         self.poll.reschedule(from, retry_at.min(now + policy.max_delay), policy);
         self.replies.insert(from, LastReply { result, received_at: now, free_at, release_retry });
+
         // Voting starts as soon as a quorum is willing, but later pre-votes still count.
         if let Phase::Vote(round) = &mut self.phase
             && matches!(result, PreVoteResult::WouldGrant { .. })
         {
             round.expected.insert(from);
         }
+
         self.highest_term = self.highest_term.max(reply.term);
         Some(now.since(sent_at))
     }
@@ -267,6 +276,7 @@ impl Campaign {
     ) {
         cx.choose_lease_for_votes();
         let Some(term) = cx.safety.campaign(now, above_term) else { return };
+
         // The real timeout starts once the candidate's own vote is durable. This deadline covers a
         // hung disk.
         let deadline = now + cx.params.election_timeout * 2;
@@ -281,6 +291,7 @@ impl Campaign {
         let half_lease = cx.choose_lease_for_votes() / 2;
         let Some(tally) = cx.safety.tally() else { return Some(ElectionLoss::Yielded) };
         let (grants, refusals) = (tally.grants(), tally.refusals());
+
         // The previous leader has released its voters, but a busy voter may process this request
         // before the release.
         let is_released =
@@ -291,6 +302,7 @@ impl Campaign {
             grants.contains_key(id)
                 || refusals.get(id).is_some_and(|refusal| !precedes_release(refusal))
         };
+
         let own_pending_vote = usize::from(!grants.contains_key(&cx.setup.id));
         let outstanding = round.expected.iter().filter(|id| !has_replied(id)).count();
         if own_pending_vote + grants.len() + outstanding < cx.voters().quorum() {
@@ -299,6 +311,7 @@ impl Campaign {
         if now >= round.deadline {
             return Some(ElectionLoss::Timeout);
         }
+
         if cx.safety.can_request_votes() {
             if round.retry.is_none() {
                 round.deadline = now + cx.params.election_timeout;
@@ -308,6 +321,7 @@ impl Campaign {
             let delay = (cx.peers.rtt_budget() / 2).max(MIN_RTT_BUDGET);
             let new_backoff = || Backoff::new(now, delay, Duration::MAX);
             let retry = round.retry.get_or_insert_with(new_backoff);
+
             if retry.take_if_due(now) {
                 // Request a vote again if half of the promise that came with it has already
                 // elapsed.
@@ -320,6 +334,7 @@ impl Campaign {
             }
             cx.out.wake_at(retry.next_at(), "election");
         }
+
         cx.out.wake_at(round.deadline, "election");
         None
     }

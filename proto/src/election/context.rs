@@ -325,9 +325,11 @@ impl Context {
         if Arc::ptr_eq(&self.known_voters, self.safety.voters()) {
             return false;
         }
+
         let previous = Arc::clone(&self.known_voters);
         self.gate.is_bootstrapping |= previous.is_empty();
         let current = self.apply_voter_set();
+
         let (version, voters) = (current.id.version, current.len());
         let missing_from = |set: &VoterSet, source: &VoterSet| -> Vec<NodeId> {
             let gone =
@@ -338,6 +340,7 @@ impl Context {
         let joined =
             if previous.is_empty() { Vec::new() } else { missing_from(&previous, &current) };
         let left = missing_from(&current, &previous);
+
         let event_count = joined.len().max(left.len()).max(usize::from(previous.is_empty()));
         for index in 0..event_count {
             let (joined, left) = (joined.get(index).copied(), left.get(index).copied());
@@ -370,6 +373,7 @@ impl Context {
         if let Some(peer) = self.peers.get_mut(from) {
             peer.reports_leader = Some(beacon.leader);
         }
+
         let lease = Duration::from_millis(u64::from(beacon.lease_ms));
         if beacon.leader != self.setup.id
             && self.voters().contains(beacon.leader)
@@ -388,6 +392,7 @@ impl Context {
             self.out.notify(Event::PromiseReleased { holder: from, term: release.term });
             freed = true;
         }
+
         // A leader only learns of a forged release through a voter's refusal. An observer cannot
         // refuse, so it caps the released term and keeps following the leader in later ones.
         let followed_term = self.leader.last().map_or(0, |leader| leader.term);
@@ -396,6 +401,7 @@ impl Context {
         if has_left {
             self.auto_lease.on_release(now, from, release.nonce);
         }
+
         if freed || has_left {
             let cause = has_left.then_some(ElectionCause::LeaderReleased);
             self.gate.promise_released(now, cause);
@@ -560,6 +566,7 @@ impl Context {
         {
             return None;
         }
+
         let Some(leader) = self.leader.leader(now) else {
             return Some(match self.gate.cause {
                 ElectionCause::NoLeader if self.leader.last().is_some() => {
@@ -571,6 +578,7 @@ impl Context {
         if self.leader_suspected(now) {
             return Some(ElectionCause::LeaderSuspected);
         }
+
         // A prompt received before this leader was known does not apply to it.
         let is_reported = self.journal.leader() == Some(leader.id);
         (is_reported && self.gate.is_prompted(now)).then_some(ElectionCause::Prompted)
@@ -714,6 +722,7 @@ impl Context {
             unsuspected && !is_suspected && may_lead && rank(priority, id) < own_rank
         };
         let voters_ahead = self.peers.iter().filter(is_better).count();
+
         // Until this process has seen a leader, the higher-priority voters may still be starting.
         let is_cold_start =
             self.leader.last().is_none() && self.journal.counters.leader_changes == 0;

@@ -283,6 +283,7 @@ impl LossCause {
                 Self::CommitsStalled => (false, true, true, true, false, Current, LeaderReleased),
                 Self::Superseded => (true, false, true, true, false, Any, HigherTerm),
             };
+
         Consequences {
             is_unconditional,
             is_planned,

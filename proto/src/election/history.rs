@@ -161,11 +161,13 @@ impl Journal {
                 if is_unexplained { REPLACED } else { reason.as_end_reason() },
             );
         }
+
         (self.reported, self.leader_since) = (leader, None);
         let Some((winner, term)) = leader else {
             self.leaderless_since = Some(now);
             return;
         };
+
         self.leaderless_since = None;
         self.history.clear_end(term, winner);
         self.counters.leader_changes += 1;
@@ -198,6 +200,7 @@ impl Journal {
             *leader == from && notice.leadership.is_none()
         };
         let Some((_, term, departed_at)) = self.unexplained.take_if(is_next_notice) else { return };
+
         // `ranks_last` distinguishes a failure from a restarted process whose health check is
         // pending, and a drain from a step-down that was followed by one.
         let cause = match (notice.priority.eligibility, notice.priority.ranks_last) {
@@ -206,6 +209,7 @@ impl Journal {
             (Eligibility::WorkFailed, true) => LossCause::WorkFailed,
             _ => return,
         };
+
         if now.since(departed_at) < EXPLANATION_WINDOW
             && let Some(PastElection { ended: Some((_, reason)), .. }) = self.history.find_mut(term)
         {

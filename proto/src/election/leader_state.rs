@@ -80,14 +80,17 @@ impl LeaderState {
             cx.out.wake_at(lease.ends_at, "lease end");
         }
         self.anchor = cx.safety.anchor().unwrap_or(self.anchor);
+
         if self.transfer.as_ref().is_some_and(Transfer::is_overdue) {
             // Let the lease expire.
             return;
         }
+
         self.adopt_won_term(now, cx);
         self.tick_reelection(now, cx);
         // A sole voter wins as soon as it requests votes.
         self.adopt_won_term(now, cx);
+
         // A successor has verified its quorum against the current set, so leave it unchanged.
         if self.transfer.is_none() {
             self.voter_changer.tick(now, cx, self.term);
@@ -100,9 +103,11 @@ impl LeaderState {
             cx.choose_lease(now);
             let interval = cx.auto_lease.heartbeat_interval();
             self.challengers.compare(now, cx);
+
             let mut voters = cx.peers.ids();
             voters.extend(self.voter_changer.invited().filter(|&id| !cx.voters().contains(id)));
             cx.safety.send_heartbeats(now, &voters);
+
             self.last_heartbeat = now;
             self.next_heartbeat = now + interval;
             self.retry = Backoff::new(now, (interval / 16).max(cx.peers.rtt_budget()), interval);
@@ -116,6 +121,7 @@ impl LeaderState {
                 cx.safety.send_heartbeats(now, &unacknowledged);
             }
         }
+
         cx.out.wake_at(self.next_heartbeat, "heartbeat");
         if !self.unacknowledged.is_empty() {
             cx.out.wake_at(self.retry.next_at(), "heartbeat retry");
@@ -133,6 +139,7 @@ impl LeaderState {
     ) -> bool {
         let from = sender.id;
         self.voter_changer.record_address(from, sender.from);
+
         match cx.safety.on_heartbeat_reply(from, reply) {
             ReplyOutcome::Granted(grant) | ReplyOutcome::Won(grant) => {
                 cx.journal.counters.heartbeats_acknowledged += 1;
@@ -162,6 +169,7 @@ impl LeaderState {
             }
             ReplyOutcome::Ignored => {}
         }
+
         self.unacknowledged.is_empty()
             || self.reelection.is_some()
             || self.voter_changer.is_active()
@@ -196,6 +204,7 @@ impl LeaderState {
     fn tick_reelection(&mut self, now: Instant, cx: &mut Context) {
         let Some(reelection) = &mut self.reelection else { return };
         let retry_delay = cx.peers.rtt_budget();
+
         if let Some(tally) = cx.safety.tally().filter(|tally| tally.term() > reelection.above_term)
         {
             if now >= reelection.deadline {
@@ -220,6 +229,7 @@ impl LeaderState {
             reelection.deadline = now + timeout;
             reelection.next_at = reelection.deadline;
         }
+
         // A refusal may have revealed that this attempt's term is too low. The attempt's deadline
         // is then ignored, so do not wake up for it.
         let is_viable = cx.safety.tally().is_some_and(|tally| tally.term() > reelection.above_term);
@@ -281,6 +291,7 @@ impl LeaderState {
                 }
             }
         }
+
         if self.transfer.is_some() {
             return Step::Continue;
         }
@@ -302,6 +313,7 @@ impl LeaderState {
                 .collect(),
             Targets::Any => cx.transfer_targets(now),
         };
+
         let Some(transfer) = &mut self.transfer else { return Step::Continue };
         targets.retain(|id| {
             !transfer.attempted.contains_key(id)
@@ -311,6 +323,7 @@ impl LeaderState {
         let Some(to) = best.filter(|_| now < transfer.search_deadline) else {
             return self.end_search(now, cx);
         };
+
         if transfer.is_held_back(cx, &self.lagging, to) {
             let Some(until) = transfer.catch_up_deadline(cx).filter(|until| now < *until) else {
                 return self.end_search(now, cx);
@@ -318,6 +331,7 @@ impl LeaderState {
             transfer.stage = Stage::CatchingUp { until };
             return Step::Continue;
         }
+
         transfer.attempted.insert(to, None);
         let request_id = cx.out.next_request_id();
         let timeout = Timeouts::of(cx).ready();
@@ -338,12 +352,14 @@ impl LeaderState {
         {
             return self.end_work(now, cx, None);
         }
+
         let Some(mut transfer) = self.transfer.take() else { return Step::Continue };
         if transfer.cause == LossCause::Triggered {
             self.no_target_at = Some(now);
         }
         self.no_transfer_before = now + SEARCH_RETRY_DELAY.max(cx.params.heartbeat_interval);
         transfer.report(cx, TransferOutcome::NoTarget);
+
         let reasons = transfer.why_not_ready(now, cx, &self.lagging);
         let reply = if transfer.cause == LossCause::Drained {
             let note = format!(
@@ -378,6 +394,7 @@ impl LeaderState {
                     transfer.attempted.remove(&to);
                     return self.request_next(now, cx);
                 }
+
                 if rejection.is_none() {
                     // A quorum of a different voter set proves nothing. The request will be
                     // retried.
@@ -388,6 +405,7 @@ impl LeaderState {
                         Step::Continue
                     };
                 }
+
                 transfer.attempted.insert(to, rejection);
                 self.request_next(now, cx)
             }
@@ -398,6 +416,7 @@ impl LeaderState {
     /// Asks leader work to stop, or resigns immediately if there is none.
     fn end_work(&mut self, now: Instant, cx: &mut Context, to: Option<NodeId>) -> Step {
         let Some(transfer) = &mut self.transfer else { return Step::Continue };
+
         let grace = cx.params.work_grace;
         let limit =
             if transfer.cause == LossCause::Stopped { SHUTDOWN_WORK_TIMEOUT } else { grace };
@@ -408,6 +427,7 @@ impl LeaderState {
         } else {
             (now + grace.min(limit)).min(lease_end)
         };
+
         transfer.stage = Stage::StoppingWork { to, by };
         if grace.is_zero() {
             return Step::Resign;
@@ -457,6 +477,7 @@ impl LeaderState {
         } else if !is_busy && let Some(cause) = self.reason_to_transfer(now, cx) {
             step = self.start_transfer(now, cx, cause, None, None);
         }
+
         match self.transfer.as_ref().map(|transfer| transfer.stage) {
             Some(Stage::Requesting { retry, until, .. }) => {
                 cx.out.wake_at(retry.next_at().min(until), "transfer");

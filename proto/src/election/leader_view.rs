@@ -109,12 +109,14 @@ impl LeaderView {
             kept_for: lease.max(self.min_lifetime),
             direct_at,
         };
+
         let released = self.released.get(&incoming.id);
         if released.is_some_and(|&(nonce, term)| nonce == incoming.nonce && incoming.term <= term)
             || now >= incoming.valid_until()
         {
             return;
         }
+
         let is_same_process =
             |hint: &&LeaderHint| (hint.id, hint.nonce) == (incoming.id, incoming.nonce);
         if let Some(hint) = self.leader(now) {
@@ -123,6 +125,7 @@ impl LeaderView {
                 return;
             }
         }
+
         let direct_at = incoming.direct_at.or(self
             .hint
             .as_ref()

@@ -144,6 +144,7 @@ impl InFlight {
             };
             new_ids.insert(sent.request_id, request_id);
         }
+
         self.0 = kept;
         new_ids
     }

@@ -42,6 +42,7 @@ impl PreVotePoll {
         } else {
             policy
         };
+
         let mut next_at = Instant::NEVER;
         for &to in voters {
             let new_requests =
@@ -52,6 +53,7 @@ impl PreVotePoll {
                 push_bounded(&mut requests.outstanding, MAX_OUTSTANDING, (request_id, now));
                 cx.out.send(to, Message::PreVote(PreVote { set, request_id, term, priority }));
             }
+
             next_at = next_at.min(requests.retry.next_at());
         }
         next_at

@@ -119,6 +119,7 @@ impl Challengers {
                 0
             };
             challenger.acknowledged_current = false;
+
             // An unresponsive voter never counts as outranking the leader.
             let outranks_leader =
                 rank(cx.priority_of(now, id), id) < own_rank && challenger.acknowledged > 0;
@@ -140,6 +141,7 @@ impl Challengers {
         let missing = REQUIRED_HEARTBEATS.saturating_sub(challenger.acknowledged);
         let heartbeats_done_at = tenure.next_heartbeat + interval * missing.saturating_sub(1);
         let outranks_since = challenger.outranks_since.unwrap_or(tenure.next_heartbeat);
+
         let mut blocks = vec![
             (heartbeats_done_at, PreemptionBlock::Heartbeats(missing)),
             (outranks_since + hysteresis.preempt_delay, PreemptionBlock::DelayNotElapsed),
@@ -150,6 +152,7 @@ impl Challengers {
             ),
             (tenure.no_transfer_before, PreemptionBlock::NotReady),
         ];
+
         blocks.retain(|(until, block)| match block {
             PreemptionBlock::Heartbeats(missing) => *missing > 0,
             _ => now < *until,
@@ -164,6 +167,7 @@ impl Challengers {
         if !cx.params.hysteresis.failback {
             return targets;
         }
+
         for (id, priority) in cx.better_voters(now) {
             let blocks = if cx.may_preempt(id, priority) {
                 self.blocks(now, cx, tenure, id)
@@ -184,10 +188,12 @@ impl Challengers {
         if !cx.params.hysteresis.failback {
             return None;
         }
+
         let mut outranking = cx.better_voters(now);
         outranking.retain(|&(id, priority)| {
             !cx.peers.is_gone(id) && priority.eligibility == Eligibility::Eligible
         });
+
         let responds = |&&(id, priority): &&(NodeId, Priority)| {
             let challenger = self.0.get(&id).copied().unwrap_or_default();
             cx.may_preempt(id, priority)
@@ -205,6 +211,7 @@ impl Challengers {
                 .filter(is_other)
                 .or_else(|| outranking.first().map(unreachable_preemption));
         };
+
         // Report the condition that clears last.
         let last_block =
             self.blocks(now, cx, tenure, candidate).into_iter().max_by_key(|(until, _)| *until);

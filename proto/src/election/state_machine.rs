@@ -127,6 +127,7 @@ impl Election {
             drift_ppm: params.clock_drift_ppm,
         };
         let safety = Core::new(rules, restored);
+
         // Start request IDs at the boot nonce, so that a reply to an earlier process cannot match a
         // request of this one.
         let out = Outbox { queue: VecDeque::new(), last_request_id: setup.boot.nonce, wake: None };
@@ -159,6 +160,7 @@ impl Election {
             started_at: now,
         };
         cx.safety.set_lease_duration(cx.lease());
+
         let mut election = Self {
             cx,
             role: Role::Follower,
@@ -171,6 +173,7 @@ impl Election {
             forwarded: None,
             discovery: Discovery::new(now),
         };
+
         election.cx.apply_voter_set();
         election.cx.save_startup_releases();
         election.tick(now);
@@ -196,6 +199,7 @@ impl Election {
         if is_due {
             self.advance_to(now);
         }
+
         let cx = &mut self.cx;
         match input {
             Input::Timeout => {}
@@ -226,6 +230,7 @@ impl Election {
                 self.end_campaign(now, ElectionLoss::Yielded);
             }
         }
+
         self.tick(now);
     }
 
@@ -238,10 +243,12 @@ impl Election {
             }
             cx.record_voter_set(from, set);
         }
+
         cx.record_contact(now, from, LastResponse::of(message));
         if cx.params.checks_health {
             cx.peers.record_process(from, nonce);
         }
+
         match message {
             Message::PreVote(request) => self.on_pre_vote(now, from, nonce, request),
             Message::PreVoteReply(reply) => self.on_pre_vote_reply(now, from, reply),
@@ -283,6 +290,7 @@ impl Election {
             | Message::MemberLabels(_)
             | Message::Bulletin(_) => {}
         }
+
         true
     }
 
@@ -335,6 +343,7 @@ impl Election {
                 // The readiness check polled the previous voter set, so discard it.
                 self.readiness = None;
             }
+
             if let Some(hint) = self.cx.leader.leader(now) {
                 // Wake at half the lease to query the other voters about the leader, and at three
                 // quarters to start suspecting it.
@@ -345,10 +354,12 @@ impl Election {
                 }
                 self.cx.out.wake_at(hint.valid_until(), "leader silent");
             }
+
             if !self.tick_components(now) {
                 break;
             }
         }
+
         self.report_leader_change(now);
         self.cx.flush_safety_outputs();
     }
@@ -359,17 +370,20 @@ impl Election {
         if self.discovery.tick(now, &mut self.cx) {
             return true;
         }
+
         self.cx.retry_store(now);
         self.process_deferred_votes(now);
         if self.tick_role(now) {
             return true;
         }
+
         self.cx.flush_safety_outputs();
         if let Some(readiness) = &mut self.readiness
             && readiness.tick(now, &mut self.cx)
         {
             self.readiness = None;
         }
+
         self.tick_drain(now) || self.tick_transfer(now) || self.tick_forwarded(now)
     }
 
@@ -455,6 +469,7 @@ impl Election {
             let successor = notice.leadership.and_then(|leadership| leadership.successor);
             peer.successor = successor.map(|(id, in_s)| Successor { id, at: in_s.map(instant_in) });
         }
+
         if let Some(leadership) = notice.leadership
             && let Some(hint) = self.cx.leader.leader(now).filter(|hint| hint.id == from)
         {
@@ -482,6 +497,7 @@ impl Election {
         let leading = self.leader_state().filter(|_| self.leads(now));
         let preemption = leading.and_then(|leader| leader.preemption(now, cx));
         let own_successor = preemption.and_then(Preemption::successor);
+
         ElectionStatus {
             lease_length,
             worst_gap: (!cx.params.lease.is_fixed()).then(|| cx.auto_lease.worst_gap()),
@@ -753,10 +769,12 @@ impl Election {
             leader.tick(now, cx);
             return false;
         }
+
         if let Some(term) = cx.safety.leading_term() {
             self.become_leader(now, term);
             return true;
         }
+
         if !matches!(role, Role::Candidate(campaign) if campaign.is_voting()) {
             let Some(cause) = cx.reason_to_campaign(now) else {
                 *role = Role::Follower;
@@ -768,6 +786,7 @@ impl Election {
                 }
                 return false;
             };
+
             let wait = cx.priority_delay(now);
             if let Role::Candidate(campaign) = role {
                 campaign.limit_wait(wait);
@@ -778,6 +797,7 @@ impl Election {
                 *role = Role::Candidate(Campaign::new(now, cause, wait, cx.own_priority(now)));
             }
         }
+
         let Role::Candidate(campaign) = role else { return false };
         let loss = campaign.tick(now, cx);
         // A sole voter wins as soon as it requests votes.
@@ -793,16 +813,19 @@ impl Election {
         let cx = &mut self.cx;
         let (leader, highest_term) = (cx.leader_and_term(now), cx.term());
         cx.journal.count_term(highest_term);
+
         let id = leader.map(|(id, _)| id);
         if id == cx.journal.leader() {
             return;
         }
+
         cx.journal.leader_changed(now, cx.setup.id, leader, cx.gate.cause);
         if let Some(id) = id {
             cx.gate.leader_known();
             cx.peers.forget_reports_of_others(id);
             cx.preemptions.record_leader(now, id, cx.params.hysteresis.preempt_min_interval);
         }
+
         let term = leader.map_or(highest_term, |(_, term)| term);
         cx.out.notify(Event::LeaderChanged { leader: id, term });
     }
@@ -826,6 +849,7 @@ impl Election {
         let Role::Candidate(campaign) = mem::replace(&mut self.role, Role::Follower) else {
             return;
         };
+
         let cx = &mut self.cx;
         if cx.safety.is_candidate() {
             cx.safety.abandon_candidacy();
@@ -833,12 +857,15 @@ impl Election {
             // the promises are free.
             cx.flush_safety_outputs();
         }
+
         let Some(election) = campaign.into_election(now, None) else { return };
         cx.out.notify(Event::ElectionLost { term: election.term, why });
         cx.journal.record_election(cx.safety.voters(), election);
+
         if !matches!(why, ElectionLoss::Refused | ElectionLoss::Timeout) {
             return;
         }
+
         let voter_count = u32::try_from(cx.voters().len()).unwrap_or(u32::MAX);
         cx.gate.back_off(now, cx.peers.rtt_budget(), voter_count);
         cx.rank.deprioritized_until = now + cx.params.election_timeout;
@@ -855,10 +882,12 @@ impl Election {
                 Role::Candidate(campaign) => campaign.into_election(now, Some(me)),
                 Role::Follower | Role::Leader(_) => None,
             };
+
         let reason = cx.gate.cause.reason();
         let election = campaign.unwrap_or_else(|| PastElection::new(now, term, reason, Some(me)));
         cx.out.notify(Event::LeadershipGained { term, took: election.took });
         cx.journal.record_election(cx.safety.voters(), election);
+
         cx.leader.forget();
         cx.record_quorum_contact(now);
         cx.gate.record_win();
@@ -902,10 +931,12 @@ impl Election {
         if step == Step::Continue {
             return;
         }
+
         let Some(mut transfer) = leader.transfer.take() else { return };
         let Some(term) = self.cx.safety.resign() else { return };
         transfer.term = term;
         transfer.replace_ineligible_successor(now, &self.cx, &leader.lagging);
+
         let (cause, to) = (transfer.cause, transfer.successor());
         let preempted = cause == LossCause::Preempted;
         if let Some(successor) = to {
@@ -913,6 +944,7 @@ impl Election {
             send_timeout_now(&mut self.cx, term, successor, preempted);
         }
         self.end_leadership(now, term, cause);
+
         let cx = &mut self.cx;
         let params = &cx.params;
         cx.gate.close_until(match to {
@@ -920,6 +952,7 @@ impl Election {
             None if cause.consequences().backs_off => now + params.round_timeout(),
             None => now,
         });
+
         if cause == LossCause::Triggered {
             cx.gate.record_forced_election(now);
         }
@@ -930,6 +963,7 @@ impl Election {
         if preempted {
             cx.preemptions.record(now, params.hysteresis.preempt_min_interval);
         }
+
         let has_successor = to.is_some();
         let outcome =
             if has_successor { TransferOutcome::HandedOver } else { TransferOutcome::Released };
@@ -954,6 +988,7 @@ impl Election {
         cx.journal.history.record_end(term, now, cause.reason());
         cx.leader.release(cx.setup.id, cx.setup.boot.nonce, term);
         cx.gate.open(now, cause.consequences().election_cause);
+
         let Role::Leader(leader) = role else { return };
         if matches!(cause, LossCause::LeaseExpired | LossCause::LeaseExpiring) {
             // A process that was paused notices the end of its lease late.
@@ -961,6 +996,7 @@ impl Election {
             cx.journal.history.record_lapse(term, takes_effect_at);
             cx.outage = Some(Outage { since: leader.anchor, takes_effect_at });
         }
+
         let leader_id = cx.leader.leader(now).map(|hint| hint.id);
         if let Some(request_id) = leader.voter_changer.waiting_command() {
             cx.out.reply(request_id, Reply::NotLeader { leader: leader_id });
@@ -977,6 +1013,7 @@ impl Election {
     fn on_pre_vote(&mut self, now: Instant, from: NodeId, nonce: u64, request: &PreVote) {
         self.cx.record_priority(from, request.priority, request.term);
         let result = self.pre_vote(now, from, nonce, request);
+
         let cx = &mut self.cx;
         if let (PreVoteResult::WouldGrant { remaining_micros: 0 }, Role::Candidate(campaign)) =
             (result, &mut self.role)
@@ -987,6 +1024,7 @@ impl Election {
             let policy = cx.retry_policy();
             cx.gate.prompt(now + policy.max_delay * 2 + policy.first_delay * 4);
         }
+
         let (set, term) = (cx.voters().id, cx.safety.refusal_term(from));
         let reply = PreVoteReply {
             set,
@@ -1010,11 +1048,13 @@ impl Election {
         if !cx.store_works() {
             return PreVoteResult::Rejected(Refusal::Store);
         }
+
         let other_leader = cx.leader.leader(now).filter(|hint| hint.id != from);
         if let Some(until) = cx.safety.abstains_until(now).filter(|_| other_leader.is_some()) {
             let free_in_us = free_in_us(until);
             return PreVoteResult::Rejected(Refusal::Abstaining { remaining_micros: free_in_us });
         }
+
         // A leader counts as alive while this node holds the lease itself, or while its heartbeats
         // keep arriving.
         let own_lease_end = cx.safety.lease().map(|lease| lease.ends_at).filter(|end| now < *end);
@@ -1024,6 +1064,7 @@ impl Election {
             let free_in_us = free_in_us(until);
             return PreVoteResult::Rejected(Refusal::LeaderAlive { remaining_micros: free_in_us });
         }
+
         let own_priority = match &self.role {
             Role::Candidate(campaign) => campaign.priority,
             Role::Follower | Role::Leader(_) => cx.own_priority(now),
@@ -1034,6 +1075,7 @@ impl Election {
         if outranks_candidate && cx.ineligible(now).is_none() {
             return PreVoteResult::Outranked(own_priority);
         }
+
         // A candidate would yield to a higher-priority one, which frees its vote immediately.
         let would_yield = !outranks_candidate && cx.safety.is_candidate();
         let free_at = if would_yield { now } else { cx.safety.free_at(now, from, nonce) };
@@ -1050,11 +1092,13 @@ impl Election {
             }
             peer.store = Some(reply.store);
         }
+
         if let Some(readiness) = &mut self.readiness
             && readiness.on_pre_vote_reply(now, cx, from, reply)
         {
             return;
         }
+
         let Role::Candidate(campaign) = &mut self.role else { return };
         let took = campaign.on_pre_vote_reply(now, from, reply, cx.retry_policy());
         if let Some(took) = took {
@@ -1072,10 +1116,12 @@ impl Election {
         {
             self.end_campaign(now, ElectionLoss::Yielded);
         }
+
         let cx = &mut self.cx;
         let requested_lease = Duration::from_millis(u64::from(request.lease_ms));
         let max_deferral = cx.params.election_timeout.min(requested_lease / 2);
         let is_new = cx.safety.record().term < request.term;
+
         match cx.safety.vote(now, from, nonce, request) {
             // The safety core sends the vote as soon as it is durable.
             Ok(()) => {
@@ -1121,6 +1167,7 @@ impl Election {
     /// Processes the deferred vote requests that can now be granted, best candidate first.
     fn process_deferred_votes(&mut self, now: Instant) {
         self.deferred_votes.retain(|_, deferred| now < deferred.until);
+
         loop {
             let safety = &self.cx.safety;
             let grantable = self.deferred_votes.iter();
@@ -1132,9 +1179,11 @@ impl Election {
             else {
                 break;
             };
+
             self.deferred_votes.remove(&from);
             self.on_vote_request(now, from, nonce, &request);
         }
+
         let cx = &mut self.cx;
         if !self.deferred_votes.is_empty() && cx.safety.leading_term().is_none() {
             cx.out.wake_at(cx.safety.free_at(now, cx.setup.id, 0), "promise end");
@@ -1153,12 +1202,14 @@ impl Election {
             }
             ReplyOutcome::Refused(_) => VoteOutcome::Refused,
         };
+
         if let Some(peer) = cx.peers.get_mut(from) {
             (peer.term, peer.store) = (Some(reply.term), Some(reply.store));
             if vote == VoteOutcome::Granted {
                 peer.voted_for = Some(cx.setup.id);
             }
         }
+
         match &mut self.role {
             Role::Candidate(campaign) => campaign.record_vote(from, vote),
             Role::Leader(leader) if vote == VoteOutcome::Refused => {
@@ -1175,12 +1226,14 @@ impl Election {
         let (from, nonce) = (sender.id, sender.boot.nonce);
         let lease = Duration::from_millis(u64::from(heartbeat.lease_ms));
         self.acknowledge(now, from, nonce, heartbeat);
+
         let cx = &mut self.cx;
         if let Some(peer) = cx.peers.get_mut(from) {
             peer.term = Some(heartbeat.term);
             (peer.voted_for, peer.reports_leader) = (Some(from), Some(from));
         }
         cx.peers.forget_sets_of_followers(from);
+
         if cx.is_plausible_lease(lease) {
             cx.auto_lease.on_heartbeat(now, from, nonce, lease);
             cx.record_quorum_contact(now);
@@ -1204,6 +1257,7 @@ impl Election {
         let was_candidate = cx.safety.is_candidate();
         let result = cx.safety.acknowledge(now, from, nonce, heartbeat, priority);
         cx.flush_safety_outputs();
+
         if let Err(why) = result {
             let (set, term) = (cx.voters().id, cx.safety.refusal_term(from));
             let (request_id, store, verdict) =
@@ -1212,6 +1266,7 @@ impl Election {
             cx.out.send(from, Message::HeartbeatReply(reply));
             cx.out.notify(Event::VoteRefused { candidate: from, term: heartbeat.term, why });
         }
+
         if was_candidate && !cx.safety.is_candidate() {
             self.end_campaign(now, ElectionLoss::LeaderAppeared);
         }
@@ -1275,6 +1330,7 @@ impl Election {
         if is_new && preemption {
             cx.preemptions.record(now, cx.params.hysteresis.preempt_min_interval);
         }
+
         let is_voting = matches!(&self.role, Role::Candidate(campaign) if campaign.is_voting());
         if successor != cx.setup.id {
             // The release may have overtaken this message. A retransmission must not extend the
@@ -1289,6 +1345,7 @@ impl Election {
             }
             return;
         }
+
         let poll = self.readiness.take().and_then(|check| check.into_ready(from, nonce, term));
         if let Some((mut willing, highest_term)) = poll
             && !is_voting
@@ -1328,6 +1385,7 @@ impl Election {
                 }
             },
         };
+
         self.cx.out.reply(request_id, reply);
     }
 
@@ -1357,6 +1415,7 @@ impl Election {
         if let Some(why) = refusal {
             return Reply::Refused(why);
         }
+
         let cx = &mut self.cx;
         let free_at = cx.safety.free_at(now, cx.setup.id, cx.setup.boot.nonce);
         if now < free_at {
@@ -1368,12 +1427,14 @@ impl Election {
             };
             return Reply::TryLater { why, after };
         }
+
         if matches!(&self.role, Role::Candidate(campaign) if campaign.is_past_initial_wait()) {
             return Reply::AlreadyInProgress;
         }
         if let Some(reply) = self.cooldown_reply(now) {
             return reply;
         }
+
         let cx = &mut self.cx;
         cx.gate.open(now, ElectionCause::Triggered);
         cx.gate.end_isolation();
@@ -1407,6 +1468,7 @@ impl Election {
                 return false;
             }
         };
+
         self.forwarded = None;
         self.cx.out.reply(forwarded.request_id, reply);
         true
@@ -1474,6 +1536,7 @@ impl Election {
                 return;
             }
         };
+
         cx.out.reply(request_id, reply);
     }
 
@@ -1491,12 +1554,14 @@ impl Election {
         if self.drain.is_some() {
             return cx.out.reply(request_id, Reply::Refused(Refused::DrainInProgress));
         }
+
         cx.safety.set_drained(drained);
         self.drain = Some(PendingDrain { request_id, drained });
         if drained {
             self.end_campaign(now, ElectionLoss::Yielded);
             return;
         }
+
         cx.rank.clear_penalties(&cx.params);
         if let Role::Leader(leader) = &mut self.role {
             leader.cancel_drain(cx);
@@ -1534,6 +1599,7 @@ impl Election {
                 return false;
             }
         }
+
         self.drain = None;
         let reply = if !self.cx.safety.store_works() {
             Reply::Refused(Refused::DrainNotWritten)
@@ -1546,6 +1612,7 @@ impl Election {
             let note = if drained { None } else { self.resume_note() };
             Reply::Done { leader: leader.map(|(id, _)| id), term, note }
         };
+
         self.cx.out.reply(request_id, reply);
         true
     }

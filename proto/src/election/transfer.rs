@@ -161,6 +161,7 @@ impl Transfer {
         } else {
             Timeouts::of(cx).search()
         };
+
         Self {
             cause,
             term,
@@ -291,6 +292,7 @@ impl Transfer {
             };
             format!("{id} ({reason})")
         });
+
         let reasons: Vec<String> = reasons.collect();
         if reasons.is_empty() { "there is no other voter".to_owned() } else { reasons.join(", ") }
     }
@@ -329,12 +331,14 @@ impl AwaitedSuccessor {
             transfer.reply(cx, Reply::Done { leader, term, note });
             return true;
         }
+
         if retry.take_if_due(now)
             && let Some(successor) = transfer.successor()
         {
             let preemption = transfer.cause == LossCause::Preempted;
             send_timeout_now(cx, transfer.term, successor, preemption);
         }
+
         cx.out.wake_at(retry.next_at().min(*until), "transfer");
         false
     }

@@ -41,6 +41,7 @@ impl Anchor {
             *latest = sent_at.max(*latest);
         }
         self.acknowledged.retain(|&voter, _| voters.contains(voter));
+
         let mut times: Vec<Instant> = self.acknowledged.values().copied().collect();
         times.sort_unstable();
         if let Some(at) = times.into_iter().nth_back(voters.quorum() - 1) {

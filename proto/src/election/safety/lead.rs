@@ -42,10 +42,12 @@ impl Core {
         if !self.is_voter() || !self.store_works || is_promised_elsewhere || abstains {
             return None;
         }
+
         let term = self.record.term.max(above_term).checked_add(1)?;
         if self.is_candidate() {
             self.abandon_candidacy();
         }
+
         let candidacy = Candidacy::new(term);
         match &mut self.role {
             Role::Leader(leading) => {
@@ -55,6 +57,7 @@ impl Core {
             }
             Role::Follower | Role::Candidate(_) => self.role = Role::Candidate(candidacy),
         }
+
         let record = &mut self.record;
         (record.term, record.voted_for, record.nonce) = (term, Some(me), nonce);
         self.renew_own_promise(now, term);
@@ -92,15 +95,18 @@ impl Core {
             (term, Some(me)),
             "I1: a candidate's own vote must be the recorded vote of its term"
         );
+
         let request_id = self.next_request_id();
         self.in_flight.record(now, request_id, term, grant);
         self.renew_own_promise(now, term);
+
         let lease_ms = millis_u32(lease);
         let request =
             VoteRequest { set: self.record.voters.id, term, request_id, lease_ms, priority };
         for &to in recipients {
             self.outputs.push_back(Output::Send { to, message: Message::VoteRequest(request) });
         }
+
         self.count_votes(now);
         Some(grant)
     }
@@ -121,12 +127,14 @@ impl Core {
                 let Some(grant) = self.in_flight.find(reply.request_id, reply.term) else {
                     return ReplyOutcome::Ignored;
                 };
+
                 if let Some(candidacy) = self.candidacy_mut()
                     && candidacy.tally.term() == reply.term
                 {
                     candidacy.tally.grant(from, grant);
                 }
                 self.record_grant(from, grant);
+
                 if self.count_votes(now) {
                     ReplyOutcome::Won(grant)
                 } else {
@@ -170,6 +178,7 @@ impl Core {
     ) -> ReplyOutcome {
         let voters = &self.record.voters;
         let Role::Leader(leading) = &mut self.role else { return ReplyOutcome::Ignored };
+
         if voters.contains_store(from, reply.store) {
             if reply.set >= voters.id {
                 leading.confirmation.stored_by.insert(from);
@@ -185,6 +194,7 @@ impl Core {
         } else {
             return ReplyOutcome::Refused(Refusal::VoterSet);
         }
+
         ReplyOutcome::Granted(grant)
     }
 
@@ -211,6 +221,7 @@ impl Core {
             self.leading_term().is_none_or(|previous| previous < term),
             "I4: a re-election must raise the term"
         );
+
         let mut acknowledged = proof.into_grants();
         let (mut previous_lease, mut anchor) = (None, Box::<Anchor>::default());
         if let Role::Leader(previous) = &self.role {
@@ -225,6 +236,7 @@ impl Core {
             &self.record.voters,
             acknowledged.iter().map(|(&voter, grant)| (voter, grant.sent_at)),
         );
+
         // Stamp the set with the new term, which only its winner may do. Heartbeats need not wait
         // for this write: until it completes, the leader just does not count itself as having
         // stored the set.
@@ -233,6 +245,7 @@ impl Core {
         if let Some(address) = self.address {
             voters.set_address(self.config.me, address);
         }
+
         let mut confirmation = Confirmation::new(Arc::clone(&self.record.voters));
         confirmation.previous_lease = previous_lease;
         self.write_record();
@@ -255,6 +268,7 @@ impl Core {
         if !self.leads(now) {
             return None;
         }
+
         let lease = self.lease_duration;
         let grant = LeaseGrant::new(now, lease, self.config.drift_ppm);
         let request_id = self.next_request_id();
@@ -265,6 +279,7 @@ impl Core {
             self.lease().map(|lease| lease.ends_at) <= self.promise.map(|promise| promise.until),
             "I3: a leader's promise to itself must cover its lease"
         );
+
         let Role::Leader(leading) = &self.role else { return None };
         let (set, lease_ms) = (self.record.voters.id, millis_u32(lease));
         for &to in recipients {

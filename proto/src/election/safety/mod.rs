@@ -171,10 +171,12 @@ impl Core {
                 (None, Some(last_possible).filter(|_| !is_new))
             }
         };
+
         let first_request_id = config.nonce & 0xffff_ffff;
         let is_max_lease_longer = config.max_lease > record.longest_lease;
         let (nonce, term) = (record.nonce, record.term);
         let may_release = restored.may_release && record.voted_for == Some(config.me);
+
         let mut core = Self {
             address: None,
             identity: Identity::new(restored.store, config.nonce),
@@ -198,6 +200,7 @@ impl Core {
             outputs: VecDeque::new(),
             config,
         };
+
         if is_max_lease_longer {
             core.write_record();
         }
@@ -411,11 +414,13 @@ impl Core {
         let is_record = self.record_write.is_some_and(|newest| newest == write_id);
         let was_working = self.store_works;
         self.is_writing &= !is_record;
+
         if !succeeded {
             self.held.retain(|held| !held.pending_writes.contains(&Some(write_id)));
             self.store_works = false;
             return was_working;
         }
+
         for held in &mut self.held {
             for pending_write in &mut held.pending_writes {
                 if *pending_write == Some(write_id) {
@@ -423,6 +428,7 @@ impl Core {
                 }
             }
         }
+
         if is_record {
             self.record_write = None;
             self.store_works = true;
@@ -430,6 +436,7 @@ impl Core {
                 candidacy.is_durable = true;
             }
         }
+
         let outputs = &mut self.outputs;
         self.held.retain(|held| {
             let is_ready = held.pending_writes == [None, None];
@@ -439,6 +446,7 @@ impl Core {
             }
             !is_ready
         });
+
         was_working != self.store_works
     }
 }

@@ -28,6 +28,7 @@ impl Core {
         self.past_promises = PastPromises::default();
         self.forgotten_before =
             self.forgotten_before.filter(|_| abstains).map(|at| renaming.instant(at));
+
         let normalise = |candidacy: &mut Candidacy| candidacy.tally.normalise(renaming);
         match &mut self.role {
             Role::Follower => {}
@@ -52,7 +53,9 @@ impl Core {
                 }
             }
         }
+
         renaming.keys(&mut self.released);
+
         let completed = self.last_write_id.saturating_sub(renaming.pending_writes);
         let renumber_write = |write_id: &mut u64| *write_id = write_id.saturating_sub(completed);
         renumber_write(&mut self.last_write_id);
@@ -61,6 +64,7 @@ impl Core {
             held.to = (renaming.name)(held.to);
             held.pending_writes.iter_mut().flatten().for_each(renumber_write);
         }
+
         let new_ids = self.in_flight.normalise(renaming);
         self.last_request_id = new_ids.values().copied().max().unwrap_or(0);
         new_ids

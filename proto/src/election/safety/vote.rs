@@ -40,11 +40,13 @@ impl Core {
         if request.set < self.record.voters.id {
             return Err(Refusal::VoterSet);
         }
+
         let promise_request = PromiseRequest { to: from, nonce, term: request.term, lease };
         let promise_check = self.check_promise(now, &promise_request);
         if !matches!(promise_check, Ok(()) | Err(Refusal::Promised { .. })) {
             return promise_check;
         }
+
         // Report refusals that last for the whole term before temporary ones, so that the candidate
         // does not wait in vain.
         if request.term < self.record.term {
@@ -54,10 +56,12 @@ impl Core {
         if request.term == self.record.term && !is_same_candidate {
             return Err(Refusal::Voted);
         }
+
         promise_check?;
         if let Some(until) = self.abstains_until(now) {
             return Err(Refusal::Abstaining { remaining_micros: micros(now.until(until)) });
         }
+
         self.abandon_candidacy();
         let promise_write = self.make_promise(now, promise_request, None);
         debug_assert_eq!(
@@ -65,6 +69,7 @@ impl Core {
             (request.term, Some(from), nonce),
             "I1: a granted vote must be the recorded vote of its term"
         );
+
         let reply = VoteReply {
             set: self.record.voters.id,
             term: request.term,
@@ -93,12 +98,15 @@ impl Core {
         if heartbeat.term < self.record.term {
             return Err(Refusal::Term);
         }
+
         // A candidate yields to an established leader.
         if self.is_candidate() {
             self.abandon_candidacy();
         }
+
         let promise_request = PromiseRequest { to: from, nonce, term: heartbeat.term, lease };
         self.check_promise(now, &promise_request)?;
+
         // A leader always stamps its voter set with its own term, so ignore any other set.
         let is_stamped_by_leader = |voters: &&Arc<VoterSet>| {
             voters.id == heartbeat.set && heartbeat.set.term == heartbeat.term
@@ -106,6 +114,7 @@ impl Core {
         let voters = heartbeat.voters.as_ref().filter(is_stamped_by_leader);
         let is_promised = self.promise(now).is_some();
         let promise_write = self.make_promise(now, promise_request, voters);
+
         // A heartbeat to a non-voter is an invitation. The leader admits the store ID in any
         // acknowledgement that names its current set, even for a heartbeat sent before this node
         // was removed, so generate the new ID first. `hold` delays the reply until that ID is
@@ -115,6 +124,7 @@ impl Core {
         if is_invited && self.identity.accept_invitation(own_set.id, is_promised) {
             self.write_record();
         }
+
         let reply = HeartbeatReply {
             set: self.record.voters.id,
             term: heartbeat.term,
@@ -136,6 +146,7 @@ impl Core {
         if lease > limits::longest_lease(self.config.max_lease) {
             return Err(Refusal::Lease);
         }
+
         if self
             .released
             .get(&to)
@@ -143,6 +154,7 @@ impl Core {
         {
             return Err(Refusal::Term);
         }
+
         let is_to_other = |promise: &Promise| !promise.is_to(to, nonce);
         if let Some(promise) = self.promise(now).filter(is_to_other) {
             return Err(Refusal::Promised { remaining_micros: micros(now.until(promise.until)) });
@@ -177,6 +189,7 @@ impl Core {
             "I2: a promise to another process is still in effect"
         );
         debug_assert!(matches!(self.role, Role::Follower), "I3: only a follower makes promises");
+
         let own_set = &self.record.voters;
         let voters = voters.filter(|new| new.id > own_set.id && new.is_same_cluster(own_set));
         if is_new_term || longest_lease > self.record.longest_lease || voters.is_some() {
@@ -190,6 +203,7 @@ impl Core {
             }
             self.write_record();
         }
+
         // Fold any forgotten promise into this one. The leader was elected by a quorum that had no
         // other promises and will not vote in a lower term, so a forgotten promise to another node
         // can no longer benefit that node. An abstaining voter can therefore act normally once it
@@ -205,6 +219,7 @@ impl Core {
             self.promise(now).is_none_or(|previous| previous.until <= until),
             "I2: renewing a promise must not shorten it"
         );
+
         self.promise = Some(promise);
         self.past_promises.record(PastPromise { to, nonce, term, made_at: now });
         self.write(Write::Promise(Some(promise)))
@@ -220,6 +235,7 @@ impl Core {
         if last_released.nonce != released.nonce || last_released.term < released.term {
             *last_released = released;
         }
+
         let is_released = |promise: &Promise| {
             let covers_term = if release.dead {
                 promise.term <= release.term
@@ -228,6 +244,7 @@ impl Core {
             };
             promise.is_to(from, release.nonce) && covers_term
         };
+
         let was_active = self.promise(now).is_some();
         if self.promise.as_ref().is_some_and(is_released) {
             self.promise = None;

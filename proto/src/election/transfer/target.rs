@@ -52,6 +52,7 @@ impl ReadinessCheck {
             reply(cx, from, request, Some(rejection));
             return None;
         }
+
         match previous {
             Some(check) if (check.from, check.nonce, check.request) == (from, nonce, *request) => {
                 if check.is_ready {
@@ -92,16 +93,19 @@ impl ReadinessCheck {
         if self.is_ready {
             return false;
         }
+
         let reaches_quorum = cx.reaches_quorum(now);
         if reaches_quorum && self.willing.len() >= cx.voters().quorum() {
             self.is_ready = true;
             reply(cx, self.from, &self.request, None);
             return false;
         }
+
         if now >= self.until {
             reply(cx, self.from, &self.request, Some(TransferRejection::NoQuorum));
             return true;
         }
+
         let mut voters = cx.peers.ids();
         voters.retain(|id| !reaches_quorum || !self.willing.contains(id));
         let priority = cx.own_priority(now);
@@ -120,6 +124,7 @@ impl ReadinessCheck {
     ) -> bool {
         let Some(sent_at) = self.poll.match_reply(from, reply.request_id) else { return false };
         self.highest_term = self.highest_term.max(reply.term);
+
         // A voter that is still in contact with the leader will be freed by the release, and a
         // voter that outranks the target will vote for it anyway.
         let willing = matches!(
@@ -131,6 +136,7 @@ impl ReadinessCheck {
         if willing {
             self.willing.insert(from);
         }
+
         cx.report_round_trip(now, from, now.since(sent_at));
         true
     }
