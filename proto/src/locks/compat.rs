@@ -177,6 +177,7 @@ pub fn request_from_claim(claim: &LockClaim, unix_ms: u64) -> Option<LockRequest
         LegacyLockOp::Move { to } => LockOp::Move { to },
         LegacyLockOp::Settle => return None,
     };
+
     Some(LockRequest {
         term: claim.term,
         id: claim.request_id,
@@ -246,6 +247,7 @@ pub fn claim_from_request(request: &LockRequest) -> Option<LockClaim> {
         | LockOp::Break { .. }
         | LockOp::ForgetJob { .. } => return None,
     };
+
     Some(LockClaim {
         term: request.term,
         request_id: request.id,

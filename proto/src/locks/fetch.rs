@@ -56,6 +56,7 @@ impl Fetch {
             self.source = Some((source, now));
             self.retry = Retry::default();
         }
+
         if !self.retry.fire(now) {
             return None;
         }
@@ -89,6 +90,7 @@ impl Fetch {
         let position_before = replica.position();
         let transfer = Transfer { term: max_term, intact_at: None, ..transfer.clone() };
         let ends_window = replica.receive(&transfer, 0);
+
         if replica.position() > position_before {
             self.retry.unanswered = 0;
             self.source = self.source.map(|(source, _)| (source, now));

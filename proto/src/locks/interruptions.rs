@@ -59,6 +59,7 @@ impl Interruptions {
         if candidate.is_none_or(|candidate| candidate.addresses.is_empty()) {
             return;
         }
+
         let deadline = received_at + from_millis(valid_ms);
         let outage = Outage { since: received_at, takes_effect_at: deadline - ADDRESS_MARGIN };
         match self.holders.get_mut(&(lock, attempt)) {
@@ -73,6 +74,7 @@ impl Interruptions {
                 holder.outage = outage;
             }
         }
+
         // A TTL that congestion has raised falls again, and would not ride out the next stall.
         if matches!(ttl, Some(Ttl::Fixed { .. })) || from_millis(ttl_ms) > MAX_CONGESTED_TTL {
             self.stalls.forget_within(lock, from_millis(ttl_ms).saturating_sub(ADDRESS_MARGIN));

@@ -70,6 +70,7 @@ impl JobTracker {
         if [unnamed.user, UserName::ROOT, UserName::ANONYMOUS].contains(&user) {
             return;
         }
+
         if self.logins.len() >= MAX_JOBS && !self.logins.contains_key(&(lock, uid)) {
             self.logins.pop_first();
         }
@@ -105,6 +106,7 @@ impl JobTracker {
         {
             return None;
         }
+
         let started_ms = invocation.due_ms.saturating_add(waited_ms);
         let run = Run {
             token,
@@ -116,6 +118,7 @@ impl JobTracker {
             exit_status: None,
             duration_ms: None,
         };
+
         replica.append(cx.term, Change::Run { lock, run });
         self.details_mut(token).invoked_ms = Some(invoked_ms);
         Some(LockEvent::JobStarted { job: JobKey::new(lock, &invocation), node, token })
@@ -135,9 +138,11 @@ impl JobTracker {
         let node = request.from.node;
         let attempt = request.attempt;
         let Report { outcome, exit_status, duration_ms } = report;
+
         let own_runs =
             replica.table().jobs().runs(lock).filter(|run| request.is_from(run.node, run.attempt));
         let recorded_run = own_runs.max_by_key(|run| run.token).copied();
+
         let caller = request.from.caller;
         let run = match (recorded_run, unrecorded_token) {
             _ if matches!(outcome, Outcome::Running | Outcome::Lost) => return None,
@@ -169,6 +174,7 @@ impl JobTracker {
                 if !make_room(cx, replica, lock, &invocation) {
                     return None;
                 }
+
                 self.details_mut(token).invoked_ms =
                     Some(clock_ms(cx.now).saturating_sub_unsigned(ago_ms));
                 Run {
@@ -184,6 +190,7 @@ impl JobTracker {
             }
             _ => return None,
         };
+
         Some(end_run(
             cx,
             replica,
@@ -214,6 +221,7 @@ impl JobTracker {
         if invocation.force {
             return None;
         }
+
         // The history of `uid-N` remains separate if the table had no room to move it.
         let unnamed = uid.map_or(invocation.user, UserName::from_uid);
         let users = [UserName::ROOT, invocation.user, unnamed];
@@ -223,11 +231,13 @@ impl JobTracker {
             .filter(|run| ignore_users || users.contains(&run.invocation.user))
             .filter(|run| is_final(run, candidate))
             .filter(|run| self.matches(run, candidate));
+
         let Some(run) = matching.max_by_key(|run| (run.outcome == Outcome::Finished, run.token))
         else {
             let job = table.jobs().get(JobKey::new(lock, &invocation))?;
             return predates_history(job, candidate).then_some(LockResult::TooOld);
         };
+
         if run.invocation.user != invocation.user {
             return Some(LockResult::Done { run: Some(Box::new(*run)), repeated: false });
         }
@@ -319,6 +329,7 @@ fn move_history(cx: LeaderContext, replica: &mut Replica, from: JobKey, to: User
     if known.is_none() && jobs.is_full() {
         return;
     }
+
     let known = known.unwrap_or_default();
     // Copy before forgetting, because a new leader may recover only some of these changes.
     if let Some(at_ms) = job.last_success_ms.filter(|&at_ms| Some(at_ms) > known.last_success_ms) {
@@ -330,6 +341,7 @@ fn move_history(cx: LeaderContext, replica: &mut Replica, from: JobKey, to: User
             replica.append(cx.term, Change::Run { lock: from.lock, run });
         }
     }
+
     replica.append(cx.term, Change::ForgetJob { job: from });
 }
 
@@ -347,10 +359,12 @@ pub(super) fn merge_run(
         Outcome::Running if !is_granted => Run { outcome: Outcome::Lost, ..run },
         _ => run,
     };
+
     let known = table.jobs().runs(lock).find(|known| known.token == run.token);
     if known.is_none_or(|known| certainty(known) < certainty(&run)) {
         replica.append(cx.term, Change::Run { lock, run });
     }
+
     replica.table().jobs().get(JobKey::new(lock, &run.invocation)).is_some()
 }
 
@@ -374,6 +388,7 @@ pub(super) fn forget(
 ) -> bool {
     let table = replica.table();
     let token = table.grant(lock).map(|grant| grant.token);
+
     let mut keys = Vec::new();
     for (key, job) in table.jobs().named(lock) {
         if user.is_some_and(|user| user != key.user) {
@@ -384,6 +399,7 @@ pub(super) fn forget(
         }
         keys.push(key);
     }
+
     for job in keys {
         replica.append(cx.term, Change::ForgetJob { job });
     }
@@ -402,12 +418,14 @@ pub(super) fn make_room(
     if jobs.get(JobKey::new(lock, invocation)).is_some() {
         return true;
     }
+
     if !jobs.is_full()
         && jobs.count_for(invocation.user) < MAX_JOBS_PER_USER
         && (invocation.user == UserName::ROOT || jobs.count_unprivileged() < MAX_UNPRIVILEGED_JOBS)
     {
         return true;
     }
+
     let Some(job) = evictable(jobs, invocation, cx.unix_ms) else { return false };
     replica.append(cx.term, Change::ForgetJob { job });
     true

@@ -120,10 +120,12 @@ impl Leader {
         if status.term < self.first_term {
             return;
         }
+
         // Another vote store under the same name knows nothing of the voter's promises.
         if !cx.voters.contains_store(voter, status.store) {
             return;
         }
+
         self.promise_reports.record(cx.now, voter, age, cx.drift_ppm);
     }
 
@@ -152,6 +154,7 @@ impl Leader {
         if !self.replication.is_recovered() {
             return Vec::new();
         }
+
         let mut manager = self.manager.take().unwrap_or_else(|| {
             let mut manager =
                 LockManager::new(self.since, self.first_term, cx.drift_ppm, shared.replica);
@@ -160,11 +163,13 @@ impl Leader {
             }
             manager
         });
+
         let version_before = shared.replica.version();
         let missed = self.replication.take_missed();
         if let Some(missed) = &missed {
             manager.merge(self.manager_context(cx, lease, shared), shared.replica, missed);
         }
+
         let mut responses = Vec::new();
         while let Some((received_at, from, mut request)) = self.inbox.pop_front() {
             // A client counts its grant from when it sent the request, so any time spent waiting for
@@ -185,6 +190,7 @@ impl Leader {
                 }
             }
         }
+
         manager.tick(self.manager_context(cx, lease, shared), shared.replica);
         if shared.replica.version() != version_before || missed.is_some() {
             // Tick again, because the new changes count as committed already if most voters run
@@ -192,6 +198,7 @@ impl Leader {
             manager.tick(self.manager_context(cx, lease, shared), shared.replica);
             self.replicate(cx, lease, shared);
         }
+
         shared.outputs.extend(iter::from_fn(|| manager.poll_event()).map(Output::Notify));
         responses.extend(iter::from_fn(|| manager.poll_response()));
         let local_responses = self.send_responses(cx.now, lease.term, responses, shared.outputs);
@@ -199,6 +206,7 @@ impl Leader {
             shared.outputs.push_back(Output::Election(ElectionOutput::RaiseTerm));
         }
         self.manager = Some(manager);
+
         if self.track_lag(cx, shared) {
             let lagging = ElectionOutput::Lagging(self.lagging.clone());
             shared.outputs.push_back(Output::Election(lagging));
@@ -207,6 +215,7 @@ impl Leader {
             let permission = ElectionOutput::AllowVoterChange(cx.voters.id);
             shared.outputs.push_back(Output::Election(permission));
         }
+
         local_responses
     }
 
@@ -227,10 +236,12 @@ impl Leader {
         let reachable_voters = cx.voters.ids().filter(|&id| cx.members.is_reachable(id));
         let round_trip =
             reachable_voters.map(|id| cx.members.distance(id)).max().unwrap_or_default();
+
         let commit_index = self.replication.committed(shared.quorum(cx), shared.replica);
         let is_stalled = self.uncommitted.0.is_some_and(|(index, at)| {
             index > commit_index && cx.now.since(at) > MAX_COMMIT_TIME + round_trip * 2
         });
+
         LeaderContext {
             now: cx.now,
             unix_ms: cx.unix_ms,
@@ -258,28 +269,33 @@ impl Leader {
         let mut local_responses = Vec::new();
         let mut send =
             |to, message| outputs.push_back(Output::Send { to: Destination::Address(to), message });
+
         for Response { to, id, result, was_queued } in responses {
             let response = LockResponse { term, id, result };
             let Some(address) = to.address else {
                 local_responses.push(response);
                 continue;
             };
+
             if to.is_legacy {
                 if let Some(state) = compat::state_from_result(&response.result) {
                     send(address, Message::LockReply(LockReply { term, request_id: id, state }));
                 }
                 continue;
             }
+
             for delay in REPEAT_DELAYS.into_iter().filter(|_| was_queued) {
                 self.repeats.entry(now + delay).or_default().push((address, response.clone()));
             }
             send(address, Message::LockResponse(response));
         }
+
         while let Some(due) = self.repeats.first_entry().filter(|entry| *entry.key() <= now) {
             for (address, response) in due.remove() {
                 send(address, Message::LockResponse(response));
             }
         }
+
         local_responses
     }
 
@@ -301,6 +317,7 @@ impl Leader {
         let last_index = shared.replica.version().index;
         let commit_index = self.replication.committed(shared.quorum(cx), shared.replica);
         self.uncommitted.update(cx.now, commit_index, last_index);
+
         self.unstored.retain(|&id, _| cx.voters.contains(id));
         let mut lagging = BTreeSet::new();
         for (id, stored_index) in self.stored_indexes(cx, shared.replica).collect::<Vec<_>>() {
@@ -309,15 +326,18 @@ impl Leader {
                 self.unstored.remove(&id);
                 continue;
             }
+
             let stored_index = stored_index.unwrap_or(0);
             let unstored = self.unstored.entry(id).or_default();
             unstored.update(cx.now, stored_index, last_index);
+
             let max_lag = MAX_LAG + cx.members.round_trip(id) * 2;
             // A voter that has stored nothing from this leader may need the whole table.
             if unstored.0.is_some_and(|(_, at)| stored_index == 0 || cx.now.since(at) > max_lag) {
                 lagging.insert(id);
             }
         }
+
         mem::replace(&mut self.lagging, lagging) != self.lagging
     }
 
@@ -333,11 +353,13 @@ impl Leader {
                 CommitStall { since: self.since, voters: silent.map(|(id, _)| id).collect() };
             return LockServiceStatus { commit_stall: Some(stall), ..LockServiceStatus::default() };
         };
+
         let commit_stall = self.uncommitted.0.map(|(index, since)| {
             let behind =
                 self.stored_indexes(cx, replica).filter(|(_, stored)| *stored < Some(index));
             CommitStall { since, voters: behind.map(|(id, _)| id).collect() }
         });
+
         let table = replica.table();
         LockServiceStatus {
             locks: manager

@@ -65,6 +65,7 @@ impl Standing {
             _ => (0, false),
         };
         let health = candidate.map_or(Health::Unchecked, |candidate| candidate.health);
+
         Self {
             fitness: Fitness {
                 is_unable: health == Health::Unable,
@@ -127,35 +128,41 @@ pub(super) fn should_yield<'a>(
     {
         return true;
     }
+
     let own = Standing::of(holder);
     // A client that has only just been given the lock starts its work first, and a holder with the
     // best standing has no reason to look at the queue.
     if holder.is_acquire() || own == Standing::default() {
         return false;
     }
+
     // Only the first waiter matters, because it is the one that would get the lock. Otherwise a
     // settled machine could hand the lock to a more preferred one that has only just recovered.
     let Some(next) = waiters.find(|waiter| waiter.from.node != holder.from.node) else {
         return false;
     };
+
     let Standing { mut fitness, failed_recently, .. } = Standing::of(next);
     // The holder may just be slow to start, as the waiter was. Moving back and forth would keep
     // both from ever finishing.
     if failed_recently && own.fitness.condition == Condition::Failing && !has_passed {
         fitness.condition = Condition::Failing;
     }
+
     if fitness.is_unable {
         return false;
     }
     if fitness != own.fitness {
         return fitness < own.fitness;
     }
+
     if is_stranded(next) {
         return false;
     }
     if own.is_stranded && fitness == Fitness::default() && !failed_recently {
         return true;
     }
+
     let is_preferred = preference(next).zip(preference(holder)).is_some_and(|(new, old)| new < old);
     is_preferred && is_settled(now, next)
 }

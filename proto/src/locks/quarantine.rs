@@ -159,12 +159,14 @@ impl LateRecovery {
             if !was_unread {
                 continue;
             }
+
             match status.health {
                 ReplicaHealth::Intact => self.intact_needed = self.intact_needed.saturating_sub(1),
                 ReplicaHealth::Lost => self.damaged.push(id),
                 ReplicaHealth::Stale | ReplicaHealth::Rescued => {}
             }
         }
+
         (self.unread.len() < unread_before).then(|| self.missed())
     }
 
@@ -177,12 +179,14 @@ impl LateRecovery {
     fn missed(&self) -> MissedChanges {
         let newest = self.newest.table();
         let grants = newest.grants().filter(|&(lock, grant)| !self.is_recovered(lock, grant));
+
         let mut runs = Vec::new();
         for (key, job) in newest.jobs().iter() {
             let known = self.recovered.jobs().get(key).map_or(&[][..], |job| &job.runs);
             let missed = job.runs.iter().filter(|run| !known.contains(run));
             runs.extend(missed.map(|&run| (key.lock, run)));
         }
+
         MissedChanges {
             grants: grants.map(|(lock, &grant)| (lock, grant)).collect(),
             runs,

@@ -180,10 +180,12 @@ impl Replica {
             // lower than that of a diverged replica, which would reject it.
             self.outgoing_snapshot = None;
         }
+
         self.state.table.apply(&change);
         self.state.version = next_version(self.version(), term);
         self.incoming_snapshot =
             self.incoming_snapshot.take().filter(|partial| partial.version > self.state.version);
+
         self.log.push_back(Entry { term, change });
         if self.log.len() > MAX_LOG_LEN
             && let Some(oldest) = self.log.pop_front()
@@ -193,12 +195,14 @@ impl Replica {
             self.outgoing_snapshot =
                 self.outgoing_snapshot.take().filter(|(version, _)| *version >= self.log_base);
         }
+
         self.is_dirty = true;
         self.unwritten_changes =
             self.unwritten_changes.take().filter(|changes| changes.len() < MAX_LOG_LEN);
         if let Some(changes) = &mut self.unwritten_changes {
             changes.push(change);
         }
+
         self.version().index
     }
 
@@ -298,11 +302,13 @@ impl Replica {
         let (version, table) = &*self
             .outgoing_snapshot
             .get_or_insert_with(|| (self.state.version, self.state.table.clone()));
+
         let total = u32::try_from(table.snapshot().count()).unwrap_or(u32::MAX);
         let resumed = position
             .snapshot
             .filter(|&(partial_version, received)| partial_version == *version && received < total);
         let mut offset = resumed.map_or(0, |(_, received)| received);
+
         let mut remaining = table.snapshot().skip(offset as usize).peekable();
         let mut payloads = Vec::new();
         while payloads.len() < WINDOW_SIZE && remaining.peek().is_some() {
@@ -325,6 +331,7 @@ impl Replica {
         } else if !self.out_of_order.iter().any(|buffered| buffered.payload == transfer.payload) {
             push_bounded(&mut self.out_of_order, 2 * WINDOW_SIZE, transfer.clone());
         }
+
         while let Some(index) =
             self.out_of_order.iter().position(|next| !self.is_out_of_order(&next.payload))
             && let Some(next) = self.out_of_order.remove(index)
@@ -333,6 +340,7 @@ impl Replica {
             ends_window |= next.is_last;
         }
         debug_assert!(self.version() >= version_before, "rule 1: a replica's version only rises");
+
         // Check the nonce, because a delayed transfer to an earlier process may predate the loss of
         // the table, and would mark an outdated version as intact.
         if transfer.intact_at.is_some_and(|(target_nonce, version)| {
@@ -340,6 +348,7 @@ impl Replica {
         }) {
             self.set_health(ReplicaHealth::Intact);
         }
+
         ends_window
     }
 
@@ -394,14 +403,17 @@ impl Replica {
             self.incoming_snapshot =
                 Some(PartialSnapshot { version, received: 0, table: Table::default() });
         }
+
         let Some(partial) = &mut self.incoming_snapshot else { return };
         if (partial.version, partial.received) != (version, offset) {
             return;
         }
+
         for change in changes {
             partial.table.apply(change);
         }
         partial.received = offset.saturating_add(changes.len() as u32);
+
         if let Some(complete) = self.incoming_snapshot.take_if(|partial| partial.received >= total)
         {
             self.replace(version, complete.table);

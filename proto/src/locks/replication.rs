@@ -75,6 +75,7 @@ impl Progress {
         if self.retry.unanswered >= MAX_UNANSWERED {
             return self.poll_query(now, term);
         }
+
         // A timer that was only waiting for the replica's disk must not delay new changes.
         if self.retry.unanswered == 0 {
             self.retry = Retry::default();
@@ -82,6 +83,7 @@ impl Progress {
         if !self.retry.fire(now) {
             return Vec::new();
         }
+
         let window = replica.window(term, status.position, Some((nonce, head)));
         window.into_iter().map(TableSync::Transfer).collect()
     }
@@ -189,10 +191,12 @@ impl Replication {
         if self.is_unread((from, status.store)) && status.position.version.term >= self.first_term {
             return;
         }
+
         let Some(progress) = self.voters.get_mut(&(from, status.store)) else { return };
         if status.durable.term >= self.first_term {
             progress.match_index = progress.match_index.max(status.durable.index);
         }
+
         // Send the next window immediately only if the replica has advanced, so that a duplicate
         // status does not trigger a retransmission.
         let has_advanced =
@@ -256,15 +260,19 @@ impl Replication {
         for voter in quorum.voters.voters().iter().filter(|voter| voter.id != quorum.me) {
             self.voters.entry((voter.id, voter.store)).or_default();
         }
+
         let mut messages = Vec::new();
         if let Some(recovery) = self.recovery {
             self.recovery = self.recover(now, term, recovery, quorum, replica, &mut messages);
         }
+
         self.quarantine.take_if(|_| !replica.table().flags().quarantined);
         messages.extend(self.fetch_late_table(now, term));
+
         if self.is_recovered() && self.barrier.is_none_or(|(set, _)| set != quorum.voters.id) {
             self.barrier = Some((quorum.voters.id, replica.version().index));
         }
+
         let head = replica.version();
         let unread: Vec<_> =
             self.voters.keys().copied().filter(|&voter| self.is_unread(voter)).collect();
@@ -276,11 +284,13 @@ impl Replication {
                 progress.retry = Retry::default();
                 continue;
             }
+
             for message in progress.poll(now, term, replica) {
                 messages.push((id, message));
             }
             self.deadline = earliest(self.deadline, progress.retry.due_at);
         }
+
         messages
     }
 
@@ -310,6 +320,7 @@ impl Replication {
         if let Some(source) = recovery.fetch.take_stalled(now) {
             self.on_restart(source);
         }
+
         let statuses = self.statuses();
         let unresponsive = self.voters.iter().filter(|(_, progress)| progress.status.is_none());
         let legacy_count = unresponsive
@@ -337,6 +348,7 @@ impl Replication {
         let count = |health| healths.values().filter(|&&other| other == health).count();
         let intact_count = count(ReplicaHealth::Intact);
         let current_flags = replica.table().flags();
+
         // Require a strict majority. Half of an even-sized set would intersect every majority of
         // that set, but not every majority of the set that preceded the last voter change.
         let majority = quorum.voters.quorum();
@@ -345,16 +357,19 @@ impl Replication {
         // long grants to end.
         let may_be_lost = current_flags.long_grants
             && intact_count + count(ReplicaHealth::Stale) + legacy_count < majority;
+
         let wait = if may_be_lost { WAIT_TO_AVOID_QUARANTINE } else { WAIT_TO_AVOID_SETTLING };
         if may_be_unrecorded && responded_count < quorum.voters.len() && now < majority_at + wait {
             self.deadline = Some(majority_at + wait);
             return Some(recovery);
         }
+
         debug_assert!(
             responded_count >= majority
                 && statuses.iter().all(|(_, status)| status.position.version <= replica.version()),
             "rule 2: a leader adopts the newest table of a majority"
         );
+
         self.quarantine = if count(ReplicaHealth::Rescued) > 0 {
             Some(Quarantine::Rescue)
         } else if current_flags.quarantined {
@@ -372,6 +387,7 @@ impl Replication {
         } else {
             None
         };
+
         let flags = TableFlags {
             settling: current_flags.settling || may_be_unrecorded,
             quarantined: self.quarantine.is_some(),
@@ -381,6 +397,7 @@ impl Replication {
             intact_count >= majority || flags.settling,
             "rule 4: a lost replica counts as unknown, never as empty"
         );
+
         // A cluster that has never used a lock has nothing to write back.
         if replica.version() != TableVersion::default() || flags != current_flags {
             replica.append(term, Change::Flags(flags));

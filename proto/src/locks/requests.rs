@@ -217,10 +217,12 @@ impl Requests {
                 candidate.addresses = candidate.addresses.marked_lapsing();
             }
         }
+
         self.supersede(&command);
         if self.pending.len() >= MAX_PENDING {
             return self.actions.push_back(Action::Reply { number, result: Err(Failure::TooBusy) });
         }
+
         let pending = PendingRequest {
             command,
             received_at: now,
@@ -238,6 +240,7 @@ impl Requests {
         if !matches!(op, LockOp::Acquire { .. } | LockOp::Release { .. } | LockOp::Withdraw) {
             return;
         }
+
         let term = self.target.map_or(0, |target| target.term);
         let same_attempt = self.attempts.range((lock, attempt, 0)..=(lock, attempt, u64::MAX));
         for number in same_attempt.map(|&(.., number)| number).collect::<Vec<_>>() {
@@ -258,6 +261,7 @@ impl Requests {
                 (LockOp::Release { .. }, LockOp::Acquire { .. }) => true,
                 _ => false,
             };
+
             if is_obsolete {
                 self.reply(number, &earlier, Ok((term, Some(LockResult::Free))));
             } else {
@@ -312,6 +316,7 @@ impl Requests {
             != (identity(self.target), self.availability)
             && target.is_some_and(|target| target.is_current);
         (self.target, self.availability) = (target, availability);
+
         let resumed = match target.is_some_and(|target| target.is_heard(now)) {
             true => core::mem::take(&mut self.held_back),
             false => BTreeSet::new(),
@@ -323,6 +328,7 @@ impl Requests {
         due.extend(&resumed);
         due.sort_unstable();
         due.dedup();
+
         for number in due {
             let Some(mut pending) = self.remove(number) else { continue };
             if should_resend || resumed.contains(&number) {
@@ -341,6 +347,7 @@ impl Requests {
             self.reply(number, pending, Err(Failure::TimedOut { leader }));
             pending.reply_deadline = None;
         }
+
         // Keep retransmitting a release after its client has given up. Without it the run would be
         // repeated, and the lock would stay blocked for its TTL.
         let is_release = matches!(pending.command.op, LockOp::Release { .. });
@@ -348,6 +355,7 @@ impl Requests {
         {
             return false;
         }
+
         if self.availability != Availability::Available {
             pending.send_at =
                 pending.send_at.max(pending.received_at + pending.command.job_delay());
@@ -355,11 +363,13 @@ impl Requests {
         if now < pending.send_at {
             return true;
         }
+
         pending.send_at = now + self.retransmit_interval(pending);
         let Some(target) = self.target.filter(|_| !(pending.is_queued && pending.is_replaced))
         else {
             return true;
         };
+
         let id = self.first_id.wrapping_add(number);
         let mut transmission = pending.transmit(now, id, target, self.availability);
         if transmission.is_ok() && pending.command.may_queue() && !target.is_heard(now) {
@@ -367,6 +377,7 @@ impl Requests {
             pending.send_at = now + RETRANSMIT_INTERVAL;
             transmission = Ok(Action::Probe);
         }
+
         match transmission {
             Ok(Action::Probe) if self.actions.back() == Some(&Action::Probe) => {}
             Ok(action) => self.actions.push_back(action),
@@ -444,6 +455,7 @@ impl PendingRequest {
         if self.command.term.is_some_and(|client_term| client_term != term) {
             return Err(Ok((term, None)));
         }
+
         match &mut op {
             LockOp::Acquire { rank, .. } if availability != Availability::Available => {
                 *rank = LAST_RANK;
@@ -452,6 +464,7 @@ impl PendingRequest {
             &mut LockOp::Move { to } if revision >= Some(2) => op = LockOp::Handover { to },
             _ => {}
         }
+
         let unsupported = Err(Failure::Unsupported { leader });
         // A leader of an earlier release treats a service as a plain lock, so express health in its
         // terms: only healthy candidates wait, and an unhealthy holder yields to any of them.
@@ -463,20 +476,24 @@ impl PendingRequest {
                 _ => {}
             }
         }
+
         if is_late
             && revision >= Some(4)
             && let LockOp::Acquire { ttl, rank, waited_ms, wait_ms, job: None } = op
         {
             op = LockOp::Reacquire { ttl, rank, waited_ms, wait_ms };
         }
+
         let age_ms = millis(now.since(self.received_at));
         let request = LockRequest { term, id, age_ms, lock, attempt, op };
+
         let is_new_op = matches!(op, LockOp::Break { .. } | LockOp::ForgetJob { .. });
         let needs_revision = is_new_op
             || matches!(op, LockOp::Move { .. })
             || is_late
             || caller.is_some()
             || candidate.is_some();
+
         let message = match (capability, revision, caller, candidate) {
             (None, ..) => return Ok(Action::Probe),
             (Some(Capability::Table), None, ..) if needs_revision => return Ok(Action::Probe),

@@ -86,11 +86,13 @@ impl RescueFetch {
         if let Some(source) = self.fetch.take_stalled(now) {
             self.survivors.insert(source, None);
         }
+
         let mut messages = Vec::new();
         if self.query_retry.fire(now) {
             let unknown = self.survivors.iter().filter(|(_, version)| version.is_none());
             messages.extend(unknown.map(|(&id, _)| (id, TableSync::Query { term: NO_TERM })));
         }
+
         let newest = self.survivors.iter().max_by_key(|(_, version)| **version);
         match newest.filter(|(_, version)| **version > Some(replica.version())) {
             Some((&source, _)) => {
@@ -99,6 +101,7 @@ impl RescueFetch {
             }
             None => self.fetch.finish(),
         }
+
         messages
     }
 }

@@ -285,18 +285,22 @@ impl LockService {
         if !cx.voters.is_empty() {
             self.on_voters(cx.voters);
         }
+
         if self.leader.as_ref().map(|leader| leader.since) != cx.lease.map(|lease| lease.since) {
             (self.upstream, self.probe_at) = (None, None);
             self.leader = cx.lease.map(|lease| Box::new(self.new_leader(cx, lease)));
         }
+
         self.exchange_revisions(cx);
         let target = self.target(cx);
         self.requests.tick(cx.now, target, cx.availability);
         self.run_request_actions(cx, target);
+
         if let Some(lease) = cx.lease {
             self.lead(cx, lease);
             self.run_request_actions(cx, target);
         }
+
         self.fetch_for_rescue(cx.now);
         self.outputs.extend(self.replica.poll_write(cx.now).map(Output::StoreTable));
     }
@@ -367,10 +371,12 @@ impl LockService {
         if !self.knows_anchors(cx, promise.to, promise.nonce) {
             return None;
         }
+
         // An older leader could not decode the report.
         if !self.knows_anchors(cx, leader, nonce) {
             return None;
         }
+
         Some(cx.now.since(promise.made_at))
     }
 
@@ -407,6 +413,7 @@ impl LockService {
         if cx.voters.contains(sender.id) {
             self.last_heard_at.insert(sender.id, cx.now);
         }
+
         match message {
             Message::LockRequest(_) | Message::JobRequest(_) | Message::ServiceRequest(_) => {
                 self.on_request(cx, sender.id, Some(sender.from), message);
@@ -441,6 +448,7 @@ impl LockService {
         message: &Message,
     ) {
         let Some(leader) = &mut self.leader else { return };
+
         let round_trip = cx.members.distance(node);
         let retransmits = node == cx.me
             || matches!(message, Message::JobRequest(_) | Message::ServiceRequest(_))
@@ -453,6 +461,7 @@ impl LockService {
             stranded_since: cx.members.stranded_since(node),
             ..Requester::local(node)
         };
+
         let request = match message {
             Message::LockRequest(request) => Some(**request),
             Message::JobRequest(job) => {
@@ -469,6 +478,7 @@ impl LockService {
             }
             _ => None,
         };
+
         if let Some(request) = request {
             leader.on_request(cx.now, from, request);
         }
@@ -554,6 +564,7 @@ impl LockService {
                 heard_at: Some(cx.now),
             });
         }
+
         let LastLeader { id, nonce, term, is_current } = cx.last_leader?;
         Some(Target {
             leader: id,
@@ -603,11 +614,13 @@ impl LockService {
             &Some(Rescue::Marked { at, previous_health }) => (at, previous_health),
             _ => (now, self.replica.health()),
         };
+
         self.replica.set_health(ReplicaHealth::Rescued);
         if self.replica.is_written() {
             self.rescue = None;
             return RescueProgress::Ready { term: self.replica.version().term };
         }
+
         self.rescue = Some(Rescue::Marked { at, previous_health });
         RescueProgress::Writing(at)
     }
@@ -671,6 +684,7 @@ impl LockService {
             }
             _ => {}
         }
+
         Screening::Pass
     }
 
@@ -772,6 +786,7 @@ impl LockService {
             self.probe_at = None;
             return;
         }
+
         let is_urgent = cx.is_changing_voters
             || self.leader.as_ref().is_some_and(|leader| leader.has_requests());
         let probe_at = *self.probe_at.get_or_insert(cx.now + PROBE_DELAY);

@@ -109,11 +109,13 @@ impl Tenures {
         if !has_failed || now.since(since) >= CRASH_WINDOW {
             return;
         }
+
         let mut streak = earlier.unwrap_or_default();
         streak.length += 1;
         streak.nodes.insert(node);
         streak.ended_at = now;
         streak.successors = [streak.successors[1], successor];
+
         self.streaks.retain(|_, streak| now.since(streak.ended_at) < CRASH_WINDOW * 2);
         if self.streaks.len() < MAX_LOCKS {
             self.streaks.insert(lock, streak);
@@ -170,6 +172,7 @@ impl Tenures {
         if has_failed {
             push_bounded(&mut failures, CRASH_COUNT, now);
         }
+
         if !failures.is_empty() && self.records.len() < MAX_LOCKS {
             self.records.insert((lock, node), Record { ended_at: now, has_passed, failures });
         }
@@ -213,6 +216,7 @@ impl Tenures {
                 failing.entry(lock).or_default().push(node);
             }
         }
+
         for (&lock, streak) in &self.streaks {
             let since = held_since(lock).unwrap_or(now);
             if streak.length >= CRASH_COUNT && streak.is_unbroken(now, since) {

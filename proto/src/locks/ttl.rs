@@ -93,6 +93,7 @@ impl GrantDuration {
     ) -> Self {
         let lease = cx.lease.max(holder.min_lease);
         let round_trip = holder.round_trip.max(cx.round_trip);
+
         match ttl {
             Ttl::Fixed { ms } => Self::of(cx, from_millis(ms)),
             Ttl::Auto { .. } if holder.candidate.as_ref().is_some_and(gets_address_ttl) => {
@@ -105,6 +106,7 @@ impl GrantDuration {
                     ttl = round_up(congested, ADDRESS_TTL_STEP_MS);
                     cause = Some(TtlCause::Congestion(renewal_time));
                 }
+
                 let duration = Self::of(cx, ttl);
                 Self { required: duration.length.min(MIN_ADDRESS_GRANT), cause, ..duration }
             }
@@ -192,6 +194,7 @@ fn address_ttl(
         let is_raised = shortest > MIN_ADDRESS_GRANT + Duration::from_millis(100);
         return (shortest, is_raised.then_some(TtlCause::ClockDrift));
     }
+
     let cause = match address_ttl_covering(lease, drift_ppm) > shortest {
         true => TtlCause::Lease(lease),
         false => TtlCause::RoundTrip(round_trip),

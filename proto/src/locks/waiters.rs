@@ -60,9 +60,11 @@ impl Request {
             }
             op => (op, false),
         };
+
         let waited_ms = if let LockOp::Acquire { waited_ms, .. } = op { waited_ms } else { 0 };
         let invoked_ms =
             clock_ms(now).saturating_sub_unsigned(waited_ms.saturating_add(age_ms.into()));
+
         Self {
             from,
             id,
@@ -163,13 +165,16 @@ impl Waiters {
         if self.requests.len() >= MAX_WAITERS {
             return false;
         }
+
         self.queues.entry(request.lock).or_default().insert(request.queue_position());
         self.attempts.extend(request.is_acquire().then(|| request.attempt_key()));
+
         let mut queued_until = request.deadline();
         if request.from.retransmits {
             let interval = queued_retransmit_interval(self.requests.len() + 1);
             queued_until = queued_until.min(request.received_at + interval * 2 + RETRANSMIT_MARGIN);
         }
+
         self.deadlines.insert((queued_until, request.key()));
         self.requests.insert(request.key(), Request { was_queued: true, queued_until, ..request });
         true

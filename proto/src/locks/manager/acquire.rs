@@ -32,6 +32,7 @@ impl LockManager {
             waiters
                 .sort_by_key(|waiter| !waiter.is_acquire() || Some(waiter.from.node) != successor);
         }
+
         for waiter in waiters {
             let decision = self.evaluate(cx, replica, &waiter);
             if !matches!(decision, Decision::Wait(_)) {
@@ -75,6 +76,7 @@ impl LockManager {
     ) -> Decision {
         let lock = request.lock;
         let job = job.map(|invocation| self.pending_invocation(cx, request, invocation));
+
         if let Some((grant, lease)) = replica.table().grant(lock).zip(self.leases.get_mut(&lock)) {
             // The bound may be a remainder. Until the holder renews, assume that it is like its waiter.
             lease.ttl.get_or_insert_with(|| {
@@ -96,6 +98,7 @@ impl LockManager {
                 return Decision::Commit(result);
             }
         }
+
         if state != LockResult::Free {
             return Decision::Wait(state);
         }
@@ -103,12 +106,14 @@ impl LockManager {
         if Standing::of(request).fitness.is_unable {
             return Decision::Wait(state);
         }
+
         if let Some(job) = &job {
             let has_room = jobs::make_room(cx, replica, lock, &job.invocation);
             if !has_room {
                 return Decision::Reply(LockResult::TooMany(Limit::Jobs));
             }
         }
+
         let Some(token) = self.issue_token(cx.term) else {
             return Decision::Reply(LockResult::TooMany(Limit::Locks));
         };
@@ -173,6 +178,7 @@ impl LockManager {
             replica.table().grant(request.lock).is_none(),
             "rule 6: a grant ends before its lock is granted again"
         );
+
         let GrantDuration { length, bound_ms, is_short, .. } =
             self.duration(cx, replica.table(), request, ttl);
         let grant = Grant {
@@ -183,6 +189,7 @@ impl LockManager {
             bound_ms,
             is_short,
         };
+
         let index = replica.append(cx.term, Change::Grant { lock: request.lock, grant });
         let expires = cx.now + request.grant_length(length);
         self.leases.insert(request.lock, Lease::new(cx.now, expires, index, true));

@@ -49,15 +49,18 @@ impl LockManager {
         let lease = self.leases.get(&request.lock);
         let renewal_time = lease.map_or(Duration::ZERO, |lease| lease.latency.round_trip());
         let mut duration = GrantDuration::new(cx, self.drift_ppm, &request.from, ttl, renewal_time);
+
         // A new leader counts a job's bound from its election anyway, so an anchored bound would
         // only keep the job from renewing while the quorum is stalled.
         if is_for_job(table, request) {
             duration.bound_ms = duration.bound_ms.max(anchor::MAX_ANCHORED_MS + 1);
         }
+
         // Limit the recorded bound too, or the next leader would give a dead waiter the full TTL.
         if request.was_queued {
             duration.bound_ms = duration.bound_ms.min(millis(UNCONFIRMED_TTL));
         }
+
         debug_assert_eq!(
             duration.is_short,
             cx.legacy_voter.is_some(),
@@ -78,12 +81,14 @@ impl LockManager {
         let lock = request.lock;
         let Some(grant) = replica.table().grant(lock) else { return };
         let Some(lease) = self.leases.get_mut(&lock) else { return };
+
         let needed =
             Grant { ttl, bound_ms: duration.bound_ms, is_short: duration.is_short, ..grant };
         let adjustment = Adjustment { lock, recorded: grant, needed };
         if needed.bound_ms >= grant.bound_ms {
             lease.oversized_since = None;
         }
+
         if needed.bound_ms > grant.bound_ms || adjustment.lifts_legacy_limit() {
             raise(cx, replica, lease, adjustment, duration.required);
         } else if needed != grant {
@@ -154,12 +159,14 @@ fn raise(
         ..needed
     };
     let index = replica.append(cx.term, Change::Grant { lock, grant });
+
     if adjustment.lifts_legacy_limit()
         || lease.safe_bound_ms(cx, recorded.bound_ms) < millis(required)
     {
         lease.index = index;
         return;
     }
+
     // A bound rises when the link has slowed down, which is just when a holder cannot afford to wait.
     lease.raises.retain(|raise| raise.index > cx.commit_index);
     lease.raises.push(Raise { index, previous_ms: recorded.bound_ms });
@@ -180,6 +187,7 @@ fn lower(
     if may_be_fluctuation && cx.now < oversized_since + LOWERING_DELAY {
         return;
     }
+
     // If the TTL changed faster than a commit, each fall would be followed by another rise, and the
     // holder would never get its response.
     if !lease.is_committed(cx) {
@@ -193,6 +201,7 @@ fn lower(
     if lease.expires > cx.anchor + from_millis(needed.bound_ms) {
         return;
     }
+
     replica.append(cx.term, Change::Grant { lock, grant: needed });
 }
 
@@ -210,6 +219,7 @@ fn lower_to_remainder(cx: LeaderContext, replica: &mut Replica, lock: LockName, 
     if needs_full_bound(replica.table(), lock, &grant) {
         return;
     }
+
     // Count from the anchor, as the next leader does once the bound is anchored, and round up.
     let bound_ms = millis(cx.anchor.until(lease.expires)).saturating_add(1);
     let gain = from_millis(grant.bound_ms.saturating_sub(bound_ms));
@@ -217,6 +227,7 @@ fn lower_to_remainder(cx: LeaderContext, replica: &mut Replica, lock: LockName, 
     if gain + CHECKPOINT_INTERVAL < CHECKPOINT_GAIN {
         return;
     }
+
     // A holder that returns must raise its bound again, which failing disks would prevent. So a
     // trial change is committed first. It starts one interval early, so that it costs no time.
     let trial_index = lease.ensure_trial_write(cx, replica);

@@ -26,9 +26,11 @@ impl LockManager {
             let mut waiters = self.waiters.acquirers(request.lock);
             return !is_blocked && waiters.any(|waiter| !Standing::of(waiter).fitness.is_unable);
         }
+
         if !is_blocked {
             self.arrange_return(cx, request);
         }
+
         let Some(lease) = self.leases.get_mut(&request.lock) else { return false };
         let waiters = self.waiters.acquirers(request.lock);
         if !placement::should_yield(cx.now, request, lease.has_passed, lease.successor, waiters) {
@@ -38,9 +40,11 @@ impl LockManager {
         if is_blocked {
             return false;
         }
+
         if request.from.candidate.is_some_and(|candidate| !candidate.health.is_healthy()) {
             return true;
         }
+
         // Failing disks go unnoticed for as long as nothing is written, so healthy work is stopped
         // only once a change has been committed for the purpose.
         let trial_index = lease.ensure_trial_write(cx, replica);
@@ -53,6 +57,7 @@ impl LockManager {
         if !reports_failed_program(holder) {
             return;
         }
+
         let lock = holder.lock;
         let Some(lease) = self.leases.get_mut(&lock) else { return };
         let mut waiters = self.waiters.acquirers(lock);
@@ -65,6 +70,7 @@ impl LockManager {
         ) {
             return;
         }
+
         let proven = waiters.find(|waiter| {
             waiter.from.node != holder.from.node
                 && Standing::of(waiter).fitness == Fitness::default()
@@ -81,14 +87,17 @@ impl LockManager {
         if requesters_grant(table, release).is_none() {
             return;
         }
+
         let (lock, node) = (release.lock, release.from.node);
         let Some(lease) = self.leases.get(&lock) else { return };
         let has_failed = reports_failed_program(release);
         let successor = self.waiters.acquirers(lock).next().map(Standing::of);
         // The release of a plain lock has a candidate only if its program has failed.
         self.tenures.update_streak(cx.now, lock, node, lease.since, has_failed, successor);
+
         let Some(candidate) = release.from.candidate else { return };
         self.tenures.record_end(cx.now, lock, node, lease.has_passed, has_failed);
+
         let is_serving =
             candidate.evidence.is_some_and(|evidence| evidence.stage == Stage::Serving);
         // An address implies a server, which has not done its work by exiting.
@@ -111,6 +120,7 @@ impl LockManager {
         let holder = self.service_holders.get(&lock).map(|(request, _)| request);
         let mut waiters = self.waiters.acquirers(lock).filter(|waiter| waiter.from.node == to);
         let Some(lease) = self.leases.get_mut(&lock) else { return LockResult::Free };
+
         if !waiters.clone().any(|waiter| placement::can_move(holder, waiter)) {
             let is_drained = waiters.any(|waiter| Standing::of(waiter).fitness.is_drained);
             return if is_drained { LockResult::Drained } else { state };
@@ -118,6 +128,7 @@ impl LockManager {
         if let Some(obstacle) = obstacle {
             return obstacle;
         }
+
         lease.successor = Some(to);
         lease.trial_index = Some(append_no_op(cx, replica));
         LockResult::Moving

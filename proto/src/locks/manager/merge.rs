@@ -20,6 +20,7 @@ impl LockManager {
         for &(lock, run) in &missed.runs {
             is_complete &= jobs::merge_run(cx, replica, lock, run);
         }
+
         // Otherwise a holder that has already left would block its lock, and a job that has
         // finished would be repeated. The releases are kept for a later merge.
         for request in self.unmatched_releases.clone() {
@@ -27,6 +28,7 @@ impl LockManager {
                 self.release(cx, replica, &request, report);
             }
         }
+
         if is_complete {
             self.end_quarantine(cx, replica);
         }
@@ -58,6 +60,7 @@ impl LockManager {
             // Even a higher token gives way otherwise, because it may never have been committed.
             Some(_) => self.expire_grant(cx, replica, lock),
         }
+
         let index = replica.append(cx.term, Change::Grant { lock, grant });
         let expires = cx.now + from_millis(grant.bound_ms).min(MAX_TTL);
         let lease = self.leases.entry(lock).or_insert(Lease::new(cx.now, expires, index, false));

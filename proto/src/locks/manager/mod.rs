@@ -83,12 +83,14 @@ impl LockManager {
         let flags = replica.table().flags();
         let index = replica.version().index;
         let is_complete = !flags.settling && !flags.quarantined;
+
         let mut leases = BTreeMap::new();
         for (lock, grant) in replica.table().grants() {
             let expires = since + from_millis(grant.bound_ms).min(MAX_TTL);
             let lease = Lease::new(since, expires, index, is_complete);
             leases.insert(lock, Lease { has_passed: true, ..lease });
         }
+
         Self {
             first_term,
             drift_ppm,
@@ -139,21 +141,25 @@ impl LockManager {
         if !(self.first_term..=cx.term).contains(&request.term) {
             return;
         }
+
         let request = Request::new(cx.now, from, request);
         // Only these show that the node also hears this leader.
         if matches!(request.op, LockOp::Acquire { .. } | LockOp::Watch { .. }) {
             self.set_reachable(from.node, true);
         }
         self.tick(cx, replica);
+
         let Request { lock, op, .. } = request;
         if self.is_outdated(replica.table(), &request) {
             // If the client is in fact still waiting, it retries.
             return self.respond(&request, LockResult::Free);
         }
+
         let version_before = replica.version();
         if let Some(caller) = from.caller {
             self.jobs.learn_login(cx, replica, lock, caller);
         }
+
         let mut successor = None;
         let decision = match op {
             LockOp::Acquire { .. } | LockOp::Reacquire { .. } | LockOp::Watch { .. } => {
@@ -193,6 +199,7 @@ impl LockManager {
                 false => Decision::Reply(self.lock_state(cx, replica.table(), lock)),
             },
         };
+
         self.apply_decision(cx, replica, request, decision);
         if replica.version() != version_before {
             self.wake_waiters(cx, replica, lock, successor);
@@ -210,6 +217,7 @@ impl LockManager {
             self.checkpoint_at = cx.anchor + bounds::CHECKPOINT_INTERVAL;
             self.lower_silent_bounds(cx, replica);
         }
+
         while let Some(waiter) = self.waiters.take_overdue(cx.now) {
             let decision = match self.waiters.is_reachable(waiter.from.node) {
                 true => self.evaluate(cx, replica, &waiter),
@@ -217,6 +225,7 @@ impl LockManager {
             };
             self.apply_decision(cx, replica, waiter, decision);
         }
+
         while let Some(first) =
             self.uncommitted.first_entry().filter(|first| first.key().0 <= cx.commit_index)
         {
@@ -249,6 +258,7 @@ impl LockManager {
         let own_lease = requesters_grant(table, request).and(self.leases.get(&request.lock));
         let last_request = own_lease.and_then(|lease| lease.last_request);
         let is_superseded = last_request.is_some_and(|id| request.precedes(id));
+
         match request.op {
             LockOp::Acquire { .. } => {
                 // The holder has renewed since, and would otherwise queue behind itself.

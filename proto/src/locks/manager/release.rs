@@ -24,10 +24,12 @@ impl LockManager {
             let unrecorded = token.filter(|&token| self.is_inherited(token));
             self.events.extend(self.jobs.report(cx, replica, request, unrecorded, report));
         }
+
         if let Some(token) = token {
             self.revoke(cx, replica, lock, Outcome::Interrupted);
             self.events.push_back(LockEvent::Released { lock, holder: request.from.node, token });
         }
+
         Decision::Commit(LockResult::Free)
     }
 
@@ -43,6 +45,7 @@ impl LockManager {
         if !quarantined {
             self.unmatched_releases.clear();
         }
+
         let expired = self.leases.iter().filter(|(_, lease)| lease.expires <= cx.now);
         for (lock, successor) in
             expired.map(|(&lock, lease)| (lock, lease.successor)).collect::<Vec<_>>()
@@ -50,11 +53,13 @@ impl LockManager {
             self.expire_grant(cx, replica, lock);
             self.wake_waiters(cx, replica, lock, successor);
         }
+
         let free_locks: Vec<LockName> =
             self.waiters.locks().filter(|lock| !self.leases.contains_key(lock)).collect();
         for lock in free_locks {
             self.wake_waiters(cx, replica, lock, None);
         }
+
         let block_ends =
             [self.settling_until(replica.table()), self.quarantined_until(replica.table())];
         let leases = self.leases.values().map(|lease| lease.expires);
@@ -87,11 +92,13 @@ impl LockManager {
         let Some((grant, lease)) = grant.zip(self.leases.get(&lock)) else {
             return Decision::Commit(self.held_or_free(cx, replica.table(), lock));
         };
+
         let silence = cx.now.since(lease.renewed_at);
         if silence < STALE_AFTER {
             let (by, ago_ms) = (grant.node, millis(silence));
             return Decision::Reply(LockResult::RecentlyRenewed { by, ago_ms });
         }
+
         self.expire_grant(cx, replica, lock);
         Decision::Commit(LockResult::Broken)
     }
@@ -109,6 +116,7 @@ impl LockManager {
         let lease = self.leases.remove(&lock)?;
         self.tenures.keep_recovery(cx.now, lock, lease.since);
         let grant = replica.table().grant(lock)?;
+
         if let Some(run) = replica.table().run_in_progress(lock) {
             let duration_ms =
                 (outcome != Outcome::Lost).then(|| millis_u64(cx.now.since(lease.since)));
@@ -119,6 +127,7 @@ impl LockManager {
                 Run { outcome, duration_ms, ..run },
             ));
         }
+
         replica.append(cx.term, Change::Release { lock });
         Some(grant)
     }

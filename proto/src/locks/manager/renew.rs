@@ -27,6 +27,7 @@ impl LockManager {
         let (recorded_grant, flags) = (replica.table().grant(lock), replica.table().flags());
         let mut is_holder =
             requesters_grant(replica.table(), request).is_some_and(|grant| grant.token == token);
+
         if let Some(report) = report {
             // This leader records every run that it starts. Anyone else's token is taken on trust
             // only while the table is known to be incomplete.
@@ -49,10 +50,12 @@ impl LockManager {
             );
             is_holder = true;
         }
+
         let Some(lease) = self.leases.get_mut(&lock).filter(|_| is_holder) else {
             let state = self.held_or_free(cx, replica.table(), lock);
             return if report.is_some() { Decision::Commit(state) } else { Decision::Reply(state) };
         };
+
         lease.accepts_retry = false;
         if worked_ms > 0 {
             lease.since = request.sent_at - from_millis(worked_ms);
@@ -61,6 +64,7 @@ impl LockManager {
             lease.is_done = true;
             lease.index = replica.version().index;
         }
+
         Decision::Holder(token)
     }
 
@@ -93,6 +97,7 @@ impl LockManager {
         let grant =
             requesters_grant(replica.table(), &request).filter(|grant| grant.token == token);
         let Some(grant) = grant else { return self.respond(&request, LockResult::Free) };
+
         let ttl = match request.op {
             LockOp::Renew { ttl: Some(ttl), .. } => ttl,
             _ => grant.ttl,
@@ -108,6 +113,7 @@ impl LockManager {
         let recorded_ms = replica.table().grant(lock).map_or(0, |grant| grant.bound_ms);
         let bound_ms = lease.safe_bound_ms(cx, recorded_ms);
         let deadline = (cx.now + granted_length).min(anchor::latest_deadline(cx, bound_ms));
+
         lease.renewed_at = cx.now;
         lease.ttl = Some(length);
         lease.expires = lease.expires.max(deadline);
@@ -129,11 +135,13 @@ impl LockManager {
             // so leave the request to be retransmitted.
             return;
         }
+
         debug_assert!(cx.now < cx.lease_end, "rule 5: only a leader with a lease responds");
         debug_assert!(
             recorded_ms >= millis(granted_length),
             "rule 7: the recorded bound covers every deadline"
         );
+
         if request.from.candidate.is_some() && lease.last_request == Some(request.id) {
             lease.latency.on_response(cx.now, request.id);
         }
@@ -141,6 +149,7 @@ impl LockManager {
         if matches!(ttl, Ttl::Fixed { .. }) {
             request.from.stranded_since.take_if(|since| cx.now.since(*since) < length);
         }
+
         let yields = self.prepare_handover(cx, replica, &request);
         let result = LockResult::Granted {
             token,

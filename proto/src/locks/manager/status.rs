@@ -85,6 +85,7 @@ impl LockManager {
             ttl_cause: None,
             completed_at: self.tenures.completed_at(lock),
         };
+
         if let Some((request, duration)) = self.service_holders.get(&lock) {
             service
                 .candidates
@@ -92,6 +93,7 @@ impl LockManager {
             service.ttl = Some(duration.length);
             service.ttl_cause = duration.cause;
         }
+
         for waiter in self.waiters.acquirers(lock) {
             service.candidates.push(candidate_status(now, waiter));
         }
