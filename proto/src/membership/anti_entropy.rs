@@ -151,6 +151,7 @@ impl AntiEntropy {
             self.has_synced = true;
             return None;
         }
+
         let is_allowed = now >= self.next_sync_at.max(backoff.until) && peer.health.is_reachable();
         self.mismatches = self.mismatches.saturating_add(1);
         let chunks = u32::try_from(cx.table.len() / MAX_UPDATES).unwrap_or(u32::MAX);
@@ -163,6 +164,7 @@ impl AntiEntropy {
         if !is_persistent || is_busy || !is_allowed {
             return None;
         }
+
         // Back off now, in case the sync never finishes.
         self.backoffs.entry(peer.id).or_default().until = now + cx.interval() * MIN_BACKOFF;
         let new_sync = Sync {
@@ -176,6 +178,7 @@ impl AntiEntropy {
             chunks: 0,
             changed_nothing: true,
         };
+
         // A stalled sync resumes where it stopped.
         let running = self.running.unwrap_or(new_sync);
         Some(
@@ -222,6 +225,7 @@ impl AntiEntropy {
             return Vec::new();
         }
         self.pulls_served += 1;
+
         // During the first sync, serve only this node's own record (invariant 6). Every member that
         // a new node contacts would otherwise pull its incomplete table.
         let is_first_sync = self.running.is_some() && !self.has_synced;
@@ -230,6 +234,7 @@ impl AntiEntropy {
         if after.is_some() || !is_full(&chunk) {
             return vec![chunk];
         }
+
         // Skip updates that the chunk already contains.
         let last = chunk.last().map(|update| update.member);
         let recent = self.recent_updates(cx).filter(|member| Some(*member) > last);
@@ -253,6 +258,7 @@ impl AntiEntropy {
         if !in_order.all(|(previous, next)| previous < next) {
             return None;
         }
+
         let chunks = running.chunks + 1;
         let digests_match = cx.digest() == running.digest;
         if is_full(updates) && chunks < MAX_CHUNKS && !digests_match {
@@ -261,6 +267,7 @@ impl AntiEntropy {
                 Sync { after, since: now, tries: 0, saw_final_chunk: false, chunks, ..running };
             return Some(self.pull(next, cx));
         }
+
         if running.after.is_some() && !running.saw_final_chunk && !digests_match {
             // In a multi-chunk sync, request the final chunk twice, because ordinary gossip from
             // the peer looks the same.
@@ -268,11 +275,13 @@ impl AntiEntropy {
                 self.pull(Sync { since: now, tries: 0, saw_final_chunk: true, ..running }, cx),
             );
         }
+
         self.running = None;
         self.has_synced = true;
         if chunks > MIN_BACKOFF {
             self.next_sync_at = now + cx.interval() * chunks;
         }
+
         let backoff = self.backoffs.entry(sender).or_default();
         backoff.useless_syncs =
             if running.changed_nothing { backoff.useless_syncs.saturating_add(1) } else { 0 };
@@ -299,6 +308,7 @@ fn chunk<'a>(
             break;
         }
     }
+
     updates.extend(own);
     updates.truncate(count_fitting(&updates));
     updates

@@ -118,6 +118,7 @@ impl FlapDamping {
         let is_recent = |then| now.since(then) < interval * SIMULTANEOUS_RETURN_INTERVALS;
         let returns_with_others = self.last_accepted.is_some_and(is_recent)
             || cx.table.dead_or_unknown().len() > cx.table.reachable();
+
         let returns = self.returns.entry(update.member).or_default();
         if let Some(suppressed) = &mut returns.suppressed {
             if compare((&suppressed.update).into(), update.into()) == Precedence::Wins {
@@ -125,10 +126,12 @@ impl FlapDamping {
             }
             return Return::StillSuppressed;
         }
+
         if returns.last.is_none_or(|last| now.since(last) >= interval * FORGET_INTERVALS) {
             returns.count = 0;
         }
         returns.last = Some(now);
+
         if !returns_with_others && !returns.lost_together {
             returns.count = returns.count.saturating_add(1);
             if let Some(doublings) = returns.count.checked_sub(UNSUPPRESSED_RETURNS + 1) {
@@ -140,6 +143,7 @@ impl FlapDamping {
                 return Return::Suppressed(duration);
             }
         }
+
         self.last_accepted = Some(now);
         Return::Accepted
     }
@@ -151,12 +155,14 @@ impl FlapDamping {
         // With many suppressed members, it takes several intervals to ping them all.
         let turns = self.all_suppressed().count().div_ceil(MAX_PINGED);
         let turns = u32::try_from(turns).unwrap_or(u32::MAX);
+
         let returns = self.returns.get_mut(&id)?;
         let suppressed = returns.suppressed.as_mut()?;
         if cx.since(suppressed.last_heard) > cx.interval() / 2 * MAX_SILENCE.saturating_mul(turns) {
             suppressed.since = cx.now;
         }
         suppressed.last_heard = cx.now;
+
         if cx.now < suppressed.since + suppressed.duration {
             return None;
         }

@@ -110,6 +110,7 @@ impl GossipQueue {
             MemberState::Alive | MemberState::Dead { .. } | MemberState::Left => None,
         };
         let version = (update.sequence, update.incarnation);
+
         let mut superseded = Vec::new();
         let from_member = self.queued.range((update.member, None)..);
         for (&(member, by), queued) in from_member.take_while(|(key, _)| key.0 == update.member) {
@@ -123,6 +124,7 @@ impl GossipQueue {
         for key in superseded {
             self.queued.remove(&key);
         }
+
         let has_capacity = self.queued.len() < MAX_QUEUED;
         if !has_capacity {
             let most_transmitted = self.queued.iter().max_by_key(|(_, queued)| queued.transmits);
@@ -130,6 +132,7 @@ impl GossipQueue {
                 self.queued.remove(&key);
             }
         }
+
         self.next_order += 1;
         let queued = QueuedUpdate { update, transmits: 0, order: self.next_order };
         self.queued.insert((update.member, accuser), queued);
@@ -154,9 +157,11 @@ impl GossipQueue {
             remaining = remaining.saturating_sub(size_of(&update));
             updates.push(update);
         }
+
         if self.queued.is_empty() {
             return updates;
         }
+
         let limit = retransmit_limit(members);
         for key in self.most_urgent(to) {
             let Some(queued) = self.queued.get_mut(&key) else { continue };
@@ -167,6 +172,7 @@ impl GossipQueue {
             if Some(queued.update) == first {
                 continue;
             }
+
             remaining -= size;
             updates.push(queued.update);
             queued.transmits += 1;
@@ -174,6 +180,7 @@ impl GossipQueue {
                 self.queued.remove(&key);
             }
         }
+
         updates
     }
 

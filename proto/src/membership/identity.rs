@@ -126,6 +126,7 @@ impl Identity {
         if is_unknown && !cx.params.open {
             return Err(ChallengeError::Refused);
         }
+
         if let Some(running) = self.challenges.get(&id) {
             if running.address == address {
                 return Ok(false);
@@ -138,6 +139,7 @@ impl Identity {
             }
             self.challenges.remove(&id);
         }
+
         if let Some(reason) = unroutable(address, cx.me.address) {
             return Err(ChallengeError::Unroutable(reason));
         }
@@ -147,6 +149,7 @@ impl Identity {
         if is_unknown && !cx.has_capacity() && cx.table.next_to_evict().is_none() {
             return Err(ChallengeError::MemberLimit);
         }
+
         let challenge = PathChallenge {
             address,
             update,
@@ -171,6 +174,7 @@ impl Identity {
             if challenge.next_at > cx.now {
                 return true;
             }
+
             challenge.tries += 1;
             // While the previous address is silent the member may have moved, so keep trying.
             let may_be_moving = challenge.first_ack_at.is_some() && !challenge.previous_acked;
@@ -179,6 +183,7 @@ impl Identity {
             let backs_off = challenge.tries >= max_pings && cx.table.get(id).is_some();
             challenge.next_at =
                 cx.now + cx.interval() / 4 * if backs_off { BACKOFF_INTERVALS * 4 } else { 1 };
+
             let continues = challenge.tries <= max_pings;
             due.extend(continues.then_some((id, challenge.address)));
             continues
@@ -202,6 +207,7 @@ impl Identity {
         let interval = cx.interval();
         let challenge = self.challenges.get_mut(&id)?;
         let member = cx.table.get(id);
+
         if ping.purpose == Purpose::PreviousAddress {
             let is_current_process = |member: &Member| {
                 member.nonce == Some(boot.nonce) && member.address() == Some(from)
@@ -212,12 +218,14 @@ impl Identity {
         if ping.purpose != Purpose::Challenge || challenge.address != from {
             return None;
         }
+
         let Some(member) = member else {
             let update = self.challenges.remove(&id)?.update;
             let update = update.filter(|update| update.sequence == boot.sequence);
             let incarnation = update.map_or(0, |update| update.incarnation);
             return Some(Validated::NewMember { incarnation });
         };
+
         let new_process = !member.is_boot(boot);
         if new_process
             && member.highest_sequence() > Some(boot.sequence)
@@ -225,6 +233,7 @@ impl Identity {
         {
             return None;
         }
+
         let addrs = &member.addrs;
         let returns_to_declared = if new_process {
             addrs.is_declared_addr(from) && !addrs.is_confirmed()
@@ -247,12 +256,14 @@ impl Identity {
                 // single process may have two addresses. Keep the challenge until its backoff ends.
                 return new_process.then_some(Validated::SecondProcess);
             }
+
             if cx.since(first_ack_at) < interval / 2
                 || cx.since(last_seen) < interval * SILENCE_INTERVALS
             {
                 return Some(Validated::CheckPrevious(previous));
             }
         }
+
         self.challenges.remove(&id);
         Some(Validated::Address { new_process })
     }

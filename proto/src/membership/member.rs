@@ -201,10 +201,12 @@ impl Member {
         if !self.is_boot(boot) {
             return Sender { is_known_addr, trust: Trust::Unproven, ..sender };
         }
+
         self.last_heard = Some(now);
         if self.address() == Some(from) {
             self.nonce = Some(boot.nonce);
         }
+
         let is_known = self.nonce == Some(boot.nonce);
         let counts_in_elections = self.addrs.note_datagram(now, from, is_known);
         let trust = match (is_known, counts_in_elections) {

@@ -53,6 +53,7 @@ pub(super) fn compare(current: Claim, incoming: Claim) -> Precedence {
     if incoming.sequence != current.sequence {
         return wins_if(incoming.sequence > current.sequence);
     }
+
     let is_newer = incoming.incarnation > current.incarnation;
     let is_not_older = incoming.incarnation >= current.incarnation;
     match (current.state, incoming.state) {

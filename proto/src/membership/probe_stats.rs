@@ -181,6 +181,7 @@ impl ProbeStats {
                 self.round_trip = Some(RoundTrip::first(rtt));
             }
         }
+
         self.add_round_trip(now, rtt);
     }
 

@@ -82,12 +82,15 @@ impl Reconnect {
         if self.next_attempt(cx).is_none_or(|at| cx.now < at) {
             return Vec::new();
         }
+
         let interval = cx.interval();
         let reachable = cx.table.reachable();
         let most_are_lost = cx.table.dead_or_unknown().len() > reachable;
         self.next_attempt = cx.now + interval / if most_are_lost { 2 } else { 1 };
+
         let mut due = damping.to_ping(&mut cx.rng);
         due.retain(|&id| attempt(id, interval / 2, damping, cx));
+
         // The fewer nodes remain reachable, the more often each of them pings a dead member.
         let spacing = interval * (reachable / 4).clamp(1, MAX_SPACING_INTERVALS as usize) as u32;
         let dead = self.due_dead_members(1, spacing, damping, cx);
@@ -99,6 +102,7 @@ impl Reconnect {
                 oldest.filter(|member| cx.since(member.since) >= spacing).map(|member| member.id);
             due.extend(oldest.filter(|&id| attempt(id, spacing, damping, cx)));
         }
+
         due.extend(dead);
         due
     }
@@ -137,6 +141,7 @@ pub(super) fn attempt(id: NodeId, gap: Duration, damping: &FlapDamping, cx: &mut
     if !cx.table.get(id).is_some_and(is_due) {
         return false;
     }
+
     cx.table.edit(id, |member| {
         // Rotate through the addresses, unless the member responds and is only suppressed by flap
         // damping.

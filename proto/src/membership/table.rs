@@ -191,6 +191,7 @@ impl Indices {
             }
             Health::Left => {}
         }
+
         if let Some(since) = member.disposable_since {
             self.disposable.insert((since, member.id));
         }

@@ -40,6 +40,7 @@ pub fn unroutable(address: SocketAddr, own: SocketAddr) -> Option<Unroutable> {
     let own_ip = own.ip().to_canonical();
     let link_local = matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local())
         || matches!(address, SocketAddr::V6(v6) if v6.scope_id() != 0);
+
     if address.port() == 0 {
         Some(Unroutable::NoPort)
     } else if ip.is_unspecified() {
