@@ -71,9 +71,11 @@ impl Beacons {
         if now < self.next_poll_at {
             return Vec::new();
         }
+
         self.next_poll_at = now + min_interval;
         let next_voter = self.next_voter;
         self.next_voter = next_voter.wrapping_add(VOTERS_PER_POLL);
+
         let count = voters.len();
         let chosen =
             (0..VOTERS_PER_POLL.min(count)).map(|step| next_voter.wrapping_add(step) % count);
@@ -110,6 +112,7 @@ impl Beacons {
             Message::Gossip(gossip) => &mut gossip.beacon,
             _ => return,
         };
+
         let is_requested = is_ack && self.requester == Some(member);
         if (is_requested || self.announcements_left > 0) && beacon.is_some() {
             if !is_requested {

@@ -127,8 +127,10 @@ impl Node {
         }
         self.bulletins.next_announcement =
             now + self.membership.probe_interval() * ANNOUNCE_INTERVALS;
+
         let Self { bulletins, membership, .. } = self;
         bulletins.mismatches.retain(|id, _| membership.member(*id).is_some());
+
         // Each node starts after its own name, so that they do not all pick the same member.
         let last = bulletins.last_announced_to.unwrap_or(self.id);
         let reachable = || {
@@ -190,6 +192,7 @@ impl Node {
                 } else {
                     self.bulletins.mismatches.insert(sender.id, (sender.boot.nonce, sections));
                 }
+
                 if self.is_trusted(sender.id) && self.standbys.removals.merge(&bulletin.removals) {
                     self.store_removals();
                 }

@@ -72,6 +72,7 @@ impl LabelDirectory {
         if !self.is_active || self.is_current(member) {
             return;
         }
+
         let is_reachable = member.health.is_reachable();
         if let Some(fetch) = self.fetches.get(&member.id)
             && fetch.sequence == sequence
@@ -79,6 +80,7 @@ impl LabelDirectory {
         {
             return;
         }
+
         self.end_fetch(member.id);
         self.fetches.insert(member.id, Fetch { sequence, is_reachable, attempts: 0, due_at: now });
         self.queue.insert((now, member.id));

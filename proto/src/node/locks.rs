@@ -32,6 +32,7 @@ impl Surroundings<'_> {
     fn context(&self, now: Instant) -> Context<'_> {
         let Self { election, voters, .. } = *self;
         let (me, core) = (election.setup().id, election.safety());
+
         let lease = core.lease().filter(|lease| now < lease.ends_at).and_then(|lease| {
             Some(OwnLease {
                 term: core.leading_term()?,
@@ -42,12 +43,14 @@ impl Surroundings<'_> {
                 duration: self.lease_to_outlast(now.until(lease.ends_at)),
             })
         });
+
         let last_leader = election.last_leader().map(|hint| LastLeader {
             id: hint.id,
             nonce: hint.nonce,
             term: hint.term,
             is_current: now < hint.valid_until(),
         });
+
         let availability = if core.record().drained {
             Availability::Drained
         } else if core.record().removed || locks::Members::is_removed(self, me) {
@@ -55,6 +58,7 @@ impl Surroundings<'_> {
         } else {
             Availability::Available
         };
+
         Context {
             now,
             unix_ms: election.unix_now(now).saturating_mul(1_000),

@@ -112,6 +112,7 @@ impl Node {
         if sender.trust != Trust::Verified || !self.voters.contains(sender.id) {
             return;
         }
+
         match message {
             Message::PingReq(request) if request.target == sender.id => {
                 self.moves.record_request(now, sender.id, request.address);
@@ -136,6 +137,7 @@ impl Node {
         if !is_there || !self.moves.record_contact(now, self.id, voter.id, voter.from) {
             return;
         }
+
         let update = Update {
             member: voter.id,
             address: voter.from,

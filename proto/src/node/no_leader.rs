@@ -22,10 +22,12 @@ impl Node {
                 _ => reason,
             };
         }
+
         let core = self.core();
         if !core.is_voter() {
             return "no voter has reported a leader with a valid lease to this observer".to_owned();
         }
+
         let ineligible = election.ineligible;
         let store_problem = election.store_problem.as_deref();
         let explanation =
@@ -37,6 +39,7 @@ impl Node {
         if cannot_vote && let Some(explanation) = &explanation {
             return explanation.clone();
         }
+
         if let Some(promise) = core.promise(now).filter(|promise| promise.to != self.id) {
             return format!(
                 "the lease of the previous leader, {}, expires in at most {}; a new leader will then be elected",
@@ -47,6 +50,7 @@ impl Node {
         if election.in_progress {
             return "an election is in progress".to_owned();
         }
+
         let mut candidates = self.election.ranking(now);
         candidates.retain(|(id, priority)| {
             !priority.eligibility.is_excluded() && self.is_responsive(now, *id)
@@ -55,6 +59,7 @@ impl Node {
         if matches!(ineligible, Some(Ineligible::Drained | Ineligible::NeverLeads)) {
             return self.ineligible_voter_reason(now, &candidates);
         }
+
         explanation.unwrap_or_else(|| match candidates.first() {
             Some(first) if *first != self.id => {
                 format!("waiting for a higher-priority voter to campaign: {first}")
@@ -69,6 +74,7 @@ impl Node {
         if candidates.is_empty() {
             return self.no_eligible_voter_reason(now);
         }
+
         if let Some(until) = self.legacy_candidates_barred_until(now) {
             return format!(
                 "this voter does not vote for 0.2.0 or an earlier release for another {}, because a \
@@ -78,6 +84,7 @@ impl Node {
                 format_list(candidates)
             );
         }
+
         format!(
             "this voter may not lead, and is waiting for {} to campaign",
             format_list(candidates)
@@ -96,6 +103,7 @@ impl Node {
                 _ => unreachable.push(id),
             }
         }
+
         let remedy = if let Some(id) = drained.first() {
             format!("run `ringrift-p2p resume` on {id} to make it eligible")
         } else if let Some(id) = work_failed.first() {
@@ -107,6 +115,7 @@ impl Node {
              `priority: never` and restart it"
                 .to_owned()
         };
+
         let reasons = [
             ("drained", drained),
             ("leader work failed", work_failed),
@@ -124,12 +133,14 @@ impl Node {
         if let Some(bootstrap) = self.election.bootstrap_status() {
             return Some(bootstrap_reason(&bootstrap));
         }
+
         let is_responsive = |id: &NodeId| self.is_responsive(now, *id);
         let available = self.counted_voters().filter(is_responsive).count();
         let quorum = self.voters.quorum();
         if available >= quorum {
             return None;
         }
+
         let with_problem = |problem| {
             let has_problem = move |id: &NodeId| self.vote_problem(*id) == Some(problem);
             self.voters.ids().filter(has_problem).collect::<Vec<NodeId>>()
@@ -174,6 +185,7 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
             join_names(mismatched)
         );
     }
+
     if *needs_confirmation && unresponsive.is_empty() {
         return String::from(
             "this node has no vote history, and no other node responds. If the cluster is running elsewhere, \
@@ -181,11 +193,13 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
              run `ringrift-p2p voters init`",
         );
     }
+
     if unresponsive.is_empty() {
         let bootstrap_node =
             bootstrap_node.map_or_else(|| "a voter".to_owned(), |id| id.to_string());
         return format!("there is no cluster yet: {bootstrap_node} is about to bootstrap it");
     }
+
     let waiting = format!("there is no cluster yet: waiting for {}", join_names(unresponsive));
     let subject = if unresponsive.len() == 1 { "it is" } else { "they are" };
     if !has_majority {
@@ -193,6 +207,7 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
             "{waiting}. If {subject} running, run `ringrift-p2p check --net` to diagnose the connection"
         );
     }
+
     let unresponsive = unresponsive.iter().map(NodeId::as_str).collect::<Vec<_>>().join(",");
     format!(
         "{waiting}. Bootstrapping requires all voters. If {subject} running, run `ringrift-p2p check --net` \

@@ -150,6 +150,7 @@ impl Standbys {
                 && (self.params.hosts.contains(&id)
                     || (self.params.include_unconfigured && !is_configured()))
         };
+
         membership
             .members()
             .filter(move |member| !voters.contains(member.id) && is_eligible(member.id))
@@ -167,8 +168,10 @@ impl Standbys {
             self.leads_since = None;
             return None;
         }
+
         self.leads_since.get_or_insert(now);
         self.retired.retain(|id| !voters.contains(*id) && membership.member(*id).is_some());
+
         let is_alive = |id: &NodeId| {
             membership.member(*id).is_some_and(|member| member.health == Health::Alive)
         };
@@ -177,6 +180,7 @@ impl Standbys {
             let store = election.peers().get(*id).and_then(|peer| peer.store);
             is_alive(id) && store.is_some_and(|store| !voters.contains_store(*id, store))
         };
+
         // Skip nodes that were invited recently, so that an unreachable one does not block the
         // others.
         self.invited_at.retain(|_, invited_at| now.since(*invited_at) < INVITE_RETRY_DELAY);
@@ -184,6 +188,7 @@ impl Standbys {
         if let Some(id) = voters.ids().filter(is_untried).find(has_lost_store) {
             return Some(VoterChange::Replace { old: id, new: id });
         }
+
         // Other nodes should send to the voter's current address (rule 6).
         let address_change = |voter: &Voter| {
             let member =
@@ -198,6 +203,7 @@ impl Standbys {
         if let Some(change) = voters.voters().iter().find_map(address_change) {
             return Some(change);
         }
+
         if voters.len() < usize::from(voters.target_size.max(self.voter_count)) {
             let preferred = self.preferred.difference(&self.retired).copied();
             let preferred =
@@ -212,11 +218,13 @@ impl Standbys {
             })?;
             return Some(VoterChange::Add(new));
         }
+
         let returned: Vec<NodeId> = self.replaced.iter().copied().filter(is_alive).collect();
         for id in returned {
             self.replaced.remove(&id);
             self.return_count = (self.return_count + 1).min(16);
         }
+
         let Replacement { old, plan: Ok((new, due_at)) } =
             self.replacement(now, voters, membership)?
         else {
@@ -254,6 +262,7 @@ impl Standbys {
         let lost = lost.filter(|member| !member.health.is_reachable() || member.has_moved());
         let is_partitioned = |member: &&Member| self.is_partitioned(member, voters, membership);
         let old = lost.min_by_key(|member| (is_partitioned(member), member.since, member.id))?;
+
         let replace_after = self.params.replace_after;
         let by = if replace_after.is_zero() {
             Err("`voters_replace_after` is 0")
@@ -270,6 +279,7 @@ impl Standbys {
             new.map(|(new, eligible_at)| (new, eligible_at.max(cooldown_end).max(replaceable_at)))
                 .ok_or("there is no standby")
         };
+
         Some(Replacement { old: old.id, plan: by })
     }
 
@@ -287,9 +297,11 @@ impl Standbys {
             let time_apart = lost.since.max(other.since).since(lost.since.min(other.since));
             other.id != lost.id && is_unresponsive(other) && time_apart <= window
         };
+
         if !is_unresponsive(lost) {
             return false;
         }
+
         let others: Vec<&Member> = membership.members().filter(failed_together).collect();
         let member_count = membership.members().count();
         others.iter().any(|other| voters.contains(other.id))
@@ -309,9 +321,11 @@ impl Standbys {
         if replace_after.is_zero() {
             return None;
         }
+
         let eligible_standbys = self.eligible_standbys(old, voters, membership);
         let eligible_standbys =
             eligible_standbys.map(|standby| (standby.id, now.max(standby.since + replace_after)));
+
         let zone = |id: NodeId| self.params.zones.get(&id);
         let own_zone = old.and_then(zone);
         let is_elsewhere = |id: NodeId| own_zone.is_some() && zone(id) != own_zone;
@@ -346,6 +360,7 @@ impl Standbys {
             let count_after = others.count() + 1;
             count_after <= count_before || count_after * 2 <= usize::from(voters.target_size)
         };
+
         let is_eligible = move |standby: &&Member| {
             standby.health == Health::Alive && !self.invited_at.contains_key(&standby.id)
         };

@@ -66,10 +66,12 @@ impl UnvalidatedAddrs {
             return true;
         };
         let Some(entry) = self.0.get_mut(index) else { return true };
+
         if now >= entry.until || is_validated(entry.name) {
             self.0.remove(index);
             return true;
         }
+
         let remaining = entry.budget.checked_sub(length());
         entry.budget = remaining.unwrap_or(entry.budget);
         remaining.is_some()
