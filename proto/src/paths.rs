@@ -189,6 +189,7 @@ impl Peer {
         } else {
             [dial_at.map(|at| (at, Step::Dial)), Some((self.next_test, Step::Test))]
         };
+
         steps.into_iter().flatten().min()
     }
 }
@@ -325,6 +326,7 @@ impl Paths {
         if !self.peers.contains_key(&to) && (is_stream_only || !is_tracked) {
             return (!is_stream_only).then_some(Transport::Udp);
         }
+
         let peer = self.peers.entry(to).or_default();
         if kind.is_request() {
             peer.unanswered_since.get_or_insert(now);
@@ -334,6 +336,7 @@ impl Paths {
         if is_critical(kind) {
             peer.critical_until = now + CRITICAL_DURATION;
         }
+
         self.schedule(to);
         let peer = self.peers.get(&to)?;
         let stream = peer.streams.last().filter(|_| peer.uses_stream());
@@ -398,12 +401,14 @@ impl Paths {
         peer.unanswered_since = None;
         peer.dials = 0;
         peer.clear_pending();
+
         if transport == Transport::Udp {
             peer.udp_response_at = Some(now);
             self.budgets.udp_response_at = Some(now);
         } else {
             self.budgets.stream_response_at = Some(now);
         }
+
         if let Transport::Stream(id) = transport
             && peer.streams.last() != Some(&id)
             && peer.streams.contains(&id)
@@ -411,6 +416,7 @@ impl Paths {
             peer.streams.retain(|other| *other != id);
             peer.streams.push(id);
         }
+
         // The peer responds, so cut a long dial backoff short.
         peer.next_dial = peer.next_dial.min(now + MIN_DIAL_BACKOFF);
     }
@@ -423,15 +429,18 @@ impl Paths {
             self.closing.push(peer.streams.remove(0));
         }
         peer.streams.push(id);
+
         peer.close_at = None;
         peer.tests_passed = 0;
         peer.test = None;
+
         // The request is sent again over the new stream.
         peer.unanswered_since = peer.unanswered_since.map(|_| now);
         peer.pending_since = peer.pending_since.map(|_| now);
         peer.pretested_at = None;
         peer.next_test = if peer.is_critical(now) { now + MIN_TEST_INTERVAL } else { now };
         peer.test_timeout = MIN_TEST_INTERVAL;
+
         self.schedule(from);
     }
 
@@ -456,6 +465,7 @@ impl Paths {
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.test == Some(nonce)) else {
             return;
         };
+
         peer.test = None;
         peer.udp_response_at = Some(now);
         self.budgets.udp_response_at = Some(now);
@@ -463,6 +473,7 @@ impl Paths {
             peer.clear_pending();
             return;
         }
+
         peer.tests_passed += 1;
         if !peer.is_critical(now) {
             peer.close_at = Some(now + BRIEF_LINGER);
@@ -470,6 +481,7 @@ impl Paths {
         } else if peer.tests_passed >= TESTS_TO_PASS {
             peer.close_at = Some(now + LINGER);
         }
+
         peer.next_test = now + MIN_TEST_INTERVAL;
         peer.test_timeout = MIN_TEST_INTERVAL;
         self.schedule(from);
@@ -505,6 +517,7 @@ impl Paths {
     fn advance(&mut self, now: Instant, address: SocketAddr) -> Option<Action> {
         let peer = self.peers.get_mut(&address)?;
         peer.check_at = None;
+
         let mut action = None;
         match peer.next_step().filter(|(due, _)| *due <= now).map(|(_, step)| step) {
             None => {}
@@ -552,6 +565,7 @@ impl Paths {
             }
             Some(Step::Forget) => drop(self.peers.remove(&address)),
         }
+
         self.schedule(address);
         action
     }

@@ -122,6 +122,7 @@ pub fn format_duration(duration: Duration) -> String {
         0 => format!("{} {}", major.0, major.1),
         _ => format!("{} {} {} {}", major.0, major.1, minor.0, minor.1),
     };
+
     match seconds {
         0 if duration < Duration::from_millis(100) => {
             let millis = duration.as_secs_f64() * 1e3;

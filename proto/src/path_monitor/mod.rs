@@ -117,10 +117,12 @@ impl PathMonitor {
         if !lists.contains_key(&me) {
             lists.clear();
         }
+
         let mut owners = BTreeMap::new();
         for (&id, addresses) in &lists {
             owners.extend(addresses.iter().map(|&address| (address, id)));
         }
+
         Self {
             me,
             lists,
@@ -169,6 +171,7 @@ impl PathMonitor {
             {
                 actions.push(Action::Connect { host: id, at });
             }
+
             host.begin_round();
             for path in &mut host.paths {
                 let nonce = nonce();
@@ -264,10 +267,12 @@ impl PathMonitor {
         if self.hosts.values().any(|host| host.is_on_tailnet(1) || host.connects_over_tcp()) {
             return false;
         }
+
         // An echo may be forged, so it can keep work in place, but cannot bring it back.
         if !self.tailnet.is_lasting() && self.hosts.values().any(Host::echoes_on_tailnet) {
             return false;
         }
+
         self.hosts
             .values()
             .filter_map(|host| host.answer(RECENT))
@@ -280,6 +285,7 @@ impl PathMonitor {
             let since = self.report.stranded.get(&self.me).copied().unwrap_or(now);
             report.stranded.insert(self.me, since);
         }
+
         for (&id, host) in &self.hosts {
             if host.has_second_path() {
                 report.second_paths.insert(id);
@@ -298,6 +304,7 @@ impl PathMonitor {
                 }
             }
         }
+
         report.is_off_tailnet = !self.is_on_tailnet()
             && report.down.iter().any(|path| self.lan.is_tailscale(path.address.ip()));
         report
