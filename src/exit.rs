@@ -9,6 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::config::ConfigErrors;
 use crate::config::identity::IdentityError;
 use crate::config::token::TokenError;
+use crate::driver;
 
 /// Starts the report of a [`Failure`]. `setup` looks for it in the service's journal.
 pub(crate) const ERROR_PREFIX: &str = "error: ";
@@ -58,9 +59,11 @@ pub(crate) struct Signals([Signal; 3]);
 
 impl Signals {
     pub(crate) fn listen() -> io::Result<Self> {
-        let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
-        let [terminate, interrupt, hang_up] = kinds.map(signal);
-        Ok(Self([terminate?, interrupt?, hang_up?]))
+        Ok(Self([
+            signal(SignalKind::terminate())?,
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::hangup())?,
+        ]))
     }
 
     /// Waits for a signal, and returns 128 plus its number.
@@ -147,5 +150,20 @@ impl From<ConfigErrors> for Failure {
 impl From<IdentityError> for Failure {
     fn from(error: IdentityError) -> Self {
         Self::new(Exit::Usage, error.to_string())
+    }
+}
+
+impl From<driver::Error> for Failure {
+    fn from(error: driver::Error) -> Self {
+        let exit = match error {
+            driver::Error::Bind(_)
+            | driver::Error::BindAddr(_)
+            | driver::Error::Descriptor(_)
+            | driver::Error::NameTaken { .. } => Exit::Unavailable,
+            driver::Error::Keyring(_) => Exit::Usage,
+            driver::Error::Store(_) => Exit::VoteStore,
+            driver::Error::Invariant(_) => Exit::Invariant,
+        };
+        Self::new(exit, error.to_string())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! This module parses the arguments, dispatches to a subcommand, and turns the result into an error
 //! message and an exit status. A subcommand's module has its arguments and its output. The work is
-//! done below: by `driver` for a node, by `holder`, `install`, `netcheck` and `demo` for the other
+//! done below: by `startup` for a node, by `holder`, `install`, `netcheck` and `demo` for the other
 //! programs, and by `node_client` for requests to a node.
 
 mod check;

@@ -11,3 +11,4 @@ pub const REPLACE: &str = "ringrift_p2p::cli::setup::replace";
 pub const TIMED_COMMAND: &str = "ringrift_p2p::work::timed_command";
 pub const VIRTUAL_IP: &str = "ringrift_p2p::work::virtual_ip";
 pub const LAPSES: &str = "ringrift_p2p::work::virtual_ip::lapses";
+pub const RUN: &str = "ringrift_p2p::cli::run";

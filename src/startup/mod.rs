@@ -1,14 +1,16 @@
-//! What a node resolves and validates before it starts. `check` and `setup` apply the same rules in
-//! advance.
+//! Starts a node, after resolving and validating its settings. `check` and `setup` apply the same
+//! rules in advance.
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | `join` | fetches the configuration from a running node, for `run --join` |
 //! | `labels` | reads the node's labels |
+//! | `node` | starts a node, for `run` and `exec` |
 //! | `preflight` | finds the errors that prevent a start |
 //! | `role` | validates the node's role: ordinary, witness or non-voting |
 
 pub mod join;
 pub mod labels;
+pub mod node;
 pub mod preflight;
 pub mod role;
