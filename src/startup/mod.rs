@@ -3,12 +3,14 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `check` | decides whether a configuration would work, for `check` |
 //! | `join` | fetches the configuration from a running node, for `run --join` |
 //! | `labels` | reads the node's labels |
 //! | `node` | starts a node, for `run` and `exec` |
 //! | `preflight` | finds the errors that prevent a start |
 //! | `role` | validates the node's role: ordinary, witness or non-voting |
 
+pub mod check;
 pub mod join;
 pub mod labels;
 pub mod node;

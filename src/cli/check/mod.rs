@@ -4,23 +4,20 @@
 mod net;
 
 use clap::Args;
-use ringrift_client::api::StatusResponse;
+use ringrift_client::api::Ineligibility;
 use ringrift_proto::election::auto_lease::LeaseRange;
 use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
 
 use self::net::NetArgs;
 use super::help::CONFIG_HELP;
-use crate::config::identity::IdentityError;
-use crate::config::member_options::MemberOptions;
-use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
+use crate::config::{self, Config, Env, LoadedConfig};
 use crate::exit::Failure;
 use crate::install::restart::{self, Prediction, Service};
 use crate::install::setup::environment_file;
-use crate::net::bind_addr;
 use crate::netcheck;
-use crate::node_client::target::local;
 use crate::process::health_check;
+use crate::startup::check::{self, Cluster, LocalErrors, Machine, never_leads};
 use crate::startup::preflight;
 use crate::system::unit_file;
 use crate::terminal::print;
@@ -59,40 +56,33 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     let shell_env = Env::from_process();
     let mut loaded = config::open_for(args.config.as_deref(), args.node.as_deref(), &shell_env)?;
     config::may_run_hooks(&loaded.config, args.config.as_deref(), &shell_env)?;
-    let is_installed_config = merge_installed_config(&mut loaded.config);
-    let service = is_installed_config.then(Service::find).flatten();
-    let env = service.as_ref().map_or_else(|| shell_env.clone(), |service| service.env(&shell_env));
-    let running = running_node(&loaded.config);
-    let running_id = running.as_ref().and_then(|node| node.node_id.parse().ok());
-    let local_id = bind_addr::identify_now(None, &env, &loaded.config, |_| true).or_else(|error| {
-        // A node that was started manually may have been named with `--node`.
-        let is_listed = |id: &NodeId| service.is_none() && loaded.config.hosts.contains_key(id);
-        let is_not_found = matches!(error, IdentityError::NotFound { .. });
-        running_id.filter(|id| is_not_found && is_listed(id)).ok_or(error)
-    });
-    let requested_id = args.node.as_deref().or(shell_env.node.as_deref());
-    let requested_id = requested_id.map(|_| {
-        bind_addr::identify_now(args.node.as_deref(), &shell_env, &loaded.config, |_| true)
-    });
-    let me = match requested_id.unwrap_or_else(|| local_id.clone()) {
-        Ok(me) => Some(me),
-        Err(IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }) => None,
-        Err(error) => return Err(error.into()),
+
+    let is_installed_config = check::merge_installed_config(&mut loaded.config);
+    let service = if is_installed_config { Service::find() } else { None };
+    let env = match &service {
+        Some(service) => service.env(&shell_env),
+        None => shell_env.clone(),
     };
+    let machine = Machine::inspect(&loaded.config, &env, service.is_some());
+    let me = machine.node_to_check(args.node.as_deref(), &shell_env, &loaded.config)?;
+
     if args.print {
         for warning in &loaded.warnings {
             eprintln!("warning: {warning}");
         }
-        let yaml = loaded.config.to_yaml();
-        return print(&yaml);
+        return print(&loaded.config.to_yaml());
     }
+
     let hooks = loaded.config.hooks.clone();
-    me.into_iter().for_each(|me| loaded.config.merge_local_node(me));
+    if let Some(me) = me {
+        loaded.config.merge_local_node(me);
+    }
     if args.net.net {
         return netcheck::run(&args.net.options(), loaded.config, me, &env);
     }
-    let is_deployed = running.is_some() || loaded.config.local.is_some();
-    let prediction = match (&local_id, me) {
+
+    let is_deployed = machine.running.is_some() || loaded.config.local.is_some();
+    let prediction = match (&machine.node_id, me) {
         (Ok(local_id), Some(me)) if *local_id == me => {
             Some(restart::predict(&loaded.config, me, &env, service.as_ref(), is_deployed))
         }
@@ -101,41 +91,12 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
         }
         _ => None,
     };
-    let config = &loaded.config;
-    let fail_on = |errors: &[String], outcome: &str| {
-        if errors.is_empty() {
-            return Ok(());
-        }
-        let file = config.path.clone().unwrap_or_default();
-        Err(Failure::usage(format!(
-            "{outcome} with {}:\n  {}",
-            file.display(),
-            errors.join("\n  ")
-        )))
-    };
-    let ignored = loaded.warnings.iter().filter(|warning| config::ignores_virtual_ip(warning));
-    let ignored: Vec<String> = ignored.map(ToString::to_string).collect();
-    fail_on(&ignored, "the leader would have no virtual IP")?;
-    let cluster = Cluster::new(config, hooks, me, &env, running.filter(|_| running_id == me));
-    if prediction.is_some()
-        && me.is_some_and(|me| cluster.may_vote(config, me) && !never_leads(config, me))
-    {
-        let error = config.virtual_ip.and_then(config::tailnet_virtual_ip_error);
-        fail_on(error.as_slice(), "the leader would have no virtual IP")?;
-    }
-    if let Some(Prediction { startup_errors, program_errors, .. }) = &prediction {
-        let is_required = me.is_some_and(|me| cluster.requires_programs(config, me));
-        let program_errors = if is_required { program_errors.as_slice() } else { &[] };
-        let outcome = if startup_errors.is_empty() {
-            "the node on this machine could not take over as leader"
-        } else {
-            "the node on this machine would not start"
-        };
-        fail_on(&[startup_errors.as_slice(), program_errors].concat(), outcome)?;
-    }
-    if cluster.voters.iter().all(|id| never_leads(config, *id)) && !cluster.is_assumed {
-        fail_on(&["every voter has priority `never`".to_owned()], "no node could lead")?;
-    }
+    let local_errors = prediction.as_ref().map(|prediction| LocalErrors {
+        startup: &prediction.startup_errors,
+        programs: &prediction.program_errors,
+    });
+    let cluster = check::verdict(&loaded, hooks, me, &env, machine, local_errors)?;
+
     let runs_exec = service.as_ref().is_some_and(Service::runs_exec);
     let mut text = summary(&loaded, me, &env, &cluster, prediction, runs_exec);
     let unit = std::fs::read_to_string(LOCAL_UNIT).unwrap_or_default();
@@ -150,112 +111,23 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
     print(&text)
 }
 
-/// Returns whether `config` is the installed configuration or a replacement for it. If so, adds the
-/// installed `node.json` to it.
-fn merge_installed_config(config: &mut Config) -> bool {
-    let Ok(LoadedConfig { config: installed, .. }) = config::load(Path::new(SEARCH_PATHS[1]))
-    else {
-        return false;
-    };
-    // A file from `voters export` may name none of the bootstrap voters.
-    let is_installed_node = |id: &NodeId| {
-        installed.voters.contains(id)
-            || installed.local.as_ref().is_some_and(|local| local.name == *id)
-    };
-    let is_same_cluster =
-        config.cluster == installed.cluster && config.voters.iter().any(is_installed_node);
-    if is_same_cluster && config.local.is_none() {
-        config.local = installed.local;
-    }
-    is_same_cluster
-}
-
-/// Returns the status of the node on this machine, if it belongs to the cluster of `config`.
-fn running_node(config: &Config) -> Option<StatusResponse> {
-    let (_, node) = local(config.path.as_deref()).ok()?.read::<StatusResponse>("/status").ok()?;
-    (node.cluster == config.cluster).then_some(node)
-}
-
-/// The cluster's current state. The voters in the file apply only until the cluster has
-/// bootstrapped.
-struct Cluster {
-    /// The voters, in priority order if the node is running.
-    voters: Vec<NodeId>,
-    /// The leader's hooks, which lengthen the lease. A witness drops them from its own
-    /// configuration.
-    hooks: Hooks,
-    running: Option<StatusResponse>,
-    /// Whether the current voters are unknown, so that `voters` comes from the file.
-    is_assumed: bool,
-}
-
-impl Cluster {
-    fn new(
-        config: &Config,
-        hooks: Hooks,
-        me: Option<NodeId>,
-        env: &Env,
-        running: Option<StatusResponse>,
-    ) -> Self {
-        let mut voters: Vec<NodeId> = match &running {
-            Some(node) if node.voter_config_version == 0 => Vec::new(),
-            Some(node) => {
-                let mut ranked: Vec<_> = node.voters.iter().collect();
-                ranked.sort_by_key(|(_, voter)| voter.priority);
-                ranked.into_iter().filter_map(|(id, _)| id.parse().ok()).collect()
-            }
-            None => {
-                let stored = me.and_then(|me| preflight::stored_voters(config, me, env));
-                stored.map(|set| set.ids().collect()).unwrap_or_default()
-            }
-        };
-        let is_assumed = voters.is_empty();
-        if is_assumed {
-            voters.clone_from(&config.voters);
+/// Describes the current voters, for when they differ from those in the file.
+fn describe_voters(cluster: &Cluster) -> String {
+    let mut names = Vec::new();
+    for id in &cluster.voters {
+        if let Some(node) = &cluster.running
+            && let Some(voter) = node.voters.get(id.as_str())
+            && voter.ineligibility() == Some(Ineligibility::NeverLeads)
+        {
+            names.push(format!("{id} (votes, never leads)"));
+        } else {
+            names.push(id.to_string());
         }
-        Self { voters, hooks, running, is_assumed }
     }
 
-    /// Returns whether `me` is a voter, or a standby that may become one.
-    fn may_vote(&self, config: &Config, me: NodeId) -> bool {
-        let is_standby = match config.hosts.get(&me).filter(|_| !config.is_unlisted) {
-            Some(host) => host.standby && !never_leads(config, me),
-            None => config.standbys.allow_unlisted,
-        };
-        let is_non_voting =
-            MemberOptions::load(config.path.as_deref()).is_ok_and(|options| options.non_voting);
-        (is_standby && !is_non_voting) || self.voters.contains(&me)
-    }
-
-    /// Returns whether a missing program on `me` is an error rather than a warning. That includes
-    /// the standbys of a cluster that chooses its own voters, as it does in `setup --join`.
-    fn requires_programs(&self, config: &Config, me: NodeId) -> bool {
-        self.voters.contains(&me) || (config.election.voter_count > 0 && self.may_vote(config, me))
-    }
-
-    fn has_same_voters(&self, config: &Config) -> bool {
-        self.voters.len() == config.voters.len()
-            && self.voters.iter().all(|id| config.voters.contains(id))
-    }
-
-    /// Describes the current voters, for when they differ from those in the file.
-    fn describe(&self) -> String {
-        let name = |id: &NodeId| {
-            let voter = self.running.as_ref().and_then(|node| node.voters.get(id.as_str()));
-            match voter.and_then(|voter| voter.ineligible.as_deref()) {
-                Some("never_leads") => format!("{id} (votes, never leads)"),
-                _ => id.to_string(),
-            }
-        };
-        let source =
-            if self.running.is_some() { "the running cluster" } else { "this node's last run" };
-        let names: Vec<String> = self.voters.iter().map(name).collect();
-        format!("{}, according to {source}", names.join(", "))
-    }
-}
-
-fn never_leads(config: &Config, id: NodeId) -> bool {
-    config.hosts.get(&id).is_some_and(|host| host.priority == HostPriority::Never)
+    let source =
+        if cluster.running.is_some() { "the running cluster" } else { "this node's last run" };
+    format!("{}, according to {source}", names.join(", "))
 }
 
 /// Returns a warning if `unit`, the contents of [`LOCAL_UNIT`], starts another program. The legacy
@@ -296,7 +168,7 @@ fn summary(
     let voters = if matches_file { &config.voters } else { &cluster.voters };
     let config = &Config { voters: voters.clone(), hooks: cluster.hooks.clone(), ..config.clone() };
     if !matches_file {
-        out += &line("voters", &cluster.describe());
+        out += &line("voters", &describe_voters(cluster));
     }
     let derived = config::derived_params(config, runs_exec);
     let (quorum, total) = (derived.quorum, config.voters.len());
