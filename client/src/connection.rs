@@ -65,7 +65,11 @@ impl Connection {
     ) -> Result<Self, Error> {
         let (stream, unknown) =
             listener::connect(authority, token.is_some(), connect_tcp(authority)).await?;
-        Self::handshake(stream, unknown.map_or_else(|| Ok(token.cloned()), Err)).await
+        let token = match unknown {
+            Some(listener) => Err(listener),
+            None => Ok(token.cloned()),
+        };
+        Self::handshake(stream, token).await
     }
 
     pub(crate) async fn handshake(
@@ -116,6 +120,7 @@ impl Connection {
         if let Ok(Some(token)) = &self.token {
             request = request.header("authorization", token.to_header());
         }
+
         let response = self.http.send(request, body).await?;
         match self.token {
             Err(listener) if response.status() == StatusCode::UNAUTHORIZED => {

@@ -73,6 +73,7 @@ impl NodeClient {
                 result => return result,
             }
         }
+
         let opened = timeout(self.timeout, Connection::open(self.node)).await;
         let connection = opened.map_err(|_| PollError::Timeout)?.map_err(|_| PollError::Gone)?;
         self.request_on(connection, now).await
@@ -100,17 +101,20 @@ async fn request(connection: &mut Connection, node: SocketAddr) -> Option<Leader
 
 /// Parses a response to `GET /leader`. Returns `None` if it cannot have come from a node.
 fn parse_response(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Option<LeaderView> {
-    let header_u64 = |name| headers.get(name)?.to_str().ok()?.parse::<u64>().ok();
     let LeaderResponse { leader_id, address, term, .. } = serde_json::from_slice(body).ok()?;
     let own_lease = match status {
         StatusCode::OK => {
-            let remaining = Duration::from_millis(header_u64("x-lease-remaining-ms")?);
-            Some((header_u64("x-leader-term")?, remaining))
+            let remaining = Duration::from_millis(header_u64(headers, "x-lease-remaining-ms")?);
+            Some((header_u64(headers, "x-leader-term")?, remaining))
         }
         StatusCode::SERVICE_UNAVAILABLE => None,
         _ => return None,
     };
     Some(LeaderView { own_lease, leader: leader_id.map(|id| Leader { id, address, term }) })
+}
+
+fn header_u64(headers: &HeaderMap, name: &str) -> Option<u64> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
 #[cfg(test)]

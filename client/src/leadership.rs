@@ -118,6 +118,7 @@ impl Leadership {
     pub fn attach(node: SocketAddr) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (worker, leadership) = new_worker(boot_clock);
+
         thread::Builder::new().name("leadership".to_owned()).spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
@@ -189,8 +190,9 @@ impl Leadership {
     /// # }
     /// ```
     pub async fn changed(&mut self) -> io::Result<Snapshot> {
-        let thread_exited = |_| io::Error::other("the leadership polling thread has terminated");
-        self.snapshots.changed().await.map_err(thread_exited)?;
+        if self.snapshots.changed().await.is_err() {
+            return Err(io::Error::other("the leadership polling thread has terminated"));
+        }
         self.snapshots.borrow_and_update();
         Ok(self.snapshot())
     }
@@ -230,6 +232,7 @@ impl Worker {
         let mut client = NodeClient::new(node, REQUEST_TIMEOUT);
         let address = node.to_string();
         let mut events = None;
+
         loop {
             let result = client.leader(self.shared.now).await;
             let delay = self.apply(result);
@@ -239,6 +242,7 @@ impl Worker {
                 }
                 continue;
             }
+
             // The first event is `state`, which triggers another poll, so no change is missed in
             // between.
             let opened = EventStream::open(&address, None);
@@ -259,10 +263,12 @@ impl Worker {
                 });
                 self.shared.lease.store(lease);
                 self.lease_changed.notify_one();
+
                 let (shortest, longest) = LEADER_POLL_RANGE;
-                let delay = view.own_lease.map_or(FOLLOWER_POLL_INTERVAL, |(_, remaining)| {
-                    (remaining / 4).clamp(shortest, longest)
-                });
+                let delay = match view.own_lease {
+                    Some((_, remaining)) => (remaining / 4).clamp(shortest, longest),
+                    None => FOLLOWER_POLL_INTERVAL,
+                };
                 (true, view.leader, delay)
             }
             Err(PollError::Gone) => {
@@ -274,6 +280,7 @@ impl Worker {
                 (false, self.snapshots.borrow().leader.clone(), RETRY_INTERVAL)
             }
         };
+
         self.publish(Snapshot { attached, token: self.shared.token(), leader });
         delay
     }
@@ -286,6 +293,7 @@ impl Worker {
                 self.lease_changed.notified().await;
                 continue;
             };
+
             let remaining = expires_at.saturating_sub((self.shared.now)());
             if remaining.is_zero() {
                 self.shared.lease.store(None);
@@ -297,6 +305,7 @@ impl Worker {
                 self.publish(snapshot);
                 continue;
             }
+
             tokio::select! {
                 () = sleep(remaining.min(MAX_SLEEP)) => {}
                 () = self.lease_changed.notified() => {}

@@ -93,9 +93,11 @@ pub async fn connect<E>(
         let owner = stream.peer_cred().ok().map(|credentials| credentials.uid());
         return Ok((Box::new(stream), if has_token { check(owner) } else { None }));
     }
+
     if !has_token || cfg!(not(target_os = "linux")) {
         return Ok((Box::new(tcp.await?), None));
     }
+
     // The port may change hands at any moment, so it must have the same owner before and after.
     let before: Vec<_> = tcp_listeners().collect();
     let stream = tcp.await?;
@@ -104,7 +106,7 @@ pub async fn connect<E>(
         Ok(peer) => {
             let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
             let owner = sole_owner(before.into_iter(), peer);
-            check(owner.filter(|_| tcp_owner(peer) == owner))
+            if owner.is_some() && tcp_owner(peer) == owner { check(owner) } else { check(None) }
         }
         Err(_) => check(None),
     };
@@ -113,7 +115,10 @@ pub async fn connect<E>(
 
 fn check(owner: Option<u32>) -> Option<UnknownListener> {
     let owner = owner.filter(|&uid| identifies_user(uid));
-    (!owner.is_some_and(may_run_node)).then_some(UnknownListener { owner })
+    if owner.is_some_and(may_run_node) {
+        return None;
+    }
+    Some(UnknownListener { owner })
 }
 
 /// Returns whether a listener of this user is taken to be the node.
@@ -128,11 +133,16 @@ pub(crate) fn may_run_node(uid: u32) -> bool {
 
 fn is_node_account(uid: u32, passwd: &str, configured: &str) -> bool {
     let configured = strip_quotes(configured);
-    let name_if_owner = |line| match str::split(line, ':').collect::<Vec<_>>()[..] {
-        [name, _, id, ..] if id.parse() == Ok(uid) => Some(name),
-        _ => None,
-    };
-    let names: Vec<&str> = passwd.lines().filter_map(name_if_owner).collect();
+    let mut names = Vec::new();
+    for line in passwd.lines() {
+        let fields: Vec<&str> = line.split(':').collect();
+        if let [name, _, id, ..] = fields[..]
+            && id.parse() == Ok(uid)
+        {
+            names.push(name);
+        }
+    }
+
     configured.parse() == Ok(uid)
         || names.iter().any(|&name| name == SERVICE_ACCOUNT || name == configured)
         || (uid == CONTAINER_UID && names.is_empty())
@@ -148,13 +158,25 @@ fn sole_owner(
     listeners: impl Iterator<Item = (SocketAddr, u32)>,
     target: SocketAddr,
 ) -> Option<u32> {
-    let might_accept = |address: SocketAddr| match address.ip().is_unspecified() {
-        true => address.port() == target.port(),
-        // `localhost` may resolve to either loopback address.
-        false => unix_socket::name(address) == unix_socket::name(target),
-    };
-    let mut owners = listeners.filter(|&(address, _)| might_accept(address)).map(|(_, uid)| uid);
-    owners.next().filter(|&first| owners.all(|owner| owner == first))
+    let mut owner: Option<u32> = None;
+    for (address, uid) in listeners {
+        if !might_accept(address, target) {
+            continue;
+        }
+        if owner.is_some_and(|owner| owner != uid) {
+            return None;
+        }
+        owner = Some(uid);
+    }
+    owner
+}
+
+fn might_accept(listener: SocketAddr, target: SocketAddr) -> bool {
+    if listener.ip().is_unspecified() {
+        return listener.port() == target.port();
+    }
+    // `localhost` may resolve to either loopback address.
+    unix_socket::name(listener) == unix_socket::name(target)
 }
 
 /// Returns the TCP listeners of this network namespace, with their owners.
@@ -171,6 +193,7 @@ fn parse_listener(row: &str) -> Option<(SocketAddr, u32)> {
     let fields: Vec<&str> = row.split_whitespace().collect();
     let [_, local, _, TCP_LISTEN, _, _, _, uid, ..] = fields[..] else { return None };
     let (ip, port) = local.split_once(':')?;
+
     // The address is printed as 32-bit words in the machine's byte order.
     let mut bytes = Vec::new();
     for start in (0..ip.len()).step_by(8) {
@@ -180,6 +203,7 @@ fn parse_listener(row: &str) -> Option<(SocketAddr, u32)> {
         Ok(v4) => IpAddr::from(v4),
         Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
     };
+
     Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), uid.parse().ok()?))
 }
 

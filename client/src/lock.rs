@@ -79,11 +79,16 @@ impl Lock {
     #[must_use]
     pub fn token(&self) -> Option<u64> {
         let grant = self.grant.load();
-        let grant = grant.as_ref().filter(|grant| boot_clock() < grant.stop_at() && !grant.yields);
-        if grant.is_none() {
-            self.is_stopped.store(true, Ordering::Relaxed);
+        if let Some(grant) = grant.as_ref()
+            && boot_clock() < grant.stop_at()
+            && !grant.yields
+            && !self.is_stopped.load(Ordering::Relaxed)
+        {
+            return Some(grant.token);
         }
-        grant.filter(|_| !self.is_stopped.load(Ordering::Relaxed)).map(|grant| grant.token)
+
+        self.is_stopped.store(true, Ordering::Relaxed);
+        None
     }
 
     /// Releases the lock. This is equivalent to dropping it.
@@ -181,6 +186,7 @@ impl LockOptions {
             job: None,
         })?;
         let limits = Limits { wait: self.wait, connect: Duration::ZERO };
+
         let grant = Arc::new(ArcSwapOption::empty());
         let (release, released) = oneshot::channel();
         let (acquired, result) = mpsc::channel();
@@ -191,6 +197,7 @@ impl LockOptions {
                 Err(error) => drop(acquired.send(Err(error))),
             }
         })?;
+
         result.recv().map_err(io::Error::other)??;
         Ok(Lock { grant, is_stopped: AtomicBool::new(false), renewer: Some((release, thread)) })
     }
@@ -205,12 +212,15 @@ async fn hold(
     acquired: mpsc::Sender<io::Result<()>>,
     released: oneshot::Receiver<()>,
 ) {
-    let result = acquire(&mut session, limits).await;
-    let is_held = result.is_ok();
-    let _ = acquired.send(result.map(|grant| shared.store(Some(Arc::new(grant)))));
-    if !is_held {
-        return;
+    match acquire(&mut session, limits).await {
+        Ok(grant) => shared.store(Some(Arc::new(grant))),
+        Err(error) => {
+            let _ = acquired.send(Err(error));
+            return;
+        }
     }
+    let _ = acquired.send(Ok(()));
+
     let renewals = async {
         let publish = |status| match status {
             Status::Renewed(grant) => shared.store(Some(Arc::new(grant))),
@@ -226,6 +236,7 @@ async fn hold(
         () = renewals => {}
         _ = released => {}
     }
+
     let _ = timeout(RELEASE_TIMEOUT, session.release(None)).await;
 }
 

@@ -78,6 +78,7 @@ impl Reader {
             let data = self.data.take()?;
             return Some(Event { id: self.id.clone(), name, data });
         }
+
         let line = String::from_utf8_lossy(&line);
         let (field, value) = line.split_once(':').unwrap_or((&line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);

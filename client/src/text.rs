@@ -38,33 +38,31 @@ const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('“', '”'), ('�
 /// Decodes `bytes`, replacing invalid sequences and removing any byte order mark.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    type Unit = fn(&[u8]) -> u32;
-    let le16: Unit = |b| u32::from(u16::from_le_bytes([b[0], b[1]]));
-    let be16: Unit = |b| u32::from(u16::from_be_bytes([b[0], b[1]]));
-    let le32: Unit = |b| u32::from_le_bytes([b[0], b[1], b[2], b[3]]);
-    let be32: Unit = |b| u32::from_be_bytes([b[0], b[1], b[2], b[3]]);
     // Without a byte order mark, rely on the first character being ASCII, as it is in all our
     // inputs.
-    let (width, unit) = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [1..=255, 0, 0, 0, ..] => (4, le32),
-        [0, 0, 0xfe, 0xff, ..] | [0, 0, 0, 1..=255, ..] => (4, be32),
-        [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0, ..] => (2, le16),
-        [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255, ..] => (2, be16),
+    let text = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [1..=255, 0, 0, 0, ..] => decode_utf32(bytes, u32::from_le_bytes),
+        [0, 0, 0xfe, 0xff, ..] | [0, 0, 0, 1..=255, ..] => decode_utf32(bytes, u32::from_be_bytes),
+        [0xff, 0xfe, ..] | [1..=255, 0, 1..=255, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=255, 0, 1..=255, ..] => decode_utf16(bytes, u16::from_be_bytes),
         _ => {
             let bytes = bytes.strip_prefix(&[0xef, 0xbb, 0xbf]).unwrap_or(bytes);
             return String::from_utf8_lossy(bytes);
         }
     };
-    let units =
-        bytes.chunks(width).map(|chunk| if chunk.len() == width { unit(chunk) } else { u32::MAX });
-    let text: String = if width == 4 {
-        units.map(|code| char::from_u32(code).unwrap_or(REPLACEMENT)).collect()
-    } else {
-        // Map a truncated code unit to a lone surrogate, which fails to decode.
-        let units = units.map(|code| u16::try_from(code).unwrap_or(0xdfff));
-        char::decode_utf16(units).map(|decoded| decoded.unwrap_or(REPLACEMENT)).collect()
-    };
+
     text.strip_prefix('\u{feff}').map(ToOwned::to_owned).unwrap_or(text).into()
+}
+
+fn decode_utf16(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> String {
+    // Map a truncated code unit to a lone surrogate, which fails to decode.
+    let units = bytes.chunks(2).map(|chunk| <[u8; 2]>::try_from(chunk).map_or(0xdfff, read_unit));
+    char::decode_utf16(units).map(|decoded| decoded.unwrap_or(REPLACEMENT)).collect()
+}
+
+fn decode_utf32(bytes: &[u8], read_unit: fn([u8; 4]) -> u32) -> String {
+    let units = bytes.chunks(4).map(|chunk| <[u8; 4]>::try_from(chunk).map_or(u32::MAX, read_unit));
+    units.map(|code| char::from_u32(code).unwrap_or(REPLACEMENT)).collect()
 }
 
 /// Like [`decode`], for input such as a request body, in which every character matters.
@@ -132,10 +130,15 @@ pub fn trimmed(text: &str) -> &str {
 #[must_use]
 pub fn strip_quotes(text: &str) -> &str {
     let text = trimmed(text);
-    let inner = QUOTES.iter().find_map(|(open, close)| {
-        text.strip_prefix(*open)?.strip_suffix(*close).filter(|inner| !inner.contains(*close))
-    });
-    inner.map_or(text, trimmed)
+    for (open, close) in QUOTES {
+        if let Some(rest) = text.strip_prefix(open)
+            && let Some(inner) = rest.strip_suffix(close)
+            && !inner.contains(close)
+        {
+            return trimmed(inner);
+        }
+    }
+    text
 }
 
 #[cfg(test)]

@@ -91,9 +91,11 @@ impl Sources {
         if let Some(value) = &self.value {
             return parse(VARIABLE.to_owned(), value).map(Some);
         }
-        let Some(path) = self.file.clone().or_else(|| Some(self.home.as_ref()?.join(HOME_FILE)))
-        else {
-            return Ok(None);
+
+        let path = match (&self.file, &self.home) {
+            (Some(file), _) => file.clone(),
+            (None, Some(home)) => home.join(HOME_FILE),
+            (None, None) => return Ok(None),
         };
         let origin = path.display().to_string();
         match text::read(&path, MAX_FILE_BYTES) {
@@ -105,35 +107,22 @@ impl Sources {
 
     /// Reads this process's environment. An empty variable counts as unset.
     fn from_process() -> Self {
-        let path = |name| {
-            let value = env::var_os(name).filter(|value| !value.is_empty())?;
-            Some(
-                value
-                    .to_str()
-                    .map(strip_quotes)
-                    .map_or_else(|| PathBuf::from(&value), PathBuf::from),
-            )
-        };
         let value = env::var_os(VARIABLE).map(|value| value.to_string_lossy().into_owned());
         Self {
             value: value.filter(|value| !value.trim().is_empty()),
-            file: path(FILE_VARIABLE),
+            file: path_from_env(FILE_VARIABLE),
             // After `setpriv` or under `ProtectHome=`, HOME may be a directory that this user
             // cannot enter.
-            home: path("HOME").filter(|home| home.is_absolute() && home.join(HOME_FILE).exists()),
+            home: path_from_env("HOME")
+                .filter(|home| home.is_absolute() && home.join(HOME_FILE).exists()),
         }
     }
 
     /// Parses the `NAME=value` lines of an environment file. The last assignment wins.
     fn from_environment_file(text: &str) -> Self {
-        let variable = |name| {
-            let assignments = text::lines(text).filter_map(|(_, line)| line.split_once('='));
-            let (_, value) = assignments.filter(|(key, _)| key.trim() == name).last()?;
-            Some(unquote(value)).filter(|value| !value.is_empty())
-        };
         Self {
-            value: variable(VARIABLE),
-            file: variable(FILE_VARIABLE).map(PathBuf::from),
+            value: last_assignment(text, VARIABLE),
+            file: last_assignment(text, FILE_VARIABLE).map(PathBuf::from),
             home: None,
         }
     }
@@ -158,21 +147,52 @@ fn find_in_environment_file(path: &Path) -> Result<Option<Token>, TokenError> {
     })
 }
 
+fn path_from_env(name: &str) -> Option<PathBuf> {
+    let value = env::var_os(name).filter(|value| !value.is_empty())?;
+    match value.to_str() {
+        Some(text) => Some(PathBuf::from(strip_quotes(text))),
+        None => Some(PathBuf::from(value)),
+    }
+}
+
+/// Returns the value that an environment file gives to `name`, unless it is empty.
+fn last_assignment(text: &str, name: &str) -> Option<String> {
+    let mut last = None;
+    for (_, line) in text::lines(text) {
+        if let Some((key, value)) = line.split_once('=')
+            && key.trim() == name
+        {
+            last = Some(value);
+        }
+    }
+    last.map(unquote).filter(|value| !value.is_empty())
+}
+
 /// Removes quotes and backslash escapes as systemd does, so that a client sends what the node was
 /// given.
 fn unquote(value: &str) -> String {
     let quote = value.trim_start().chars().next();
-    let is_escaped = |next: &char| match quote {
-        Some('\'') => false,
-        Some('"') => matches!(next, '"' | '\\' | '`' | '$'),
-        _ => true,
-    };
     let mut chars = strip_quotes(value).chars().peekable();
     let mut text = String::new();
     while let Some(c) = chars.next() {
-        text.push(chars.next_if(|next| c == '\\' && is_escaped(next)).unwrap_or(c));
+        if c == '\\'
+            && let Some(escaped) = chars.next_if(|&next| can_escape(quote, next))
+        {
+            text.push(escaped);
+        } else {
+            text.push(c);
+        }
     }
     text
+}
+
+/// Returns whether a backslash escapes `c` in a value that starts with `quote`.
+fn can_escape(quote: Option<char>, c: char) -> bool {
+    match quote {
+        Some('\'') => false,
+        Some('"') => matches!(c, '"' | '\\' | '`' | '$'),
+        _ => true,
+    }
 }
 
 fn parse(origin: String, text: &str) -> Result<Token, TokenError> {

@@ -10,7 +10,11 @@ use crate::user_namespace::identifies_user;
 /// Connects to the socket of the node at `host:port`. Returns `None` if the caller should use TCP
 /// instead.
 pub async fn connect(authority: &str) -> Option<UnixStream> {
-    let address = parse_address(authority).filter(|_| cfg!(target_os = "linux"))?;
+    if cfg!(not(target_os = "linux")) {
+        return None;
+    }
+
+    let address = parse_address(authority)?;
     let stream = UnixStream::connect(name(address)?).await.ok()?;
     is_trusted(stream.peer_cred().ok()?.uid(), address).then_some(stream)
 }
@@ -34,7 +38,8 @@ pub(crate) fn name(address: SocketAddr) -> Option<String> {
         IpAddr::V4(Ipv4Addr::LOCALHOST) | IpAddr::V6(Ipv6Addr::LOCALHOST) => {
             Some(format!("\0ringrift-p2p/{}", address.port()))
         }
-        ip => ip.is_loopback().then(|| format!("\0ringrift-p2p/{address}")),
+        ip if ip.is_loopback() => Some(format!("\0ringrift-p2p/{address}")),
+        _ => None,
     }
 }
 

@@ -8,8 +8,9 @@ const DEFAULT_OVERFLOW_UID: u32 = 65_534;
 
 /// The UID under which unmapped users appear, or `None` if every user is mapped.
 static OVERFLOW_UID: LazyLock<Option<u32>> = LazyLock::new(|| {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    overflow_uid(&read("/proc/self/uid_map"), &read("/proc/sys/kernel/overflowuid"))
+    let uid_map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    let setting = fs::read_to_string("/proc/sys/kernel/overflowuid").unwrap_or_default();
+    overflow_uid(&uid_map, &setting)
 });
 
 /// Returns whether a UID that the kernel reported belongs to exactly one user.
@@ -22,9 +23,16 @@ pub fn identifies_user(uid: u32) -> bool {
 }
 
 fn overflow_uid(uid_map: &str, setting: &str) -> Option<u32> {
-    let range_length = |line: &str| line.split_whitespace().nth(2)?.parse::<u64>().ok();
     let mapped: u64 = uid_map.lines().filter_map(range_length).sum();
-    (mapped < u32::MAX.into()).then(|| setting.trim().parse().unwrap_or(DEFAULT_OVERFLOW_UID))
+    if mapped >= u64::from(u32::MAX) {
+        return None;
+    }
+    Some(setting.trim().parse().unwrap_or(DEFAULT_OVERFLOW_UID))
+}
+
+/// Returns the number of UIDs that a line of `uid_map` maps.
+fn range_length(line: &str) -> Option<u64> {
+    line.split_whitespace().nth(2)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -170,6 +170,7 @@ impl Session {
             has_replied: false,
             long_poll: false,
         };
+
         loop {
             let sent_at = boot_clock();
             let request = self.acquire_request(&acquisition);
@@ -180,6 +181,7 @@ impl Session {
                 // The next request replaces this one in the queue, or collects its grant.
                 () = health_changed => continue,
             };
+
             let step = match reply {
                 Ok(response) if ignores_service(&request, &response) => {
                     self.cancel().await;
@@ -195,12 +197,14 @@ impl Session {
                 }
                 Err(error) => Step::Retry(acquisition.retry(error.to_string())),
             };
+
             let retry = match step {
                 Step::Finish(acquired) => return Ok(acquired),
                 Step::Confirm => continue,
                 Step::BackOff(backoff) => self.back_off(&mut acquisition, sent_at, backoff).await,
                 Step::Retry(retry) => retry,
             };
+
             if acquisition.has_timed_out(&retry) {
                 return Err(AcquireError::Timeout(retry.waiting.reason));
             }
@@ -219,6 +223,7 @@ impl Session {
         self.cancel().await;
         self.reporter.postpone_failback(FAILBACK_PENALTY);
         self.attempt = Attempt::new((self.attempt.id() + 1) % ATTEMPT_LIMIT);
+
         let mut retry = acquisition.retry(
             "released the lock to another client, because the round trip to the leader is too slow \
              for its TTL; use a longer TTL"
@@ -245,6 +250,7 @@ impl Session {
         if response.base.state() == Some(LockState::Done) {
             return Ok(Step::Finish(Acquired::Skipped(Box::new(response))));
         }
+
         // A response without a state says only that no leader has answered in time.
         if response.base.state().is_some() {
             self.late_grants.reset();
@@ -269,6 +275,7 @@ impl Session {
                 return Step::Finish(Acquired::Held(offer));
             }
         }
+
         let long_poll = core::mem::take(&mut acquisition.long_poll);
         // A job's release would count as a run that could not start.
         if self.config.job.is_none()
@@ -279,6 +286,7 @@ impl Session {
         if long_poll {
             return Step::Confirm;
         }
+
         let reason = "the lock was granted, but the round trip is too slow for its TTL";
         Step::Retry(acquisition.retry(reason.to_owned()))
     }
@@ -293,6 +301,7 @@ impl Session {
         if response.error_code() == Some(ErrorCode::TooMany) {
             return Err(AcquireError::Limit(reason));
         }
+
         let mut retry = acquisition.retry(reason);
         retry.is_undecided = is_undecided(&response);
         retry.waiting.held_for = duration(response.since_seconds);
@@ -308,7 +317,7 @@ impl Session {
     /// Returns why this machine is not given the lock even if it is free.
     fn why_unable(&self) -> Option<String> {
         let Condition { health, reason } = self.reporter.condition();
-        reason.filter(|_| health == Health::Unable)
+        if health == Health::Unable { reason } else { None }
     }
 
     fn acquire_request(&mut self, acquisition: &Acquisition) -> ExtendedLockRequest {
@@ -316,11 +325,13 @@ impl Session {
         let waited = elapsed(started_at);
         let remaining = limits.wait.map_or(Duration::MAX, |limit| limit.saturating_sub(waited));
         let wait = if long_poll { remaining.min(LONG_POLL) } else { Duration::ZERO };
+
         let mut request =
             self.request((remaining - wait).clamp(MIN_LEADER_TIMEOUT, LEADER_TIMEOUT));
         request.base.wait_seconds = Some(wait.as_secs_f64());
         request.base.waited_seconds = Some(elapsed(queued_at).as_secs_f64());
         request.base.rank = self.config.rank;
+
         if let Some(job) = self.config.job {
             request.base.once_within_seconds = Some(job.within.as_secs_f64());
             request.due_unix = Some(job.due.as_secs_f64());

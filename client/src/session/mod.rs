@@ -101,10 +101,12 @@ impl Config {
                  letter or digit"
             ));
         }
+
         let ttl = self.ttl.unwrap_or(MAX_TTL);
         if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
             return Err(format!("the TTL must be between 2s and 1h, got {ttl:?}"));
         }
+
         match self.grace {
             Some(grace) if grace >= ttl => {
                 let limit = if self.ttl.is_some() { "TTL" } else { "maximum TTL" };
@@ -234,6 +236,7 @@ impl Session {
         if !attempt.is_held(now) {
             attempt.end();
         }
+
         Self {
             config,
             attempt,
@@ -301,7 +304,11 @@ impl Session {
     /// Builds a request with the fields that every operation shares.
     fn request(&mut self, leader_timeout: Duration) -> ExtendedLockRequest {
         let Config { ttl, grace, .. } = self.config;
-        let grace = ttl.map(|ttl| self.config.grace_for(ttl)).or(grace);
+        let grace = match ttl {
+            Some(ttl) => Some(self.config.grace_for(ttl)),
+            None => grace,
+        };
+
         let mut request = ExtendedLockRequest {
             ttl_seconds: ttl.map(|ttl| ttl.as_secs_f64()),
             grace_seconds: grace.map(|grace| grace.as_secs_f64()),
@@ -333,16 +340,19 @@ impl Session {
             evidence: self.reporter.reported_evidence(),
         };
         let body = serde_json::to_string(&body).map_err(malformed)?;
+
         let waits = [request.base.wait_seconds, request.timeout_seconds];
         let limit = REPLY_TIMEOUT + waits.into_iter().filter_map(duration).sum();
         let exchange = timeout(limit, self.post(body)).await;
         let reply = exchange.map_err(|_| RequestError::Timeout(limit))?;
         let (connection, status, body) = reply.map_err(RequestError::Connection)?;
+
         // A conflict and the lack of a leader are lock responses too.
         if !matches!(status, 200 | 409 | 503) {
             let refusal = serde_json::from_slice(&body).unwrap_or_default();
             return Err(RequestError::Rejected(status, refusal));
         }
+
         let response = serde_json::from_slice(&body).map_err(malformed)?;
         self.connection = Some(connection);
         Ok(response)

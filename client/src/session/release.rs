@@ -4,7 +4,7 @@ use core::time::Duration;
 use tokio::time::timeout;
 
 use super::{LEADER_TIMEOUT, RETRY_INTERVAL, Session, Status, elapsed, pace};
-use crate::api::{ExtendedLockRequest, LockState};
+use crate::api::{ExtendedLockRequest, JobOutcome, LockState};
 use crate::connection::Connection;
 use crate::leadership::boot_clock;
 
@@ -35,11 +35,11 @@ pub struct Report {
 impl Report {
     fn add_to(self, request: &mut ExtendedLockRequest) {
         let outcome = match self.outcome {
-            Outcome::Finished => "finished",
-            Outcome::Interrupted => "interrupted",
-            Outcome::NotStarted => "not_started",
+            Outcome::Finished => JobOutcome::Finished,
+            Outcome::Interrupted => JobOutcome::Interrupted,
+            Outcome::NotStarted => JobOutcome::NotStarted,
         };
-        request.outcome = Some(outcome.to_owned());
+        request.outcome = Some(outcome.as_str().to_owned());
         request.exit_status = self.exit_status;
     }
 }
@@ -66,20 +66,23 @@ impl Session {
     /// `report` is ignored unless the lock guards a job. Returns `false` if the job finished but a
     /// 0.2.0 node could not be told in time.
     pub async fn release(&mut self, report: Option<Report>) -> bool {
-        let report = report.filter(|_| self.config.job.is_some());
         let mut request = self.request(LEADER_TIMEOUT);
         request.base.ended = true;
         if self.grant.is_some() {
             request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
         }
+
         let mut is_recorded = true;
-        if let Some(report) = report {
+        if self.config.job.is_some()
+            && let Some(report) = report
+        {
             report.add_to(&mut request);
             if report.outcome == Outcome::Finished {
                 let job = FinishedJob { report, worked_seconds: request.base.worked_seconds };
                 is_recorded = self.report_to_legacy_nodes(job).await;
             }
         }
+
         self.attempt.end();
         loop {
             let sent_at = boot_clock();
@@ -99,6 +102,7 @@ impl Session {
         if self.config.job.is_some() {
             Report { outcome: Outcome::NotStarted, exit_status: None }.add_to(&mut request);
         }
+
         self.attempt.end();
         // Not retried: the caller is giving up, often because the node or the leader is
         // unreachable.

@@ -29,17 +29,20 @@ impl Session {
         let Some(grant) = self.held() else { return };
         let mut delay = renewal_interval(grant.ttl);
         let mut sent_at = self.acquired_at;
+
         // A resumed session has no connection yet, and the release should not have to wait for one.
         if self.connection.is_none() {
             let open =
                 Connection::open_identified(&self.config.node, self.config.admin_token.as_ref());
             self.connection = timeout(delay, open).await.ok().and_then(Result::ok);
         }
+
         loop {
             tokio::select! {
                 () = pace(sent_at, delay) => {}
                 () = self.reporter.changed() => {}
             }
+
             sent_at = boot_clock();
             let Some(status) = self.renew(None).await else { return };
             delay = match &status {
@@ -64,15 +67,18 @@ impl Session {
             if let Some(job) = finished {
                 job.add_to(&mut request);
             }
+
             let response = match self.send(&request).await {
                 Ok(response) => response,
                 Err(error) => return Some(Status::Failed(error.to_string())),
             };
-            let offer = Grant::from_response(&self.config, sent_at, &response);
-            if let Some(offer) = offer.filter(|offer| offer.token == token) {
+            if let Some(offer) = Grant::from_response(&self.config, sent_at, &response)
+                && offer.token == token
+            {
                 self.accept(sent_at, offer);
                 return self.held().cloned().map(Status::Renewed);
             }
+
             let base = response.base;
             match base.state() {
                 Some(LockState::NewLeader) if base.term != term => {

@@ -105,14 +105,18 @@ impl Reporter {
     pub(super) fn report(&mut self, service: &Service) -> ServiceReport {
         let candidate = self.candidate();
         self.reported_candidate = candidate.clone();
-        let Condition { health, reason } =
-            self.updates.as_ref().map_or(candidate.condition, |updates| updates.borrow().clone());
+
+        let Condition { health, reason } = match &self.updates {
+            Some(updates) => updates.borrow().clone(),
+            None => candidate.condition,
+        };
         self.reported = health;
         if !health.is_healthy() {
             self.healthy_since = None;
         } else if self.healthy_since.is_none() {
             self.healthy_since = Some(boot_clock());
         }
+
         let unreachable =
             self.unreachable.as_mut().map(|latest| latest.borrow_and_update().clone());
         let claim_failing = self.claim_failing.as_ref().map(|failing| *failing.borrow());
@@ -143,16 +147,21 @@ impl Reporter {
     /// Completes when there is an [urgent](CandidateReport::is_urgent_after) change to the last
     /// report.
     pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
-        let (updates, reported) = (self.updates.clone(), self.reported);
-        let unreachable = self.unreachable.clone();
+        let updates = self.updates.clone();
+        let reported = self.reported;
         let health_changed = async move {
             updates?.wait_for(|condition| condition.health != reported).await.ok().map(drop)
         };
+
+        let unreachable = self.unreachable.clone();
         let unreachable_changed = async move { unreachable?.changed().await.ok() };
-        let (candidate, last) = (self.candidate.clone(), self.reported_candidate.clone());
+
+        let candidate = self.candidate.clone();
+        let last = self.reported_candidate.clone();
         let candidate_changed = async move {
             candidate?.wait_for(|latest| latest.is_urgent_after(&last)).await.ok().map(drop)
         };
+
         async move {
             tokio::select! {
                 Some(()) = candidate_changed => {}

@@ -40,6 +40,7 @@ impl Grant {
         if base.state() != Some(LockState::Yours) {
             return None;
         }
+
         let length = duration(base.seconds_left)?;
         let reported_ttl = duration(response.ttl_seconds);
         let ttl = reported_ttl.unwrap_or(length);
@@ -48,16 +49,19 @@ impl Grant {
             // Only a 0.2.0 node omits the TTL.
             None => Some(config.node.clone()),
         };
+
         let mut grace = config.grace_for(ttl);
         if limited_by.is_some() {
             grace = grace.min(LEGACY_GRACE.max(ttl / 4));
         }
+
         // The length of a grant that was waited for includes the wait.
         let until_kill = length.min(ttl).saturating_sub(KILL_MARGIN);
         // Leave time for two renewals before the grace period starts. Otherwise a healthy holder
         // would be told to stop between two renewals.
         let interval = renewal_interval(ttl);
         let grace = grace.min(until_kill.saturating_sub(2 * interval));
+
         Some(Self {
             token: base.token?,
             deadline: sent_at.saturating_add(length),
