@@ -39,6 +39,7 @@ pub(super) async fn acquire(
     if service.is_some() {
         driver.report_to(session);
     }
+
     let wait = async {
         driver.run_until_ready().await;
         driver.handle(Event::Waiting);
@@ -49,12 +50,14 @@ pub(super) async fn acquire(
         signal = termination(signals) => Err(signal),
         result = wait => Ok(result),
     };
+
     if let Ok(Ok(Acquired::Held(grant))) = &result {
         driver.show_holding(grant.token);
         driver.handle_grant(grant);
     } else {
         driver.handle(Event::Withdrawn);
     }
+
     let reason = match result {
         Ok(Ok(acquired)) => return Ok(acquired),
         Ok(Err(AcquireError::Request(error))) => {

@@ -31,8 +31,13 @@ impl Addresses {
     /// Returns the addresses of a lock, which may have none. They are not assigned yet.
     #[must_use]
     pub fn of(config: &Config) -> Self {
-        let (ips, until) = (ips_of(config).to_vec(), watch::Sender::new(Instant::ZERO));
-        Self { ips, until, latest: None, held: Vec::new(), removed: watch::Sender::default() }
+        Self {
+            ips: ips_of(config).to_vec(),
+            until: watch::Sender::new(Instant::ZERO),
+            latest: None,
+            held: Vec::new(),
+            removed: watch::Sender::default(),
+        }
     }
 
     /// Starts assigning the addresses, or keeps them assigned, until the deadline of `grant`.
@@ -40,12 +45,13 @@ impl Addresses {
         let deadline = Instant::ZERO + grant.deadline;
         self.latest = self.latest.max(Some(deadline));
         self.until.send_if_modified(|until| core::mem::replace(until, deadline) != deadline);
+
         if self.held.is_empty() {
             self.set_removed(&[]);
-            self.held.extend(self.ips.iter().map(|&ip| {
+            for &ip in &self.ips {
                 let address = HeldAddress::hold(ip, self.until.subscribe());
-                Entry { state: address.state(), address }
-            }));
+                self.held.push(Entry { state: address.state(), address });
+            }
         }
     }
 
@@ -83,7 +89,9 @@ impl Addresses {
 
     /// Starts removing the addresses.
     pub fn remove(&mut self) {
-        self.held.drain(..).for_each(|entry| drop(entry.address.release()));
+        for entry in self.held.drain(..) {
+            drop(entry.address.release());
+        }
         self.set_removed(&self.ips);
     }
 

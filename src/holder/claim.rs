@@ -33,7 +33,8 @@ impl<'a> ClaimRunner<'a> {
     }
 
     pub(super) fn prepare(&mut self, token: u64, time_limit: Duration) {
-        let (config, code, stopped) = (self.config, self.code, self.stop_signal());
+        let Self { config, code, .. } = *self;
+        let stopped = self.stop_signal();
         self.task.start(async move {
             tokio::select! {
                 command = build(config, code, token, time_limit) => Some((command, Event::ClaimPrepared)),
@@ -86,6 +87,7 @@ async fn build(config: &Config, code: &str, token: u64, time_limit: Duration) ->
             None => sleep(NODE_RETRY_DELAY).await,
         }
     };
+
     let token = token.to_string();
     let variables = [
         ("RINGRIFT_LOCK", config.name.as_str()),

@@ -65,9 +65,14 @@ impl<'a> Driver<'a> {
             addresses,
             report: watch::Sender::default(),
             end: None,
-            unit: relay::reports_status().then(ServiceManager::from_env).unwrap_or_default(),
+            unit: if relay::reports_status() {
+                ServiceManager::from_env()
+            } else {
+                ServiceManager::default()
+            },
             activity: format!("waiting for {}", config.name),
         };
+
         driver.handle(Event::AddressProblem(driver.addresses.problem()));
         driver.show_status();
         Ok(driver)
@@ -213,6 +218,7 @@ fn parts(config: &Config, options: &Options) -> Parts {
         has_claim: options.claim.is_some(),
         ..Parts::default()
     };
+
     if parts.has_claim {
         parts.start_timeout = options.claim_timeout;
     }

@@ -1,7 +1,7 @@
 //! Warns when the recorded history shows that a job may run more than once, because of who runs it.
 
 use core::time::Duration;
-use ringrift_client::api::{JobRun, JobsResponse};
+use ringrift_client::api::{JobOutcome, JobRun, JobsResponse};
 use ringrift_client::session::{Config, Job};
 use ringrift_wire::UserName;
 use std::time::UNIX_EPOCH;
@@ -18,20 +18,26 @@ pub(super) async fn warnings(config: &Config, token: u64) -> Vec<String> {
     let name = &config.name;
     let runs = fetch_runs(config).await.unwrap_or_default();
     let Some(own) = runs.iter().find(|run| run.token == token) else { return Vec::new() };
-    let duplicate = other_users_run(&runs, own, job).map(|run| {
-        format!(
+
+    let mut warnings = Vec::new();
+    if let Some(warning) = unidentified_warning(config, own) {
+        warnings.push(warning);
+    }
+    if let Some(run) = other_users_run(&runs, own, job) {
+        warnings.push(format!(
             "warning: job {name} has already run as {} {}, and now runs again as {}, because each \
              user has a separate history; run it as the same user on every machine",
             run.user,
             format_node_and_time(run),
             own.user,
-        )
-    });
-    [unidentified_warning(config, own), duplicate].into_iter().flatten().collect()
+        ));
+    }
+    warnings
 }
 
 async fn fetch_runs(config: &Config) -> Option<Vec<JobRun>> {
-    let (node, path) = (NodeUrl::parse(&config.node).ok()?, format!("/jobs/{}", config.name));
+    let node = NodeUrl::parse(&config.node).ok()?;
+    let path = format!("/jobs/{}", config.name);
     let (_, body) = get_with_timeout(TIMEOUT, &node, &path).await.ok()?;
     let response: JobsResponse = parse(&body).ok()?;
     Some(response.jobs.into_iter().flat_map(|job| job.runs).collect())
@@ -39,10 +45,14 @@ async fn fetch_runs(config: &Config) -> Option<Vec<JobRun>> {
 
 /// Returns another user's run that would have covered `own` if both shared a history.
 fn other_users_run<'a>(runs: &'a [JobRun], own: &JobRun, job: Job) -> Option<&'a JobRun> {
-    runs.iter().filter(|_| !job.force).find(|run| {
+    if job.force {
+        return None;
+    }
+
+    runs.iter().find(|run| {
         run.user != own.user
             && run.token < own.token
-            && run.outcome == "finished"
+            && run.outcome() == Some(JobOutcome::Finished)
             && (run.due_unix - own.due_unix).abs() <= job.within.as_secs_f64()
     })
 }
@@ -52,14 +62,16 @@ pub(super) fn unidentified_warning(config: &Config, run: &JobRun) -> Option<Stri
     let is_root = rustix::process::geteuid().is_root();
     let is_unidentified = run.user == UserName::ANONYMOUS.as_str()
         || (run.user == UserName::ROOT.as_str() && !is_root);
-    is_unidentified.then(|| {
-        format!(
-            "warning: {} cannot identify you, so job {} counts as run by {}: it may be skipped \
-             for another user's run, or repeated on another machine. The node identifies only \
-             callers that use its Unix socket and are mapped in its user namespace",
-            config.node, config.name, run.user,
-        )
-    })
+    if !is_unidentified {
+        return None;
+    }
+
+    Some(format!(
+        "warning: {} cannot identify you, so job {} counts as run by {}: it may be skipped \
+         for another user's run, or repeated on another machine. The node identifies only \
+         callers that use its Unix socket and are mapped in its user namespace",
+        config.node, config.name, run.user,
+    ))
 }
 
 pub(super) fn format_node_and_time(run: &JobRun) -> String {

@@ -64,29 +64,13 @@ pub(super) async fn run(
             }
             end = hold(&mut session, grant, &mut addresses, driver, notifier) => end,
         };
+
         addresses.remove();
         driver.run_until_claim_exits().await;
-        match &end {
-            End::Signalled(signal) => {
-                info!(target: log_targets::HOLD, lock = %name, %signal, "releasing the lock");
-            }
-            End::Moved => {
-                let reason = driver.condition().reason.as_deref();
-                let reason = reason.unwrap_or("a preferred machine, a drain or a move");
-                info!(target: log_targets::HOLD, lock = %name, reason, "handing over the lock");
-            }
-            End::Lost(reason) => {
-                warn!(target: log_targets::HOLD, lock = %name, reason, "lost the lock");
-            }
-        }
-        let cause = match (&end, driver.condition().health) {
-            (End::Signalled(_), _) => Cause::Stopped,
-            (End::Lost(_), _) => Cause::LockLost,
-            (End::Moved, Health::Failing) => Cause::Unhealthy,
-            (End::Moved, Health::Unable) => Cause::AddressLost,
-            (End::Moved, _) => Cause::Moved,
-        };
+        log_end(name, &end, driver.condition().reason.as_deref());
+        let cause = cause_of(&end, driver.condition().health);
         driver.run_during(addresses.wait_removed()).await;
+
         // The release comes first, unless the lock is lost: then it is likely to time out.
         if cause == Cause::LockLost {
             notifier.notify(cause);
@@ -105,9 +89,36 @@ pub(super) async fn run(
             }
             (End::Moved | End::Lost(_), None) => {}
         }
+
         driver.show_waiting();
         // The node has replied before, so wait for it however long it is down.
         limits.connect = Duration::MAX;
+    }
+}
+
+/// Logs why a tenure has ended. `problem` is why the service is unhealthy, if it is.
+fn log_end(lock: &str, end: &End, problem: Option<&str>) {
+    match end {
+        End::Signalled(signal) => {
+            info!(target: log_targets::HOLD, %lock, %signal, "releasing the lock");
+        }
+        End::Moved => {
+            let reason = problem.unwrap_or("a preferred machine, a drain or a move");
+            info!(target: log_targets::HOLD, %lock, reason, "handing over the lock");
+        }
+        End::Lost(reason) => {
+            warn!(target: log_targets::HOLD, %lock, reason, "lost the lock");
+        }
+    }
+}
+
+fn cause_of(end: &End, health: Health) -> Cause {
+    match (end, health) {
+        (End::Signalled(_), _) => Cause::Stopped,
+        (End::Lost(_), _) => Cause::LockLost,
+        (End::Moved, Health::Failing) => Cause::Unhealthy,
+        (End::Moved, Health::Unable) => Cause::AddressLost,
+        (End::Moved, _) => Cause::Moved,
     }
 }
 
@@ -140,33 +151,39 @@ async fn hold(
     driver: &mut Driver<'_>,
     notifier: &Notifier<'_>,
 ) -> End {
-    let (lock, ips) = (session.config().name.clone(), ips_of(session.config()).to_vec());
+    let lock = session.config().name.clone();
+    let ips = ips_of(session.config()).to_vec();
     let (publish, mut statuses) = mpsc::unbounded_channel();
     let mut renewals = pin!(async {
         session.keep_alive(|status| drop(publish.send(status))).await;
         pending().await
     });
+
     let mut were_assigned = false;
     loop {
         driver.handle(Event::Tick);
         if let Some(end) = driver.take_end() {
             return end;
         }
+
         addresses.hold(&grant);
         let state = addresses.state();
         let are_assigned = state == AddressState::Assigned;
         driver.handle(Event::Assignment(state));
+
         if are_assigned && !were_assigned && !ips.is_empty() {
             info!(target: log_targets::HOLD, %lock, addresses = ?ips, "assigned the addresses");
         } else if were_assigned && !are_assigned {
             warn!(target: log_targets::HOLD, %lock, addresses = ?ips, "lost an address");
         }
         were_assigned = are_assigned;
+
         if are_assigned {
             notifier.notify(Cause::Assigned);
         } else if !ips.iter().copied().any(machine_has) {
             notifier.notify(Cause::AddressLost);
         }
+
         // Renewals come first, because they may extend the deadline or end the tenure.
         tokio::select! {
             biased;

@@ -60,6 +60,7 @@ impl Address {
             io::ErrorKind::PermissionDenied => Failure::usage(error.to_string()),
             _ => Failure::unavailable(error.to_string()),
         })?;
+
         let problem = virtual_ip::monitor(ip).await;
         // The helper has already removed what an earlier one may have left behind.
         match problem.borrow().as_ref().map(|problem| &problem.refusal) {
@@ -75,6 +76,7 @@ impl Address {
             }
             _ => {}
         }
+
         Ok(Self { problem, _helper: helper })
     }
 }

@@ -74,7 +74,11 @@ pub(super) struct Notifier<'a> {
 
 impl<'a> Notifier<'a> {
     pub(super) fn new(config: &'a Config, code: Option<&'a str>) -> Self {
-        let queue = watch::Sender::new(code.map(|_| Cause::Started).into_iter().collect());
+        let mut queue = VecDeque::new();
+        if code.is_some() {
+            queue.push_back(Cause::Started);
+        }
+        let queue = watch::Sender::new(queue);
         Self { config, code, node_id: OnceCell::new(), is_holding: Cell::new(false), queue }
     }
 
@@ -84,6 +88,7 @@ impl<'a> Notifier<'a> {
         if self.code.is_none() || self.is_holding.replace(is_holding) == is_holding {
             return;
         }
+
         self.queue.send_modify(|queue| {
             queue.push_back(cause);
             if queue.len() > MAX_QUEUED {
@@ -101,6 +106,7 @@ impl<'a> Notifier<'a> {
             result = work => result,
             never = &mut deliveries => match never {},
         };
+
         for (remaining, time_limit) in [(1, BACKLOG_TIME_LIMIT), (0, LAST_TIME_LIMIT)] {
             let mut queue = self.queue.subscribe();
             let is_done = tokio::select! {
@@ -116,6 +122,7 @@ impl<'a> Notifier<'a> {
                 });
             }
         }
+
         result
     }
 
@@ -124,11 +131,13 @@ impl<'a> Notifier<'a> {
         let Some(code) = self.code else { return pending().await };
         let lock = self.config.name.as_str();
         let mut queue = self.queue.subscribe();
+
         loop {
             let Some(cause) = queue.borrow_and_update().front().copied() else {
                 let _ = queue.changed().await;
                 continue;
             };
+
             let retry_period =
                 if cause == Cause::Started { NODE_START_TIMEOUT } else { Duration::ZERO };
             let variables = [
@@ -141,6 +150,7 @@ impl<'a> Notifier<'a> {
             {
                 warn!(target: log_targets::NOTIFY, %lock, state = cause.state(), reason = error.to_string(), "notification failed");
             }
+
             self.queue.send_modify(|queue| _ = queue.pop_front());
         }
     }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use hyper::StatusCode;
 use nix::sys::signal::{SigSet, Signal, raise};
-use ringrift_client::api::{ErrorCode, ExtendedLockResponse};
+use ringrift_client::api::{ErrorCode, ExtendedLockResponse, JobOutcome};
 use ringrift_client::session::{Config, RequestError};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::UserName;
@@ -82,13 +82,19 @@ pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Resul
              may not have run; check this machine's clock, or use --force to run it now"
         )));
     }
+
     let run = response.run.as_ref();
     // Root's runs count for every user, so they do not show who the node takes this caller for.
-    let own_run = run.filter(|run| run.user != UserName::ROOT.as_str());
-    if let Some(warning) = own_run.and_then(|run| history::unidentified_warning(config, run)) {
+    if let Some(run) = run
+        && run.user != UserName::ROOT.as_str()
+        && let Some(warning) = history::unidentified_warning(config, run)
+    {
         note(&warning);
     }
-    if let Some(run) = run.filter(|run| run.outcome != "finished") {
+
+    if let Some(run) = run
+        && run.outcome() != Some(JobOutcome::Finished)
+    {
         return Err(Failure::refused(format!(
             "skipped job {name}: its run {} did not finish ({}), and --no-retry forbids another; \
              use --force to run it",
@@ -96,11 +102,15 @@ pub(super) fn skipped(config: &Config, response: &ExtendedLockResponse) -> Resul
             sanitize(&run.outcome).replace('_', " "),
         )));
     }
+
     let mut message = format!("skipped job {name}: it has already run");
     if let Some(run) = run {
-        let status = run.exit_status.map(|status| format!(" (exit status {status})"));
-        message = format!("{message} {}{}", format_node_and_time(run), status.unwrap_or_default());
+        message += &format!(" {}", format_node_and_time(run));
+        if let Some(status) = run.exit_status {
+            message += &format!(" (exit status {status})");
+        }
     }
+
     if response.repeated {
         let within = format_duration(config.job.map_or(Duration::ZERO, |job| job.within));
         note(&format!(

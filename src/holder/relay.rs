@@ -82,12 +82,15 @@ pub(super) async fn run(
             return Err(Failure::unavailable(format!("cannot start the command: {error}")));
         }
     };
+
     let ending = relay.serve(driver, signals).await;
     driver.stop_checks();
     let Relay { mut watchdog, observer, inherited, received, .. } = relay;
     drop(observer);
     let status = watchdog.wait()?;
-    if let (true, Some(ending)) = (status.success(), &ending) {
+    if status.success()
+        && let Some(ending) = &ending
+    {
         return Ok((ending.clone(), received));
     }
 
@@ -99,6 +102,7 @@ pub(super) async fn run(
             tree::describe(&survivors)
         )));
     }
+
     let interrupted = Report { outcome: Outcome::Interrupted, exit_status: Some(code) };
     let report = ending.as_ref().map_or(interrupted, Ending::report);
     // Only the watchdog knew the deadline of the addresses. If they may remain, let the lock expire.
@@ -106,6 +110,7 @@ pub(super) async fn run(
     if timeout(REMOVAL_TIMEOUT, removal).await.is_ok() {
         let _ = timeout(RELEASE_TIMEOUT, session.release(Some(report))).await;
     }
+
     let message = format!("the watchdog died ({status}), so the command was killed");
     let ending = ending.ok_or_else(|| Failure::new(Exit::Propagated(code), message))?;
     Ok((ending, received))
@@ -122,6 +127,7 @@ async fn kill_orphans(inherited: &[Pid]) -> Vec<Pid> {
         if processes.is_empty() || Instant::now() >= deadline {
             return processes;
         }
+
         tree::signal(&processes, rustix::process::Signal::KILL);
         sleep(descendants::POLL_INTERVAL).await;
         for orphan in orphans {
@@ -157,6 +163,7 @@ impl SpareWatchdog {
     pub(super) fn spawn() -> io::Result<Self> {
         let inherited = descendants::children();
         descendants::become_subreaper()?;
+
         let (stream, theirs) = std::os::unix::net::UnixStream::pair()?;
         // Unlike `try_clone`, this leaves close-on-exec off.
         let duplicate = rustix::io::dup(io::stdin())?;
@@ -201,8 +208,12 @@ impl Relay {
         report: CandidateReport,
         signals: &SignalQueue,
     ) -> io::Result<Self> {
-        let SpareWatchdog { watchdog, stream: mut ours, observer, stdin, inherited } =
-            spare.and_then(SpareWatchdog::refresh).map_or_else(SpareWatchdog::spawn, Ok)?;
+        let spare = match spare.and_then(SpareWatchdog::refresh) {
+            Some(spare) => spare,
+            None => SpareWatchdog::spawn()?,
+        };
+        let SpareWatchdog { watchdog, stream: mut ours, observer, stdin, inherited } = spare;
+
         let is_installed = reports_status() && session.config().job.is_none();
         let assignment = Assignment {
             session: session.hand_over(),
@@ -210,29 +221,28 @@ impl Relay {
             stdin,
             blocked: signals.blocked().to_vec(),
             parent: std::process::id(),
-            report: session.config().service.as_ref().map(|_| report.clone()),
+            report: if session.config().service.is_some() { Some(report.clone()) } else { None },
             has_check,
             fails_fast,
             kill_mode,
             reports_failure: is_installed || session.config().service.is_some(),
         };
+
         // Everything that can fail comes before the assignment, which starts the command.
-        let stream = UnixStream::from_std({
-            ours.set_nonblocking(true)?;
-            ours.try_clone()?
-        })?;
+        ours.set_nonblocking(true)?;
+        let stream = UnixStream::from_std(ours.try_clone()?)?;
         ours.set_nonblocking(false)?;
         ours.write_all(&to_line(&ToWatchdog::Start(Box::new(assignment))))?;
         let _ = ours.set_nonblocking(true);
-        let (pending, relay_at) = (Vec::new(), Instant::now());
+
         Ok(Self {
             watchdog,
             stream,
             observer,
             inherited,
             report,
-            pending,
-            relay_at,
+            pending: Vec::new(),
+            relay_at: Instant::now(),
             received: SigSet::empty(),
         })
     }
@@ -249,6 +259,7 @@ impl Relay {
                 () = driver.step() => {}
                 () = sleep_until(self.relay_at), if !self.pending.is_empty() => self.relay(signals),
             }
+
             let (messages, is_open) = lines.receive(&self.stream);
             self.collect(signals);
             for message in messages {
@@ -262,6 +273,7 @@ impl Relay {
                     FromWatchdog::Ended(reported) => ending = Some(reported),
                 }
             }
+
             if !is_open {
                 return ending;
             }
@@ -280,6 +292,7 @@ impl Relay {
                 tree::signal(&[Pid::from_child(&self.watchdog)], rustix::process::Signal::CONT);
                 continue;
             }
+
             if received.is_termination() {
                 self.send(&ToWatchdog::Terminating(received.signal as i32));
                 self.received.add(received.signal);
@@ -294,6 +307,7 @@ impl Relay {
     fn relay(&mut self, signals: &SignalQueue) {
         let observed = self.observer.take();
         self.collect(signals);
+
         for ReceivedSignal { signal, from_kernel } in core::mem::take(&mut self.pending) {
             // The terminal sends these signals to the whole foreground process group. SIGHUP is
             // excluded, because it goes only to the session leader.
@@ -333,9 +347,10 @@ impl SignalObserver {
     }
 
     fn observed(&self) -> SigSet {
-        self.0
-            .as_ref()
-            .map_or_else(SigSet::empty, |cat| read_proc_sigset(&cat.id().to_string(), "ShdPnd"))
+        match &self.0 {
+            Some(cat) => read_proc_sigset(&cat.id().to_string(), "ShdPnd"),
+            None => SigSet::empty(),
+        }
     }
 }
 

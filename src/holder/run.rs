@@ -44,33 +44,46 @@ pub struct Options {
 pub fn run(config: &Config, options: &Options) -> Result<Exit, Failure> {
     block_on(async {
         let signals = SignalQueue::new(&RELAYED)?;
-        let logs = config.service.as_ref().map(|_| logs::init(Format::Text)).transpose();
-        let _logs = logs.map_err(|error| Failure::usage(error.to_string()))?;
+        let _logs = if config.service.is_some() {
+            Some(logs::init(Format::Text).map_err(|error| Failure::usage(error.to_string()))?)
+        } else {
+            None
+        };
         let mut driver = Driver::start(config, options).await?;
+
         let work = async {
-            if !options.command.is_empty() {
-                loop {
-                    if let Some(exit) = run_command(config, options, &mut driver, &signals).await? {
-                        return Ok(exit);
-                    }
-                    driver.show_waiting();
-                }
+            if options.command.is_empty() {
+                return hold_without_command(config, options, &mut driver, &signals).await;
             }
-            let notifier = Notifier::new(config, options.notify.as_deref());
-            let hold = async {
-                driver.start_checks(Duration::ZERO);
-                let result =
-                    hold::run(config, options.wait, &mut driver, &notifier, &signals).await;
-                driver.stop_checks();
-                result
-            };
-            notifier.deliver_during(hold).await.map(exit_for_signal)
+            loop {
+                if let Some(exit) = run_command(config, options, &mut driver, &signals).await? {
+                    return Ok(exit);
+                }
+                driver.show_waiting();
+            }
         };
         tokio::select! {
             result = work => result,
             never = short_ttl::warn(config) => match never {},
         }
     })?
+}
+
+/// Holds the lock in this process, while it runs the health check and the notifications.
+async fn hold_without_command(
+    config: &Config,
+    options: &Options,
+    driver: &mut Driver<'_>,
+    signals: &SignalQueue,
+) -> Result<Exit, Failure> {
+    let notifier = Notifier::new(config, options.notify.as_deref());
+    let hold = async {
+        driver.start_checks(Duration::ZERO);
+        let result = hold::run(config, options.wait, driver, &notifier, signals).await;
+        driver.stop_checks();
+        result
+    };
+    notifier.deliver_during(hold).await.map(exit_for_signal)
 }
 
 /// Acquires the lock and runs the command.
@@ -89,7 +102,8 @@ async fn run_command(
     let mut spare = None;
     let on_wait = {
         // The closure owns the display, so that its line is erased as soon as the wait ends.
-        let (mut display, spare) = (WaitDisplay::new(config), &mut spare);
+        let mut display = WaitDisplay::new(config);
+        let spare = &mut spare;
         move |waiting: &Waiting| {
             display.update(waiting);
             // This shortens the handover. Most waiters for a job never run it.
@@ -98,6 +112,7 @@ async fn run_command(
             }
         }
     };
+
     match acquire(&mut session, limits(wait), driver, signals, on_wait).await {
         Ok(Acquired::Held(Grant { token, .. })) => {
             let launch = Launch {
@@ -108,9 +123,12 @@ async fn run_command(
                 fails_fast: wait.is_some(),
             };
             let warn = async {
-                history::warnings(config, token).await.iter().for_each(|text| note(text));
+                for text in history::warnings(config, token).await {
+                    note(&text);
+                }
             };
             let (ended, ()) = tokio::join!(relay::run(session, launch, driver, signals), warn);
+
             let (ending, received) = ended?;
             if matches!(ending, Ending::Unassigned(_)) && wait.is_none() {
                 return Ok(received.iter().next().map(exit_for_signal));

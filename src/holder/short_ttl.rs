@@ -30,7 +30,8 @@ struct Status {
 /// Cron mails any output, so the warning goes only to a terminal, to the journal, or to the log that
 /// a service writes anyway.
 pub(super) async fn warn(config: &Config) -> Infallible {
-    if let (Some(ttl), None) = (config.ttl, config.job)
+    if let Some(ttl) = config.ttl
+        && config.job.is_none()
         && (config.service.is_some() || io::stderr().is_terminal() || is_stderr_the_journal())
         && let Some(lease) = fetch_lease(&config.node).await
         && lease > MAX_TRANSIENT_LEASE
@@ -44,16 +45,15 @@ pub(super) async fn warn(config: &Config) -> Infallible {
             format_duration(lease),
         ));
     }
+
     pending().await
 }
 
 /// A cron job can inherit `JOURNAL_STREAM` from cron's own unit, so the variable counts only if it
 /// has the device and inode of the stream, as `systemd.exec(5)` recommends.
 fn is_stderr_the_journal() -> bool {
-    let (Ok(stream), Ok(stat)) = (env::var("JOURNAL_STREAM"), rustix::fs::fstat(io::stderr()))
-    else {
-        return false;
-    };
+    let Ok(stream) = env::var("JOURNAL_STREAM") else { return false };
+    let Ok(stat) = rustix::fs::fstat(io::stderr()) else { return false };
     stream == format!("{}:{}", stat.st_dev, stat.st_ino)
 }
 

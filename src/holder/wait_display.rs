@@ -38,11 +38,14 @@ impl WaitDisplay {
 
     pub(super) fn update(&mut self, waiting: &Waiting) {
         let text = format!("waiting for {}: {}", self.name, sanitize(&waiting.reason));
-        if let Some(detail) = self.warning(waiting).filter(|_| !self.has_warned) {
+        if let Some(detail) = self.warning(waiting)
+            && !self.has_warned
+        {
             self.has_warned = true;
             self.progress = None;
             note(&format!("{text}{detail}"));
         }
+
         if self.progress.as_ref().is_none_or(|(shown, _)| *shown != text) {
             // Erases the old line before the new one can appear.
             self.progress = None;
@@ -62,19 +65,23 @@ impl WaitDisplay {
         {
             return Some(String::new());
         }
+
         // Waiting for the current run is normal however long it takes. A holder that acquired the
         // lock before the `--within` window is an earlier run that may be stuck.
         let window = waiting.waited.saturating_add(self.within?);
         if waiting.held_for.is_some_and(|held_for| held_for <= window) {
             self.normal_wait_until = waiting.waited;
         }
-        (waiting.waited >= self.normal_wait_until + LONG_WAIT).then(|| {
-            let held = waiting
-                .held_for
-                .map(|held_for| format!("; held for {}", format_duration(held_for)));
-            let waited = format_duration(waiting.waited);
-            format!("{} (waited {waited} so far; --wait sets a limit)", held.unwrap_or_default())
-        })
+        if waiting.waited < self.normal_wait_until + LONG_WAIT {
+            return None;
+        }
+
+        let held = match waiting.held_for {
+            Some(held_for) => format!("; held for {}", format_duration(held_for)),
+            None => String::new(),
+        };
+        let waited = format_duration(waiting.waited);
+        Some(format!("{held} (waited {waited} so far; --wait sets a limit)"))
     }
 }
 

@@ -141,7 +141,8 @@ impl Claim {
         match (result, &self.stage) {
             (Ok(()), stage) => {
                 // A success counts even if the tenure has ended in the meantime.
-                (self.state, self.penalty) = (ClaimState::Idle, Duration::ZERO);
+                self.state = ClaimState::Idle;
+                self.penalty = Duration::ZERO;
                 self.is_failing = false;
                 if let Stage::Running { .. } = stage {
                     self.schedule_repeat(now);
@@ -165,8 +166,11 @@ impl Claim {
         if !self.has_failed() {
             self.state = ClaimState::Idle;
         }
-        let stage = core::mem::take(&mut self.stage);
-        matches!(stage, Stage::Preparing | Stage::Running { .. }).then_some(Action::StopClaim)
+
+        match core::mem::take(&mut self.stage) {
+            Stage::Preparing | Stage::Running { .. } => Some(Action::StopClaim),
+            _ => None,
+        }
     }
 
     /// Takes the step that is due. The caller must have ended a tenure that has expired.
@@ -176,11 +180,14 @@ impl Claim {
                 "--claim has not succeeded in {} s{TIMEOUT_HINT}",
                 self.timeout.as_secs_f32()
             );
-            (self.state, self.is_failing) = (ClaimState::Failed(reason), true);
+            self.state = ClaimState::Failed(reason);
+            self.is_failing = true;
         }
+
         match self.stage {
             Stage::Penalized { until } if now >= until => {
-                (self.state, self.stage) = (ClaimState::Idle, Stage::Inactive);
+                self.state = ClaimState::Idle;
+                self.stage = Stage::Inactive;
                 None
             }
             Stage::Assigned { token } => {
@@ -209,11 +216,14 @@ impl Claim {
         self.runs.failures += 1;
         self.runs.backoff = (self.runs.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
         self.stage = Stage::Scheduled { at: now + self.runs.backoff };
+
         let reason = format!("--claim: {}", error.reason);
         if self.runs.successes > 0 {
-            (self.state, self.is_failing) = (ClaimState::RepeatFailed(reason), true);
+            self.state = ClaimState::RepeatFailed(reason);
+            self.is_failing = true;
         } else if self.runs.failures >= MAX_FAILURES {
-            (self.state, self.is_failing) = (ClaimState::Failed(reason), true);
+            self.state = ClaimState::Failed(reason);
+            self.is_failing = true;
         }
     }
 }

@@ -211,6 +211,7 @@ impl Candidate {
             Event::Signalled(signal) => self.give_up(End::Signalled(signal)),
             Event::Tick => {}
         }
+
         // The lock's deadline comes first, so that no run starts once the lock has expired.
         self.advance_phase(now);
         self.actions.extend(self.claim.advance(now));
@@ -261,6 +262,7 @@ impl Candidate {
         let Phase::Probing { misses } = &mut self.phase else { return };
         let misses = misses.entry(ip).or_default();
         *misses = if is_missed { misses.saturating_add(1) } else { 0 };
+
         let was_unreachable = self.unreachable.contains(&ip);
         if *misses >= MAX_MISSES && !was_unreachable {
             self.actions.push(Action::Log(Notice::Unreachable(ip)));
@@ -289,6 +291,7 @@ impl Candidate {
                 }
             }
         }
+
         self.enter(Phase::Holding { deadline, failure: None });
         // A lock that has expired is lost, rather than handed over.
         if yields && now < deadline {
@@ -336,13 +339,16 @@ impl Candidate {
         if report == self.report {
             return;
         }
-        let (old, new) = (&self.report.condition, &report.condition);
+
+        let old = &self.report.condition;
+        let new = &report.condition;
         if new.health == Health::Unable && new != old {
             let reason = new.reason.clone().unwrap_or_default();
             self.actions.push(Action::Log(Notice::Unable(reason)));
         } else if old.health == Health::Unable && new.health != Health::Unable {
             self.actions.push(Action::Log(Notice::Able));
         }
+
         self.report = report.clone();
         self.actions.push(Action::Report(report));
     }
@@ -377,6 +383,7 @@ impl Candidate {
         {
             return Condition { health: Health::Unable, reason: Some(problem.clone()) };
         }
+
         let checked = match &self.verdict {
             Some(Err(error)) => {
                 return Condition { health: Health::Failing, reason: Some(error.reason.clone()) };
@@ -384,6 +391,7 @@ impl Candidate {
             Some(Ok(())) => Health::Passing,
             None => Health::Unchecked,
         };
+
         let (health, reason) = match self.claim.state() {
             ClaimState::Idle => (checked, None),
             ClaimState::Pending => (Health::Unchecked, None),

@@ -56,6 +56,7 @@ impl<'a> Driver<'a> {
         // process group from ever being orphaned. This cannot fail, because the watchdog is not a
         // group leader.
         let _ = rustix::process::setsid();
+
         Ok(Self {
             config,
             warnings,
@@ -98,6 +99,7 @@ impl<'a> Driver<'a> {
                 self.on_exit(exit_status, inbox).await;
                 continue;
             }
+
             if has_children {
                 self.tick(inbox);
             } else {
@@ -106,6 +108,7 @@ impl<'a> Driver<'a> {
             if let Some(result) = self.result {
                 return result;
             }
+
             // A command that is stopping fails its health check, which must not count against this
             // machine.
             if self.supervision.is_serving() {
@@ -115,6 +118,7 @@ impl<'a> Driver<'a> {
                 addresses.remove();
                 inbox.report_stage(Stage::Stopping);
             }
+
             let due = self.supervision.next_deadline(checked_at).unwrap_or(Duration::MAX);
             tokio::select! {
                 () = inbox.wait() => {}
@@ -127,6 +131,7 @@ impl<'a> Driver<'a> {
 
     async fn on_exit(&mut self, status: u8, inbox: &mut Inbox) {
         self.handle(Event::Exited(status));
+
         if self.config.job.is_some() && !inbox.is_terminating() {
             let flush = async {
                 sleep(SHUTDOWN_SKEW).await;
@@ -138,6 +143,7 @@ impl<'a> Driver<'a> {
             let _ = timeout(self.supervision.kill_at().saturating_sub(now()), flush).await;
             inbox.receive();
         }
+
         // SIGKILL to the process group kills the command and `lock` together.
         if inbox.is_terminating() || !inbox.is_open {
             self.handle(Event::Interrupted);
@@ -151,6 +157,7 @@ impl<'a> Driver<'a> {
             let is_in_group = self.command.is_some_and(|pid| getpgid(Some(pid)) == Ok(self.group));
             self.handle(Event::Signal { signal, is_broadcast, is_in_group });
         }
+
         if !inbox.is_open {
             let has_protected = processes().into_iter().any(tree::is_protected);
             self.handle(Event::Orphaned { has_protected });
@@ -162,7 +169,11 @@ impl<'a> Driver<'a> {
         let name = &self.config.name;
         for action in self.supervision.handle(now(), event) {
             match action {
-                Action::Forward(signal) => _ = self.command.map(|pid| kill(pid, signal)),
+                Action::Forward(signal) => {
+                    if let Some(pid) = self.command {
+                        let _ = kill(pid, signal);
+                    }
+                }
                 Action::Terminate => self.terminate(),
                 Action::ResetTerminated => self.terminated.clear(),
                 Action::Kill => tree::signal(&processes(), rustix::process::Signal::KILL),
@@ -197,6 +208,7 @@ impl<'a> Driver<'a> {
                 tree::signal(&[pid], rustix::process::Signal::TERM);
             }
         }
+
         // Resume any suspended process, so that it can act on the SIGTERM.
         targets.retain(|pid| tree::is_stopped(pid.as_raw_pid().cast_unsigned()));
         tree::signal(&targets, rustix::process::Signal::CONT);

@@ -6,6 +6,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
 use std::ffi::{CString, OsString};
 use std::io;
+use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStringExt as _;
 
 use super::{Assignment, Ending};
@@ -18,42 +19,23 @@ pub(super) fn spawn(
     lock: &str,
     token: u64,
 ) -> Result<Pid, Ending> {
-    let added = [("RINGRIFT_LOCK", lock.to_owned()), ("RINGRIFT_TOKEN", token.to_string())];
-    let environment: Vec<OsString> = std::env::vars_os()
-        .filter(|(name, _)| added.iter().all(|(added, _)| name != added))
-        .chain(added.iter().map(|(name, value)| (name.into(), value.into())))
-        .map(|(name, value)| OsString::from_iter([name, "=".into(), value]))
-        .collect();
+    let environment = environment(lock, token);
     let mut mask = inherited_mask;
     for signal in assignment.blocked.iter().filter_map(|&number| Signal::try_from(number).ok()) {
         mask.remove(signal);
     }
 
-    let start = |argv: &[OsString]| {
-        let mut actions = PosixSpawnFileActions::init()?;
-        actions.add_dup2(assignment.stdin, 0)?;
-        actions.add_close(assignment.stdin)?;
-        let mut attributes = PosixSpawnAttr::init()?;
-        attributes.set_sigmask(&mask)?;
-        // The Rust runtime ignores SIGPIPE before `main`, so the original disposition is unknown.
-        attributes.set_sigdefault(&Signal::SIGPIPE.into())?;
-        attributes.set_flags(
-            PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
-        )?;
-        let (argv, environment) = (c_strings(argv)?, c_strings(&environment)?);
-        let program = argv.first().ok_or(Errno::ENOENT)?;
-        posix_spawnp(program, &actions, &attributes, &argv, &environment)
-    };
     let program = assignment.command.first().cloned().unwrap_or_default();
-    let mut result = start(&assignment.command);
+    let mut result = start(&assignment.command, &environment, assignment.stdin, &mask);
     // Like execvp(3), run a script that has no `#!` line with the shell.
     if result == Err(Errno::ENOEXEC)
         && let Ok(script) = locate(&program)
     {
         let arguments = assignment.command.iter().skip(1).cloned();
         let argv: Vec<_> = ["/bin/sh".into(), script.into()].into_iter().chain(arguments).collect();
-        result = start(&argv);
+        result = start(&argv, &environment, assignment.stdin, &mask);
     }
+
     result.map_err(|errno| {
         let is_missing = errno == Errno::ENOENT;
         let hint = if is_missing && locate(&program).is_ok() {
@@ -69,7 +51,40 @@ pub(super) fn spawn(
     })
 }
 
+/// Returns this process's environment with the lock's variables added, as `NAME=value` strings.
+fn environment(lock: &str, token: u64) -> Vec<OsString> {
+    let added = [("RINGRIFT_LOCK", lock.to_owned()), ("RINGRIFT_TOKEN", token.to_string())];
+    std::env::vars_os()
+        .filter(|(name, _)| added.iter().all(|(added, _)| name != added))
+        .chain(added.iter().map(|(name, value)| (name.into(), value.into())))
+        .map(|(name, value)| OsString::from_iter([name, "=".into(), value]))
+        .collect()
+}
+
+fn start(
+    argv: &[OsString],
+    environment: &[OsString],
+    stdin: RawFd,
+    mask: &SigSet,
+) -> Result<Pid, Errno> {
+    let mut actions = PosixSpawnFileActions::init()?;
+    actions.add_dup2(stdin, 0)?;
+    actions.add_close(stdin)?;
+
+    let mut attributes = PosixSpawnAttr::init()?;
+    attributes.set_sigmask(mask)?;
+    // The Rust runtime ignores SIGPIPE before `main`, so the original disposition is unknown.
+    attributes.set_sigdefault(&Signal::SIGPIPE.into())?;
+    attributes.set_flags(
+        PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
+    )?;
+
+    let argv = c_strings(argv)?;
+    let environment = c_strings(environment)?;
+    let program = argv.first().ok_or(Errno::ENOENT)?;
+    posix_spawnp(program, &actions, &attributes, &argv, &environment)
+}
+
 fn c_strings(argv: &[OsString]) -> Result<Vec<CString>, Errno> {
-    let convert = |arg: &OsString| CString::new(arg.clone().into_vec()).map_err(|_| Errno::EINVAL);
-    argv.iter().map(convert).collect()
+    argv.iter().map(|arg| CString::new(arg.clone().into_vec()).map_err(|_| Errno::EINVAL)).collect()
 }

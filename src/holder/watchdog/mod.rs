@@ -198,6 +198,7 @@ pub fn run() -> io::Result<()> {
     rustix::thread::set_name(&CString::new(REAPER)?)?;
     // Without this file, descendants cannot be found.
     std::fs::read("/proc/thread-self/children")?;
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(watch(inherited_mask));
     runtime.shutdown_background();
@@ -207,6 +208,7 @@ pub fn run() -> io::Result<()> {
 async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     let mut inbox = Inbox::open()?;
     let Some(assignment) = inbox.assignment().await else { return Ok(()) };
+
     let mut session = Session::resume(assignment.session.clone());
     let config = session.config().clone();
     let mut warnings = Warnings::default();
@@ -239,6 +241,7 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         result = work => result.unwrap_or_else(|ending| (ending, false)),
         never = renewals => never,
     };
+
     if assignment.reports_failure
         && let Some(status) = ending.failure_status()
     {
@@ -252,17 +255,29 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     }
     let report = ending.report();
     inbox.send(&FromWatchdog::Ended(ending));
+
     addresses.wait_removed().await;
-    if has_survivors {
-        return Ok(());
+    if !has_survivors {
+        release(&mut session, report, &mut inbox, &mut warnings).await;
     }
-    let has_finished = config.job.is_some() && report.outcome == Outcome::Finished;
+    Ok(())
+}
+
+/// Releases the lock. If a lost release would matter, retries for longer and warns on failure.
+async fn release(
+    session: &mut Session,
+    report: Report,
+    inbox: &mut Inbox,
+    warnings: &mut Warnings,
+) {
+    let has_finished = session.config().job.is_some() && report.outcome == Outcome::Finished;
     let deadline = session.held().map_or(Duration::ZERO, |grant| grant.deadline);
     let remaining = || deadline.saturating_sub(now());
     if !has_finished && remaining() <= EXPIRES_SOON {
         let _ = timeout(RELEASE_TIMEOUT, session.release(Some(report))).await;
-        return Ok(());
+        return;
     }
+
     let shutdown = async {
         while !inbox.is_terminating() {
             inbox.wait().await;
@@ -274,7 +289,8 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         result = timeout(REPORT_TIMEOUT, session.release(Some(report))) => result.unwrap_or(false),
         () = shutdown => false,
     };
-    let name = &config.name;
+
+    let name = &session.config().name;
     if !is_recorded && has_finished {
         warnings.print(format!(
             "job {name} finished, but the leader has not confirmed the report; another machine may run it again"
@@ -285,7 +301,6 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
             format_duration(remaining())
         ));
     }
-    Ok(())
 }
 
 fn not_started(status: u8, reason: &str) -> Ending {
@@ -316,21 +331,23 @@ async fn prepare(
         if !inbox.is_open {
             return Err(not_started(75, "`lock` was killed"));
         }
+
         let remaining = grant.stop_at().saturating_sub(now());
         if remaining.is_zero() {
             return Err(not_started(75, "the lock expired immediately"));
         }
+
         addresses.hold(&grant);
         inbox.exchange_report(addresses);
         if addresses.are_assigned() {
             return Ok(grant);
         }
-        match addresses.problem() {
-            Some(problem) if grant.yields || assignment.fails_fast => {
-                return Err(Ending::Unassigned(problem));
-            }
-            _ => {}
+        if let Some(problem) = addresses.problem()
+            && (grant.yields || assignment.fails_fast)
+        {
+            return Err(Ending::Unassigned(problem));
         }
+
         tokio::select! {
             () = inbox.wait() => {}
             () = addresses.changed() => {}
@@ -440,6 +457,7 @@ impl Inbox {
     fn read_messages(&mut self) -> Option<Box<Assignment>> {
         let (messages, is_open) = self.lines.receive(&self.stream);
         self.is_open &= is_open;
+
         let mut assignment = None;
         for message in messages {
             match message {

@@ -44,12 +44,14 @@ impl SignalQueue {
         // If SIGCHLD is inherited as ignored, the kernel discards exit statuses. Like flock(1),
         // undo that.
         drop(tokio::signal::unix::signal(SignalKind::child())?);
+
         let ignored = read_proc_sigset("self", "SigIgn");
         let mut set: SigSet =
             signals.iter().copied().filter(|&signal| !ignored.contains(signal)).collect();
         set.add(Signal::SIGCHLD);
         let before = set.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
         let added = set.iter().filter(|&signal| !before.contains(signal));
+
         let queue = SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
         #[expect(
             deprecated,
@@ -76,13 +78,14 @@ impl SignalQueue {
     /// Takes all pending signals.
     #[must_use]
     pub fn drain(&self) -> Vec<ReceivedSignal> {
-        let infos = core::iter::from_fn(|| self.queue.get_ref().read_signal().ok().flatten());
-        infos
-            .filter_map(|info| {
-                let signal = Signal::try_from(info.ssi_signo.cast_signed()).ok()?;
-                Some(ReceivedSignal { signal, from_kernel: info.ssi_code == nix::libc::SI_KERNEL })
-            })
-            .collect()
+        let mut received = Vec::new();
+        while let Ok(Some(info)) = self.queue.get_ref().read_signal() {
+            if let Ok(signal) = Signal::try_from(info.ssi_signo.cast_signed()) {
+                let from_kernel = info.ssi_code == nix::libc::SI_KERNEL;
+                received.push(ReceivedSignal { signal, from_kernel });
+            }
+        }
+        received
     }
 }
 

@@ -116,14 +116,17 @@ enum Cause {
 impl Cause {
     /// Replaces this cause with a more serious one.
     fn escalate(&mut self, other: Self) {
-        let severity = |cause: &Self| match cause {
+        if other.severity() > self.severity() {
+            *self = other;
+        }
+    }
+
+    const fn severity(&self) -> u8 {
+        match self {
             Self::Exited => 0,
             Self::Expiring(_) => 1,
             Self::Moved => 2,
             Self::Lost(_) => 3,
-        };
-        if severity(&other) > severity(self) {
-            *self = other;
         }
     }
 }
@@ -161,7 +164,10 @@ impl Supervision {
         Self {
             stage: Stage::Running,
             exit: None,
-            move_grace: config.job.is_none().then(|| config.grace.unwrap_or(MOVE_GRACE)),
+            move_grace: match config.job {
+                Some(_) => None,
+                None => Some(config.grace.unwrap_or(MOVE_GRACE)),
+            },
             grant,
             is_revoked: false,
             failure: None,
@@ -174,10 +180,14 @@ impl Supervision {
 
     pub(super) fn handle(&mut self, now: Duration, event: Event) -> Vec<Action> {
         match event {
-            Event::Renewal(Status::Renewed(grant)) => (self.grant, self.failure) = (grant, None),
+            Event::Renewal(Status::Renewed(grant)) => {
+                self.grant = grant;
+                self.failure = None;
+            }
             Event::Renewal(Status::Failed(reason)) => self.failure = Some(reason),
             Event::Renewal(Status::Revoked(reason)) => {
-                (self.is_revoked, self.failure) = (true, Some(reason));
+                self.is_revoked = true;
+                self.failure = Some(reason);
             }
             Event::Suspended(true) => {
                 self.grant_at_suspend.get_or_insert_with(|| self.grant.clone());
@@ -188,7 +198,11 @@ impl Supervision {
             }
             Event::Orphaned { has_protected } => self.on_orphaned(now, has_protected),
             Event::Exited(status) => self.on_exit(now, status),
-            Event::Interrupted => self.exit.iter_mut().for_each(|exit| exit.was_interrupted = true),
+            Event::Interrupted => {
+                if let Some(exit) = &mut self.exit {
+                    exit.was_interrupted = true;
+                }
+            }
             Event::Gone => self.actions.push(Action::Release(self.ending(now))),
             Event::Tick => {
                 self.resume_if_renewed(now);
@@ -196,6 +210,7 @@ impl Supervision {
                 self.kill_if_due(now);
             }
         }
+
         core::mem::take(&mut self.actions)
     }
 
@@ -261,10 +276,12 @@ impl Supervision {
             }
             return;
         }
+
         self.has_received_sigterm |= signal == Signal::SIGTERM;
         if is_broadcast && is_in_group {
             return;
         }
+
         self.has_forwarded_termination |= is_termination;
         if signal == Signal::SIGTERM {
             // A shell script does not forward SIGTERM, and runs its trap only when its current
@@ -292,6 +309,7 @@ impl Supervision {
             None if self.has_expired(now) => Cause::Lost(self.failure(now)),
             None => Cause::Exited,
         };
+
         match self.stage {
             // Leftover processes, such as a log compressor, get the grace period to finish.
             Stage::Running if cause == Cause::Exited && !self.has_forwarded_termination => {
@@ -325,13 +343,18 @@ impl Supervision {
         if self.is_revoked {
             self.stop(Cause::Lost(self.failure(now)), now);
         }
-        if let Some(grant) = self.grant_at_suspend.as_ref().filter(|grant| now >= grant.stop_at()) {
+        if let Some(grant) = &self.grant_at_suspend
+            && now >= grant.stop_at()
+        {
             let reason = "this process was suspended for too long".to_owned();
             self.stop(Cause::Lost(reason), grant.kill_at());
         }
-        if let Some(grace) = self.move_grace.filter(|_| self.grant.yields) {
+        if self.grant.yields
+            && let Some(grace) = self.move_grace
+        {
             self.stop(Cause::Moved, now + grace);
         }
+
         let is_expiring = now >= self.grant.stop_at();
         match self.stage {
             Stage::Running if is_expiring => {
@@ -366,12 +389,14 @@ impl Supervision {
             let cause = self.cause().unwrap_or(Cause::Exited);
             self.stage = Stage::Killing { cause, since: now, has_reported: false };
         }
+
         let has_expired = self.has_expired(now);
         let Stage::Killing { since, has_reported, .. } = &mut self.stage else { return };
         self.actions.push(Action::Kill);
         if now < *since + KILL_TIMEOUT {
             return;
         }
+
         if has_expired {
             self.actions.push(Action::Abandon(self.ending(now)));
         } else if !*has_reported {
@@ -384,6 +409,7 @@ impl Supervision {
         let Some(Exit { status, cause, was_interrupted }) = &self.exit else {
             return Ending::Lost { status: None, reason: self.failure(now) };
         };
+
         let was_killed = matches!(self.stage, Stage::Killing { .. });
         match cause {
             Cause::Expiring(reason) if !self.has_expired(now) && !was_killed => {

@@ -31,11 +31,14 @@ pub fn is_stopped(pid: u32) -> bool {
 #[must_use]
 pub fn describe(processes: &[Pid]) -> String {
     const MAX_LISTED: usize = 5;
-    let describe = |pid: &Pid| match name_and_state(&pid.to_string()) {
-        Some((name, _)) => format!("pid {pid} ({name})"),
-        None => format!("pid {pid}"),
-    };
-    let mut listed: Vec<_> = processes.iter().take(MAX_LISTED).map(describe).collect();
+
+    let mut listed = Vec::new();
+    for pid in processes.iter().take(MAX_LISTED) {
+        listed.push(match name_and_state(&pid.to_string()) {
+            Some((name, _)) => format!("pid {pid} ({name})"),
+            None => format!("pid {pid}"),
+        });
+    }
     if processes.len() > MAX_LISTED {
         listed.push(format!("and {} more", processes.len() - MAX_LISTED));
     }

@@ -17,10 +17,12 @@ pub(super) struct Warnings {
 
 impl Warnings {
     pub(super) fn print(&mut self, text: String) {
-        let print = move || {
+        let spawned = thread::Builder::new().spawn(move || {
             write_before_exit(&format!("warning: {}\n", text.replace(char::is_control, " ")));
-        };
-        self.threads.extend(thread::Builder::new().spawn(print));
+        });
+        if let Ok(thread) = spawned {
+            self.threads.push(thread);
+        }
     }
 
     /// Warns if the grant protects the command less than the user would expect.
@@ -35,7 +37,8 @@ impl Warnings {
         let Grant { ttl, grace, limited_by: Some(node), .. } = grant else { return };
         let is_short = config.ttl.is_some_and(|requested| *ttl < requested)
             || config.grace.is_some_and(|requested| *grace < requested);
-        if is_short && !core::mem::replace(&mut self.has_reported_limit, true) {
+        if is_short && !self.has_reported_limit {
+            self.has_reported_limit = true;
             self.print(format!(
                 "the TTL of {} is limited to {} and its grace period to {}, because {node} runs ringrift-p2p 0.2.0",
                 config.name,
@@ -47,11 +50,11 @@ impl Warnings {
 
     /// Warns once if the grace period leaves too little of the TTL for a failover.
     fn report_margin(&mut self, config: &Config, grant: &Grant) {
-        if !grant.grace_leaves_no_margin(config)
-            || core::mem::replace(&mut self.has_reported_margin, true)
-        {
+        if self.has_reported_margin || !grant.grace_leaves_no_margin(config) {
             return;
         }
+        self.has_reported_margin = true;
+
         let Grant { ttl, grace, max_outage, .. } = *grant;
         let remedy = if ttl >= MAX_TTL { "shorten --grace" } else { "raise or omit --ttl" };
         self.print(format!(
@@ -66,6 +69,8 @@ impl Warnings {
 
 impl Drop for Warnings {
     fn drop(&mut self) {
-        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+        for thread in self.threads.drain(..) {
+            let _ = thread.join();
+        }
     }
 }
