@@ -38,10 +38,14 @@ impl core::str::FromStr for AdvertiseAddr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let with_port =
-            text.parse::<SocketAddr>().map(|addr| Self { ip: addr.ip(), port: Some(addr.port()) });
-        let parsed = with_port.or_else(|_| text.parse().map(|ip| Self { ip, port: None }));
-        let parsed = parsed.map_err(|_| "expected IP, IPv4:PORT or [IPv6]:PORT".to_owned())?;
+        let parsed = if let Ok(address) = text.parse::<SocketAddr>() {
+            Self { ip: address.ip(), port: Some(address.port()) }
+        } else if let Ok(ip) = text.parse() {
+            Self { ip, port: None }
+        } else {
+            return Err("expected IP, IPv4:PORT or [IPv6]:PORT".to_owned());
+        };
+
         if parsed.ip.is_multicast() || parsed.port == Some(0) {
             return Err("a node cannot use a multicast address or port 0".to_owned());
         }
@@ -84,34 +88,39 @@ pub fn find(
         Some(Address::Name(name)) => Some(name.clone()),
         None => None,
     };
+
     let others = other_hosts(config, me);
     let own_name = name.clone();
     let bound = bound.filter(|ip| !ip.is_unspecified());
     let is_local = move |ip| bound.is_none_or(|bound| ip == bound) && machine_has(ip);
+
     // Resolve on a separate thread, which is abandoned if the resolver hangs.
     let (sender, result) = mpsc::channel();
-    let resolve = move || {
+    let thread = thread::Builder::new().name("own-address".to_owned()).spawn(move || {
         let resolver = BlockingResolver::default();
         let resolved = own_name.map(|name| resolver.look_up(&name, port)).unwrap_or_default();
-        let chosen = choose(&resolved, is_local, || source_addr_towards(&others, &resolver));
+        let (ip, is_resolved) =
+            choose(&resolved, is_local, || source_addr_towards(&others, &resolver));
         // The receiver is gone if the lookup timed out.
-        let _ = sender.send((chosen, resolved.iter().any(IpAddr::is_loopback)));
-    };
-    let thread = thread::Builder::new().name("own-address".to_owned()).spawn(resolve);
+        let _ = sender.send((ip, is_resolved, resolved.iter().any(IpAddr::is_loopback)));
+    });
     let chosen = thread.ok().and_then(|_| result.recv_timeout(RESOLVE_TIMEOUT).ok());
-    let ((ip, is_resolved), is_loopback_name) =
-        chosen.unwrap_or(((Ipv4Addr::UNSPECIFIED.into(), false), false));
+    let (ip, is_resolved, is_loopback_name) =
+        chosen.unwrap_or((Ipv4Addr::UNSPECIFIED.into(), false, false));
+
     // Debian maps the machine's own name to 127.0.1.1, which says nothing about how the other nodes
     // resolve it.
     if is_loopback_name && !is_resolved {
         info!(name, advertised = %ip, "this node's host name resolves to a loopback address");
     }
-    let warning = name.filter(|_| !is_resolved && !is_loopback_name).map(|name| {
-        format!(
+    let warning = match name {
+        Some(name) if !is_resolved && !is_loopback_name => Some(format!(
             "this node's host name {name} does not resolve to an address that other nodes can reach; \
              advertising {ip} instead"
-        )
-    });
+        )),
+        _ => None,
+    };
+
     InitialAddress { address: SocketAddr::new(ip, port), is_guess: !is_resolved, warning }
 }
 
@@ -125,12 +134,15 @@ fn other_hosts(config: &Config, me: NodeId) -> Vec<(Address, u16)> {
 /// machine's Tailscale address, even if the kernel's route has another source address.
 fn source_addr_towards(hosts: &[(Address, u16)], resolver: &BlockingResolver) -> Option<IpAddr> {
     let routed = local_addr_towards(hosts, resolver);
-    let peer = hosts.iter().find_map(|(address, _)| address.ip()).filter(|ip| is_tailscale(*ip));
-    let tailscale_ip = peer.filter(|_| !routed.is_some_and(is_tailscale)).and_then(|peer| {
-        let own_ips = resolver.tailscale()?.addresses.iter();
-        own_ips.copied().find(|own| own.is_ipv4() == peer.is_ipv4())
-    });
-    tailscale_ip.or(routed)
+    if let Some(peer) = hosts.iter().find_map(|(address, _)| address.ip())
+        && is_tailscale(peer)
+        && !routed.is_some_and(is_tailscale)
+        && let Some(tailscale) = resolver.tailscale()
+        && let Some(own) = tailscale.addresses.iter().find(|own| own.is_ipv4() == peer.is_ipv4())
+    {
+        return Some(*own);
+    }
+    routed
 }
 
 /// Chooses the address to advertise. Also returns whether the node's own host name resolved to it.
@@ -139,12 +151,13 @@ fn choose(
     is_local: impl Fn(IpAddr) -> bool,
     local_addr: impl FnOnce() -> Option<IpAddr>,
 ) -> (IpAddr, bool) {
-    let is_usable = |ip: &&IpAddr| !ip.is_loopback() && !ip.is_unspecified() && !ip.is_multicast();
-    let mut usable = resolved.iter().filter(is_usable);
+    let mut usable = resolved.to_vec();
+    usable.retain(|ip| !ip.is_loopback() && !ip.is_unspecified() && !ip.is_multicast());
     // Prefer a local address. Any other may be translated by a NAT router.
-    if let Some(ip) = usable.clone().find(|ip| is_local(**ip)).or_else(|| usable.next()) {
+    if let Some(ip) = usable.iter().find(|ip| is_local(**ip)).or(usable.first()) {
         return (*ip, true);
     }
+
     let local = local_addr();
     // A loopback address is only usable if the other hosts are also reached over loopback.
     let loopback = resolved.iter().find(|ip| ip.is_loopback());

@@ -70,6 +70,7 @@ impl fmt::Display for BindAddrUnavailable {
         if waited.as_secs() > 0 {
             write!(f, " after {} s", waited.as_secs())?;
         }
+
         if *bind != Bind::Tailscale {
             return f.write_str(
                 "; correct the address, bring the interface up, or set `bind_wait` to wait for it",
@@ -81,6 +82,7 @@ impl fmt::Display for BindAddrUnavailable {
                  an IP address",
             );
         };
+
         if let Some(outage) = tailscale.outage() {
             write!(f, "; {}", tailscale::outage_advice(outage))?;
         }
@@ -90,6 +92,7 @@ impl fmt::Display for BindAddrUnavailable {
                  where it delivers the tailnet's connections",
             )?;
         }
+
         match (address, tailscale.addresses.as_slice()) {
             (_, []) => Ok(()),
             (Some(ip), addresses) if addresses.contains(ip) => Ok(()),
@@ -109,11 +112,10 @@ impl core::error::Error for BindAddrUnavailable {}
 /// Fails if one of them is still unavailable after that time.
 pub fn wait(config: &Config, me: NodeId) -> Result<BindAddrs, BindAddrUnavailable> {
     let timeout = config.hosts.get(&me).map_or(Duration::ZERO, |host| host.bind_wait);
-    let query = || tailscale::query_blocking(false);
-    let result = retry_until(timeout, || find(config, me, machine_has, query), |_| true);
+    let result = retry_until(timeout, || resolve(config, me), |_| true);
     result.map_err(|(error, waited)| {
         let tailscale = match (error.bind, error.tailscale) {
-            (Bind::Tailscale, None) => query().map(Box::new),
+            (Bind::Tailscale, None) => tailscale::query_blocking(false).map(Box::new),
             (_, tailscale) => tailscale,
         };
         BindAddrUnavailable { tailscale, waited, ..error }
@@ -137,15 +139,22 @@ pub fn resolve(config: &Config, me: NodeId) -> Result<BindAddrs, BindAddrUnavail
 /// # Errors
 /// See [`identity::identify`].
 pub fn identify(flag: Option<&str>, env: &Env, config: &Config) -> Result<NodeId, IdentityError> {
-    let has_address = |host: &&Host| matches!(host.address, Address::Ip(ip) if !ip.is_loopback());
-    let waits = config.hosts.values().filter(has_address).map(|host| host.bind_wait);
-    let identify = || identify_now(flag, env, config, Tailscale::is_running);
-    let is_transient = |error: &IdentityError| matches!(error, IdentityError::NotFound { .. });
-    let min_wait =
+    let mut timeout =
         if ServiceManager::from_env().is_connected() { MIN_SERVICE_WAIT } else { Duration::ZERO };
-    let timeout = waits.max().unwrap_or_default().max(min_wait);
-    let result = retry_until(timeout, identify, is_transient);
-    result.map_err(|(error, _)| error)
+    for host in config.hosts.values() {
+        if let Address::Ip(ip) = host.address
+            && !ip.is_loopback()
+        {
+            timeout = timeout.max(host.bind_wait);
+        }
+    }
+
+    retry_until(
+        timeout,
+        || identify_now(flag, env, config, Tailscale::is_running),
+        |error| matches!(error, IdentityError::NotFound { .. }),
+    )
+    .map_err(|(error, _)| error)
 }
 
 /// Determines this node's name without waiting.
@@ -163,15 +172,18 @@ pub fn identify_now(
     acceptable: impl Fn(&Tailscale) -> bool,
 ) -> Result<NodeId, IdentityError> {
     let result = identity::identify(flag, env, config, machine_has);
-    let may_be_tailscale = |host: &Host| host.address.ip().is_none_or(in_tailscale_range);
     if matches!(result, Err(IdentityError::NotFound { .. }))
-        && config.hosts.values().any(may_be_tailscale)
+        && config.hosts.values().any(may_be_on_tailnet)
         && let Some(tailscale) = tailscale::query_blocking(false).filter(acceptable)
         && let Some(me) = tailscale.own_host(config)
     {
         return Ok(me);
     }
     result
+}
+
+fn may_be_on_tailnet(host: &Host) -> bool {
+    host.address.ip().is_none_or(in_tailscale_range)
 }
 
 /// Retries `attempt` until it succeeds, times out, or fails permanently. On failure, returns the
@@ -184,6 +196,7 @@ fn retry_until<T, E: fmt::Display>(
     let started = Instant::now();
     let manager = ServiceManager::from_env();
     let mut next_log = Duration::ZERO;
+
     loop {
         let error = match attempt() {
             Ok(value) => {
@@ -195,10 +208,12 @@ fn retry_until<T, E: fmt::Display>(
             }
             Err(error) => error,
         };
+
         let waited = started.elapsed();
         if waited >= timeout || !is_transient(&error) {
             return Err((error, waited));
         }
+
         if waited >= next_log {
             next_log = waited + LOG_INTERVAL;
             let left = (timeout - waited).as_secs();
@@ -219,10 +234,17 @@ fn find(
     let host = config.hosts.get(&me);
     let http = host.map_or(config.http.bind, |host| host.http_bind);
     let gossip = host.and_then(|host| host.bind);
-    let find = |bind: Bind| resolve_bind(bind, host, &is_local, &query);
-    let gossip_ip = gossip.map(find).transpose()?;
-    let http_ip = if http == gossip { gossip_ip } else { http.map(find).transpose()? };
-    Ok(BindAddrs { gossip: gossip_ip, http: http_ip })
+
+    let mut addresses = BindAddrs::default();
+    if let Some(bind) = gossip {
+        addresses.gossip = Some(resolve_bind(bind, host, &is_local, &query)?);
+    }
+    if http == gossip {
+        addresses.http = addresses.gossip;
+    } else if let Some(bind) = http {
+        addresses.http = Some(resolve_bind(bind, host, &is_local, &query)?);
+    }
+    Ok(addresses)
 }
 
 fn resolve_bind(
@@ -231,35 +253,46 @@ fn resolve_bind(
     is_local: impl Fn(IpAddr) -> bool,
     query: impl Fn() -> Option<Tailscale>,
 ) -> Result<IpAddr, BindAddrUnavailable> {
-    let unavailable = |address, tailscale| BindAddrUnavailable {
-        bind,
-        address,
-        tailscale,
-        waited: Duration::ZERO,
-    };
     let configured = match bind {
         Bind::Ip(ip) => Some(ip),
         Bind::Tailscale => host.and_then(tailscale_addr),
     };
     if let Some(ip) = configured {
-        let is_available = ip.is_unspecified() || is_local(ip);
-        return if is_available { Ok(ip) } else { Err(unavailable(configured, None)) };
+        if ip.is_unspecified() || is_local(ip) {
+            return Ok(ip);
+        }
+        return Err(BindAddrUnavailable {
+            bind,
+            address: configured,
+            tailscale: None,
+            waited: Duration::ZERO,
+        });
     }
+
     let tailscale = query();
     let addresses = tailscale.as_ref().map_or(&[][..], |status| &status.addresses);
     match addresses.iter().find(|ip| is_local(**ip)) {
         Some(ip) => Ok(*ip),
-        None => Err(unavailable(addresses.first().copied(), tailscale.map(Box::new))),
+        None => Err(BindAddrUnavailable {
+            bind,
+            address: addresses.first().copied(),
+            tailscale: tailscale.map(Box::new),
+            waited: Duration::ZERO,
+        }),
     }
 }
 
 /// Returns the host's configured Tailscale address, if it is an IP address rather than a name.
 pub(crate) fn tailscale_addr(host: &Host) -> Option<IpAddr> {
-    let literal = host.tailscale_ip.as_ref().and_then(|text| text.parse().ok());
-    literal.or(match host.address {
+    if let Some(text) = &host.tailscale_ip
+        && let Ok(ip) = text.parse()
+    {
+        return Some(ip);
+    }
+    match host.address {
         Address::Ip(ip) if in_tailscale_range(ip) => Some(ip),
         Address::Ip(_) | Address::Name(_) => None,
-    })
+    }
 }
 
 #[cfg(test)]

@@ -59,6 +59,7 @@ impl Datagram {
         if [a, b, c, d] != PREAMBLE || [e, f, g, h] != cluster_tag(CLUSTER).to_le_bytes() {
             return None;
         }
+
         let is_reply = match kind {
             1 => false,
             2 => true,

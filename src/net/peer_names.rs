@@ -82,6 +82,7 @@ pub fn spawn(
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
     let peers = names.iter().map(|named| (named.peer, Notify::new())).collect();
     let peers = PeerNames { peers: Arc::new(peers) };
+
     for named in names {
         let task = Task {
             named,
@@ -110,6 +111,7 @@ impl<R: Resolver + Sync, S: Fn(SocketAddr) -> bool> Task<R, S> {
         let NamedPeer { peer, name, .. } = &self.named;
         let mut last_reported = BTreeSet::new();
         let mut interval = MIN_INTERVAL;
+
         loop {
             let Ok(permit) = self.permits.acquire().await else { return };
             let addresses = self.look_up().await;
@@ -127,6 +129,7 @@ impl<R: Resolver + Sync, S: Fn(SocketAddr) -> bool> Task<R, S> {
                     Vec::new()
                 }
             };
+
             // Compare sets, because resolvers return the same addresses in varying order.
             let current: BTreeSet<SocketAddr> = addresses.iter().copied().collect();
             if !addresses.is_empty() && current != last_reported {
@@ -136,6 +139,7 @@ impl<R: Resolver + Sync, S: Fn(SocketAddr) -> bool> Task<R, S> {
                     return;
                 }
             }
+
             let Some(changed) = self.peers.peers.get(peer) else { return };
             // At most one lookup per second, however often the peer changes.
             tokio::time::sleep(MIN_INTERVAL).await;

@@ -68,6 +68,7 @@ impl PeerSockets {
         if voters.is_empty() || voters.id == self.voter_set {
             return;
         }
+
         self.voter_set = voters.id;
         self.voters.retain(|id, _| voters.contains(*id));
         for voter in voters.voters().iter().filter(|voter| voter.id != me) {
@@ -95,12 +96,19 @@ impl PeerSockets {
             return;
         }
         self.next_check = now + IDLE_TIMEOUT;
-        let addresses = self.voters.values().flatten().copied();
-        let addresses: Vec<_> =
-            addresses.filter(|&address| main_socket.can_reach(address)).take(MAX_SOCKETS).collect();
+
+        let addresses: Vec<_> = self
+            .voters
+            .values()
+            .flatten()
+            .copied()
+            .filter(|&address| main_socket.can_reach(address))
+            .take(MAX_SOCKETS)
+            .collect();
         self.sockets.retain(|address, peer| {
             addresses.contains(address) && core::mem::take(&mut peer.is_used)
         });
+
         self.share_port(main_socket, true);
         for address in addresses {
             if self.sockets.contains_key(&address) {
@@ -121,7 +129,9 @@ impl PeerSockets {
     /// Allows or forbids further sockets to bind the port.
     fn share_port(&self, main_socket: &Socket, is_shared: bool) {
         ports::share_port(main_socket.outgoing(), is_shared);
-        self.sockets.values().for_each(|peer| ports::share_port(&peer.socket, is_shared));
+        for peer in self.sockets.values() {
+            ports::share_port(&peer.socket, is_shared);
+        }
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PeerSocket> {

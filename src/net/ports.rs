@@ -134,6 +134,7 @@ pub(super) fn connect_on_same_port(
     let _ = socket.set_recv_buffer_size(BUFFER_BYTES);
     socket.set_nonblocking(true)?;
     socket.set_reuse_port(true)?;
+
     socket.bind(&SockAddr::from(address))?;
     socket.connect(&SockAddr::from(peer))?;
     Ok(socket.into())
@@ -143,8 +144,11 @@ pub(super) fn connect_on_same_port(
 /// (`None` for all). Returns `None` on a private network, including behind NAT.
 #[must_use]
 pub fn public_address(bound: Option<IpAddr>) -> Option<IpAddr> {
-    let default_route_source = || source_address(([192, 88, 99, 1], 9).into()).ok();
-    let local_ip = bound.filter(|ip| !ip.is_unspecified()).or_else(default_route_source)?;
+    let local_ip = match bound {
+        Some(ip) if !ip.is_unspecified() => ip,
+        // The source address of the default route.
+        _ => source_address(([192, 88, 99, 1], 9).into()).ok()?,
+    };
     (!is_private(local_ip)).then_some(local_ip)
 }
 
@@ -172,6 +176,7 @@ fn bind(transport: Transport, ip: Option<IpAddr>, port: u16) -> Result<Socket, B
             }
         }
     };
+
     bound.map_err(|source| {
         let is_in_use = source.kind() == io::ErrorKind::AddrInUse;
         let holder = if is_in_use { holder(transport, address) } else { None };
@@ -185,6 +190,7 @@ fn try_bind(transport: Transport, address: SocketAddr, dual_stack: bool) -> io::
         Transport::Tcp => (Type::STREAM, Protocol::TCP),
     };
     let socket = Socket::new(Domain::for_address(address), kind, Some(protocol))?;
+
     if address.is_ipv6() {
         socket.set_only_v6(!dual_stack)?;
     }
@@ -199,6 +205,7 @@ fn try_bind(transport: Transport, address: SocketAddr, dual_stack: bool) -> io::
         Transport::Tcp => socket.set_reuse_address(true)?,
     }
     socket.set_nonblocking(true)?;
+
     socket.bind(&SockAddr::from(address))?;
     if transport == Transport::Tcp {
         socket.listen(BACKLOG)?;
@@ -217,20 +224,25 @@ pub fn holder(transport: Transport, address: SocketAddr) -> Option<Holder> {
         let table = fs::read_to_string(table).ok()?;
         table.lines().skip(1).find_map(|line| conflicting_inode(line, transport, address))
     })?;
-    let processes = fs::read_dir("/proc").ok()?.flatten();
-    processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find_map(|pid: u32| {
-        let mut files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
-        files
-            .any(|file| {
-                // A socket's link reads `socket:[inode]`, and its metadata has the same inode.
-                fs::metadata(file.path()).is_ok_and(|file| file.ino() == inode)
-                    && fs::read_link(file.path())
-                        .is_ok_and(|link| link.to_string_lossy().starts_with("socket:"))
-            })
-            .then(|| {
-                let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-                Holder { pid, name: name.trim().to_owned() }
-            })
+
+    for entry in fs::read_dir("/proc").ok()?.flatten() {
+        let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
+        if has_socket(pid, inode) {
+            let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+            return Some(Holder { pid, name: name.trim().to_owned() });
+        }
+    }
+    None
+}
+
+/// Returns whether a process has the socket with this inode open.
+fn has_socket(pid: u32, inode: u64) -> bool {
+    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
+    files.flatten().any(|file| {
+        // A socket's link reads `socket:[inode]`, and its metadata has the same inode.
+        fs::metadata(file.path()).is_ok_and(|file| file.ino() == inode)
+            && fs::read_link(file.path())
+                .is_ok_and(|link| link.to_string_lossy().starts_with("socket:"))
     })
 }
 
@@ -239,11 +251,13 @@ pub fn holder(transport: Transport, address: SocketAddr) -> Option<Holder> {
 fn conflicting_inode(line: &str, transport: Transport, address: SocketAddr) -> Option<u64> {
     /// The kernel's `TCP_LISTEN` state.
     const LISTEN: &str = "0A";
+
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (ip, port) = fields.next()?.split_once(':')?;
     let _peer = fields.next()?;
     let state = fields.next()?;
     let inode = fields.nth(5)?.parse().ok()?;
+
     if u16::from_str_radix(port, 16).ok()? != address.port() {
         return None;
     }
@@ -258,21 +272,22 @@ fn conflicting_inode(line: &str, transport: Transport, address: SocketAddr) -> O
 /// Parses an IP address from a `/proc/net` table, where it is written as hexadecimal 32-bit words
 /// in native byte order.
 fn parse_proc_ip(text: &str) -> Option<IpAddr> {
-    let word = |index: usize| {
-        let word = u32::from_str_radix(text.get(index * 8..index * 8 + 8)?, 16).ok()?;
-        Some(word.to_ne_bytes())
-    };
     match text.len() {
-        8 => Some(IpAddr::from(word(0)?)),
+        8 => Some(IpAddr::from(parse_proc_word(text, 0)?)),
         32 => {
             let mut bytes = [0; 16];
             for (index, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-                chunk.copy_from_slice(&word(index)?);
+                chunk.copy_from_slice(&parse_proc_word(text, index)?);
             }
             Some(IpAddr::from(bytes).to_canonical())
         }
         _ => None,
     }
+}
+
+fn parse_proc_word(text: &str, index: usize) -> Option<[u8; 4]> {
+    let word = u32::from_str_radix(text.get(index * 8..index * 8 + 8)?, 16).ok()?;
+    Some(word.to_ne_bytes())
 }
 
 #[cfg(test)]

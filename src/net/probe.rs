@@ -59,11 +59,14 @@ impl Probe {
             Self::Echo => ECHO,
             Self::Answer { .. } => ANSWER,
         };
+
         let mut datagram = vec![0, kind];
         datagram.extend(nonce.to_be_bytes());
         if let Self::Answer { flags, tag } = self {
             datagram.push(flags);
-            datagram.extend(tag.into_iter().flatten());
+            if let Some(tag) = tag {
+                datagram.extend(tag);
+            }
         }
         datagram
     }
@@ -93,10 +96,10 @@ impl Exchange {
             | (u8::from(answer.is_on_tailnet) * IS_ON_TAILNET)
             | (u8::from(answer.reaches_you_over_tcp) * REACHES_YOU_OVER_TCP)
             | (u8::from(answer.is_stranded) * IS_STRANDED);
-        let blob = keys
-            .first()
-            .map(|key| key.seal_blob(BlobKind::PathAnswer, self.cipher_nonce(flags), &[]));
-        Probe::Answer { flags, tag: blob.and_then(|blob| blob.last_chunk().copied()) }
+
+        let Some(key) = keys.first() else { return Probe::Answer { flags, tag: None } };
+        let blob = key.seal_blob(BlobKind::PathAnswer, self.cipher_nonce(flags), &[]);
+        Probe::Answer { flags, tag: blob.last_chunk().copied() }
     }
 
     /// Decodes a reply. If there are `keys`, an answer that none of them authenticates is worth no
@@ -110,6 +113,7 @@ impl Exchange {
         if !is_authentic && !keys.is_empty() {
             return Reply::Echo;
         }
+
         Reply::Answer(Answer {
             is_authentic,
             came_over_tailscale: flags & CAME_OVER_TAILSCALE != 0,

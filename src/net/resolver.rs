@@ -37,6 +37,7 @@ impl Resolver for SystemResolver {
         if resolved.as_ref().is_ok_and(|ips| !ips.is_empty()) {
             return resolved;
         }
+
         let ips = self.look_up_in_tailscale(name).await;
         if ips.is_empty() {
             return resolved;
@@ -55,8 +56,11 @@ impl SystemResolver {
             let status = tokio::task::spawn_blocking(|| tailscale::query_blocking(true)).await;
             *cache = Some((Instant::now(), status.ok().flatten()));
         }
-        let status = cache.as_ref().and_then(|(_, status)| status.as_ref());
-        status.map(|status| status.look_up(name).to_vec()).unwrap_or_default()
+
+        match &*cache {
+            Some((_, Some(status))) => status.look_up(name).to_vec(),
+            _ => Vec::new(),
+        }
     }
 }
 
@@ -69,8 +73,10 @@ pub(super) struct BlockingResolver {
 impl BlockingResolver {
     /// Returns the addresses of a name, or an empty list if it does not resolve.
     pub(super) fn look_up(&self, name: &str, port: u16) -> Vec<IpAddr> {
-        let resolved = (name, port).to_socket_addrs().into_iter().flatten();
-        let resolved: Vec<_> = resolved.map(|address| address.ip().to_canonical()).collect();
+        let resolved: Vec<_> = match (name, port).to_socket_addrs() {
+            Ok(addresses) => addresses.map(|address| address.ip().to_canonical()).collect(),
+            Err(_) => Vec::new(),
+        };
         if !resolved.is_empty() {
             return resolved;
         }

@@ -77,10 +77,14 @@ pub enum QueryError {
 /// Panics if called outside a tokio runtime with I/O and time enabled.
 pub async fn try_query(with_peers: bool) -> Result<Tailscale, QueryError> {
     let mut command = tokio::process::Command::new("tailscale");
-    command.args(["status", "--json"]).args((!with_peers).then_some("--peers=false"));
+    command.args(["status", "--json"]);
+    if !with_peers {
+        command.arg("--peers=false");
+    }
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
     crate::system::remove_private_variables(command.as_std_mut());
     let mut child = command.spawn().map_err(|_| QueryError::NotInstalled)?;
+
     let output = async {
         let mut text = Vec::new();
         child.stdout.take()?.take(MAX_OUTPUT).read_to_end(&mut text).await.ok()?;
@@ -95,31 +99,43 @@ pub async fn try_query(with_peers: bool) -> Result<Tailscale, QueryError> {
 /// Returns the Tailscale address of the node `me`, which advertises `advertised`.
 #[must_use]
 pub fn own_address(config: &Config, me: NodeId, advertised: IpAddr) -> Option<IpAddr> {
-    let host = config.hosts.get(&me);
-    let configured = host.and_then(super::bind_addr::tailscale_addr);
-    let ip = configured.or(Some(advertised).filter(|ip| in_tailscale_range(*ip)))?;
-    let is_declared = host.is_some_and(|host| host.declares_tailscale(ip));
-    (is_declared || !SharedRange::inspect().is_on_ethernet(ip)).then_some(ip)
+    let ip = match config.hosts.get(&me).and_then(super::bind_addr::tailscale_addr) {
+        Some(configured) => configured,
+        None if in_tailscale_range(advertised) => advertised,
+        None => return None,
+    };
+    if !is_declared(config, me, ip) && SharedRange::inspect().is_on_ethernet(ip) {
+        return None;
+    }
+    Some(ip)
+}
+
+/// Returns whether the configuration gives `ip` as the Tailscale address of the host `id`.
+fn is_declared(config: &Config, id: NodeId, ip: IpAddr) -> bool {
+    config.hosts.get(&id).is_some_and(|host| host.declares_tailscale(ip))
 }
 
 /// Finds the members in Tailscale's range that a node at `own_ip` reaches over a LAN.
 #[must_use]
 pub fn shared_lan(config: &Config, status: &Status, own_ip: IpAddr) -> SharedLan {
-    let is_declared =
-        |id, ip| config.hosts.get(&id).is_some_and(|host| host.declares_tailscale(ip));
     let members =
         status.members.iter().filter_map(|member| Some((member.id, member.address?.ip())));
     let voters = status.voter_set.voters().iter().map(|voter| (voter.id, voter.address.ip()));
-    let candidates =
-        members.chain(voters).filter(|&(id, ip)| in_tailscale_range(ip) && !is_declared(id, ip));
-    let candidates: Vec<IpAddr> = candidates.map(|(_, ip)| ip).collect();
+    let mut candidates = Vec::new();
+    for (id, ip) in members.chain(voters) {
+        if in_tailscale_range(ip) && !is_declared(config, id, ip) {
+            candidates.push(ip);
+        }
+    }
+
     // Next to Tailscale's container, a missing address is the only sign that its routes are missing.
     if candidates.is_empty()
-        || is_declared(status.node, own_ip)
+        || is_declared(config, status.node, own_ip)
         || (in_tailscale_range(own_ip) && !machine_has(own_ip))
     {
         return SharedLan::default();
     }
+
     let range = SharedRange::inspect();
     candidates.into_iter().filter(|ip| range.is_on_lan(*ip)).collect()
 }
@@ -148,37 +164,51 @@ pub fn query_blocking(with_peers: bool) -> Option<Tailscale> {
 /// Parses the output of `tailscale status --json`.
 pub(super) fn parse(text: &[u8]) -> Option<Tailscale> {
     let status: Value = serde_json::from_slice(text).ok()?;
-    let strings = |value: &Value| -> Vec<String> {
-        let items = value.as_array().into_iter().flatten();
-        items.filter_map(|item| Some(item.as_str()?.to_owned())).collect()
-    };
-    let addresses = |value: &Value| -> Vec<IpAddr> {
-        strings(value).iter().filter_map(|ip| ip.parse().ok()).collect()
-    };
-    let machine = |entry: &Value| {
-        let has = |field: &str| entry[field].as_str().is_some_and(|text| !text.is_empty());
-        Machine {
-            name: normalize(entry["DNSName"].as_str().unwrap_or_default()),
-            addresses: addresses(&entry["TailscaleIPs"]),
-            // `Relay` is the peer's home relay, whether or not it is in use.
-            is_relayed: entry["Active"] == true && !has("CurAddr") && !has("PeerRelay"),
-        }
-    };
-    let mut local_machine = machine(&status["Self"]);
+    let mut local_machine = parse_machine(&status["Self"]);
     if local_machine.addresses.is_empty() {
-        local_machine.addresses = addresses(&status["TailscaleIPs"]);
+        local_machine.addresses = parse_addresses(&status["TailscaleIPs"]);
     }
-    let peers = status["Peer"].as_object().into_iter().flat_map(|peers| peers.values());
+    let addresses = local_machine.addresses.clone();
+
+    let mut machines = vec![local_machine];
+    if let Some(peers) = status["Peer"].as_object() {
+        machines.extend(peers.values().map(parse_machine));
+    }
+
     let expiry = status["Self"]["KeyExpiry"].as_str();
     Some(Tailscale {
         state: status["BackendState"].as_str()?.to_owned(),
         has_interface: status["TUN"].as_bool(),
-        addresses: local_machine.addresses.clone(),
-        warnings: strings(&status["Health"]),
+        addresses,
+        warnings: parse_strings(&status["Health"]),
         key_expires: expiry.and_then(parse_time),
         domain: normalize(status["MagicDNSSuffix"].as_str().unwrap_or_default()),
-        machines: [local_machine].into_iter().chain(peers.map(machine)).collect(),
+        machines,
     })
+}
+
+fn parse_machine(entry: &Value) -> Machine {
+    Machine {
+        name: normalize(entry["DNSName"].as_str().unwrap_or_default()),
+        addresses: parse_addresses(&entry["TailscaleIPs"]),
+        // `Relay` is the peer's home relay, whether or not it is in use.
+        is_relayed: entry["Active"] == true
+            && !has_text(&entry["CurAddr"])
+            && !has_text(&entry["PeerRelay"]),
+    }
+}
+
+fn parse_addresses(value: &Value) -> Vec<IpAddr> {
+    parse_strings(value).iter().filter_map(|ip| ip.parse().ok()).collect()
+}
+
+fn parse_strings(value: &Value) -> Vec<String> {
+    let Some(items) = value.as_array() else { return Vec::new() };
+    items.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+fn has_text(value: &Value) -> bool {
+    value.as_str().is_some_and(|text| !text.is_empty())
 }
 
 /// Parses an RFC 3339 timestamp. `humantime` accepts only UTC, but a control server may use its own
@@ -187,10 +217,12 @@ fn parse_time(text: &str) -> Option<SystemTime> {
     if text.ends_with('Z') {
         return humantime::parse_rfc3339(text).ok();
     }
+
     let (local, offset) = text.split_at(text.rfind(['+', '-'])?);
     let (hours, minutes) = offset[1..].split_once(':')?;
     let minutes =
         u64::from(hours.parse::<u8>().ok()?) * 60 + u64::from(minutes.parse::<u8>().ok()?);
+
     let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?;
     if offset.starts_with('+') {
         local.checked_sub(Duration::from_mins(minutes))
@@ -225,8 +257,10 @@ impl Tailscale {
     /// tailnet. Finds nothing unless Tailscale is running, since no machine can be reached then.
     #[must_use]
     pub fn look_up(&self, name: &str) -> &[IpAddr] {
-        let machine = self.machines.iter().find(|machine| self.has_name(machine, name));
-        machine.filter(|_| self.is_running()).map_or(&[], |machine| &machine.addresses)
+        match self.machines.iter().find(|machine| self.has_name(machine, name)) {
+            Some(machine) if self.is_running() => &machine.addresses,
+            _ => &[],
+        }
     }
 
     fn has_name(&self, machine: &Machine, name: &str) -> bool {
@@ -239,12 +273,18 @@ impl Tailscale {
     #[must_use]
     pub fn own_host(&self, config: &Config) -> Option<NodeId> {
         let local_machine = self.machines.first()?;
-        let is_local_host = |host: &Host| match &host.address {
-            Address::Ip(ip) => local_machine.addresses.contains(ip),
-            Address::Name(name) => self.has_name(local_machine, name),
-        };
-        let mut matches = config.hosts.iter().filter(|(_, host)| is_local_host(host));
-        matches.next().filter(|_| matches.next().is_none()).map(|(id, _)| *id)
+        let mut matches = config.hosts.iter().filter(|(_, host)| self.is_host(local_machine, host));
+        match (matches.next(), matches.next()) {
+            (Some((id, _)), None) => Some(*id),
+            _ => None,
+        }
+    }
+
+    fn is_host(&self, machine: &Machine, host: &Host) -> bool {
+        match &host.address {
+            Address::Ip(ip) => machine.addresses.contains(ip),
+            Address::Name(name) => self.has_name(machine, name),
+        }
     }
 
     /// Returns whether current traffic to `ip` goes through a DERP relay. That is also true of a

@@ -101,13 +101,18 @@ impl PeerTransport {
         if self.multipath.is_confirmed(host) {
             return host;
         }
+
         let addresses = self.hosts.addresses_of(host);
-        let last_received_at = |address: &SocketAddr| self.last_received_at.get(address).copied();
-        let latest = addresses.iter().filter_map(last_received_at).max();
-        let is_recent = |address: &SocketAddr| {
-            last_received_at(address).map(|at| at + paths::RESPONSE_TIMEOUT) >= latest
-        };
-        addresses.iter().copied().find(is_recent).unwrap_or(host)
+        let times = addresses.iter().filter_map(|address| self.last_received_at.get(address));
+        let Some(&latest) = times.max() else { return addresses.first().copied().unwrap_or(host) };
+        for address in addresses {
+            if let Some(&at) = self.last_received_at.get(&address)
+                && at + paths::RESPONSE_TIMEOUT >= latest
+            {
+                return address;
+            }
+        }
+        host
     }
 
     /// Sends a datagram to one or more addresses of `host`. Fails only if it was sent to none.
@@ -120,6 +125,7 @@ impl PeerTransport {
     ) -> io::Result<()> {
         let current = self.address_in_use(host);
         let is_unresponsive = self.paths.is_unresponsive(now, host);
+
         let mut is_sent = false;
         for other in self.hosts.addresses_of(host).into_iter().filter(|other| *other != current) {
             // Even an unconfirmed address is tried once the host is unresponsive. Requests also go
@@ -130,6 +136,7 @@ impl PeerTransport {
                 self.multipath.send_copy(datagram, other)
             };
         }
+
         let result = self.socket.send(datagram, current);
         if is_sent { Ok(()) } else { result }
     }
@@ -167,6 +174,7 @@ impl PeerTransport {
     pub fn handle_probe(&mut self, now: Instant, datagram: &[u8], from: SocketAddr) -> bool {
         let Some((probe, nonce)) = Probe::decode(datagram) else { return false };
         let host = self.hosts.canonical(from);
+
         if probe != Probe::Request {
             self.multipath.on_reply(from, nonce, probe);
             self.paths.on_test_response(now, host, nonce);
@@ -220,6 +228,7 @@ impl DatagramSink for PeerTransport {
     ) -> io::Result<()> {
         let host = self.hosts.canonical(to);
         let is_expendable = self.paths.is_expendable(now, host, kind);
+
         match self.paths.route(now, host, kind) {
             Some(Transport::Udp) if is_expendable && self.socket.is_congested() => Ok(()),
             Some(Transport::Udp) => {
@@ -232,7 +241,11 @@ impl DatagramSink for PeerTransport {
                 self.send_udp(now, kind, datagram, host)
             }
             Some(Transport::Stream(id)) => {
-                let current = self.paths.uses_both(now, host).then(|| self.address_in_use(host));
+                let current = if self.paths.uses_both(now, host) {
+                    Some(self.address_in_use(host))
+                } else {
+                    None
+                };
                 for address in self.hosts.addresses_of(host) {
                     if Some(address) == current {
                         let _lost = self.socket.send(datagram, address);
@@ -240,6 +253,7 @@ impl DatagramSink for PeerTransport {
                         self.multipath.send_copy(datagram, address);
                     }
                 }
+
                 // A full queue drops the datagram, like a full socket buffer.
                 if let Some(send_queue) = self.send_queues.get(&id) {
                     let _full = send_queue.try_send((kind, datagram.to_vec()));
@@ -261,6 +275,7 @@ impl DatagramSink for PeerTransport {
             }
             Transport::Udp => {}
         }
+
         if kind.is_reply() {
             let host = self.hosts.canonical(from);
             self.pending_requests.remove(&host);
@@ -281,6 +296,7 @@ impl DatagramSink for PeerTransport {
             }
             is_kept
         });
+
         while let Some(action) = self.paths.poll(now) {
             match action {
                 Action::Dial(to) => {

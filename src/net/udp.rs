@@ -36,6 +36,7 @@ pub fn classify(error: &io::Error) -> ErrorClass {
     if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) {
         return ErrorClass::WouldBlock;
     }
+
     let Some(errno) = Errno::from_io_error(error) else { return ErrorClass::Transient("other") };
     match errno {
         // The peer's port is closed. This suggests, but does not prove, that its process has
@@ -86,11 +87,13 @@ impl Families {
     /// # Errors
     /// Fails if the socket cannot be queried.
     pub fn of(socket: &net::UdpSocket) -> io::Result<Self> {
-        Ok(match socket.local_addr()?.is_ipv4() {
-            true => Self::V4,
-            false if SockRef::from(socket).only_v6()? => Self::V6,
-            false => Self::Both,
-        })
+        if socket.local_addr()?.is_ipv4() {
+            Ok(Self::V4)
+        } else if SockRef::from(socket).only_v6()? {
+            Ok(Self::V6)
+        } else {
+            Ok(Self::Both)
+        }
     }
 
     /// Returns whether `ip` belongs to one of these families.

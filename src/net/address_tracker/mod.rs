@@ -48,7 +48,9 @@ impl Origin {
     /// `node.json`.
     #[must_use]
     pub fn of(config: &Config, me: NodeId, ip: IpAddr, saved_ip: Option<IpAddr>) -> Self {
-        if let Some(local) = config.local.as_ref().filter(|local| local.address == ip) {
+        if let Some(local) = &config.local
+            && local.address == ip
+        {
             // `setup` also marks an address in userspace mode as translated.
             let is_userspace = local.proxy.is_some() && in_tailscale_range(ip);
             return if local.nat && !is_userspace {
@@ -57,6 +59,7 @@ impl Origin {
                 Self::Saved(saved_ip.unwrap_or(ip))
             };
         }
+
         match config.hosts.get(&me).map(|host| &host.address) {
             Some(Address::Ip(_)) => Self::Configured(ip),
             Some(Address::Name(_)) => Self::Resolved(ip),
@@ -150,7 +153,9 @@ impl AddressTracker {
         machine: &mut impl Machine,
         listed: Option<SocketAddr>,
     ) -> Option<Announcement> {
-        if let Some(ip) = self.choose(machine).filter(|ip| *ip != self.current.ip()) {
+        if let Some(ip) = self.choose(machine)
+            && ip != self.current.ip()
+        {
             self.former.insert(self.current.ip());
             self.current.set_ip(ip);
             self.was_tailscale = None;
@@ -158,11 +163,17 @@ impl AddressTracker {
         if self.was_tailscale.is_none() && machine.has(self.current.ip()) {
             self.was_tailscale = Some(machine.may_be_tailscale(self.current.ip()));
         }
+
         let address = self.address_to_announce(machine, listed)?;
         let is_planned =
             listed.is_some_and(|old| old.ip() != address.ip() && is_in_use(machine, old.ip()));
         let announcement = Announcement { address, is_planned };
-        (self.announced.replace(announcement) != Some(announcement)).then_some(announcement)
+        if self.announced == Some(announcement) {
+            return None;
+        }
+
+        self.announced = Some(announcement);
+        Some(announcement)
     }
 
     /// Returns the address to use, or `None` to keep the current one.
@@ -178,9 +189,12 @@ impl AddressTracker {
             Origin::Configured(_) => self.was_tailscale.is_none(),
             Origin::Resolved(_) | Origin::Saved(_) | Origin::Guessed => false,
         };
+
         let replacement = self.replacement(machine)?;
-        (!may_be_translated || is_same_network(replacement, self.current.ip()))
-            .then_some(replacement)
+        if may_be_translated && !is_same_network(replacement, self.current.ip()) {
+            return None;
+        }
+        Some(replacement)
     }
 
     /// Applies rules 2 to 4.
@@ -190,10 +204,12 @@ impl AddressTracker {
         if self.was_tailscale.unwrap_or_else(|| machine.may_be_tailscale(current)) {
             return if is_assigned { None } else { machine.tailscale_ip(current) };
         }
+
         let routes = machine.routes();
         if is_assigned && routes.iter().any(|route| route.is_from(current)) {
             return None;
         }
+
         // Another member may be on a network that the voters cannot reach, such as a container bridge.
         let has_voter = routes.iter().any(|route| route.is_voter);
         let mut eligible = routes.iter().filter(|route| route.is_voter || !has_voter);
@@ -201,6 +217,7 @@ impl AddressTracker {
         if is_assigned || confirmed.is_some() {
             return confirmed;
         }
+
         machine
             .likely_successor(current)
             .filter(|ip| is_same_network(*ip, current) || !machine.has_peers())
@@ -221,14 +238,16 @@ impl AddressTracker {
                 && !self.former.contains(&ip)
                 && !machine.has(ip)
         });
+
         match foreign {
             // The address has changed before startup.
             Some(old) if is_same_network(old.ip(), current.ip()) && machine.has(current.ip()) => {
                 Some(current)
             }
             // An earlier announcement must not overwrite a translated address.
-            Some(translated) => self.announced.map(|_| translated),
-            None => (self.announced.is_some() || !self.former.is_empty()).then_some(current),
+            Some(translated) if self.announced.is_some() => Some(translated),
+            None if self.announced.is_some() || !self.former.is_empty() => Some(current),
+            Some(_) | None => None,
         }
     }
 }

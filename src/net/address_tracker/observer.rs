@@ -46,6 +46,7 @@ impl Observer {
             self.reported.clear();
             return assigned;
         }
+
         let now = SystemClock.now();
         if self.queried_at.is_none_or(|at| now.since(at) >= QUERY_INTERVAL) {
             let running = tailscale::query_blocking(false).filter(Tailscale::is_running);
@@ -70,6 +71,7 @@ impl Observation<'_> {
         if routed.is_some_and(|source| source.is_loopback() || source == peer.ip()) {
             return None;
         }
+
         // In userspace mode, traffic to the tailnet bypasses the routes. The status is cheaper to
         // consult, but lags behind a new member.
         if self.status.shared_lan.is_tailscale(peer.ip()) && is_tailscale(peer.ip()) {
@@ -107,12 +109,14 @@ impl Machine for Observation<'_> {
         // A voter that is cut off for a moment will use its route again.
         peers.retain(|peer| peer.health.is_reachable() || status.voter_set.contains(peer.id));
         peers.sort_by_key(|peer| !status.voter_set.contains(peer.id));
+
         let mut routes = Vec::new();
         for peer in peers.into_iter().take(MAX_PEERS) {
             let Some(address) = peer.address.filter(|address| !is_stream_address(*address)) else {
                 continue;
             };
             let Some(source) = self.source_towards(address) else { continue };
+
             let since = match self.previous_sources.get(&address) {
                 Some(&(previous, since)) if previous == source => since,
                 _ => SystemClock.now(),

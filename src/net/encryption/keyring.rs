@@ -46,29 +46,31 @@ impl Keyring {
     /// # Errors
     /// See [`KeyringError`].
     pub fn read(path: &Path) -> Result<Self, KeyringError> {
-        let fail = |problem| KeyringError { path: path.to_owned(), problem };
-        let file = File::open(path).map_err(|error| fail(KeyringProblem::Io(error)))?;
-        let meta = file.metadata().map_err(|error| fail(KeyringProblem::Io(error)))?;
-        let (mode, owner) = (meta.permissions().mode() & 0o7777, meta.uid());
+        Self::load(path).map_err(|problem| KeyringError { path: path.to_owned(), problem })
+    }
+
+    fn load(path: &Path) -> Result<Self, KeyringProblem> {
+        let file = File::open(path).map_err(KeyringProblem::Io)?;
+        let meta = file.metadata().map_err(KeyringProblem::Io)?;
         if !meta.is_file() {
-            return Err(fail(KeyringProblem::NotRegularFile));
+            return Err(KeyringProblem::NotRegularFile);
         }
+
+        let mode = meta.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
-            return Err(fail(KeyringProblem::Mode(mode)));
+            return Err(KeyringProblem::Mode(mode));
         }
-        // Root may check a file on behalf of the service user.
-        let is_service_user = || uid_and_gid(SERVICE_USER).is_ok_and(|(user, _)| user == owner);
-        let is_checking_for_service = || geteuid().is_root() && is_service_user();
-        if owner != 0 && owner != geteuid().as_raw() && !is_checking_for_service() {
-            return Err(fail(KeyringProblem::Owner(owner)));
+        if !is_trusted_owner(meta.uid()) {
+            return Err(KeyringProblem::Owner(meta.uid()));
         }
-        let text = text::read_file(&file, MAX_FILE_BYTES);
-        let text = text.map_err(|error| fail(KeyringProblem::Io(error)))?;
-        Self::parse(&text).map_err(fail)
+
+        let text = text::read_file(&file, MAX_FILE_BYTES).map_err(KeyringProblem::Io)?;
+        Self::parse(&text)
     }
 
     fn parse(text: &str) -> Result<Self, KeyringProblem> {
-        let (mut keys, mut first_digits) = (Vec::<Key>::new(), None);
+        let mut keys = Vec::<Key>::new();
+        let mut first_digits = None;
         for (line, text) in text::lines(text) {
             // A comment may follow the key.
             let digits = strip_quotes(text.split('#').next().unwrap_or_default());
@@ -82,13 +84,17 @@ impl Keyring {
             }
             keys.push(key);
         }
+
         if keys.is_empty() { Err(KeyringProblem::Empty) } else { Ok(Self { keys, first_digits }) }
     }
 
     /// Creates a keyring whose first key encrypts. Returns `None` if `keys` is empty.
     #[must_use]
     pub fn new(keys: Vec<Key>) -> Option<Self> {
-        (!keys.is_empty()).then_some(Self { keys, first_digits: None })
+        if keys.is_empty() {
+            return None;
+        }
+        Some(Self { keys, first_digits: None })
     }
 
     /// Returns the key that encrypts.
@@ -114,6 +120,14 @@ impl Keyring {
     pub fn ids(&self) -> Vec<KeyId> {
         self.keys.iter().map(Key::id).collect()
     }
+}
+
+fn is_trusted_owner(owner: u32) -> bool {
+    if owner == 0 || owner == geteuid().as_raw() {
+        return true;
+    }
+    // Root may check a file on behalf of the service user.
+    geteuid().is_root() && uid_and_gid(SERVICE_USER).is_ok_and(|(user, _)| user == owner)
 }
 
 /// The error returned when a key file cannot be used.

@@ -118,12 +118,15 @@ impl Encryption {
         cluster_tag: u32,
     ) -> Result<Envelope, DecodeError> {
         let Some((keyring, plaintext)) = &self.keys else { return decode(datagram, cluster_tag) };
+
         // Check for a replay before decrypting, to save the work. The header is not authenticated
         // yet, but a forged one would be dropped anyway.
-        let is_replay = |(nonce, counter)| self.replay.is_replay(nonce, counter);
-        if peek_nonce_and_counter(datagram).is_some_and(is_replay) {
+        if let Some((nonce, counter)) = peek_nonce_and_counter(datagram)
+            && self.replay.is_replay(nonce, counter)
+        {
             return Err(DecodeError::Replayed);
         }
+
         match open(keyring.keys(), cluster_tag, datagram) {
             Ok(opened) => {
                 if !self.replay.accept(opened.nonce, opened.counter) {

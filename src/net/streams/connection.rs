@@ -29,9 +29,11 @@ pub(super) async fn carry(
     channel.socket().set_nodelay(true)?;
     // Without this timeout, Linux retransmits to a dead peer for about 15 minutes.
     socket2::SockRef::from(channel.socket()).set_tcp_user_timeout(Some(WRITE_TIMEOUT))?;
+
     let mut input = Vec::new();
     let mut window = Window::default();
-    let (mut output, mut buffer) = (Vec::new(), [0; 4_096]);
+    let mut output = Vec::new();
+    let mut buffer = [0; 4_096];
     let mut last_used = Instant::now();
     loop {
         while let Some(datagram) = window
@@ -48,11 +50,13 @@ pub(super) async fn carry(
             }
             activity.notify_one();
         }
+
         if !output.is_empty() {
             timeout(WRITE_TIMEOUT, channel.write_all(&output)).await??;
             timeout(WRITE_TIMEOUT, channel.flush()).await??;
             output.clear();
         }
+
         let keep_alive = sleep_until(Instant::now() + KEEP_ALIVE_INTERVAL);
         tokio::select! {
             length = channel.read(&mut buffer) => match length? {

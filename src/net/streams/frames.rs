@@ -72,6 +72,7 @@ impl Window {
         }
         let datagram = input[HEADER_LEN..HEADER_LEN + length].to_vec();
         input.drain(..HEADER_LEN + length);
+
         let acked = u16::from_be_bytes([c, d]);
         // Ignore an acknowledgement of frames that were never sent.
         if acked.wrapping_sub(self.acked) <= self.sent.wrapping_sub(self.acked) {
@@ -82,6 +83,7 @@ impl Window {
         {
             self.write(&datagram, out);
         }
+
         if !datagram.is_empty() {
             self.received = self.received.wrapping_add(1);
             if self.received.wrapping_sub(self.ack_sent) >= ACK_THRESHOLD {

@@ -102,10 +102,11 @@ struct Opener {
 ///
 /// # Errors
 /// Fails if the thread or its runtime cannot be created.
-pub fn spawn(peers: Arc<Peers>, mut incoming: mpsc::Receiver<Incoming>) -> io::Result<Streams> {
+pub fn spawn(peers: Arc<Peers>, incoming: mpsc::Receiver<Incoming>) -> io::Result<Streams> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
-    let (dial, mut dials) = mpsc::channel::<SocketAddr>(MAX_OPENING);
+
+    let (dial, dials) = mpsc::channel::<SocketAddr>(MAX_OPENING);
     let (to_loop, opened) = mpsc::channel(MAX_OPENING);
     let activity = Arc::new(Notify::new());
     let opener = Arc::new(Opener {
@@ -116,41 +117,55 @@ pub fn spawn(peers: Arc<Peers>, mut incoming: mpsc::Receiver<Incoming>) -> io::R
         activity: Arc::clone(&activity),
         next_id: AtomicU32::new(1),
     });
-    std::thread::Builder::new().name("streams".to_owned()).spawn(move || {
-        let [dialling, accepting, unverified] =
-            [MAX_OPENING, MAX_OPENING, MAX_UNVERIFIED].map(|limit| Arc::new(Semaphore::new(limit)));
-        runtime.block_on(async {
-            loop {
-                let opener = Arc::clone(&opener);
-                tokio::select! {
-                    Some(to) = dials.recv() => {
-                        if let Ok(permit) = Arc::clone(&dialling).try_acquire_owned() {
-                            tokio::spawn(opener.dial(to, permit));
-                        }
-                    }
-                    Some(incoming) = incoming.recv() => {
-                        if let Ok(permit) = Arc::clone(&accepting).try_acquire_owned() {
-                            tokio::spawn(opener.accept(incoming, permit, Arc::clone(&unverified)));
-                        }
-                    }
-                    else => return,
-                }
-            }
-        });
-    })?;
+
+    std::thread::Builder::new()
+        .name("streams".to_owned())
+        .spawn(move || runtime.block_on(opener.run(dials, incoming)))?;
     Ok(Streams { dial, opened, activity, runtime: handle })
 }
 
 impl Opener {
+    /// Starts a task for each stream to dial or accept, unless too many are being opened.
+    async fn run(
+        self: Arc<Self>,
+        mut dials: mpsc::Receiver<SocketAddr>,
+        mut incoming: mpsc::Receiver<Incoming>,
+    ) {
+        let dialling = Arc::new(Semaphore::new(MAX_OPENING));
+        let accepting = Arc::new(Semaphore::new(MAX_OPENING));
+        let unverified = Arc::new(Semaphore::new(MAX_UNVERIFIED));
+
+        loop {
+            let opener = Arc::clone(&self);
+            tokio::select! {
+                Some(to) = dials.recv() => {
+                    if let Ok(permit) = Arc::clone(&dialling).try_acquire_owned() {
+                        tokio::spawn(opener.dial(to, permit));
+                    }
+                }
+                Some(incoming) = incoming.recv() => {
+                    if let Ok(permit) = Arc::clone(&accepting).try_acquire_owned() {
+                        tokio::spawn(opener.accept(incoming, permit, Arc::clone(&unverified)));
+                    }
+                }
+                else => return,
+            }
+        }
+    }
+
     async fn dial(self: Arc<Self>, to: SocketAddr, permit: OwnedSemaphorePermit) {
         let stream = timeout(OPEN_TIMEOUT, self.origins.dial(to)).await;
         drop(permit);
+
         match stream {
             Ok(Ok(channel)) => {
-                let (from, revocation) = (self.origins.canonical_address(to), channel.revocation());
+                let from = self.origins.canonical_address(to);
+                let revocation = channel.revocation();
                 let replace = async {
                     revocation.superseded().await;
-                    let _busy = self.dial.upgrade().map(|dial| dial.try_send(to));
+                    if let Some(dial) = self.dial.upgrade() {
+                        let _busy = dial.try_send(to);
+                    }
                 };
                 alongside(self.carry(channel, Some(from), false), replace).await;
             }
@@ -168,6 +183,7 @@ impl Opener {
         let peer = incoming.source;
         let accepted = timeout(OPEN_TIMEOUT, self.origins.accept(incoming)).await;
         drop(permit);
+
         match accepted {
             Ok(Ok(Some((channel, from)))) => self.admit(channel, from, &unverified).await,
             Ok(Ok(None)) => {}
@@ -179,18 +195,22 @@ impl Opener {
     /// Carries an inbound stream, unless it is unverified and there are too many of those.
     async fn admit(&self, channel: Channel, from: Option<SocketAddr>, unverified: &Semaphore) {
         let is_authenticated = from.is_some() && channel.protocol() == Protocol::Noise;
-        let is_member = || from.is_some_and(|from| self.peers.is_known_address(from));
-        if is_authenticated || is_member() {
+        if is_authenticated || self.is_member(from) {
             return self.carry(channel, from, !is_authenticated).await;
         }
+
         let Ok(permit) = unverified.try_acquire() else { return };
         let release_for_member = async {
-            while !is_member() {
+            while !self.is_member(from) {
                 sleep(MEMBER_CHECK_INTERVAL).await;
             }
             drop(permit);
         };
         alongside(self.carry(channel, from, true), release_for_member).await;
+    }
+
+    fn is_member(&self, from: Option<SocketAddr>) -> bool {
+        from.is_some_and(|from| self.peers.is_known_address(from))
     }
 
     /// Hands the stream to the event loop, and carries its datagrams until it closes.
@@ -204,6 +224,7 @@ impl Opener {
         }
         self.activity.notify_one();
         debug!(id, %from, "stream opened");
+
         let revocation = channel.revocation();
         let ended = tokio::select! {
             biased;

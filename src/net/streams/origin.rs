@@ -56,11 +56,12 @@ impl Origins {
         if !self.peers.requires_key() && !self.peers.is_known_address(to) {
             return Err(io::Error::other("not a member's address"));
         }
-        let dial = |address| {
+
+        at_any_address(self.peers.dialer().hosts.addresses_of(to), |address| {
             let this = Arc::clone(self);
             async move { this.dial_at(address).await }
-        };
-        at_any_address(self.peers.dialer().hosts.addresses_of(to), dial).await
+        })
+        .await
     }
 
     async fn dial_at(&self, to: SocketAddr) -> io::Result<Channel> {
@@ -72,6 +73,7 @@ impl Origins {
             }
             opened.push_back((nonce, to));
         }
+
         let origin = StreamOrigin { address: self.peers.dialer().address.get(), nonce };
         self.peers.connect_gossip(to, origin).await
     }
@@ -108,10 +110,12 @@ impl Origins {
     fn take_opened(&self, nonce: u64, to: SocketAddr) -> bool {
         let same_host = self.peers.dialer().hosts.addresses_of(to);
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
-        let matches = |&(opened_nonce, destination): &(u64, SocketAddr)| {
-            opened_nonce == nonce && same_host.contains(&destination)
-        };
-        opened.iter().position(matches).and_then(|index| opened.remove(index)).is_some()
+        let index = opened.iter().position(|(opened_nonce, destination)| {
+            *opened_nonce == nonce && same_host.contains(destination)
+        });
+        let Some(index) = index else { return false };
+        opened.remove(index);
+        true
     }
 
     /// Returns the address at which the initiator confirms its stream: the claimed one, or the
@@ -121,6 +125,7 @@ impl Origins {
         let dialer = self.peers.dialer();
         let is_known = self.peers.is_known_address(claimed);
         let mut addresses = if is_known { dialer.hosts.addresses_of(claimed) } else { Vec::new() };
+
         let source = incoming.source.ip().to_canonical();
         let is_from_tailnet = source.is_loopback()
             && in_tailscale_range(dialer.address.ip())
@@ -129,8 +134,12 @@ impl Origins {
             if is_from_tailnet { claimed } else { SocketAddr::new(source, claimed.port()) };
         let tries_source =
             !addresses.contains(&source) && (is_known || source.port() == dialer.address.port());
-        addresses.extend(tries_source.then_some(source));
-        let (protocol, reached) = (incoming.protocol(), incoming.local_address.ip().to_canonical());
+        if tries_source {
+            addresses.push(source);
+        }
+
+        let protocol = incoming.protocol();
+        let reached = incoming.local_address.ip().to_canonical();
         let call_back = |address| {
             let peers = Arc::clone(&self.peers);
             async move {

@@ -24,6 +24,17 @@ const USERSPACE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long startup waits for the first observation. A running daemon responds much sooner.
 const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How Tailscale delivers connections on this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// Through a network interface, which preserves their source address.
+    Interface,
+    /// From 127.0.0.1.
+    Userspace,
+    /// There is no evidence either way.
+    Unknown,
+}
+
 /// Returns a flag that is set while localhost is shared with the tailnet. `own_ip` is the result of
 /// [`own_address`](super::own_address). The thread ends once the flag has been dropped.
 ///
@@ -33,34 +44,42 @@ pub fn watch(own_ip: Option<IpAddr>) -> io::Result<Arc<AtomicBool>> {
     // Without evidence, as next to Tailscale's container, a Tailscale address that is on no
     // interface suggests userspace mode.
     let is_shared = Arc::new(AtomicBool::new(own_ip.is_some_and(|ip| !machine_has(ip))));
+
     let flag = Arc::downgrade(&is_shared);
     let (observed, first_observation) = mpsc::sync_channel(1);
     thread::Builder::new().name("localhost".to_owned()).spawn(move || {
         while let Some(flag) = flag.upgrade() {
-            let is_userspace = is_userspace(own_ip);
-            if let Some(is_userspace) = is_userspace {
-                flag.store(is_userspace, Ordering::Relaxed);
+            let mode = detect_mode(own_ip);
+            match mode {
+                Mode::Interface => flag.store(false, Ordering::Relaxed),
+                Mode::Userspace => flag.store(true, Ordering::Relaxed),
+                Mode::Unknown => {}
             }
             let _only_the_first_is_awaited = observed.try_send(());
-            thread::sleep(if is_userspace == Some(true) { USERSPACE_INTERVAL } else { INTERVAL });
+            thread::sleep(if mode == Mode::Userspace { USERSPACE_INTERVAL } else { INTERVAL });
         }
     })?;
+
     let _may_time_out = first_observation.recv_timeout(STARTUP_TIMEOUT);
     Ok(is_shared)
 }
 
-/// Returns whether Tailscale runs in userspace mode, or `None` if there is no evidence either way.
-fn is_userspace(own_ip: Option<IpAddr>) -> Option<bool> {
+fn detect_mode(own_ip: Option<IpAddr>) -> Mode {
     let assigned_ip = own_ip.filter(|ip| machine_has(*ip));
     // Most machines need no process: they have either a tun device or no command.
     if assigned_ip.is_some_and(in_tailscale_range)
         || (own_ip.is_none() && !tun_addresses().is_empty())
     {
-        return Some(false);
+        return Mode::Interface;
     }
-    let status = is_tailscale_installed().then(|| super::query_blocking(false)).flatten();
+
+    if is_tailscale_installed()
+        && let Some(status) = super::query_blocking(false)
+        && let Some(has_interface) = status.has_interface
+    {
+        return if has_interface { Mode::Interface } else { Mode::Userspace };
+    }
+
     // `tailscale_ip` may be outside Tailscale's ranges, and is then only weak evidence.
-    let has_interface =
-        status.and_then(|status| status.has_interface).or(assigned_ip.map(|_| true));
-    has_interface.map(|has_interface| !has_interface)
+    if assigned_ip.is_some() { Mode::Interface } else { Mode::Unknown }
 }

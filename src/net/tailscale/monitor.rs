@@ -46,9 +46,11 @@ fn run(status: &Weak<ArcSwap<Status>>, report: impl Fn(TailscaleHealth)) {
     let mut last_peers = Peers::default();
     let mut interval = TICK;
     let mut due = Instant::now();
+
     while let Some(peers) = status.upgrade().map(|status| Peers::from_status(&status.load())) {
         if peers != last_peers {
-            (interval, due) = (TICK, Instant::now());
+            interval = TICK;
+            due = Instant::now();
         }
         if Instant::now() >= due {
             let health = monitor.observe(Instant::now(), try_query_blocking(true), &peers);
@@ -57,6 +59,7 @@ fn run(status: &Weak<ArcSwap<Status>>, report: impl Fn(TailscaleHealth)) {
             due = Instant::now() + interval;
             report(health);
         }
+
         last_peers = peers;
         thread::sleep(TICK);
     }
@@ -72,14 +75,22 @@ struct Peers {
 
 impl Peers {
     fn from_status(status: &Status) -> Self {
-        let others = || status.members.iter().filter(|member| member.id != status.node);
-        let reachable = || others().filter(|member| member.is_reachable());
-        let voters = reachable().filter_map(|member| status.voter_set.get(member.id));
-        Self {
-            reachable_voters: voters.map(|voter| (voter.id, voter.address.ip())).collect(),
-            is_isolated: status.paths.is_off_tailnet
-                || (others().next().is_some() && reachable().next().is_none()),
+        let mut has_others = false;
+        let mut reaches_any = false;
+        let mut reachable_voters = Vec::new();
+        for member in status.members.iter().filter(|member| member.id != status.node) {
+            has_others = true;
+            if !member.is_reachable() {
+                continue;
+            }
+            reaches_any = true;
+            if let Some(voter) = status.voter_set.get(member.id) {
+                reachable_voters.push((voter.id, voter.address.ip()));
+            }
         }
+
+        let is_isolated = status.paths.is_off_tailnet || (has_others && !reaches_any);
+        Self { reachable_voters, is_isolated }
     }
 }
 
@@ -109,20 +120,30 @@ impl Monitor {
             Some(outage) => warn!(reason = outage.explain().0, "Tailscale is down"),
             None => info!("Tailscale is up again"),
         }
-        let tailscale = tailscale.ok();
-        let is_relayed = |ip| tailscale.as_ref().is_some_and(|tailscale| tailscale.is_relayed(ip));
-        let since = |id| self.relayed_since.iter().find(|(voter, _)| *voter == id).copied();
-        let relayed = peers.reachable_voters.iter().filter(|(_, ip)| is_relayed(*ip));
-        self.relayed_since = relayed.map(|&(id, _)| since(id).unwrap_or((id, now))).collect();
+
+        self.health.outage = outage;
+        if let Ok(tailscale) = &tailscale {
+            self.health.dns_name = tailscale.dns_name();
+            self.health.key_expires = tailscale.key_expires;
+            self.track_relayed(now, tailscale, peers);
+        } else {
+            self.relayed_since.clear();
+        }
+
         let long_relayed =
             self.relayed_since.iter().filter(|(_, since)| now - *since >= RELAY_GRACE);
-        self.health = TailscaleHealth {
-            outage,
-            dns_name: tailscale.as_ref().map_or(self.health.dns_name.take(), Tailscale::dns_name),
-            key_expires: tailscale.map_or(self.health.key_expires, |status| status.key_expires),
-            relayed: long_relayed.map(|(id, _)| *id).collect(),
-        };
+        self.health.relayed = long_relayed.map(|(id, _)| *id).collect();
         self.health.clone()
+    }
+
+    fn track_relayed(&mut self, now: Instant, tailscale: &Tailscale, peers: &Peers) {
+        let previous = core::mem::take(&mut self.relayed_since);
+        for &(id, ip) in &peers.reachable_voters {
+            if tailscale.is_relayed(ip) {
+                let known = previous.iter().find(|(voter, _)| *voter == id);
+                self.relayed_since.push(known.copied().unwrap_or((id, now)));
+            }
+        }
     }
 }
 

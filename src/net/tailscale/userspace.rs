@@ -29,10 +29,12 @@ pub fn bind_gossip(
         Ok(socket) => return Ok(socket),
         Err(error) => error,
     };
+
     let has_no_interface = tailscale.is_some_and(|address| !machine_has(address));
     if !(error.is_in_use() && has_no_interface && is_taken_on_localhost_only(advertised.port())) {
         return Err(error);
     }
+
     info!(
         port = advertised.port(),
         "Tailscale in userspace mode holds the UDP port: using TCP for the tailnet"
@@ -52,24 +54,37 @@ pub fn bind_gossip(
 /// Panics if called from within a tokio runtime.
 #[must_use]
 pub fn warnings(has_proxy: bool, forwards_by_address: bool) -> Vec<String> {
-    let proxy = "this node cannot open connections to the tailnet: start tailscaled with \
-                 --socks5-server=localhost:1055, and the node with --proxy socks5://localhost:1055";
-    let key = "`forward` cannot recognise other nodes and rejects their connections: configure a gossip key";
-    let missing = [(!has_proxy).then_some(proxy), forwards_by_address.then_some(key)];
-    let is_userspace = || super::query_blocking(false).is_some_and(|status| status.is_userspace());
-    if missing.iter().all(Option::is_none) || !is_userspace() {
+    let mut missing = Vec::new();
+    if !has_proxy {
+        missing.push(
+            "this node cannot open connections to the tailnet: start tailscaled with \
+             --socks5-server=localhost:1055, and the node with --proxy socks5://localhost:1055",
+        );
+    }
+    if forwards_by_address {
+        missing.push(
+            "`forward` cannot recognise other nodes and rejects their connections: configure a \
+             gossip key",
+        );
+    }
+    if missing.is_empty() {
         return Vec::new();
     }
-    let missing = missing.into_iter().flatten();
-    missing.map(|problem| format!("Tailscale runs in userspace mode here, so {problem}")).collect()
+
+    match super::query_blocking(false) {
+        Some(status) if status.is_userspace() => missing
+            .iter()
+            .map(|problem| format!("Tailscale runs in userspace mode here, so {problem}"))
+            .collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// Distinguishes `tailscaled` from another node, which would bind every address. A sandboxed
 /// service cannot see which process holds a port.
 fn is_taken_on_localhost_only(port: u16) -> bool {
-    let is_free =
-        |last_octet| UdpSocket::bind((Ipv4Addr::new(127, 0, 0, last_octet), port)).is_ok();
-    !is_free(1) && is_free(2)
+    UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err()
+        && UdpSocket::bind((Ipv4Addr::new(127, 0, 0, 2), port)).is_ok()
 }
 
 #[cfg(test)]
