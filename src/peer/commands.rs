@@ -37,6 +37,7 @@ impl Peers {
             return Err("the nodes have neither a gossip key nor an admin token".to_owned());
         }
         let target = self.target(node).map_err(|_| "this node has not heard from it")?;
+
         let forward = async {
             let channel = timeout(CONNECT_TIMEOUT, self.connect_secure(target, Purpose::Command))
                 .await
@@ -48,6 +49,7 @@ impl Peers {
             let request = Request::post(path).header("host", node.as_str());
             exchange(channel, request, body, MAX_RESPONSE).await.map_err(|error| error.to_string())
         };
+
         timeout(CONNECT_TIMEOUT + execution_timeout, forward)
             .await
             .map_err(|_| "it did not respond in time")?

@@ -41,19 +41,17 @@ impl Proxy {
     /// # Errors
     /// Fails if the URL is invalid, has an unsupported scheme, or has no port.
     pub fn new(proxy: &str, no_proxy: &str) -> Result<Self, String> {
-        let invalid = |reason: &str| {
-            format!("invalid proxy: {reason}; expected socks5://HOST:PORT or http://HOST:PORT")
-        };
         let matcher = Matcher::builder().all(proxy).build();
         // Any host will do, because this matcher has no exemptions.
         let example = Uri::from_static("http://a.example/");
-        let parsed = matcher.intercept(&example).ok_or_else(|| invalid("not a valid URL"))?;
+        let parsed = matcher.intercept(&example).ok_or_else(|| invalid_proxy("not a valid URL"))?;
         if !matches!(parsed.uri().scheme_str(), Some("http" | "socks5" | "socks5h")) {
-            return Err(invalid("unsupported scheme"));
+            return Err(invalid_proxy("unsupported scheme"));
         }
         if parsed.uri().port().is_none() {
-            return Err(invalid("missing port"));
+            return Err(invalid_proxy("missing port"));
         }
+
         Ok(Self {
             matcher: Matcher::builder().all(proxy).no(no_proxy).build(),
             is_inherited: false,
@@ -84,6 +82,10 @@ impl Proxy {
         let proxied = connect(&uri, Some(&proxy));
         if self.is_inherited { race(TcpStream::connect(to), proxied).await } else { proxied.await }
     }
+}
+
+fn invalid_proxy(reason: &str) -> String {
+    format!("invalid proxy: {reason}; expected socks5://HOST:PORT or http://HOST:PORT")
 }
 
 /// Wraps an error with the proxy's address, omitting its credentials.
@@ -149,11 +151,11 @@ impl Dialer {
     /// # Errors
     /// Fails if none of them accepts the connection.
     pub async fn connect_anywhere(self: Arc<Self>, to: SocketAddr) -> io::Result<TcpStream> {
-        let connect = |address| {
+        at_any_address(self.hosts.addresses_of(to), |address| {
             let dialer = Arc::clone(&self);
             async move { dialer.connect(address).await }
-        };
-        at_any_address(self.hosts.addresses_of(to), connect).await
+        })
+        .await
     }
 }
 
@@ -172,6 +174,7 @@ where
     for address in addresses {
         attempts.spawn(attempt(address));
     }
+
     let mut last_error = io::Error::other("the host has no address");
     while let Some(result) = attempts.join_next().await {
         match result {
@@ -190,6 +193,7 @@ pub(super) async fn connect(to: &Uri, proxy: Option<&Intercept>) -> io::Result<T
         let stream = connector().call(to).await;
         return Ok(stream.map_err(|error| io::Error::other(error_chain(&error)))?.into_inner());
     };
+
     let stream = if proxy.uri().scheme_str() == Some("http") {
         tunnel(proxy).call(to).await.map_err(|error| proxy_error(proxy, &error))?
     } else {

@@ -46,8 +46,12 @@ impl Endpoint {
     /// # Errors
     /// Fails if a URL is invalid, or if there are none or too many.
     pub fn parse_all(urls: &[String], proxy: Option<&Proxy>) -> Result<Vec<Self>, String> {
-        let urls = urls.iter().flat_map(|urls| urls.split([',', ' '])).map(strip_quotes);
-        let urls: Vec<&str> = urls.filter(|url| !url.is_empty()).collect();
+        let urls: Vec<&str> = urls
+            .iter()
+            .flat_map(|urls| urls.split([',', ' ']))
+            .map(strip_quotes)
+            .filter(|url| !url.is_empty())
+            .collect();
         if urls.is_empty() || urls.len() > MAX_ENDPOINTS {
             return Err(format!("expected 1 to {MAX_ENDPOINTS} nodes"));
         }
@@ -60,6 +64,7 @@ impl Endpoint {
         if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
             return Err(invalid("the URL must not have a path"));
         }
+
         let url = format!("http://{}:{port}", uri.host().unwrap_or_default());
         let status: Uri =
             format!("{url}/status").parse().map_err(|_| invalid("not a valid URL"))?;
@@ -104,17 +109,23 @@ impl Endpoint {
                     .map_err(|error| error.to_string()),
             }
         };
-        let timed_out = |_| format!("no response within {} s", TIMEOUT.as_secs());
-        timeout(TIMEOUT, request).await.map_err(timed_out)?
+
+        match timeout(TIMEOUT, request).await {
+            Ok(result) => result,
+            Err(_) => Err(format!("no response within {} s", TIMEOUT.as_secs())),
+        }
     }
 
     async fn status_via(&self, proxy: Option<&Intercept>) -> Result<(Bytes, Protocol), String> {
         let channel = self.connect(proxy).await.map_err(|error| error.to_string())?;
         let protocol = channel.protocol();
         let mut request = get(&self.status);
-        if let Some(token) = self.token.as_ref().filter(|_| self.key.is_none()) {
+        if self.key.is_none()
+            && let Some(token) = &self.token
+        {
             request = request.header("authorization", token.to_header());
         }
+
         let response = exchange(channel, request, String::new(), MAX_RESPONSE_BYTES).await;
         match response.map_err(|error| error.to_string())? {
             (StatusCode::OK, body) => Ok((body, protocol)),
@@ -128,8 +139,9 @@ impl Endpoint {
 
     async fn connect(&self, proxy: Option<&Intercept>) -> io::Result<Channel> {
         if let Some(key) = &self.key {
-            let (stream, host) = (connect(&self.status, proxy).await?, self.status.host());
-            if let Some(channel) = connect_as_guest(stream, host.unwrap_or_default(), key).await? {
+            let stream = connect(&self.status, proxy).await?;
+            let host = self.status.host().unwrap_or_default();
+            if let Some(channel) = connect_as_guest(stream, host, key).await? {
                 return Ok(channel);
             }
         }
@@ -157,6 +169,7 @@ fn get(url: &Uri) -> Builder {
     if credentials.is_empty() {
         return request;
     }
+
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
     let pair: Vec<u8> = percent_decode_str(&format!("{user}:{password}")).collect();
     request.header("authorization", format!("Basic {}", STANDARD.encode(pair)))

@@ -7,7 +7,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use core::net::SocketAddr;
-use ringrift_wire::NodeId;
+use ringrift_wire::{KeyId, NodeId};
 use std::io;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use super::hello::{Hello, Reply};
 use super::legacy::{self, CONNECT_PATH, GOSSIP_PATH};
 use super::noise::{self, HANDSHAKE_HEADER, Responder};
-use super::secrets::Credential;
+use super::secrets::{Credential, Secrets};
 use super::secure_stream::SecureStream;
 use super::upgrade::{self, Head};
 use super::{Channel, Peers, Protocol, Purpose, Refusal, Revocation, Sequence};
@@ -63,13 +63,15 @@ impl Peers {
     /// Fails if the connection breaks or the request is refused. A refusal is also sent to the
     /// initiator.
     pub async fn accept(&self, mut stream: TcpStream) -> io::Result<Incoming> {
-        let (source, reached) = (stream.peer_addr()?, stream.local_addr()?);
+        let source = stream.peer_addr()?;
+        let local_address = stream.local_addr()?;
         let (head, received) = upgrade::read(&mut stream, upgrade::parse_request).await?;
+
         match self.authenticate(&head, source) {
             Ok(request) => Ok(Incoming {
                 request,
                 source,
-                local_address: reached,
+                local_address,
                 stream: stream.into_std()?,
                 received,
             }),
@@ -96,20 +98,15 @@ impl Peers {
         if head.header("upgrade") != Some(noise::UPGRADE) {
             return Err(Refusal::UPGRADE_REQUIRED);
         }
+
         let message = head.header(HANDSHAKE_HEADER).and_then(|text| STANDARD.decode(text).ok());
         let message = message.ok_or(Refusal::UNAUTHORIZED)?;
         let secrets = self.secrets.load();
-        let try_credential = |credential| {
-            let prologue = secrets.prologue(credential);
-            secrets.gossip_keys.iter().find_map(|key| {
-                Some((credential, key, Responder::start(key, &prologue, &message).ok()?))
-            })
-        };
-        let (credential, key, (responder, payload)) = try_credential(Credential::Member)
-            .or_else(|| try_credential(secrets.command_credential()))
-            .ok_or(Refusal::UNAUTHORIZED)?;
+        let FirstMessage { credential, key, responder, payload } =
+            FirstMessage::open(&secrets, &message).ok_or(Refusal::UNAUTHORIZED)?;
         let hello: Hello = serde_json::from_slice(&payload)
             .map_err(|_| Refusal::new(426, "it runs an earlier release: upgrade that node"))?;
+
         if hello.purpose == Purpose::Command && credential != secrets.command_credential() {
             return Err(Refusal::UNAUTHORIZED);
         }
@@ -125,8 +122,9 @@ impl Peers {
         if !self.is_fresh(Sequence::Handshake, hello.process, hello.counter) {
             return Err(Refusal::new(409, "the handshake was replayed"));
         }
+
         let node = hello.from.parse().ok();
-        let revocation = self.revocation(key.id());
+        let revocation = self.revocation(key);
         Ok(Authenticated { purpose: hello.purpose, node, revocation, responder: Some(responder) })
     }
 }
@@ -155,11 +153,13 @@ impl Incoming {
         let Self { request, stream, received, .. } = self;
         let mut stream = TcpStream::from_std(stream)?;
         stream.set_nodelay(true)?;
+
         let Some(responder) = request.responder else {
             let response = legacy::response(&request.purpose, refusal.as_ref());
             stream.write_all(response.as_bytes()).await?;
             return Ok(Channel::plain(stream, received).with_revocation(request.revocation));
         };
+
         let (session, message) = responder
             .finish(&serde_json::to_vec(&Reply { refusal })?)
             .map_err(|error| io::Error::other(error.to_string()))?;
@@ -167,5 +167,28 @@ impl Incoming {
         stream.write_all(upgrade::switching(noise::UPGRADE, &header).as_bytes()).await?;
         let stream = SecureStream::new(stream, session, received);
         Ok(Channel::secure(stream).with_revocation(request.revocation))
+    }
+}
+
+/// The authenticated first message of a handshake.
+struct FirstMessage {
+    credential: Credential,
+    key: KeyId,
+    responder: Responder,
+    payload: Vec<u8>,
+}
+
+impl FirstMessage {
+    /// Tries each credential with each gossip key, because the message names neither.
+    fn open(secrets: &Secrets, message: &[u8]) -> Option<Self> {
+        for credential in [Credential::Member, secrets.command_credential()] {
+            let prologue = secrets.prologue(credential);
+            for key in &secrets.gossip_keys {
+                if let Ok((responder, payload)) = Responder::start(key, &prologue, message) {
+                    return Some(Self { credential, key: key.id(), responder, payload });
+                }
+            }
+        }
+        None
     }
 }

@@ -93,8 +93,11 @@ impl Secret {
     }
 
     fn derive_key(self, label: &str, context: [[u8; 32]; 2]) -> Key {
-        let digest = Sha256::new().chain_update(b"ringrift-p2p ").chain_update(label);
-        let digest = digest.chain_update(self.0.to_le_bytes()).chain_update(context.concat());
+        let digest = Sha256::new()
+            .chain_update(b"ringrift-p2p ")
+            .chain_update(label)
+            .chain_update(self.0.to_le_bytes())
+            .chain_update(context.concat());
         Key::new(digest.finalize().into())
     }
 }
@@ -134,7 +137,8 @@ impl FromStr for Secret {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (mut bits, mut length) = (0, 0);
+        let mut bits = 0;
+        let mut length = 0;
         for letter in text.bytes().filter(|byte| *byte != b'-') {
             let letter = match letter.to_ascii_lowercase() {
                 b'o' => b'0',
@@ -148,6 +152,7 @@ impl FromStr for Secret {
                 break;
             }
         }
+
         if length == SECRET_LEN {
             Ok(Self(bits))
         } else {
@@ -174,21 +179,22 @@ impl FromStr for Invitation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = |reason: &str| {
-            format!(
-                "invalid join token: {reason}; run `sudo ringrift-p2p invite` on a cluster member to create one"
-            )
+        let Some((nodes, secret)) = strip_quotes(text).rsplit_once('/') else {
+            return Err(invalid_token("expected ADDRESS/SECRET"));
         };
-        let (nodes, secret) = strip_quotes(text)
-            .rsplit_once('/')
-            .ok_or_else(|| invalid("expected ADDRESS/SECRET"))?;
         let nodes: Vec<String> =
             nodes.split(',').filter(|node| !node.is_empty()).map(str::to_owned).collect();
         if nodes.is_empty() {
-            return Err(invalid("expected an address before `/`"));
+            return Err(invalid_token("expected an address before `/`"));
         }
-        Ok(Self { nodes, secret: secret.parse().map_err(invalid)? })
+        Ok(Self { nodes, secret: secret.parse().map_err(invalid_token)? })
     }
+}
+
+fn invalid_token(reason: &str) -> String {
+    format!(
+        "invalid join token: {reason}; run `sudo ringrift-p2p invite` on a cluster member to create one"
+    )
 }
 
 /// A machine's request to join the cluster.
@@ -356,8 +362,14 @@ impl IncomingJoin {
 /// Parses the contents of a key file, skipping invalid lines.
 #[must_use]
 pub fn parse_keys(text: &str) -> Vec<Key> {
-    let parse = |line: &str| strip_quotes(line.split('#').next().unwrap_or_default()).parse().ok();
-    crate::config::text::lines(text).filter_map(|(_, line)| parse(line)).collect()
+    let mut keys = Vec::new();
+    for (_, line) in crate::config::text::lines(text) {
+        let digits = strip_quotes(line.split('#').next().unwrap_or_default());
+        if let Ok(key) = digits.parse() {
+            keys.push(key);
+        }
+    }
+    keys
 }
 
 /// Returns the contents of a key file with one key, whose hexadecimal form is `digits`.

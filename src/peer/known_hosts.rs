@@ -3,7 +3,7 @@
 //! A host may have several addresses, any of which can fail. The protocol only sees the first,
 //! canonical one. The transport decides which address a datagram actually uses.
 
-use core::net::{IpAddr, SocketAddr};
+use core::net::SocketAddr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -28,9 +28,9 @@ impl KnownHosts {
         for host in config.hosts.values() {
             let addresses = addresses(host);
             let known_host = Arc::new(KnownHost { addresses, http_port: host.http_port });
-            hosts.extend(
-                known_host.addresses.iter().map(|address| (*address, Arc::clone(&known_host))),
-            );
+            for &address in &known_host.addresses {
+                hosts.insert(address, Arc::clone(&known_host));
+            }
         }
         Self(hosts)
     }
@@ -63,12 +63,8 @@ impl KnownHosts {
 
 /// Returns a host's gossip addresses in order of preference, or none if it has a host name.
 fn addresses(host: &Host) -> Vec<SocketAddr> {
-    let with_port = |ip: IpAddr| SocketAddr::new(ip, host.port);
-    match host.address {
-        Address::Ip(first) => core::iter::once(first)
-            .chain(host.more_addresses.iter().copied())
-            .map(with_port)
-            .collect(),
-        Address::Name(_) => Vec::new(),
-    }
+    let Address::Ip(first) = host.address else { return Vec::new() };
+    let mut addresses = vec![SocketAddr::new(first, host.port)];
+    addresses.extend(host.more_addresses.iter().map(|&ip| SocketAddr::new(ip, host.port)));
+    addresses
 }

@@ -119,15 +119,19 @@ impl Peers {
         sealed: &[u8],
     ) -> Result<LegacyCommand, CommandError> {
         let secrets = self.secrets.load();
-        let try_key = |key: Key| Some((open::<Versioned>(&key, BlobKind::Command, sealed)?, key));
-        let opened = secrets.legacy_keys().into_iter().find_map(try_key);
+        let opened = secrets.legacy_keys().into_iter().find_map(|key| {
+            let versioned = open::<Versioned>(&key, BlobKind::Command, sealed)?;
+            Some((versioned, key))
+        });
         let (Versioned { version }, key) = opened.ok_or(CommandError::Unauthorized)?;
         if version > VERSION {
             return Err(CommandError::Unsupported);
         }
+
         let SealedRequest { to, from, process, counter, path, body, .. } =
             open(&key, BlobKind::Command, sealed).ok_or(CommandError::Unauthorized)?;
         let sender: NodeId = from.parse().map_err(|_| CommandError::Unauthorized)?;
+
         let status = self.status.load();
         // A request addressed to this process cannot be an old recording, so its sender need not
         // have passed the nonce challenge in `compat::peer`.
@@ -136,8 +140,10 @@ impl Peers {
             && (secrets.plaintext() != PlaintextPolicy::Deny
                 || self.legacy_processes.contains(process))
             && self.is_fresh(sequence, process, counter);
-        let command = LegacyCommand { path, body, sender, counter, key };
-        is_accepted.then_some(command).ok_or(CommandError::Unauthorized)
+        if !is_accepted {
+            return Err(CommandError::Unauthorized);
+        }
+        Ok(LegacyCommand { path, body, sender, counter, key })
     }
 
     /// Seals a request for `target`, and returns it with its counter.
@@ -175,11 +181,13 @@ impl Peers {
             .await
             .map_err(|_| "it is unreachable")?
             .map_err(|error| format!("it is unreachable: {error}"))?;
+
         let (sealed, counter) =
             self.seal_request(key, target, path, body).map_err(|error| error.to_string())?;
         let request = Request::post(COMMAND_PATH).header("host", target.address.to_string());
         let response = exchange(stream, request, sealed, MAX_RESPONSE).await;
         let (status, body) = response.map_err(|error| error.to_string())?;
+
         match open::<SealedResponse>(key, BlobKind::Reply, &body) {
             Some(response) if response.counter == counter => {
                 let status = StatusCode::from_u16(response.status);
@@ -207,6 +215,7 @@ impl Peers {
             let (proof, _) = self.seal_request(key, target, &path, String::new())?;
             headers += &format!("{PROOF_HEADER}: {proof}\r\n");
         }
+
         let channel = switch_protocols(stream, target.address, &path, &headers).await?;
         Ok(channel.with_revocation(self.legacy_revocation()))
     }
@@ -230,12 +239,12 @@ impl Peers {
     ) -> Result<Authenticated, Refusal> {
         let path = head.line.as_str();
         let revocation = self.legacy_revocation();
-        let request =
-            |purpose, node| Ok(Authenticated { purpose, node, revocation, responder: None });
         if let Some(query) = path.strip_prefix(GOSSIP_PATH).and_then(|rest| rest.strip_prefix('?'))
         {
-            return request(parse_confirmation(query).ok_or(Refusal::new(404, "Not Found"))?, None);
+            let purpose = parse_confirmation(query).ok_or(Refusal::new(404, "Not Found"))?;
+            return Ok(Authenticated { purpose, node: None, revocation, responder: None });
         }
+
         // Requiring the protocol name also keeps browsers out, because they cannot choose the
         // protocol of an upgrade.
         if protocol_at(path).is_none_or(|protocol| head.header("upgrade") != Some(protocol)) {
@@ -243,38 +252,59 @@ impl Peers {
         }
         let Some(service) = path.strip_prefix(CONNECT_PATH) else {
             let origin = head.header(ORIGIN_HEADER).and_then(parse_origin);
-            return request(Purpose::Gossip { origin }, None);
+            let purpose = Purpose::Gossip { origin };
+            return Ok(Authenticated { purpose, node: None, revocation, responder: None });
         };
-        let proof = head
-            .header(PROOF_HEADER)
-            .and_then(|proof| self.open_sealed(Sequence::LegacyProof, proof.as_bytes()).ok());
-        let proven_sender = proof.filter(|proof| proof.path == path).map(|proof| proof.sender);
-        let sender_by_address =
-            || self.secrets.load().trusts_addresses().then(|| self.configured_host_at(source))?;
-        let node = proven_sender.or_else(sender_by_address).ok_or(Refusal::UNAUTHORIZED)?;
-        request(Purpose::Forward { service: service.to_owned() }, Some(node))
+
+        let node = self.authenticate_sender(head, source).ok_or(Refusal::UNAUTHORIZED)?;
+        let purpose = Purpose::Forward { service: service.to_owned() };
+        Ok(Authenticated { purpose, node: Some(node), revocation, responder: None })
+    }
+
+    /// Identifies the node that forwards a connection: by its proof, or else by its address if
+    /// addresses are trusted.
+    fn authenticate_sender(&self, head: &Head<String>, source: SocketAddr) -> Option<NodeId> {
+        if let Some(sealed) = head.header(PROOF_HEADER)
+            && let Ok(proof) = self.open_sealed(Sequence::LegacyProof, sealed.as_bytes())
+            && proof.path == head.line
+        {
+            return Some(proof.sender);
+        }
+
+        if !self.secrets.load().trusts_addresses() {
+            return None;
+        }
+        self.configured_host_at(source)
     }
 
     /// Returns the configured host that has this IP address. Other members do not count, because
     /// without a key anybody who answers a ping can become one.
     fn configured_host_at(&self, source: SocketAddr) -> Option<NodeId> {
         let status = self.status.load();
-        let has_source = |address| {
+        let source = source.ip().to_canonical();
+        for member in &status.members {
+            if !self.config.hosts.contains_key(&member.id) {
+                continue;
+            }
+            let Some(address) = member.address else { continue };
             let addresses = self.dialer.hosts.addresses_of(address);
-            addresses
-                .iter()
-                .any(|host_address| host_address.ip().to_canonical() == source.ip().to_canonical())
-        };
-        let members = status.members.iter();
-        let mut hosts = members.filter(|member| self.config.hosts.contains_key(&member.id));
-        hosts.find(|member| member.address.is_some_and(has_source)).map(|member| member.id)
+            if addresses.iter().any(|address| address.ip().to_canonical() == source) {
+                return Some(member.id);
+            }
+        }
+        None
     }
 }
 
 /// Returns the protocol that a path upgrades to.
 pub(super) fn protocol_at(path: &str) -> Option<&'static str> {
-    let connect = path.starts_with(CONNECT_PATH).then_some(CONNECT_PROTOCOL);
-    connect.or_else(|| path.starts_with(GOSSIP_PATH).then_some(GOSSIP_PROTOCOL))
+    if path.starts_with(CONNECT_PATH) {
+        Some(CONNECT_PROTOCOL)
+    } else if path.starts_with(GOSSIP_PATH) {
+        Some(GOSSIP_PROTOCOL)
+    } else {
+        None
+    }
 }
 
 /// Returns the response head that accepts or refuses a request.

@@ -33,8 +33,13 @@ pub async fn retry<T: Send + 'static, F>(
 where
     F: Future<Output = Option<T>> + Send,
 {
-    let sources = alternatives(&local_addrs::all(), source_address(to).ok()?, to.ip());
-    let sources = sources.into_iter().filter(|&ip| !is_short_lived(ip)).take(MAX_SOURCES);
+    let sources = alternatives(&local_addrs::all(), source_address(to).ok()?, to.ip())
+        .into_iter()
+        .filter(|&ip| !is_short_lived(ip))
+        .take(MAX_SOURCES)
+        .map(|ip| SocketAddr::new(ip, 0))
+        .collect();
+
     let attempt = Arc::new(attempt);
     let attempt_from = |source| {
         let attempt = Arc::clone(&attempt);
@@ -45,7 +50,7 @@ where
             attempt(stream).await.ok_or_else(|| io::Error::from(ErrorKind::PermissionDenied))
         }
     };
-    at_any_address(sources.map(|ip| SocketAddr::new(ip, 0)).collect(), attempt_from).await.ok()
+    at_any_address(sources, attempt_from).await.ok()
 }
 
 /// Repeats a GET request that got 401, and returns the first response with another status.
@@ -64,19 +69,27 @@ pub async fn retry_read(
 /// Returns the addresses from which to connect to `to` instead of `refused`: those of the same
 /// interface, and routed addresses on the loopback interface.
 fn alternatives(addresses: &[LocalAddr], refused: IpAddr, to: IpAddr) -> Vec<IpAddr> {
-    let find = |ip| addresses.iter().find(|local| local.ip == ip);
     // A node on this machine knows itself by the address at which it was contacted.
-    if find(to).is_some() {
-        return Vec::from_iter((to != refused).then_some(to));
+    if addresses.iter().any(|local| local.ip == to) {
+        return if to == refused { Vec::new() } else { vec![to] };
     }
-    let interface = find(refused).map(device);
-    let candidates =
-        addresses.iter().filter(|&local| Some(device(local)) == interface || device(local) == "lo");
-    let is_routable = |ip: &IpAddr| match ip {
+
+    let interface = addresses.iter().find(|local| local.ip == refused).map(device);
+    let mut sources = Vec::new();
+    for local in addresses {
+        let is_candidate = Some(device(local)) == interface || device(local) == "lo";
+        if is_candidate && local.ip != refused && is_routable(local.ip, to) {
+            sources.push(local.ip);
+        }
+    }
+    sources
+}
+
+fn is_routable(source: IpAddr, to: IpAddr) -> bool {
+    match source {
         IpAddr::V4(ip) => to.is_ipv4() && !ip.is_loopback() && !ip.is_link_local(),
         IpAddr::V6(ip) => to.is_ipv6() && !ip.is_loopback() && !ip.is_unicast_link_local(),
-    };
-    candidates.map(|local| local.ip).filter(|ip| *ip != refused && is_routable(ip)).collect()
+    }
 }
 
 /// Returns an address's interface without a label such as the one in `eth0:1`.

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 
 use super::hello::{Hello, Reply};
-use super::noise::{self, HANDSHAKE_HEADER, Initiator};
+use super::noise::{self, HANDSHAKE_HEADER, Initiator, Session};
 use super::secrets::Credential;
 use super::secure_stream::SecureStream;
-use super::upgrade::{self, invalid};
+use super::upgrade::{self, Head, invalid};
 use super::{Channel, Peers, Protocol, Purpose, Refusal, StreamOrigin};
 use crate::config::{PlaintextPolicy, Service};
 use crate::system::entropy;
@@ -101,6 +101,7 @@ impl Peers {
         if !self.requires_key() {
             return Ok(());
         }
+
         let hello = self.hello(Some(self.target(node)?), Purpose::Read);
         match self.handshake(stream, address, &hello).await? {
             Handshake::Complete(_) => Ok(()),
@@ -110,9 +111,11 @@ impl Peers {
 
     pub(super) fn target(&self, node: NodeId) -> io::Result<Target> {
         let status = self.status.load();
-        let located = status.member(node).zip(status.listed_address(node));
-        let (member, address) =
-            located.ok_or_else(|| io::Error::other("its address is not known yet"))?;
+        let (Some(member), Some(address)) = (status.member(node), status.listed_address(node))
+        else {
+            return Err(io::Error::other("its address is not known yet"));
+        };
+
         // Trust the confirmation only while the member is reachable. A dead process may have been
         // replaced by an upgraded one whose datagrams an attacker withholds.
         let is_confirmed_legacy = member.health.is_reachable()
@@ -131,6 +134,7 @@ impl Peers {
         if plaintext == PlaintextPolicy::Send || target.is_confirmed_legacy {
             return Ok(None);
         }
+
         let stream = Arc::clone(&self.dialer).connect_anywhere(target.address).await?;
         // The counter is assigned after connecting, so that a slow connection does not fall out of
         // the replay window.
@@ -155,14 +159,18 @@ impl Peers {
         // Only `Forward` acts on the handshake alone, so only it is bound to the responder's boot
         // nonce. Other purposes send a request after the handshake, which a replay cannot
         // reproduce, so a stale nonce would only cause failures.
-        let acts_on_hello = matches!(purpose, Purpose::Forward { .. });
+        let to_process = match purpose {
+            Purpose::Forward { .. } => target.and_then(|target| target.process),
+            _ => None,
+        };
+
         Hello {
             from: self.node.to_string(),
             process: self.status.load().boot.nonce,
             counter: self.next_counter(),
             cluster: Some(self.config.cluster.clone()),
             to: target.map(|target| target.node.to_string()),
-            to_process: target.and_then(|target| target.process).filter(|_| acts_on_hello),
+            to_process,
             purpose,
         }
     }
@@ -213,6 +221,7 @@ pub(super) async fn connect_as_guest(
         to_process: None,
         purpose: Purpose::Read,
     };
+
     match complete_handshake(stream, host, start(key, noise::UPGRADE.as_bytes(), &hello)?).await? {
         Handshake::Complete(channel) => Ok(Some(channel)),
         Handshake::Declined(Refusal { status: 404, .. }) => Ok(None),
@@ -223,7 +232,8 @@ pub(super) async fn connect_as_guest(
 fn start(key: &Key, prologue: &[u8], hello: &Hello) -> io::Result<(Initiator, String)> {
     let (initiator, message) = Initiator::start(key, prologue, &serde_json::to_vec(hello)?)
         .map_err(|error| io::Error::other(error.to_string()))?;
-    let (upgrade, message) = (upgrade::headers(noise::UPGRADE), STANDARD.encode(message));
+    let upgrade = upgrade::headers(noise::UPGRADE);
+    let message = STANDARD.encode(message);
     Ok((initiator, format!("{upgrade}{HANDSHAKE_HEADER}: {message}\r\n")))
 }
 
@@ -238,14 +248,21 @@ async fn complete_handshake(
     if head.line.status != 101 {
         return Ok(Handshake::Declined(head.line));
     }
-    let message = head.header(HANDSHAKE_HEADER).and_then(|text| STANDARD.decode(text).ok());
-    let (session, reply) =
-        message.and_then(|message| initiator.finish(&message).ok()).ok_or_else(|| {
-            io::Error::new(ErrorKind::PermissionDenied, "its handshake failed authentication")
-        })?;
+
+    let Some((session, reply)) = finish(initiator, &head) else {
+        let message = "its handshake failed authentication";
+        return Err(io::Error::new(ErrorKind::PermissionDenied, message));
+    };
     if let Reply { refusal: Some(refusal) } = serde_json::from_slice(&reply)? {
         return Err(io::Error::other(refusal));
     }
+
     let stream = SecureStream::new(stream, session, received);
     Ok(Handshake::Complete(Channel::secure(stream)))
+}
+
+/// Returns the session and the responder's payload, if `head` has an authentic handshake message.
+fn finish(initiator: Initiator, head: &Head<Refusal>) -> Option<(Session, Vec<u8>)> {
+    let message = STANDARD.decode(head.header(HANDSHAKE_HEADER)?).ok()?;
+    initiator.finish(&message).ok()
 }

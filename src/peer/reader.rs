@@ -53,13 +53,18 @@ impl Reader {
             self.session = kept;
             return Ok(response);
         }
+
         let (channel, host) = self.connect().await.map_err(|error| error.to_string())?;
         let is_direct = channel.protocol() == Protocol::Legacy && self.peers.dialer.proxy.is_none();
-        let direct_address = channel.socket().peer_addr().ok().filter(|_| is_direct);
+        let peer_address = channel.socket().peer_addr();
         let path = path.to_owned();
         let (mut session, mut response) = Session::open(channel, host, &path, max_length).await?;
+
         // Without encryption, the other node can recognize this one only by its source address.
-        if let Some(to) = direct_address.filter(|_| response.0 == StatusCode::UNAUTHORIZED) {
+        if is_direct
+            && response.0 == StatusCode::UNAUTHORIZED
+            && let Ok(to) = peer_address
+        {
             let attempt = move |stream| {
                 let path = path.clone();
                 async move {
@@ -68,10 +73,14 @@ impl Reader {
                     opened.ok().filter(|(_, (status, _))| *status != StatusCode::UNAUTHORIZED)
                 }
             };
-            (session, response) =
-                other_sources::retry(to, attempt).await.unwrap_or((session, response));
+            if let Some(accepted) = other_sources::retry(to, attempt).await {
+                (session, response) = accepted;
+            }
         }
-        self.session = response.0.is_success().then_some(session);
+
+        if response.0.is_success() {
+            self.session = Some(session);
+        }
         Ok(response)
     }
 
@@ -101,7 +110,8 @@ impl Session {
         path: &str,
         max_length: usize,
     ) -> Result<(Self, Response), String> {
-        let (protocol, revocation) = (channel.protocol(), channel.revocation());
+        let protocol = channel.protocol();
+        let revocation = channel.revocation();
         let connection = handshake(channel).await.map_err(|error| error.to_string())?;
         let mut session = Self { connection, host, protocol, revocation };
         let response = session.get(path, max_length).await?;

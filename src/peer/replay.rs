@@ -51,6 +51,7 @@ impl ReplayWindows {
         });
         window.last_use = last_use;
         let is_new = window.accept(counter);
+
         if self.windows.len() > MAX_WINDOWS {
             self.evict();
         }
@@ -106,6 +107,7 @@ impl ReplayWindow {
         } else if self.highest - counter >= WINDOW {
             return false;
         }
+
         let (word, bit) = position(counter);
         let is_new = self.seen_bits[word] & bit == 0;
         self.seen_bits[word] |= bit;

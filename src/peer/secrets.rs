@@ -26,14 +26,10 @@ pub(super) enum Credential {
 
 impl Secrets {
     pub(super) fn new(token: Option<&Token>) -> Self {
-        let digest = |token: &Token| {
-            let hash = Sha256::new_with_prefix(b"ringrift-p2p command");
-            hash.chain_update(token.to_header()).finalize().into()
-        };
         Self {
             gossip_keys: Vec::new(),
             plaintext: PlaintextPolicy::Send,
-            token_digest: token.map(digest),
+            token_digest: token.map(token_digest),
         }
     }
 
@@ -62,13 +58,21 @@ impl Secrets {
     /// The token only enters the handshake hash. Keys come from the gossip key alone, so an
     /// eavesdropper cannot test guesses of a weak token.
     pub(super) fn prologue(&self, credential: Credential) -> Vec<u8> {
-        let token = self.token_digest.filter(|_| credential == Credential::Admin);
-        [noise::UPGRADE.as_bytes(), token.as_ref().map_or(&[], |digest| digest)].concat()
+        let mut prologue = noise::UPGRADE.as_bytes().to_vec();
+        if credential == Credential::Admin
+            && let Some(digest) = self.token_digest
+        {
+            prologue.extend(digest);
+        }
+        prologue
     }
 
     /// Returns the keys of the legacy protocol, which prefers the token to the gossip keys.
     pub(super) fn legacy_keys(&self) -> Vec<Key> {
-        self.token_digest.map_or_else(|| self.gossip_keys.clone(), |digest| vec![Key::new(digest)])
+        match self.token_digest {
+            Some(digest) => vec![Key::new(digest)],
+            None => self.gossip_keys.clone(),
+        }
     }
 }
 
@@ -76,4 +80,9 @@ impl core::fmt::Debug for Secrets {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("Secrets").field("gossip_keys", &self.gossip_keys).finish_non_exhaustive()
     }
+}
+
+fn token_digest(token: &Token) -> [u8; Key::LEN] {
+    let hash = Sha256::new_with_prefix(b"ringrift-p2p command");
+    hash.chain_update(token.to_header()).finalize().into()
 }

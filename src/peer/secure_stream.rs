@@ -175,6 +175,7 @@ impl<S> SecureStream<S> {
             self.read_state = ReadState::Failed;
             return;
         };
+
         let length = ciphertext.len();
         let fits = length <= out.remaining();
         let payload =
@@ -184,6 +185,7 @@ impl<S> SecureStream<S> {
             self.read_state = ReadState::Failed;
             return;
         }
+
         self.received.pending.start += record_len;
         self.receiving.advance();
         if length == 0 {
@@ -205,6 +207,7 @@ impl<S: AsyncRead + Unpin> SecureStream<S> {
                 buffer.pending = 0..buffer.pending.len();
                 buffer.grow((MAX_BATCH * record_len).max(MIN_BUFFER));
             }
+
             let mut free = ReadBuf::new(&mut buffer.bytes[buffer.pending.end..]);
             ready!(Pin::new(&mut self.inner).poll_read(cx, &mut free))?;
             if free.filled().is_empty() {
@@ -243,11 +246,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for SecureStream<S> {
                 self.open(out);
             }
         }
+
         // The authentic records before a failure are returned first.
         if self.read_state == ReadState::Failed && out.remaining() == space {
             let message = "an encrypted record failed authentication";
             return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, message)));
         }
+
         let length = self.decrypted.pending.len().min(out.remaining());
         out.put_slice(&self.decrypted.pending()[..length]);
         self.decrypted.pending.start += length;
@@ -265,6 +270,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for SecureStream<S> {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         }
         ready!(self.poll_send(cx))?;
+
         let bytes = &bytes[..bytes.len().min(MAX_WRITE)];
         // No chunk is empty, which would close the stream.
         for payload in bytes.chunks(MAX_PAYLOAD) {

@@ -26,10 +26,12 @@ type Parser<T> = fn(&[u8]) -> io::Result<Option<(Head<T>, usize)>>;
 
 impl<T> Head<T> {
     fn new(line: T, headers: &[Header<'_>]) -> Self {
-        let pair = |header: &Header<'_>| {
-            (header.name.to_owned(), String::from_utf8_lossy(header.value).into_owned())
-        };
-        Self { line, headers: headers.iter().map(pair).collect() }
+        let mut pairs = Vec::with_capacity(headers.len());
+        for header in headers {
+            let value = String::from_utf8_lossy(header.value).into_owned();
+            pairs.push((header.name.to_owned(), value));
+        }
+        Self { line, headers: pairs }
     }
 
     #[must_use]
