@@ -62,8 +62,12 @@ pub fn reap(mut on_exit: impl FnMut(Pid, WaitStatus)) -> bool {
 /// Returns a process's exit status as a shell reports it: its own status, or 128 plus the signal
 /// that killed it.
 pub fn exit_code(status: Option<i32>, signal: Option<i32>) -> u8 {
-    let code = status.or(signal.map(|signal| signal.saturating_add(128)));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
+    let code = match (status, signal) {
+        (Some(status), _) => status,
+        (None, Some(signal)) => signal.saturating_add(128),
+        (None, None) => return u8::MAX,
+    };
+    u8::try_from(code).unwrap_or(u8::MAX)
 }
 
 /// Returns the children of this process.
@@ -74,11 +78,12 @@ pub fn children() -> Vec<Pid> {
 /// Returns the children of `/proc/PROCESS`.
 pub fn children_of(process: &str) -> Vec<Pid> {
     let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else { return Vec::new() };
-    let lists = threads
-        .flatten()
-        .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
-    let text: String = lists.collect::<Vec<_>>().join(" ");
-    text.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+    let mut children = Vec::new();
+    for thread in threads.flatten() {
+        let Ok(list) = fs::read_to_string(thread.path().join("children")) else { continue };
+        children.extend(list.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)));
+    }
+    children
 }
 
 /// Returns `roots` and all their descendants, parents first.
@@ -121,9 +126,10 @@ fn has_reaper_name(pid: Pid) -> bool {
 /// Returns whether a process from [`UNNAMED_REAPERS`] is still a reaper without a name. Its ID may
 /// have been reused since.
 fn is_starting(pid: Pid) -> bool {
+    let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
     // The arguments are empty for a moment while the kernel loads the program.
-    let is_reaper = |line: Vec<u8>| line.is_empty() || line.starts_with(REAPER.as_bytes());
-    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(is_reaper) && !has_reaper_name(pid)
+    let is_reaper = line.is_empty() || line.starts_with(REAPER.as_bytes());
+    is_reaper && !has_reaper_name(pid)
 }
 
 /// Kills and reaps all children except reapers, which exit on their own. Returns whether there were
@@ -131,9 +137,10 @@ fn is_starting(pid: Pid) -> bool {
 pub fn kill_orphans() -> bool {
     let mut starting = UNNAMED_REAPERS.lock().unwrap_or_else(PoisonError::into_inner);
     starting.retain(|&pid| is_starting(pid));
-    let is_reaper = |pid: &Pid| starting.contains(pid) || has_reaper_name(*pid);
-    let (reapers, orphans): (Vec<_>, Vec<_>) = children().into_iter().partition(is_reaper);
+    let (reapers, orphans): (Vec<_>, Vec<_>) =
+        children().into_iter().partition(|pid| starting.contains(pid) || has_reaper_name(*pid));
     drop(starting);
+
     for reaper in reapers {
         // A stopped reaper (SIGSTOP) would never exit.
         let _ = kill_process(reaper, Signal::CONT);

@@ -106,12 +106,16 @@ impl ServiceCheck {
         let Self { probe, interval, keeps_descendants } = self;
         let schedule = Schedule { interval: *interval, rise: SERVICE_RISE, fall: SERVICE_FALL };
         let start_period_end = SystemClock.now() + start_period;
-        let (mut streak, mut status) = (Streak::default(), CheckStatus::Pending);
-        let on_result = |started, result: Result<(), RunError>| {
+
+        let mut streak = Streak::default();
+        let mut status = CheckStatus::Pending;
+        let on_result = |started: Instant, result: Result<(), RunError>| {
             let summary = result.clone().map_err(|error| error.reason);
             let next = match (&status, summary) {
-                (CheckStatus::Pending, Err(why)) => (started >= start_period_end)
-                    .then_some(CheckStatus::Failing { why, since: started }),
+                (CheckStatus::Pending, Err(_)) if started < start_period_end => None,
+                (CheckStatus::Pending, Err(why)) => {
+                    Some(CheckStatus::Failing { why, since: started })
+                }
                 (_, summary) => streak.record(schedule, &status, started, summary),
             };
             if let Some(next) = next {
@@ -119,6 +123,7 @@ impl ServiceCheck {
                 publish(result);
             }
         };
+
         match probe {
             ServiceProbe::Shell(code) => {
                 let variables = [("RINGRIFT_LOCK", lock)];
@@ -178,12 +183,15 @@ pub fn spawn_for_address(ip: IpAddr) -> io::Result<Arc<CheckResults>> {
         let mut problem = virtual_ip::monitor(ip).await;
         problem.mark_changed();
         while problem.changed().await.is_ok() {
-            let failing = |why| CheckStatus::Failing { why, since: SystemClock.now() };
             let why = problem.borrow_and_update().as_ref().map(ToString::to_string);
-            let status = why.map_or(CheckStatus::Passing, failing);
+            let status = match why {
+                Some(why) => CheckStatus::Failing { why, since: SystemClock.now() },
+                None => CheckStatus::Passing,
+            };
             shared.status.store(Arc::new(status));
         }
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new().name("address".into()).spawn(move || runtime.block_on(follow))?;
     Ok(state)
@@ -203,8 +211,9 @@ fn spawn_periodic(
     let state = Arc::<CheckResults>::default();
     let shared = Arc::clone(&state);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let run = move || runtime.block_on(run(schedule, check, &shared));
-    thread::Builder::new().name("health".into()).spawn(run)?;
+    thread::Builder::new()
+        .name("health".into())
+        .spawn(move || runtime.block_on(run(schedule, check, &shared)))?;
     Ok(state)
 }
 
@@ -253,10 +262,12 @@ impl Streak {
         let Err(why) = result else {
             self.failures.clear();
             self.successes = self.successes.saturating_add(1);
-            let is_failing = matches!(status, CheckStatus::Failing { .. });
-            return (!is_failing || self.successes >= schedule.rise)
-                .then_some(CheckStatus::Passing);
+            if matches!(status, CheckStatus::Failing { .. }) && self.successes < schedule.rise {
+                return None;
+            }
+            return Some(CheckStatus::Passing);
         };
+
         self.successes = 0;
         self.failures.push_back(started);
         let since = if self.failures.len() >= schedule.fall as usize {

@@ -112,6 +112,7 @@ pub fn run() -> io::Result<()> {
     rustix::thread::set_name(&std::ffi::CString::new(REAPER)?)?;
     // Fail early if the kernel cannot list children.
     fs::read("/proc/thread-self/children")?;
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let sigchld = signal(SignalKind::child())?;
@@ -121,6 +122,7 @@ pub fn run() -> io::Result<()> {
         let _ignored = ignored.map(signal);
         // `lock` blocks the signals that it relays, and the mask is inherited.
         nix::sys::signal::SigSet::empty().thread_set_mask()?;
+
         let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         stream.set_nonblocking(true)?;
         let mut reaper = Reaper {
@@ -132,6 +134,7 @@ pub fn run() -> io::Result<()> {
             is_killing: false,
         };
         let timer = Timer::new()?;
+
         let Some(job) = reaper.receive_job().await else { return Ok(()) };
         let _lock = job.store.as_deref().map(descendants::lock_store).transpose()?;
         reaper.start_program(&job);
@@ -171,6 +174,7 @@ impl Reaper {
     fn receive(&mut self) -> Option<Job> {
         let (commands, is_open) = self.lines.receive(&self.stream);
         self.is_killing |= !is_open;
+
         let mut received = None;
         for command in commands {
             match command {
@@ -192,6 +196,7 @@ impl Reaper {
         if self.is_killing || self.kill_at <= SystemClock.now() {
             return;
         }
+
         let mut command = Command::new(program);
         command.args(arguments).envs(job.environment.iter().map(|(key, value)| (key, value)));
         match spawn_with_default_priority(command.stdin(Stdio::null()).process_group(0)) {
@@ -211,6 +216,7 @@ impl Reaper {
         loop {
             // Read first, since a lease renewal may be pending.
             self.receive();
+
             let mut code = None;
             let has_children = descendants::reap(|pid, status| {
                 if self.program == Some(pid) {
@@ -224,6 +230,7 @@ impl Reaper {
             if !has_children {
                 return;
             }
+
             let now = SystemClock.now();
             self.is_killing |= self.kill_at <= now;
             let next = if self.is_killing {
@@ -235,6 +242,7 @@ impl Reaper {
                 self.terminate_new_groups();
                 self.kill_at
             };
+
             // An error here only delays the next check.
             tokio::select! {
                 _ = sigchld.recv() => {}
@@ -247,15 +255,14 @@ impl Reaper {
     /// Sends SIGTERM to each process group that has not received it yet. Many programs abort at a
     /// second SIGTERM.
     fn terminate_new_groups(&mut self) {
-        let Some(mut terminated) = self.terminated.take() else { return };
+        let Some(terminated) = &mut self.terminated else { return };
         for child in descendants::children() {
-            if getpgid(Some(child))
-                .is_ok_and(|group| terminated.insert(group.as_raw_nonzero().get()))
+            if let Ok(group) = getpgid(Some(child))
+                && terminated.insert(group.as_raw_nonzero().get())
             {
                 descendants::signal(child, Signal::TERM);
             }
         }
-        self.terminated = Some(terminated);
     }
 
     fn reply(&self, bytes: &[u8]) {
@@ -273,6 +280,7 @@ fn spawn_with_default_priority(command: &mut Command) -> io::Result<Child> {
     if is_protected {
         let _ = fs::write(OOM_SCORE_PATH, "0");
     }
+
     // A process inherits the priority of the thread that starts it.
     let start = || {
         if getpriority_process(None).is_ok_and(|nice| nice < 0) {
@@ -284,6 +292,7 @@ fn spawn_with_default_priority(command: &mut Command) -> io::Result<Child> {
         let thread = thread::Builder::new().spawn_scoped(scope, start)?;
         thread.join().unwrap_or_else(|_panic| Err(ErrorKind::Other.into()))
     });
+
     if is_protected {
         let _ = fs::write(OOM_SCORE_PATH, oom_score.trim_end());
     }

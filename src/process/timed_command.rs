@@ -53,7 +53,10 @@ impl From<String> for RunError {
 impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.reason)?;
-        self.output.iter().try_for_each(|output| write!(f, ": {output}"))
+        if let Some(output) = &self.output {
+            write!(f, ": {output}")?;
+        }
+        Ok(())
     }
 }
 
@@ -89,9 +92,11 @@ impl TimedCommand {
         keeps_descendants: bool,
     ) -> Self {
         // The first word may also be an assignment, such as PGPASSWORD=secret.
-        let is_path =
-            |word: &&str| word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-        let program = code.split_whitespace().next().filter(is_path).unwrap_or("sh").to_owned();
+        let program = match code.split_whitespace().next() {
+            Some(word) if is_path(word) => word.to_owned(),
+            _ => "sh".to_owned(),
+        };
+
         let command = ["/bin/sh", "-c", code].map(str::to_owned).to_vec();
         let mut environment: Vec<_> =
             variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
@@ -120,32 +125,22 @@ impl TimedCommand {
     /// Like [`Self::run`], but kills the command and waits for its exit once `cancel` completes.
     pub async fn run_until(&self, cancel: impl Future<Output = ()>) -> Result<(), RunError> {
         let program = &self.program;
-        let timed_out =
-            || format!("`{program}` timed out after {} s", self.time_limit.as_secs_f32());
         if let Some(stuck_reaper) = self.stuck_reaper.take() {
             self.wait_for_exit(stuck_reaper).await;
             if let Some(stuck_reaper) = self.stuck_reaper.take() {
                 self.stuck_reaper.set(Some(stuck_reaper));
-                return Err(timed_out().into());
+                return Err(self.timeout_reason().into());
             }
         }
-        let failed = |error: io::Error| format!("cannot run `{program}`: {error}");
-        let mut command = Command::new(SELF_EXE);
-        command.stdout(Stdio::null()).stderr(Stdio::piped());
-        let (mut reaper, stream) =
-            reaper::start_with(command, &self.job, Instant::NEVER).map_err(failed)?;
-        let stderr = reaper.stderr.take().map(ChildStderr::from_std);
-        let mut stderr_tail = StderrTail {
-            stderr: stderr.transpose().map_err(failed)?,
-            bytes: Vec::with_capacity(8 * MAX_STDERR),
-        };
-        stream.set_nonblocking(true).map_err(failed)?;
-        let mut stream = UnixStream::from_std(stream).map_err(failed)?;
+
+        let (mut reaper, mut stderr_tail, mut stream) =
+            self.start().map_err(|error| format!("cannot run `{program}`: {error}"))?;
+
         let reply = tokio::select! {
             biased;
             () = cancel => Err(format!("`{program}` was cancelled")),
             reply = timeout(self.time_limit, stderr_tail.read_until_exit(&mut stream)) => {
-                reply.map_err(|_| timed_out())
+                reply.map_err(|_| self.timeout_reason())
             }
         };
         let reply = match reply {
@@ -157,6 +152,7 @@ impl TimedCommand {
                 return Err(reason.into());
             }
         };
+
         let permit = self.acquire_permit_to_linger();
         if permit.is_some() {
             let _ = reaper.kill().and_then(|()| reaper.wait());
@@ -164,6 +160,7 @@ impl TimedCommand {
             drop(stream);
             self.wait_for_exit(reaper).await;
         }
+
         let output = stderr_tail.last_line();
         if stderr_tail.stderr.is_some() {
             // A service that the command has started would die of SIGPIPE if the pipe were closed.
@@ -172,7 +169,26 @@ impl TimedCommand {
                 drop(permit);
             });
         }
-        let mut reason = match reply.as_slice() {
+
+        self.interpret_reply(&reply, output)
+    }
+
+    /// Starts a run. Returns its reaper, its stderr and the socket to the reaper.
+    fn start(&self) -> io::Result<(Child, StderrTail, UnixStream)> {
+        let mut command = Command::new(SELF_EXE);
+        command.stdout(Stdio::null()).stderr(Stdio::piped());
+        let (mut reaper, stream) = reaper::start_with(command, &self.job, Instant::NEVER)?;
+
+        let stderr = reaper.stderr.take().map(ChildStderr::from_std).transpose()?;
+        let stderr_tail = StderrTail { stderr, bytes: Vec::with_capacity(8 * MAX_STDERR) };
+        stream.set_nonblocking(true)?;
+        Ok((reaper, stderr_tail, UnixStream::from_std(stream)?))
+    }
+
+    /// Turns the reaper's reply into the result of a run, whose last line of stderr is `output`.
+    fn interpret_reply(&self, reply: &[u8], output: Option<String>) -> Result<(), RunError> {
+        let program = &self.program;
+        let mut reason = match reply {
             [0] => return Ok(()),
             [code] => format!("`{program}` failed with {}", describe_exit(*code)),
             [_, reason @ ..] => String::from_utf8_lossy(reason).into_owned(),
@@ -184,11 +200,16 @@ impl TimedCommand {
         Err(RunError { reason, output })
     }
 
+    fn timeout_reason(&self) -> String {
+        format!("`{}` timed out after {} s", self.program, self.time_limit.as_secs_f32())
+    }
+
     /// Returns a permit for a run's descendants to keep running, or `None` if they must be killed.
     fn acquire_permit_to_linger(&self) -> Option<OwnedSemaphorePermit> {
         if !self.keeps_descendants {
             return None;
         }
+
         let permit = Arc::clone(&self.lingering_runs).try_acquire_owned().ok();
         if permit.is_none() && !self.has_warned_of_limit.replace(true) {
             warn!(target: log_targets::TIMED_COMMAND,
@@ -210,6 +231,10 @@ impl TimedCommand {
         }
         self.stuck_reaper.set(Some(reaper));
     }
+}
+
+fn is_path(word: &str) -> bool {
+    word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
 }
 
 /// Keeps the tail of a program's stderr. The pipe is always drained, so that the program never

@@ -23,37 +23,25 @@ pub(super) struct Sandbox {
 impl Sandbox {
     pub(super) fn detect() -> Self {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let is_mounted = |source: &str, target: &str| {
-            mounts.lines().any(|line| {
-                let mut fields = line.split(' ').skip(3);
-                fields.next().is_some_and(|root| root.contains(source))
-                    && fields.next() == Some(target)
-            })
-        };
         Self {
             // Privileged users are exempt from `hidepid`.
             hides_processes: mounts.contains("hidepid=") && File::open("/proc/1/stat").is_err(),
-            hides_home: is_mounted("/systemd/inaccessible/", "/home"),
-            has_private_tmp: is_mounted("/systemd-private-", "/tmp"),
+            hides_home: is_mounted(&mounts, "/systemd/inaccessible/", "/home"),
+            has_private_tmp: is_mounted(&mounts, "/systemd-private-", "/tmp"),
         }
     }
 
     /// Returns how the sandbox is likely to make `command` fail.
     pub(super) fn explain(self, command: &[String]) -> Option<&'static str> {
         let scripts: Vec<_> = words(command).filter_map(read_script).collect();
-        let is_process_tool =
-            |word: &str| word.rsplit('/').next().is_some_and(|name| PROCESS_TOOLS.contains(&name));
-        let uses = |directories: [&str; 2]| {
-            words(command).any(|word| directories.iter().any(|prefix| word.starts_with(prefix)))
-        };
         if self.hides_processes && words(command).chain(words(&scripts)).any(is_process_tool) {
             Some(
                 "the sandbox hides other users' processes (ProtectProc=invisible), so use \
                  `systemctl is-active --quiet UNIT` or a URL",
             )
-        } else if self.hides_home && uses(["/home/", "/root/"]) {
+        } else if self.hides_home && uses_directory(command, ["/home/", "/root/"]) {
             Some("the sandbox hides /home and /root (ProtectHome=yes), so use another directory")
-        } else if self.has_private_tmp && uses(["/tmp/", "/var/tmp/"]) {
+        } else if self.has_private_tmp && uses_directory(command, ["/tmp/", "/var/tmp/"]) {
             Some("the sandbox has its own /tmp (PrivateTmp=yes), so use a directory such as /run")
         } else {
             None
@@ -61,10 +49,29 @@ impl Sandbox {
     }
 }
 
+/// Returns whether `mountinfo` has a mount at `target` whose root contains `source`.
+fn is_mounted(mountinfo: &str, source: &str, target: &str) -> bool {
+    mountinfo.lines().any(|line| {
+        let mut fields = line.split(' ').skip(3);
+        fields.next().is_some_and(|root| root.contains(source)) && fields.next() == Some(target)
+    })
+}
+
+fn is_process_tool(word: &str) -> bool {
+    word.rsplit('/').next().is_some_and(|name| PROCESS_TOOLS.contains(&name))
+}
+
+fn uses_directory(command: &[String], directories: [&str; 2]) -> bool {
+    words(command).any(|word| directories.iter().any(|prefix| word.starts_with(prefix)))
+}
+
 /// Splits shell code into its programs and arguments, approximately.
 fn words(texts: &[String]) -> impl Iterator<Item = &str> {
-    let is_separator = |c: char| c.is_whitespace() || "|&;()<>`'\"=".contains(c);
-    texts.iter().flat_map(move |text| text.split(is_separator))
+    texts.iter().flat_map(|text| text.split(is_separator))
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || "|&;()<>`'\"=".contains(c)
 }
 
 fn read_script(path: &str) -> Option<String> {
@@ -72,9 +79,13 @@ fn read_script(path: &str) -> Option<String> {
     if !path.starts_with('/') || !fs::metadata(path).ok()?.is_file() {
         return None;
     }
+
     let mut bytes = Vec::new();
     File::open(path).ok()?.take(MAX_SCRIPT).read_to_end(&mut bytes).ok()?;
-    bytes.starts_with(b"#!").then(|| String::from_utf8_lossy(&bytes).into_owned())
+    if !bytes.starts_with(b"#!") {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

@@ -46,28 +46,13 @@ impl Helper {
         let socket = Arc::new(Mutex::new(Some(process.socket.try_clone()?)));
         let (running, exited) = mpsc::channel();
         let shared = Arc::clone(&socket);
-        let supervise = move || {
-            let _running = running;
-            let mut delay = RESTART_DELAY;
-            loop {
-                process.wait();
-                let current = || shared.lock().unwrap_or_else(PoisonError::into_inner);
-                if current().is_none() {
-                    return;
-                }
-                thread::sleep(delay);
-                let mut current = current();
-                let Some(socket) = current.as_mut() else { return };
-                let restart = Process::start(ip).and_then(|new| Ok((new.socket.try_clone()?, new)));
-                delay = if restart.is_ok() { RESTART_DELAY } else { RETRY_DELAY };
-                if let Ok(new) = restart {
-                    (*socket, process) = new;
-                }
-            }
-        };
+
         // `lock` reads its signals from a signalfd, so they must be blocked in every thread.
         let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
-        let spawned = thread::Builder::new().name("address-helper".into()).spawn(supervise);
+        let spawned = thread::Builder::new().name("address-helper".into()).spawn(move || {
+            let _running = running;
+            supervise(ip, &mut process, &shared);
+        });
         mask.thread_set_mask()?;
         spawned?;
         Ok(Self { socket, exited })
@@ -78,8 +63,34 @@ impl Helper {
 impl Drop for Helper {
     fn drop(&mut self) {
         let socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let _ = socket.map(|socket| socket.shutdown(Shutdown::Write));
+        if let Some(socket) = socket {
+            let _ = socket.shutdown(Shutdown::Write);
+        }
         let _ = self.exited.recv_timeout(EXIT_TIMEOUT);
+    }
+}
+
+/// Restarts the process whenever it exits, until the [`Helper`] takes the socket out of `shared`.
+fn supervise(ip: IpAddr, process: &mut Process, shared: &Mutex<Option<UnixStream>>) {
+    let mut delay = RESTART_DELAY;
+    loop {
+        process.wait();
+        if shared.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
+            return;
+        }
+        thread::sleep(delay);
+
+        let mut current = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(socket) = current.as_mut() else { return };
+        if let Ok(restarted) = Process::start(ip)
+            && let Ok(new_socket) = restarted.socket.try_clone()
+        {
+            *socket = new_socket;
+            *process = restarted;
+            delay = RESTART_DELAY;
+        } else {
+            delay = RETRY_DELAY;
+        }
     }
 }
 
@@ -109,6 +120,7 @@ impl Process {
             "" => Refusal::Other("the address helper exited at startup".to_owned()),
             line => Refusal::parse(line.trim_end()),
         };
+
         process.wait();
         let kind = match refusal {
             Refusal::Unprivileged(_) => ErrorKind::PermissionDenied,
@@ -118,7 +130,9 @@ impl Process {
     }
 
     fn wait(&mut self) {
-        // This fails if `lock` has reaped the process along with its command's orphans.
-        let _ = self.child.take().map(|mut child| child.wait());
+        if let Some(mut child) = self.child.take() {
+            // This fails if `lock` has reaped the process along with its command's orphans.
+            let _ = child.wait();
+        }
     }
 }

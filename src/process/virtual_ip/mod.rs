@@ -99,8 +99,8 @@ impl HeldAddress {
     /// timeout, because a leader without the address is better than none; it then transfers
     /// leadership to a voter that can hold the address.
     pub async fn wait(&mut self) {
-        let is_assigned = |state: &AddressState| *state == AddressState::Assigned;
-        let _ = timeout(TIMEOUT, self.state.wait_for(is_assigned)).await;
+        let assigned = self.state.wait_for(|state| *state == AddressState::Assigned);
+        let _ = timeout(TIMEOUT, assigned).await;
     }
 
     /// Starts removing the address. The returned future completes once it is gone.
@@ -115,6 +115,7 @@ impl HeldAddress {
 /// previous process can bring it back. Gives up at `expiry`, when the kernel must have removed it.
 pub async fn wait_removed(ip: Option<IpAddr>, expiry: Instant) {
     let Some(ip) = ip else { return };
+
     let removal = async {
         loop {
             let cannot_return = match connect(ip) {
@@ -144,8 +145,9 @@ pub async fn check(ip: IpAddr) -> Result<(), String> {
 /// until every receiver is dropped. The loss or return of a carrier shows at once.
 pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
     let links = Links::watch();
-    let describe = move |error| Problem::new(ip, &error);
-    let (sender, problem) = watch::channel(request_check(ip).await.err().map(describe));
+    let initial = request_check(ip).await.err().map(|error| Problem::new(ip, &error));
+    let (sender, problem) = watch::channel(initial);
+
     tokio::spawn(async move {
         let mut was_reachable = true;
         while !sender.is_closed() {
@@ -154,12 +156,13 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
             } else {
                 sleep(CHECK_INTERVAL).await;
             }
+
             let error = request_check(ip).await.err();
             let is_reachable = error.as_ref().is_none_or(|error| Refusal::of(error).is_some());
             // A restart or a stall of the helper is no reason for a failover, so it may miss one
             // check. With both timeouts, that allows a stall of 5 s.
             if is_reachable || !was_reachable {
-                update(&sender, error.map(describe));
+                update(&sender, error.map(|error| Problem::new(ip, &error)));
             }
             was_reachable = is_reachable;
         }
@@ -172,7 +175,8 @@ pub async fn monitor(ip: IpAddr) -> watch::Receiver<Option<Problem>> {
 pub async fn gets_reply(ip: IpAddr) -> Option<bool> {
     match request(&mut connect(ip).ok()?, Request::Reach).await {
         Ok(()) => Some(true),
-        Err(error) => (Refusal::of(&error) == Some(&Refusal::NoReply)).then_some(false),
+        Err(error) if Refusal::of(&error) == Some(&Refusal::NoReply) => Some(false),
+        Err(_) => None,
     }
 }
 
@@ -204,8 +208,10 @@ async fn keep_assigned(
     state: watch::Sender<AddressState>,
 ) {
     let links = Links::watch();
-    let (mut warned, mut backoff) = (false, INITIAL_BACKOFF);
+    let mut has_warned = false;
+    let mut backoff = INITIAL_BACKOFF;
     let mut assigned_at = None;
+
     loop {
         let held: io::Result<()> = async {
             let mut helper = connect(ip)?;
@@ -216,7 +222,9 @@ async fn keep_assigned(
                     return Err(io::Error::other("the address was not assigned to this machine"));
                 }
                 update(&state, AddressState::Assigned);
-                (backoff, assigned_at) = (INITIAL_BACKOFF, Some(SystemClock.now()));
+                backoff = INITIAL_BACKOFF;
+                assigned_at = Some(SystemClock.now());
+
                 tokio::select! {
                     renewed = until.changed() => if renewed.is_err() {
                         return Ok(());
@@ -229,10 +237,13 @@ async fn keep_assigned(
             }
         }
         .await;
+
         let Err(error) = held else { return };
-        if !core::mem::replace(&mut warned, true) {
+        if !has_warned {
+            has_warned = true;
             warn!(target: log_targets::VIRTUAL_IP, %ip, %error, "cannot assign the virtual IP");
         }
+
         // Only a renewal helps if the lease is about to expire.
         if matches!(Refusal::of(&error), Some(Refusal::Expiring | Refusal::Expired)) {
             update(&state, AddressState::Pending);
@@ -243,8 +254,11 @@ async fn keep_assigned(
             // As in `monitor`, a restart of the helper is no reason for a failover.
             let may_be_restarting = Refusal::of(&error).is_none()
                 && assigned_at.is_some_and(|at| SystemClock.now() < at + TIMEOUT);
-            let failed = || AddressState::Failed(Problem::new(ip, &error).to_string());
-            update(&state, if may_be_restarting { AddressState::Pending } else { failed() });
+            if may_be_restarting {
+                update(&state, AddressState::Pending);
+            } else {
+                update(&state, AddressState::Failed(Problem::new(ip, &error).to_string()));
+            }
             backoff = match timeout(backoff, links.changed()).await {
                 Ok(()) => INITIAL_BACKOFF,
                 Err(_) => (backoff * 2).min(MAX_BACKOFF),
@@ -259,9 +273,10 @@ struct Links(Option<AsyncFd<LinkChanges>>);
 
 impl Links {
     fn watch() -> Self {
+        let Ok(changes) = LinkChanges::subscribe() else { return Self(None) };
         #[expect(deprecated, reason = "the replacement is unsafe, and the descriptor is owned")]
-        let register = |changes| AsyncFd::with_interest(changes, Interest::READABLE);
-        Self(LinkChanges::subscribe().and_then(register).ok())
+        let registered = AsyncFd::with_interest(changes, Interest::READABLE);
+        Self(registered.ok())
     }
 
     /// Waits until a link has changed since the last call. This is cancel-safe.
@@ -285,16 +300,23 @@ fn connect(ip: IpAddr) -> io::Result<BufReader<UnixStream>> {
         io::Error::other(format!("{unit} is not running; run `sudo systemctl enable --now {unit}`"))
     })?;
     let stream = UnixStream::from_std(net::UnixStream::from(socket))?;
+
     // Any user can bind the abstract socket while the helper is not running.
     let user = stream.peer_cred()?.uid();
-    // The node may run as root for its hooks, while the helper runs as the service user.
-    let is_service_user = || uid_and_gid(SERVICE_USER).is_ok_and(|(service, _)| service == user);
-    if user != 0 && user != geteuid().as_raw() && !is_service_user() && !is_unmapped(user) {
+    if !may_run_helper(user) {
         return Err(io::Error::other(format!(
             "the ringrift-address socket is held by an untrusted user (uid {user})"
         )));
     }
     Ok(BufReader::new(stream))
+}
+
+fn may_run_helper(user: u32) -> bool {
+    if user == 0 || user == geteuid().as_raw() {
+        return true;
+    }
+    // The node may run as root for its hooks, while the helper runs as the service user.
+    uid_and_gid(SERVICE_USER).is_ok_and(|(service, _)| service == user) || is_unmapped(user)
 }
 
 /// Returns whether `user` is unmapped in this user namespace. A service with private users can
@@ -316,6 +338,7 @@ async fn request(helper: &mut BufReader<UnixStream>, request: Request) -> io::Re
         helper.get_mut().write_all(format!("{request}\n").as_bytes()).await?;
         helper.read_line(&mut response).await
     };
+
     let limit = if matches!(request, Request::Hold(_)) { HOLD_TIMEOUT } else { TIMEOUT };
     match timeout(limit, exchange).await.map_err(|_| not_responding())?? {
         0 => Err(io::Error::other("ringrift-address has stopped")),
