@@ -55,12 +55,22 @@ macro_rules! first {
 /// Declares a section. The fields after `with` do not correspond to a single key, and are passed to
 /// `defaults`. Those after a semicolon start with their `Default` value instead.
 macro_rules! group {
-    ($(#[$attr:meta])* pub struct $Group:ident = $group:literal $(with $($(#[$field_attr:meta])* $more:ident: $More:ty),+)?
-     $(; $($(#[$unset_attr:meta])* $unset:ident: $Unset:ty),+)? {$(
-        $(#[doc = $doc:literal])+
-        $field:ident $(as $key:literal)?: $Type:ty = $read:ident($($arg:expr),*)
-            $(, or $default:expr)? $(, to_value $write:expr)? $(, $description:literal)?;
-    )*}) => {
+    (
+        $(#[$attr:meta])*
+        pub struct $Group:ident = $group:literal
+        $(with $($(#[$field_attr:meta])* $more:ident: $More:ty),+)?
+        $(; $($(#[$unset_attr:meta])* $unset:ident: $Unset:ty),+)?
+        {
+            $(
+                $(#[doc = $doc:literal])+
+                $field:ident $(as $key:literal)?: $Type:ty
+                    = $read:ident($($arg:expr),*)
+                    $(, or $default:expr)?
+                    $(, to_value $write:expr)?
+                    $(, $description:literal)?;
+            )*
+        }
+    ) => {
         $(#[$attr])*
         pub struct $Group {
             $($($(#[$field_attr])* pub $more: $More,)+)?
