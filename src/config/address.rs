@@ -52,10 +52,7 @@ pub(super) fn read(raw: &str) -> Result<Address, (String, &'static str)> {
         }
         return Ok(Address::Ip(ip));
     }
-    let is_label = |label: &str| {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)
-    };
+
     let name = text.strip_suffix('.').unwrap_or(text);
     let last_is_number =
         name.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
@@ -65,6 +62,12 @@ pub(super) fn read(raw: &str) -> Result<Address, (String, &'static str)> {
         return Err((problem, remedy));
     }
     Ok(Address::Name(text.to_owned()))
+}
+
+/// Returns whether `label` may stand between two dots of a host name.
+fn is_label(label: &str) -> bool {
+    (1..=63).contains(&label.len())
+        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
 /// Returns whether `ip` is unreachable from the internet: a private, link-local, loopback or
@@ -86,10 +89,13 @@ pub(super) fn is_broadcast(ip: IpAddr) -> bool {
 
 /// Returns whether `text` is a placeholder such as `100.x.x.x`.
 pub(super) fn is_placeholder(text: &str) -> bool {
-    let is_wildcard =
-        |part: &str| !part.is_empty() && part.bytes().all(|byte| matches!(byte, b'x' | b'X'));
-    let is_part = |part: &str| is_wildcard(part) || part.parse::<u8>().is_ok();
-    text.split('.').count() == 4 && text.split('.').all(is_part) && text.split('.').any(is_wildcard)
+    text.split('.').count() == 4
+        && text.split('.').all(|part| is_wildcard(part) || part.parse::<u8>().is_ok())
+        && text.split('.').any(is_wildcard)
+}
+
+fn is_wildcard(octet: &str) -> bool {
+    !octet.is_empty() && octet.bytes().all(|byte| matches!(byte, b'x' | b'X'))
 }
 
 /// Returns whether a host name looks like an IPv4 address with a typo, such as `10.0.0.l`.

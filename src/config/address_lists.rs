@@ -43,6 +43,7 @@ impl Config {
                  network can depose the leader; set `gossip.key_file`".to_owned(),
             );
         }
+
         for (id, host) in &self.hosts {
             if lists.contains_key(id) && host.binds_one_address() {
                 warnings.push(format!(

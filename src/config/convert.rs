@@ -41,11 +41,12 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
     let (election, explicit_keys) = ElectionConfig::from_section(top.group("election"));
     let standbys = standbys(&mut top, &election);
     let (http, _) = HttpConfig::defaults().read(top.group("http"));
-    let unlisted: Vec<_> = hosts::unlisted_voters(top.peek("hosts"), &voters).collect();
+    let unlisted = hosts::unlisted_voters(top.peek("hosts"), &voters);
     let (hosts, retired) = hosts::hosts(top.group("hosts"), &voters, election.voter_count, &http);
     let gossip = GossipConfig::from_section(top.group("gossip"));
     let membership =
         MembershipConfig::from_section(top.group("membership"), &election, &gossip, hosts.len());
+
     // Other programs that share the file may use these keys for something else.
     virtual_ip::skip_if_unusable(&mut top);
     top.skip_if_foreign("forward", forward::is_ours);
@@ -70,14 +71,18 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
             omitted_count: errors.omitted_count,
         });
     }
+
     let mut warnings = Warning::from_findings(warnings.kept, warnings.omitted_count);
     warnings.extend(legacy_warnings);
-    warnings.extend(unlisted.into_iter().map(|voter| {
-        Warning::File(format!(
+    for voter in unlisted {
+        warnings.push(Warning::File(format!(
             "voter {voter} is not listed under `hosts`, so its name is resolved as a host name"
-        ))
-    }));
-    warnings.extend(advice(voters.len(), election.voter_count).map(Warning::Advice));
+        )));
+    }
+    if let Some(advice) = advice(voters.len(), election.voter_count) {
+        warnings.push(Warning::Advice(advice));
+    }
+
     let mut config = Config {
         path: None,
         local: None,
@@ -144,37 +149,24 @@ fn voters(top: &mut Section<'_>) -> Vec<(NodeId, Position)> {
         (Some(node), None) => ("voters", node),
         (None, Some(node)) => ("p2p_voters", node),
         (None, None) => {
-            let misspelt = top.names().find(|name| nearest(name, &["voters"], 2).is_some());
-            let contains_voters = |name: &&str| {
-                let inner = top.peek(name).map(Value::entries).unwrap_or_default();
-                inner.iter().any(|(key, _)| key.value.is("voters"))
-            };
-            let remedy = match misspelt {
-                Some(misspelt) => format!("did you mean `voters` instead of `{misspelt}`?"),
-                None if let Some(parent) = top.names().find(contains_voters) => {
-                    format!(
-                        "`voters` is nested under `{parent}`; move that section's keys to the top level"
-                    )
-                }
-                None => "list the names of the voters under `voters`".to_owned(),
-            };
-            top.error("voters", "no voters are configured", remedy);
+            top.error("voters", "no voters are configured", missing_voters_remedy(top));
             return Vec::new();
         }
     };
+
     let Value::List(list) = &node.value else {
         let problem = format!("expected a list of node names, got {}", node.value.kind());
         top.error(key, problem, "write one `- name` line per voter");
         return Vec::new();
     };
-    let entries = list.iter().enumerate().take(MAX_VOTERS);
     if list.is_empty() || list.len() > MAX_VOTERS {
         let problem = format!("{} voters are listed", list.len());
         let remedy = format!("list 1 to {MAX_VOTERS}; all other nodes are observers");
         top.error(key, problem, remedy);
     }
+
     let mut voters: Vec<(NodeId, Position)> = Vec::new();
-    for (index, item) in entries {
+    for (index, item) in list.iter().enumerate().take(MAX_VOTERS) {
         let path = format!("{key}[{index}]");
         let Some(id) = hosts::node_id(&path, &item.value, item.at, top.diagnostics) else {
             continue;
@@ -189,21 +181,44 @@ fn voters(top: &mut Section<'_>) -> Vec<(NodeId, Position)> {
     voters
 }
 
+/// Looks for a misspelt or misplaced voter list, and says how to correct it.
+fn missing_voters_remedy(top: &Section<'_>) -> String {
+    if let Some(misspelt) = top.names().find(|name| nearest(name, &["voters"], 2).is_some()) {
+        return format!("did you mean `voters` instead of `{misspelt}`?");
+    }
+
+    for parent in top.names() {
+        if let Some(section) = top.peek(parent)
+            && section.entries().iter().any(|(key, _)| key.value.is("voters"))
+        {
+            return format!(
+                "`voters` is nested under `{parent}`; move that section's keys to the top level"
+            );
+        }
+    }
+
+    "list the names of the voters under `voters`".to_owned()
+}
+
 /// Parses `standbys` and `voters_replace_after`.
 fn standbys(top: &mut Section<'_>, election: &ElectionConfig) -> StandbyConfig {
     top.skip_if_foreign("standbys", |value| !matches!(value, Value::Map(_)));
     let remedy = "use `hosts`, or `all` to let nodes that are not in `hosts` become voters too";
-    let is_all = |word: &str| match word {
-        "hosts" => Some(false),
-        "all" => Some(true),
-        _ => None,
-    };
-    let all = top.choice("standbys", is_all, remedy);
+    let all = top.choice("standbys", allows_unlisted, remedy);
     StandbyConfig {
         // With `voter_count`, voters are recruited from nodes that the file does not list.
         allow_unlisted: all.unwrap_or(election.voter_count > 0),
         replace_after: top
             .duration("voters_replace_after", Duration::ZERO..=DAY)
             .unwrap_or(REPLACE_AFTER),
+    }
+}
+
+/// Interprets a keyword of `standbys`.
+fn allows_unlisted(word: &str) -> Option<bool> {
+    match word {
+        "hosts" => Some(false),
+        "all" => Some(true),
+        _ => None,
     }
 }

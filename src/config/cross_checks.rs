@@ -21,6 +21,7 @@ pub(super) fn check_distinct_addresses(
         let ports = [("port", host.port), ("http.port", host.http_port)];
         let endpoints = addresses
             .flat_map(|address| ports.map(|(port_key, port)| (port_key, address.clone(), port)));
+
         for (port_key, address, port) in endpoints {
             if let Some(other) = owners.insert((port_key, address.clone(), port), *id) {
                 let problem = format!("{address} with {port_key} {port} is also used by {other}");
@@ -44,21 +45,25 @@ pub(super) fn warn_loopback_voters(
     voters: &[(NodeId, Position)],
     diagnostics: &Diagnostics,
 ) {
-    let is_local = |address: &Address| match address {
-        Address::Ip(ip) => ip.is_loopback(),
-        Address::Name(name) => name == "localhost",
-    };
     let voters = voters.iter().filter_map(|(id, _)| Some((*id, &hosts.get(id)?.address)));
     let (loopback_voters, remote_voters): (Vec<_>, Vec<_>) =
-        voters.partition(|(_, address)| is_local(address));
+        voters.partition(|(_, address)| is_loopback(address));
     if remote_voters.is_empty() {
         return;
     }
+
     for (id, address) in loopback_voters {
         let problem =
             format!("{address} is a loopback address, so other machines cannot reach {id}");
         let remedy = "use the address at which other nodes reach this host";
         diagnostics.warn(format!("hosts.{id}"), positions.get(&id).copied(), problem, remedy);
+    }
+}
+
+fn is_loopback(address: &Address) -> bool {
+    match address {
+        Address::Ip(ip) => ip.is_loopback(),
+        Address::Name(name) => name == "localhost",
     }
 }
 
@@ -71,16 +76,16 @@ pub(super) fn check_priorities(
     promotes_hosts: bool,
     diagnostics: &Diagnostics,
 ) {
-    let priority =
-        |id: &NodeId| hosts.get(id).map_or(HostPriority::Unnumbered, |host| host.priority);
     let voters: Vec<NodeId> = voters.iter().map(|(id, _)| *id).collect();
     let others = hosts.keys().filter(|id| promotes_hosts && !voters.contains(id));
+
     let mut owners: BTreeMap<u16, NodeId> = BTreeMap::new();
     for id in voters.iter().chain(others) {
-        if let HostPriority::Order(order) = priority(id)
+        if let HostPriority::Order(order) = HostPriority::of(hosts.get(id))
             && let Some(other) = owners.insert(order, *id)
         {
-            let (key, at) = (format!("hosts.{id}.priority"), positions.get(id).copied());
+            let key = format!("hosts.{id}.priority");
+            let at = positions.get(id).copied();
             let problem = format!("{other} also has priority {order}");
             let remedy = "give each voter a distinct priority";
             if voters.contains(id) {
@@ -90,8 +95,10 @@ pub(super) fn check_priorities(
             }
         }
     }
-    let never_leads = |id: &NodeId| priority(id) == HostPriority::Never;
-    if !promotes_hosts && !voters.is_empty() && voters.iter().all(never_leads) {
+
+    let any_may_lead =
+        voters.iter().any(|id| HostPriority::of(hosts.get(id)) != HostPriority::Never);
+    if !promotes_hosts && !voters.is_empty() && !any_may_lead {
         let problem = "every voter has priority `never`, so no node can lead";
         diagnostics.error(
             "hosts",

@@ -69,8 +69,7 @@ impl Diagnostics {
 
     /// Returns the errors and the warnings, both in file order, and the keys of other programs.
     pub(super) fn take(&self) -> (Findings, Findings, Vec<String>) {
-        let (errors, warnings) = (self.errors.take(), self.warnings.take());
-        (errors.sorted(), warnings.sorted(), self.foreign_keys.take())
+        (self.errors.take().sorted(), self.warnings.take().sorted(), self.foreign_keys.take())
     }
 }
 
@@ -85,8 +84,7 @@ impl Findings {
 
     /// Sorts the findings by position. Those without one come last.
     fn sorted(mut self) -> Self {
-        self.kept
-            .sort_by_key(|error| error.at.map_or((1, u64::MAX, 0), |at| (0, at.line, at.column)));
+        self.kept.sort_by_key(|error| (error.at.is_none(), error.at));
         self
     }
 }

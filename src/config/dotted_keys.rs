@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use super::diagnostics::Diagnostics;
+use super::error::Position;
 use super::keys::HOST;
 use super::raw::{Node, Value};
 use super::scalar::trimmed;
@@ -20,25 +21,36 @@ use crate::compat::names;
 pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
     split_host_entries(root);
     expand_in(root, top_level_path);
-    for (key, _) in root.value.entries() {
-        let Some(name) = key.value.text().filter(|name| name.contains('.')) else { continue };
-        let is_near =
-            |known_key: &String| strsim::damerau_levenshtein(&name.to_lowercase(), known_key) <= 2;
-        if let Some(known_key) =
-            known_keys().filter(|known_key| known_key.contains('.')).find(is_near)
+    warn_misspelt(root, diagnostics);
+
+    let Value::Map(top) = &mut root.value else { return };
+    for (key, hosts) in Rc::make_mut(top) {
+        if key.value.is("hosts")
+            && let Value::Map(hosts) = &mut hosts.value
         {
-            diagnostics.warn(
-                name,
-                Some(key.at),
-                "unknown key, ignored",
-                format!("did you mean `{known_key}`?"),
-            );
+            for (_, host) in Rc::make_mut(hosts) {
+                expand_in(host, host_path);
+            }
         }
     }
-    let Value::Map(top) = &mut root.value else { return };
-    for (_, hosts) in Rc::make_mut(top).iter_mut().filter(|(key, _)| key.value.is("hosts")) {
-        let Value::Map(hosts) = &mut hosts.value else { continue };
-        Rc::make_mut(hosts).iter_mut().for_each(|(_, host)| expand_in(host, host_path));
+}
+
+/// Warns about each remaining dotted key that is within two edits of one of ours.
+fn warn_misspelt(root: &Node, diagnostics: &Diagnostics) {
+    for (key, _) in root.value.entries() {
+        let Some(name) = key.value.text() else { continue };
+        if !name.contains('.') {
+            continue;
+        }
+
+        let lowercase = name.to_lowercase();
+        let similar = known_keys()
+            .filter(|known_key| known_key.contains('.'))
+            .find(|known_key| strsim::damerau_levenshtein(&lowercase, known_key) <= 2);
+        if let Some(known_key) = similar {
+            let remedy = format!("did you mean `{known_key}`?");
+            diagnostics.warn(name, Some(key.at), "unknown key, ignored", remedy);
+        }
     }
 }
 
@@ -49,63 +61,96 @@ pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
 /// 0.3.0 ignored all such entries, and an error would keep that node from starting after an upgrade.
 fn split_host_entries(root: &mut Node) {
     let Value::Map(entries) = &root.value else { return };
-    let split = |entry: &(Node, Node)| {
-        let keys = host_entry(entry).filter(|keys| !keys.iter().any(|(key, _)| is_set(root, key)));
-        keys.unwrap_or_else(|| vec![entry.clone()])
-    };
-    root.value = Value::Map(Rc::new(entries.iter().flat_map(split).collect()));
+    let mut split = Vec::new();
+    for entry in entries.iter() {
+        match host_entry(entry) {
+            Some(keys) if !keys.iter().any(|(key, _)| is_set(root, key)) => split.extend(keys),
+            _ => split.push(entry.clone()),
+        }
+    }
+    root.value = Value::Map(Rc::new(split));
 }
 
 /// Returns whether the file has the setting that a dotted key names, in either spelling.
-fn is_set(root: &Node, dotted_key: &Node) -> bool {
-    fn child<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
-        node.value.entries().into_iter().find(|(key, _)| key.value.is(name)).map(|(_, value)| value)
-    }
-    let Some(name) = dotted_key.value.text() else { return false };
+fn is_set(root: &Node, key: &Node) -> bool {
+    let Some(name) = key.value.text() else { return false };
     let Some(path) = top_level_path(name) else { return false };
-    // A scalar on the way is the shorthand `NAME: ADDRESS`, which cannot take further keys.
-    let descend = |node, name| {
-        child(node, name).or(node.value.text().filter(|_| !node.value.is_null()).map(|_| node))
-    };
-    child(root, name).is_some() || path.into_iter().try_fold(root, descend).is_some()
+    if child(root, name).is_some() {
+        return true;
+    }
+
+    let mut node = root;
+    for name in path {
+        let Some(next) = child(node, name) else {
+            // A scalar on the way is the shorthand `NAME: ADDRESS`, which cannot take further keys.
+            return node.value.text().is_some() && !node.value.is_null();
+        };
+        node = next;
+    }
+    true
+}
+
+fn child<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
+    node.value.entries().into_iter().find(|(key, _)| key.value.is(name)).map(|(_, value)| value)
 }
 
 /// Returns the dotted keys that a `hosts.NAME` entry stands for, or `None` if it sets none of our
 /// keys.
 fn host_entry((key, value): &(Node, Node)) -> Option<Vec<(Node, Node)>> {
     let name = trimmed(key.value.text()?);
-    let host = name.strip_prefix("hosts.").filter(|_| top_level_path(name).is_none())?;
-    let dotted =
-        |field: &str, at| Node { value: Value::Plain(format!("{name}.{field}").into()), at };
+    let host = name.strip_prefix("hosts.")?;
+    if top_level_path(name).is_some() {
+        return None;
+    }
+
     if let Some(text) = value.value.text() {
         // With a dot in the name, this is more likely a misspelt `hosts.NAME.address`.
-        let is_address = !host.contains('.') && text.parse::<IpAddr>().is_ok();
-        return is_address.then(|| vec![(dotted("address", key.at), value.clone())]);
+        if host.contains('.') || text.parse::<IpAddr>().is_err() {
+            return None;
+        }
+        return Some(vec![(dotted_key(name, "address", key.at), value.clone())]);
     }
+
     let mut entries = Vec::new();
     for (field, value) in value.value.entries() {
-        entries.push((dotted(field.value.text()?, field.at), value.clone()));
+        entries.push((dotted_key(name, field.value.text()?, field.at), value.clone()));
     }
-    let is_ours = |(key, _): &(Node, Node)| key.value.text().and_then(top_level_path).is_some();
-    entries.iter().any(is_ours).then_some(entries)
+    let sets_our_key =
+        entries.iter().any(|(key, _)| key.value.text().and_then(top_level_path).is_some());
+    sets_our_key.then_some(entries)
+}
+
+fn dotted_key(prefix: &str, field: &str, at: Position) -> Node {
+    Node { value: Value::Plain(format!("{prefix}.{field}").into()), at }
 }
 
 /// Splits a dotted top-level key into its path, or returns `None` if it is not one of our keys.
 fn top_level_path(name: &str) -> Option<Vec<&str>> {
     let (group, key) = name.split_once('.')?;
     if group == "hosts" {
-        // The name of a host may contain dots.
-        return key.match_indices('.').find_map(|(dot_index, _)| {
-            let (host, key) = (&key[..dot_index], &key[dot_index + 1..]);
-            let path = host_path(key)
-                .or_else(|| SCHEMA.keys_of(HOST).contains(&key).then(|| vec![key]))?;
-            Some([vec![group, host], path].concat())
-        });
+        return path_under_hosts(key);
     }
+
     let is_known = (!group.is_empty() && SCHEMA.keys_of(group).contains(&key))
-        || names::KEYS.iter().any(|&(section, old, _)| (section, old) == (group, key))
+        || names::KEYS.iter().any(|&(section, old, _)| section == group && old == key)
         || (group == "forward" && key.parse::<u16>().is_ok());
     is_known.then(|| vec![group, key])
+}
+
+/// Returns the full path of `hosts.NAME.KEY`, given `NAME.KEY`.
+fn path_under_hosts(name: &str) -> Option<Vec<&str>> {
+    // The name of a host may contain dots.
+    for (dot_index, _) in name.match_indices('.') {
+        let host = &name[..dot_index];
+        let key = &name[dot_index + 1..];
+        if let Some(path) = host_path(key) {
+            return Some([vec!["hosts", host], path].concat());
+        }
+        if SCHEMA.keys_of(HOST).contains(&key) {
+            return Some(vec!["hosts", host, key]);
+        }
+    }
+    None
 }
 
 /// Splits a dotted key of a host, such as `http.port`, or returns `None` if it is not one of our
@@ -121,6 +166,7 @@ fn expand_in(map: &mut Node, path_of: fn(&str) -> Option<Vec<&str>>) {
     if !map.value.entries().iter().any(|(key, _)| is_dotted(key)) {
         return;
     }
+
     let (dotted, mut entries): (Vec<_>, Vec<_>) =
         with_merged_keys(&map.value).into_iter().partition(|(key, _)| is_dotted(key));
     for (key, value) in dotted {
@@ -134,11 +180,22 @@ fn expand_in(map: &mut Node, path_of: fn(&str) -> Option<Vec<&str>>) {
 /// section can be extended.
 fn with_merged_keys(map: &Value) -> Vec<(Node, Node)> {
     let Value::Map(own_entries) = map else { return Vec::new() };
-    let mut seen: HashSet<_> = own_entries.iter().map(|(key, _)| key.value.text()).collect();
-    let inherited = map.entries().into_iter().filter(|(key, _)| seen.insert(key.value.text()));
-    // Keep an invalid `<<` entry, so that it is reported later.
-    let is_merge = |(key, value): &&(Node, Node)| key.value.is("<<") && value.value.is_mergeable();
-    own_entries.iter().filter(|entry| !is_merge(entry)).chain(inherited).cloned().collect()
+    let mut seen = HashSet::new();
+    let mut entries = Vec::new();
+    for (key, value) in own_entries.iter() {
+        seen.insert(key.value.text());
+        // Keep an invalid `<<` entry, so that it is reported later.
+        if !key.value.is("<<") || !value.value.is_mergeable() {
+            entries.push((key.clone(), value.clone()));
+        }
+    }
+
+    for (key, value) in map.entries() {
+        if seen.insert(key.value.text()) {
+            entries.push((key.clone(), value.clone()));
+        }
+    }
+    entries
 }
 
 /// Inserts `value` at `path`. A conflict with an existing entry becomes a duplicate key, which is
@@ -147,15 +204,21 @@ fn insert(entries: &mut Vec<(Node, Node)>, path: &[&str], key: &Node, value: Nod
     let Some((&name, rest)) = path.split_first() else { return };
     let new_key = Node { value: Value::Plain(name.into()), at: key.at };
     if rest.is_empty() {
-        return entries.push((new_key, value));
+        entries.push((new_key, value));
+        return;
     }
-    let is_section = |(key, node): &(Node, Node)| {
+
+    let existing = entries.iter().position(|(key, node)| {
         key.value.is(name) && (node.value.is_null() || matches!(node.value, Value::Map(_)))
-    };
-    let index = entries.iter().position(is_section).unwrap_or_else(|| {
-        entries.push((new_key, Node { value: Value::Map(Rc::default()), at: key.at }));
-        entries.len() - 1
     });
+    let index = match existing {
+        Some(index) => index,
+        None => {
+            entries.push((new_key, Node { value: Value::Map(Rc::default()), at: key.at }));
+            entries.len() - 1
+        }
+    };
+
     let section = &mut entries[index].1.value;
     if section.is_null() {
         *section = Value::Map(Rc::default());

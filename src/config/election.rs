@@ -55,10 +55,9 @@ group! {
 impl ElectionConfig {
     pub(super) fn from_section(section: Section<'_>) -> (Self, ExplicitKeys) {
         let (election, section) = Self::defaults().read(section);
-        let is_set = |key| section.position_if_valid(key).is_some();
         let explicit_keys = ExplicitKeys {
-            lease_memory: is_set("lease_memory"),
-            peer_timeout: is_set("peer_timeout"),
+            lease_memory: section.position_if_valid("lease_memory").is_some(),
+            peer_timeout: section.position_if_valid("peer_timeout").is_some(),
         };
         (election.derive_timings(&section), explicit_keys)
     }
@@ -66,29 +65,33 @@ impl ElectionConfig {
     /// Derives whichever of `heartbeat_interval`, `peer_timeout` and `lease` are unset from the
     /// others, and checks that they are consistent.
     fn derive_timings(mut self, section: &Section<'_>) -> Self {
-        let [heartbeat, timeout, lease] = ["heartbeat_interval", "peer_timeout", "lease"]
-            .map(|key| section.position_if_valid(key));
+        let heartbeat = section.position_if_valid("heartbeat_interval");
+        let timeout = section.position_if_valid("peer_timeout");
+        let lease = section.position_if_valid("lease");
+
         if lease.is_some() && timeout.is_none() {
             self.peer_timeout = self.lease.max;
         }
+
         let auto_heartbeat = self.heartbeat_interval.min(HEARTBEAT);
         if lease.is_none() {
             let auto = LeaseRange::auto(auto_heartbeat);
             // `peer_timeout` caps the automatic lease. If it leaves no range to adapt within, it
             // becomes a fixed lease.
-            self.lease = match self.peer_timeout {
-                timeout if timeout > auto.conservative(auto_heartbeat).min => {
-                    LeaseRange { max: auto.max.min(timeout), ..auto }
-                }
-                timeout => LeaseRange::fixed(timeout),
+            self.lease = if self.peer_timeout > auto.conservative(auto_heartbeat).min {
+                LeaseRange { max: auto.max.min(self.peer_timeout), ..auto }
+            } else {
+                LeaseRange::fixed(self.peer_timeout)
             };
         }
+
         let max_lease = self.lease.max;
         if !self.lease.is_fixed() {
             self.heartbeat_interval = auto_heartbeat;
         } else if heartbeat.is_none() {
             self.heartbeat_interval = (max_lease / 5).min(MAX_DEFAULT_HEARTBEAT);
         }
+
         let min_lease = 2 * self.heartbeat_interval;
         if max_lease < min_lease {
             let problem = format!(
@@ -139,6 +142,7 @@ impl Section<'_> {
         if self.take_keyword(name, "off") {
             return Some(0);
         }
+
         let max = u8::try_from(MAX_VOTERS).unwrap_or(u8::MAX);
         let count = self.integer(name, 1..=max)?;
         if count.is_multiple_of(2) {

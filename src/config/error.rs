@@ -72,14 +72,16 @@ impl fmt::Display for ConfigErrors {
         if let [error] = self.errors.as_slice() {
             return write!(f, ": {error}");
         }
+
         let total = self.errors.len() + self.omitted_count;
         write!(f, ": {total} errors")?;
-        let mut shown = self.errors.iter().take(MAX_SHOWN);
-        shown.try_for_each(|error| write!(f, "\n  {error}"))?;
-        match total.saturating_sub(MAX_SHOWN) {
-            0 => Ok(()),
-            more => write!(f, "\n  and {more} more"),
+        for error in self.errors.iter().take(MAX_SHOWN) {
+            write!(f, "\n  {error}")?;
         }
+        if total > MAX_SHOWN {
+            write!(f, "\n  and {} more", total - MAX_SHOWN)?;
+        }
+        Ok(())
     }
 }
 
@@ -106,8 +108,9 @@ impl Warning {
     pub(super) fn from_findings(findings: Vec<ConfigError>, more: usize) -> Vec<Self> {
         let more = more + findings.len().saturating_sub(MAX_SHOWN);
         let mut warnings: Vec<Self> = findings.into_iter().take(MAX_SHOWN).map(Self::Key).collect();
-        let rest = || Self::File(format!("{more} more keys have warnings"));
-        warnings.extend((more > 0).then(rest));
+        if more > 0 {
+            warnings.push(Self::File(format!("{more} more keys have warnings")));
+        }
         warnings
     }
 

@@ -74,42 +74,49 @@ impl Env {
     /// Like [`Self::from_process`], for a process with these environment variables.
     #[must_use]
     pub fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Self {
-        let text = |name: &str| {
-            let text = variable(name)?.to_string_lossy().into_owned();
-            (!text.trim().is_empty()).then_some(text)
-        };
-        // Some loaders of environment files leave quotes and CRLF line endings in the values.
-        let path = |name: &str| {
-            let value = variable(name).filter(|value| !value.is_empty())?;
-            Some(
-                value
-                    .to_str()
-                    .map(strip_quotes)
-                    .map_or_else(|| PathBuf::from(&value), PathBuf::from),
-            )
-        };
-        // The XDG specification requires relative paths to be ignored.
-        let absolute = |name| path(name).filter(|path| path.is_absolute());
         Self {
-            config: path("RINGRIFT_CONFIG"),
-            node: text("RINGRIFT_NODE_ID"),
+            config: path_value(variable("RINGRIFT_CONFIG")),
+            node: text_value(variable("RINGRIFT_NODE_ID")),
             node_file: read_node_file(Path::new(NODE_FILE)),
-            labels: text("RINGRIFT_LABELS"),
+            labels: text_value(variable("RINGRIFT_LABELS")),
             has_voters_variable: variable("RINGRIFT_P2P_VOTERS").is_some(),
             is_root: rustix::process::geteuid().is_root(),
-            home: absolute("HOME"),
-            state_home: absolute("XDG_STATE_HOME"),
-            runtime_dir: absolute("XDG_RUNTIME_DIR"),
-            token: text(token::VARIABLE),
-            token_file: path("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"),
-            has_empty_token_variable: [token::VARIABLE, "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"]
-                .into_iter()
-                .any(|name| {
-                    variable(name).is_some_and(|value| value.to_string_lossy().trim().is_empty())
-                }),
-            read_token: text(token::READ_VARIABLE),
+            home: absolute_path_value(variable("HOME")),
+            state_home: absolute_path_value(variable("XDG_STATE_HOME")),
+            runtime_dir: absolute_path_value(variable("XDG_RUNTIME_DIR")),
+            token: text_value(variable(token::VARIABLE)),
+            token_file: path_value(variable("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")),
+            has_empty_token_variable: is_set_but_blank(variable(token::VARIABLE))
+                || is_set_but_blank(variable("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")),
+            read_token: text_value(variable(token::READ_VARIABLE)),
         }
     }
+}
+
+/// Returns a variable's text, unless it is unset or blank.
+fn text_value(variable: Option<OsString>) -> Option<String> {
+    let text = variable?.to_string_lossy().into_owned();
+    if text.trim().is_empty() { None } else { Some(text) }
+}
+
+/// Returns the path in a variable, unless it is unset or empty.
+fn path_value(variable: Option<OsString>) -> Option<PathBuf> {
+    let value = variable?;
+    match value.to_str() {
+        Some("") => None,
+        // Some loaders of environment files leave quotes and CRLF line endings in the values.
+        Some(text) => Some(PathBuf::from(strip_quotes(text))),
+        None => Some(PathBuf::from(value)),
+    }
+}
+
+/// Like [`path_value`], but ignores a relative path, as the XDG specification requires.
+fn absolute_path_value(variable: Option<OsString>) -> Option<PathBuf> {
+    path_value(variable).filter(|path| path.is_absolute())
+}
+
+fn is_set_but_blank(variable: Option<OsString>) -> bool {
+    variable.is_some_and(|value| value.to_string_lossy().trim().is_empty())
 }
 
 /// Reads the node name from `path`, or returns `None` if the file does not exist.
@@ -129,12 +136,20 @@ fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
+fn is_inaccessible(path: &Path) -> bool {
+    fs::metadata(path).is_err_and(|error| !is_missing(&error))
+}
+
 /// Returns the paths to search, in order. Users other than root may also have a file in their home
 /// directory.
 fn search_paths(env: &Env) -> impl Iterator<Item = PathBuf> {
-    let home = env.home.as_ref().filter(|_| !env.is_root);
-    let per_user = home.map(|home| home.join(".config/ringrift/distributed_hosts.yaml"));
-    SEARCH_PATHS.iter().map(PathBuf::from).chain(per_user)
+    let mut paths = Vec::from(SEARCH_PATHS.map(PathBuf::from));
+    if !env.is_root
+        && let Some(home) = &env.home
+    {
+        paths.push(home.join(".config/ringrift/distributed_hosts.yaml"));
+    }
+    paths.into_iter()
 }
 
 /// Finds the configuration file, in this order:
@@ -152,7 +167,6 @@ fn search_paths(env: &Env) -> impl Iterator<Item = PathBuf> {
 pub fn find(flag: Option<&Path>, env: &Env) -> Result<PathBuf, ConfigErrors> {
     // If no file is found, return a path in an inaccessible directory such as /etc/ringrift, so
     // that the error says "unreadable" rather than "missing".
-    let is_inaccessible = |path: &Path| fs::metadata(path).is_err_and(|error| !is_missing(&error));
     find_with(flag, env, Path::exists)
         .or_else(|_| find_with(flag, env, |path| path.is_absolute() && is_inaccessible(path)))
 }
@@ -165,14 +179,17 @@ fn find_with(
     if let Some(explicit_path) = flag.or(env.config.as_deref()) {
         return Ok(explicit_path.to_owned());
     }
-    search_paths(env).find(|path| exists(path)).ok_or_else(|| {
-        let searched: Vec<String> = search_paths(env).map(|path| path.display().to_string()).collect();
-        ConfigErrors::single(
-            None,
-            format!("no file found (searched {})", searched.join(", ")),
-            "create one with `sudo ringrift-p2p setup`, or specify one with --config or RINGRIFT_CONFIG",
-        )
-    })
+
+    if let Some(path) = search_paths(env).find(|path| exists(path)) {
+        return Ok(path);
+    }
+
+    let searched: Vec<String> = search_paths(env).map(|path| path.display().to_string()).collect();
+    Err(ConfigErrors::single(
+        None,
+        format!("no file found (searched {})", searched.join(", ")),
+        "create one with `sudo ringrift-p2p setup`, or specify one with --config or RINGRIFT_CONFIG",
+    ))
 }
 
 /// Reads and validates the file at `path`, along with its `node.json`.
@@ -180,9 +197,6 @@ fn find_with(
 /// # Errors
 /// The file is unreadable, larger than [`MAX_FILE_BYTES`] or invalid.
 pub fn load(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
-    let failed = |problem: String, remedy: &str| {
-        Err(ConfigErrors::single(Some(path.to_owned()), problem, remedy))
-    };
     let text = match text::read(path, MAX_FILE_BYTES) {
         Ok(text) => text,
         Err(error) => {
@@ -191,9 +205,11 @@ pub fn load(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
                 ErrorKind::PermissionDenied => "give this user read access to it",
                 _ => "specify a readable file with --config",
             };
-            return failed(format!("cannot be read: {error}"), remedy);
+            let problem = format!("cannot be read: {error}");
+            return Err(ConfigErrors::single(Some(path.to_owned()), problem, remedy));
         }
     };
+
     let local = LocalNode::load(path)?;
     let path = Some(path.to_owned());
     let mut loaded =
@@ -225,22 +241,30 @@ pub fn open_for(
 ) -> Result<LoadedConfig, ConfigErrors> {
     let first_path = find(flag, env)?;
     let mut loaded = load(&first_path)?;
-    let lists_this_node =
-        |loaded: &LoadedConfig| identify(node, env, &loaded.config, machine_has).is_ok();
-    if flag.is_none() && env.config.is_none() && !lists_this_node(&loaded) {
-        let later_candidates = search_paths(env).skip_while(|path| *path != first_path).skip(1);
-        let mut later_candidates = later_candidates.filter_map(|path| load(&path).ok());
-        if let Some(other) = later_candidates.find(lists_this_node) {
-            loaded = other;
-            let text = format!("skipped {}, which does not list this node", first_path.display());
-            loaded.warnings.push(Warning::Advice(text));
+
+    if flag.is_none() && env.config.is_none() && !lists_this_node(&loaded, node, env) {
+        for later_path in search_paths(env).skip_while(|path| *path != first_path).skip(1) {
+            if let Ok(other) = load(&later_path)
+                && lists_this_node(&other, node, env)
+            {
+                loaded = other;
+                let text =
+                    format!("skipped {}, which does not list this node", first_path.display());
+                loaded.warnings.push(Warning::Advice(text));
+                break;
+            }
         }
     }
+
     if env.has_voters_variable {
         let text = "RINGRIFT_P2P_VOTERS is ignored: the voters are set by `voters` in the configuration file";
         loaded.warnings.push(Warning::File(text.to_owned()));
     }
     Ok(loaded)
+}
+
+fn lists_this_node(loaded: &LoadedConfig, node: Option<&str>, env: &Env) -> bool {
+    identify(node, env, &loaded.config, machine_has).is_ok()
 }
 
 /// Returns a node's data directory.
@@ -259,13 +283,14 @@ pub fn data_dir(
     if let Some(flag) = flag {
         return Some(flag.to_owned());
     }
+
     let base = match configured {
         Some(base) => base.to_owned(),
         None if env.is_root => PathBuf::from("/var/lib/ringrift-p2p"),
-        None => {
-            let home = || env.home.as_ref().map(|home| home.join(".local/state"));
-            env.state_home.clone().or_else(home)?.join("ringrift-p2p")
-        }
+        None => match &env.state_home {
+            Some(state_home) => state_home.join("ringrift-p2p"),
+            None => env.home.as_ref()?.join(".local/state/ringrift-p2p"),
+        },
     };
     Some(base.join(id.as_str()))
 }

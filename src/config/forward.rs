@@ -8,7 +8,7 @@ use serde_json::{Map, Value as Json};
 use std::collections::BTreeMap;
 
 use super::Host;
-use super::raw::Value;
+use super::raw::{Node, Value};
 use super::scalar::{MONTHS_HINT, has_month_symbol, parse_duration, parse_integer};
 use super::section::{HOUR, Section};
 use super::yaml::format_duration;
@@ -26,9 +26,10 @@ pub struct Service {
 
 impl fmt::Display for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { port, lock } = self;
-        lock.map_or(Ok(()), |lock| write!(f, "{lock}:"))?;
-        write!(f, "{port}")
+        if let Some(lock) = self.lock {
+            write!(f, "{lock}:")?;
+        }
+        write!(f, "{}", self.port)
     }
 }
 
@@ -53,12 +54,15 @@ impl Forward {
         if self.ports.is_empty() {
             return None;
         }
-        let to_json = |service: &Service| match service.lock {
-            Some(_) => service.to_string().into(),
-            None => service.port.into(),
-        };
-        let ports = self.ports.iter().map(|(local, target)| (local.to_string(), to_json(target)));
-        let mut table: Map<String, Json> = ports.collect();
+
+        let mut table = Map::new();
+        for (local, service) in &self.ports {
+            let target = match service.lock {
+                Some(_) => Json::from(service.to_string()),
+                None => Json::from(service.port),
+            };
+            table.insert(local.to_string(), target);
+        }
         table.insert("wait".to_owned(), format_duration(self.wait).into());
         Some(Json::Object(table))
     }
@@ -66,35 +70,56 @@ impl Forward {
 
 /// Parses the `forward` section.
 pub(super) fn read(top: &mut Section<'_>, hosts: &BTreeMap<NodeId, Host>) -> Forward {
+    const REMEDY: &str = "use `LOCAL_PORT: LEADER_PORT`, as in {16379: 6379}, or `LOCAL_PORT: LOCK:HOLDER_PORT`, \
+        as in {16379: redis:6379}";
+
     let mut forward = Forward::default();
     let Some(node) = top.take("forward") else { return forward };
-    const REMEDY: &str = "use `LOCAL_PORT: LEADER_PORT`, as in {16379: 6379}, or `LOCAL_PORT: LOCK:HOLDER_PORT`, \
-                          as in {16379: redis:6379}";
     let Value::Map(_) = &node.value else {
         let problem = format!("expected a mapping of ports, got {}", node.value.kind());
         top.error("forward", problem, REMEDY);
         return forward;
     };
+
     for (key, value) in node.value.entries() {
         if key.value.is("wait") {
-            match value.value.text().map(parse_duration) {
-                Some(Ok(wait)) if wait <= HOUR => forward.wait = wait,
-                _ => {
-                    let remedy = "use a duration from 0s to 1h, such as 5s";
-                    let problem = match value.value.text().is_some_and(has_month_symbol) {
-                        true => format!("invalid duration: {MONTHS_HINT}"),
-                        false => "invalid duration".to_owned(),
-                    };
-                    top.diagnostics.error("forward.wait", Some(value.at), problem, remedy);
-                }
+            if let Some(wait) = read_wait(top, value) {
+                forward.wait = wait;
             }
-            continue;
-        }
-        match (key.value.text().and_then(port), service(&value.value)) {
-            (Some(local), Some(target)) => drop(forward.ports.insert(local, target)),
-            _ => top.diagnostics.error("forward", Some(key.at), "invalid port mapping", REMEDY),
+        } else if let Some(local) = key.value.text().and_then(port)
+            && let Some(target) = service(&value.value)
+        {
+            forward.ports.insert(local, target);
+        } else {
+            top.diagnostics.error("forward", Some(key.at), "invalid port mapping", REMEDY);
         }
     }
+
+    check_targets(top, &forward, hosts);
+    forward
+}
+
+/// Parses `forward.wait`, reporting an error if it is invalid.
+fn read_wait(top: &Section<'_>, node: &Node) -> Option<Duration> {
+    if let Some(text) = node.value.text()
+        && let Ok(wait) = parse_duration(text)
+        && wait <= HOUR
+    {
+        return Some(wait);
+    }
+
+    let problem = if node.value.text().is_some_and(has_month_symbol) {
+        format!("invalid duration: {MONTHS_HINT}")
+    } else {
+        "invalid duration".to_owned()
+    };
+    let remedy = "use a duration from 0s to 1h, such as 5s";
+    top.diagnostics.error("forward.wait", Some(node.at), problem, remedy);
+    None
+}
+
+/// Reports a target whose port is also a local port, or whose lock is named like a host.
+fn check_targets(top: &Section<'_>, forward: &Forward, hosts: &BTreeMap<NodeId, Host>) {
     let conflict = forward.ports.values().find(|target| forward.ports.contains_key(&target.port));
     if let Some(Service { port, lock }) = conflict {
         let owner = if lock.is_some() { "holder" } else { "leader" };
@@ -103,15 +128,18 @@ pub(super) fn read(top: &mut Section<'_>, hosts: &BTreeMap<NodeId, Host>) -> For
         );
         top.error("forward", problem, "choose a different local port");
     }
-    let mut locks = forward.ports.values().filter_map(|service| service.lock);
-    let is_host = |lock: &LockName| hosts.keys().any(|host| host.as_str() == lock.as_str());
-    if let Some(lock) = locks.find(is_host) {
+
+    let named_like_host = forward
+        .ports
+        .values()
+        .filter_map(|service| service.lock)
+        .find(|lock| hosts.keys().any(|host| host.as_str() == lock.as_str()));
+    if let Some(lock) = named_like_host {
         let problem = format!("{lock} is a host, but is used here as a lock name");
         let remedy =
             format!("use the name of a lock, or ignore this warning if {lock} is also a lock");
         top.warn("forward", problem, remedy);
     }
-    forward
 }
 
 /// Returns whether a `forward` value is meant for this program rather than another that shares the
@@ -129,8 +157,11 @@ pub(super) fn is_ours(value: &Value) -> bool {
 fn port(text: &str) -> Option<u16> {
     // Unlike other integers, ports here may have leading zeros (read as decimal), for
     // compatibility.
-    let port = text.parse().ok().or_else(|| u16::try_from(parse_integer(text).ok()?).ok());
-    port.filter(|port| *port != 0)
+    let port = match text.parse::<u16>() {
+        Ok(port) => port,
+        Err(_) => u16::try_from(parse_integer(text).ok()?).ok()?,
+    };
+    (port != 0).then_some(port)
 }
 
 fn service(value: &Value) -> Option<Service> {
@@ -138,13 +169,16 @@ fn service(value: &Value) -> Option<Service> {
     let Some((lock, target)) = text.rsplit_once(':') else {
         return Some(Service { port: port(text)?, lock: None });
     };
+
     // `localhost:PORT` is the same as `PORT`: the service is always local to the target machine.
     if lock.eq_ignore_ascii_case("localhost") {
         return Some(Service { port: port(target)?, lock: None });
     }
     // Reject an IP address, which would otherwise be taken for the name of a lock.
-    let lock = Some(lock).filter(|name| name.parse::<IpAddr>().is_err());
-    Some(Service { port: port(target)?, lock: Some(lock?.parse().ok()?) })
+    if lock.parse::<IpAddr>().is_ok() {
+        return None;
+    }
+    Some(Service { port: port(target)?, lock: Some(lock.parse().ok()?) })
 }
 
 #[cfg(test)]

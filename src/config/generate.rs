@@ -25,11 +25,14 @@ pub fn for_bootstrap_node(
     cluster: Option<&str>,
     voter_count: u8,
 ) -> String {
-    let cluster =
-        cluster.map(|name| format!("cluster: {}\n", inline(&json!(name)))).unwrap_or_default();
+    let cluster = match cluster {
+        Some(name) => format!("cluster: {}\n", inline(&json!(name))),
+        None => String::new(),
+    };
     let name = inline(&json!(name.as_str()));
     let address = host(address);
     let key_file = inline(&json!(key_file));
+
     format!(
         "{HEADER}{cluster}voters: [{name}]\nhosts:\n  {name}: {address}\n\
          election: {{failback: false, voter_count: {voter_count}}}\n\
@@ -41,11 +44,17 @@ pub fn for_bootstrap_node(
 #[must_use]
 pub fn with_address(text: &str, name: NodeId, address: SocketAddr) -> String {
     let line_prefix = format!("  {}: ", inline(&json!(name.as_str())));
-    let edit = |line: &str| match line.starts_with(&line_prefix) {
-        true => format!("{line_prefix}{}\n", host(address)),
-        false => format!("{line}\n"),
-    };
-    text.lines().map(edit).collect()
+    let mut edited = String::new();
+    for line in text.lines() {
+        if line.starts_with(&line_prefix) {
+            edited.push_str(&line_prefix);
+            edited.push_str(&host(address));
+        } else {
+            edited.push_str(line);
+        }
+        edited.push('\n');
+    }
+    edited
 }
 
 fn host(address: SocketAddr) -> String {
@@ -62,18 +71,36 @@ fn in_braces(fields: &Map<String, Value>) -> String {
     format!("{{{}}}", fields.join(", "))
 }
 
+/// Writes the `hosts` section with one line per host.
+fn write_hosts(text: &mut String, hosts: Map<String, Value>) {
+    text.push_str("hosts:\n");
+    for (name, host) in hosts {
+        let Value::Object(mut host) = host else { continue };
+        if host.get("port") == Some(&json!(DEFAULT_PORT)) {
+            host.remove("port");
+        }
+
+        let name = inline(&json!(name));
+        // JSON is valid YAML.
+        let is_flat = host.values().all(|value| !value.is_object());
+        let host = if is_flat { in_braces(&host) } else { json!(host).to_string() };
+        text.push_str(&format!("  {name}: {host}\n"));
+    }
+}
+
 impl Config {
     /// Returns whether a machine that joins as `name` on the default port can use this
     /// configuration unchanged.
     #[must_use]
     pub fn is_valid_for_joining_node(&self, name: NodeId, key_file: &Path) -> bool {
-        let has_default_endpoint = |host: &Host| {
-            (host.port, host.bind) == (DEFAULT_PORT, None)
-                && (host.omits_address || host.address.ip().is_some())
-        };
-        self.gossip.key_file.as_deref() == Some(key_file)
-            && !self.retired.contains(&name)
-            && self.hosts.get(&name).map_or(self.membership.open, has_default_endpoint)
+        if self.gossip.key_file.as_deref() != Some(key_file) || self.retired.contains(&name) {
+            return false;
+        }
+
+        let Some(host) = self.hosts.get(&name) else { return self.membership.open };
+        host.port == DEFAULT_PORT
+            && host.bind.is_none()
+            && (host.omits_address || host.address.ip().is_some())
     }
 
     /// Generates the file for a joining node. Its `hosts` are `known_nodes`, the joining node,
@@ -92,56 +119,43 @@ impl Config {
             host.omits_address
                 || (*id != name && (known_nodes.contains_key(id) || self.voters.contains(id)))
         });
+
         for (id, address) in known_nodes.iter().chain([(&name, &address)]) {
-            let entry = config.hosts.entry(*id);
-            let host =
-                entry.or_insert_with(|| Host::with_address(Address::Ip(address.ip()), &self.http));
-            if core::mem::take(&mut host.omits_address) || host.address.ip().is_some() {
+            let host = config
+                .hosts
+                .entry(*id)
+                .or_insert_with(|| Host::with_address(Address::Ip(address.ip()), &self.http));
+            if host.omits_address || host.address.ip().is_some() {
+                host.omits_address = false;
                 host.set_primary(address.ip());
             }
             if host.port != address.port() {
-                (host.port, host.http_port) = (address.port(), address.port());
+                host.port = address.port();
+                host.http_port = address.port();
             }
         }
+
         HEADER.to_owned() + &config.to_short_yaml()
     }
 
     /// Serializes only the keys that differ from their defaults, or whose presence matters.
     fn to_short_yaml(&self) -> String {
-        let defaults = format!(
-            "voters: [x]\nelection: {{voter_count: {}}}\ngossip: {{key_file: /x}}\n",
-            match self.election.voter_count {
-                0 => "off".to_owned(),
-                count => count.to_string(),
-            }
+        let voter_count = match self.election.voter_count {
+            0 => "off".to_owned(),
+            count => count.to_string(),
+        };
+        let minimal = format!(
+            "voters: [x]\nelection: {{voter_count: {voter_count}}}\ngossip: {{key_file: /x}}\n"
         );
-        let defaults = parse(&defaults).map(|loaded| loaded.config.to_map()).unwrap_or_default();
+        let defaults = parse(&minimal).map(|loaded| loaded.config.to_map()).unwrap_or_default();
+
         let mut text = String::new();
         for (key, value) in self.to_map() {
             let key = key.as_str();
             match (value, defaults.get(key)) {
-                (Value::Object(hosts), _) if key == "hosts" => {
-                    text.push_str("hosts:\n");
-                    for (name, host) in hosts {
-                        let Value::Object(mut host) = host else { continue };
-                        if host.get("port") == Some(&json!(DEFAULT_PORT)) {
-                            host.remove("port");
-                        }
-                        let name = inline(&json!(name));
-                        // JSON is valid YAML.
-                        let is_flat = host.values().all(|value| !value.is_object());
-                        let host = if is_flat { in_braces(&host) } else { json!(host).to_string() };
-                        text.push_str(&format!("  {name}: {host}\n"));
-                    }
-                }
+                (Value::Object(hosts), _) if key == "hosts" => write_hosts(&mut text, hosts),
                 (Value::Object(mut group), Some(Value::Object(defaults))) => {
-                    let is_needed = |key: &str, value: &Value| match key {
-                        "voter_count" => self.election.voter_count > 0,
-                        "lease_memory" => self.explicit_keys.lease_memory,
-                        "peer_timeout" => self.explicit_keys.peer_timeout,
-                        _ => defaults.get(key) != Some(value),
-                    };
-                    group.retain(|key, value| is_needed(key, value));
+                    group.retain(|key, value| self.needs_key(key, value, defaults));
                     if !group.is_empty() {
                         text.push_str(&format!("{key}: {}\n", in_braces(&group)));
                     }
@@ -157,6 +171,16 @@ impl Config {
             }
         }
         text
+    }
+
+    /// Returns whether a generated file must spell out `key`, given the `defaults` of its section.
+    fn needs_key(&self, key: &str, value: &Value, defaults: &Map<String, Value>) -> bool {
+        match key {
+            "voter_count" => self.election.voter_count > 0,
+            "lease_memory" => self.explicit_keys.lease_memory,
+            "peer_timeout" => self.explicit_keys.peer_timeout,
+            _ => defaults.get(key) != Some(value),
+        }
     }
 }
 

@@ -44,21 +44,22 @@ impl GossipConfig {
 impl Section<'_> {
     /// Takes the path of the key ring.
     fn key_file(&mut self, name: &str) -> Option<PathBuf> {
-        let is_key = |value: &Value| {
-            value.text().is_some_and(|text| strip_quotes(text).parse::<Key>().is_ok())
-        };
-        if self.peek(name).is_some_and(is_key) {
+        if let Some(text) = self.peek(name).and_then(Value::text)
+            && strip_quotes(text).parse::<Key>().is_ok()
+        {
             self.take(name);
             let remedy =
                 "save the key to a file that only root can read, and give that file's path";
             self.error(name, "expected a path, got an encryption key", remedy);
         }
+
         // Earlier releases start with this, and there is no key that the node could use instead.
         if self.peek(name).is_some_and(Value::is_null) {
             self.take(name);
             let remedy = "give the path of the key file, or remove the key";
             self.warn(name, "is empty, so nothing is encrypted or authenticated", remedy);
         }
+
         self.path(name)
     }
 }

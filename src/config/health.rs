@@ -57,18 +57,22 @@ impl HealthCheck {
 /// Returns whether a `health` value is meant for this program rather than another that shares the
 /// file.
 pub(super) fn is_ours(value: &Value) -> bool {
-    let (_, declared) = HealthCheck::GROUP;
-    let known_keys: Vec<_> =
-        PROBE_KEYS.into_iter().chain(declared.iter().map(|key| key.name)).collect();
-    let is_key = |key: &str| nearest(key, &known_keys, 2).is_some();
     match value {
         Value::Map(map) => {
-            map.is_empty() || map.iter().any(|(key, _)| key.value.text().is_some_and(is_key))
+            map.is_empty() || map.iter().any(|(key, _)| key.value.text().is_some_and(resembles_key))
         }
         Value::List(_) => true,
         // A path or URL that is missing its `command` or `http` key.
         Value::Plain(text) | Value::Quoted(text) => text.contains('/'),
     }
+}
+
+/// Returns whether `name` is a key of the section, allowing for typos.
+fn resembles_key(name: &str) -> bool {
+    let (_, declared) = HealthCheck::GROUP;
+    let known_keys: Vec<_> =
+        PROBE_KEYS.into_iter().chain(declared.iter().map(|key| key.name)).collect();
+    nearest(name, &known_keys, 2).is_some()
 }
 
 /// Parses the `health` section. Returns `None` if it is absent or has no valid probe.
@@ -77,6 +81,7 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<HealthCheck> {
     let mut section = top.group("health");
     let probe = probe(&mut section, is_mapping);
     let has_probe = probe.is_some();
+
     // Validate the other keys even without a probe.
     let (check, _) =
         HealthCheck::defaults(probe.unwrap_or(Probe::Command(Vec::new()))).read(section);
@@ -98,6 +103,7 @@ fn probe(section: &mut Section<'_>, is_mapping: bool) -> Option<Probe> {
             "add `command: [PROGRAM, ARGUMENT]` or `http: http://localhost:8000/`",
         ),
     };
+
     section.error("", problem, remedy);
     None
 }
@@ -106,9 +112,6 @@ fn probe(section: &mut Section<'_>, is_mapping: bool) -> Option<Probe> {
 /// remedy.
 #[must_use]
 pub fn missing_scheme(text: &str) -> Option<String> {
-    let is_name = |name: &str| {
-        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-    };
     let authority = text.split(|c: char| c == '/' || c.is_whitespace()).next()?;
     let endpoint = match authority.rsplit_once('@') {
         Some((credentials, endpoint)) if credentials.split(':').next().is_some_and(is_name) => {
@@ -116,23 +119,38 @@ pub fn missing_scheme(text: &str) -> Option<String> {
         }
         _ => authority,
     };
-    let with_port = endpoint.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    let host = with_port.map_or(endpoint, |(host, _)| host);
-    let is_url = host == "localhost"
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        || (with_port.is_some() && is_name(host));
-    is_url.then(|| format!("use http://{}", hide_password(text)))
+
+    let is_url = match endpoint.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => is_name(host) || is_ip(host),
+        _ => endpoint == "localhost" || is_ip(endpoint),
+    };
+    if !is_url {
+        return None;
+    }
+    Some(format!("use http://{}", hide_password(text)))
+}
+
+/// Returns whether `name` could be a user name or a host name.
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+}
+
+fn is_ip(host: &str) -> bool {
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
 /// Masks the password in a URL that may be invalid, because errors are logged.
 fn hide_password(url: &str) -> String {
     let after_letters = url.trim_start_matches(|c: char| c.is_ascii_alphabetic());
-    let start = after_letters.strip_prefix("://").map_or(0, |rest| url.len() - rest.len());
-    let credentials = url[start..].rsplit_once('@');
-    match credentials.and_then(|(credentials, rest)| Some((credentials.split_once(':')?.0, rest))) {
-        Some((user, rest)) => format!("{}{user}:***@{rest}", &url[..start]),
-        None => url.to_owned(),
+    let after_scheme = after_letters.strip_prefix("://").unwrap_or(url);
+    let scheme = &url[..url.len() - after_scheme.len()];
+
+    if let Some((credentials, rest)) = after_scheme.rsplit_once('@')
+        && let Some((user, _)) = credentials.split_once(':')
+    {
+        return format!("{scheme}{user}:***@{rest}");
     }
+    url.to_owned()
 }
 
 /// Validates the port of `url`, which was parsed from `text`. Fails with the problem and its remedy.
@@ -145,24 +163,35 @@ pub(crate) fn check_port(text: &str, url: &Uri) -> Result<(), (String, &'static 
         let problem = "the port is invalid, or the password contains `/`, `?` or `#`";
         return Err((problem.to_owned(), "percent-encode the password"));
     }
-    port.map(drop).map_err(|problem| (problem, "use a port from 1 to 65535"))
+
+    match port {
+        Ok(_) => Ok(()),
+        Err(problem) => Err((problem, "use a port from 1 to 65535")),
+    }
+}
+
+/// Parses an `http://` URL. Fails with the problem and its remedy.
+fn parse_url(raw: &str) -> Result<HealthUrl, (String, &'static str)> {
+    let text = strip_quotes(raw);
+    if let Ok(url) = text.parse::<HealthUrl>()
+        && url.uri.scheme_str() == Some("http")
+        && url.uri.host().is_some()
+    {
+        check_port(text, &url.uri)?;
+        return Ok(url);
+    }
+
+    let problem = format!("`{}` is not an http:// URL", escaped(&hide_password(raw)));
+    let remedy = match missing_scheme(text) {
+        Some(_) => "put http:// in front of it",
+        None => "for other schemes, use a command such as [curl, -fsS, URL]",
+    };
+    Err((problem, remedy))
 }
 
 impl Section<'_> {
     fn url(&mut self, name: &str) -> Option<HealthUrl> {
-        let url = self.parse_with(name, |text| {
-            let url: Option<HealthUrl> = strip_quotes(text).parse().ok();
-            let is_url =
-                |url: &HealthUrl| url.uri.scheme_str() == Some("http") && url.uri.host().is_some();
-            let url = url.filter(is_url).ok_or_else(|| {
-                let problem = format!("`{}` is not an http:// URL", escaped(&hide_password(text)));
-                match missing_scheme(strip_quotes(text)) {
-                    Some(_) => (problem, "put http:// in front of it"),
-                    None => (problem, "for other schemes, use a command such as [curl, -fsS, URL]"),
-                }
-            })?;
-            check_port(strip_quotes(text), &url.uri).map(|()| url)
-        })?;
+        let url = self.parse_with(name, parse_url)?;
         if let Some((problem, remedy)) = url.warning() {
             self.warn(name, problem, remedy);
         }

@@ -16,7 +16,10 @@ pub struct HealthUrl {
 impl HealthUrl {
     /// Returns the problem and its remedy if the host and the port may be part of a password.
     pub(crate) fn warning(&self) -> Option<(&'static str, &'static str)> {
-        self.is_ambiguous().then_some((
+        if !self.is_ambiguous() {
+            return None;
+        }
+        Some((
             "the URL has an `@` after its host, so part of a password may have been taken for the host",
             "percent-encode the password, and write any `@` after the host as %40",
         ))
@@ -29,6 +32,7 @@ impl HealthUrl {
         if !has_later_at_sign {
             return false;
         }
+
         // `admin:2024` may be a user and the start of a password, but `localhost:8080` is not.
         let host = self.uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let may_be_user = host != "localhost" && host.parse::<IpAddr>().is_err();
@@ -61,8 +65,11 @@ impl FromStr for HealthUrl {
     type Err = InvalidUri;
 
     fn from_str(text: &str) -> Result<Self, InvalidUri> {
-        let fragment = text.split_once('#').map(|(_, fragment)| fragment.to_owned());
-        Ok(Self { uri: text.parse()?, fragment: fragment.filter(|text| text.contains('@')) })
+        let fragment = match text.split_once('#') {
+            Some((_, fragment)) if fragment.contains('@') => Some(fragment.to_owned()),
+            _ => None,
+        };
+        Ok(Self { uri: text.parse()?, fragment })
     }
 }
 

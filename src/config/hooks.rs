@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 
 use super::ElectionConfig;
 use super::group::group;
-use super::raw::{Node, Value};
+use super::raw::Value;
 use super::section::{HOUR, Section, ms, seconds};
 use super::text::REPLACEMENT;
 use super::yaml::format_duration;
@@ -62,19 +62,25 @@ impl Hooks {
     #[must_use]
     pub fn grace_error(&self, election: &ElectionConfig) -> Option<String> {
         // An automatic lease is extended to cover any grace period.
-        let lease = Some(election.lease.max).filter(|_| election.lease.is_fixed())?;
+        if !election.lease.is_fixed() {
+            return None;
+        }
+
+        let lease = election.lease.max;
         let usable = under_drift(lease, election.clock_drift_ppm).saturating_sub(guard(lease));
         let max_grace = usable.saturating_sub(2 * election.heartbeat_interval);
-        (self.grace > max_grace).then(|| {
-            format!(
-                "a grace period of {} plus two heartbeats of {} does not fit in a lease of {}, of which {} \
-                 is usable",
-                format_duration(self.grace),
-                format_duration(election.heartbeat_interval),
-                format_duration(lease),
-                format_duration(usable),
-            )
-        })
+        if self.grace <= max_grace {
+            return None;
+        }
+
+        Some(format!(
+            "a grace period of {} plus two heartbeats of {} does not fit in a lease of {}, of which {} \
+             is usable",
+            format_duration(self.grace),
+            format_duration(election.heartbeat_interval),
+            format_duration(lease),
+            format_duration(usable),
+        ))
     }
 
     /// Serializes the section, or returns `None` if every key has its default.
@@ -82,6 +88,7 @@ impl Hooks {
         if *self == Self::defaults_for(election) {
             return None;
         }
+
         let mut keys = self.keys();
         // Omit a default `grace`, because parsing it back as an explicit value would require it to
         // fit in the lease.
@@ -143,13 +150,17 @@ fn parse_command(value: &Value) -> Result<Vec<String>, String> {
     if !(1..=MAX_WORDS).contains(&list.len()) {
         return Err(format!("expected 1 to {MAX_WORDS} list items, got {}", list.len()));
     }
+
     // Keep each argument verbatim: `killall -0` only probes, whereas `killall 0` kills.
-    let word = |item: &Node| match &item.value {
-        Value::Plain(text) if text.is_empty() => None,
-        value => value.text().map(ToOwned::to_owned),
-    };
-    let words: Option<Vec<String>> = list.iter().map(word).collect();
-    let words = words.ok_or("an argument is missing, or is a list or a mapping")?;
+    let mut words = Vec::new();
+    for item in list.iter() {
+        match &item.value {
+            Value::Plain(text) if !text.is_empty() => words.push(text.to_string()),
+            Value::Quoted(text) => words.push(text.to_string()),
+            _ => return Err("an argument is missing, or is a list or a mapping".to_owned()),
+        }
+    }
+
     if words[0].is_empty() {
         return Err("the program name is empty".to_owned());
     }
@@ -162,12 +173,16 @@ fn parse_command(value: &Value) -> Result<Vec<String>, String> {
 /// Returns the first argument that looks like shell syntax, unless the command invokes a shell.
 fn shell_word(words: &[String]) -> Option<&String> {
     const OPERATORS: [&str; 8] = ["&&", "||", "|", ";", "&", ">", ">>", "2>&1"];
-    let is_shell = words.iter().any(|word| word == "-c");
-    let is_variable = |word: &str| {
-        word.strip_prefix('$')
-            .is_some_and(|name| name.starts_with(|c: char| c == '{' || c.is_ascii_uppercase()))
-    };
-    words.iter().find(|word| !is_shell && (OPERATORS.contains(&word.as_str()) || is_variable(word)))
+
+    if words.iter().any(|word| word == "-c") {
+        return None;
+    }
+    words.iter().find(|word| OPERATORS.contains(&word.as_str()) || is_shell_variable(word))
+}
+
+fn is_shell_variable(word: &str) -> bool {
+    let Some(name) = word.strip_prefix('$') else { return false };
+    name.starts_with(|c: char| c == '{' || c.is_ascii_uppercase())
 }
 
 #[cfg(test)]

@@ -73,18 +73,15 @@ pub(super) fn node_id(
     at: Position,
     diagnostics: &Diagnostics,
 ) -> Option<NodeId> {
-    let Some(raw_name) = value.text().filter(|_| !value.is_null() && !value.is_boolean()) else {
-        let problem = format!("expected a node name, got {}", value.kind());
-        let remedy = match value.entries().as_slice() {
-            [(name, value)] if value.value.is_null() => {
-                format!("remove the colon after `{}`", name.value.text().unwrap_or("NAME"))
-            }
-            [] => "put the name in quotes".to_owned(),
-            _ => "write only the name; its address belongs under `hosts`".to_owned(),
-        };
-        diagnostics.error(path, Some(at), problem, remedy);
-        return None;
+    let raw_name = match value.text() {
+        Some(text) if !value.is_null() && !value.is_boolean() => text,
+        _ => {
+            let problem = format!("expected a node name, got {}", value.kind());
+            diagnostics.error(path, Some(at), problem, non_string_name_remedy(value));
+            return None;
+        }
     };
+
     let text = strip_quotes(raw_name);
     let problem = match text.parse() {
         Ok(id) if text.bytes().any(|byte| byte != b'.') => return Some(id),
@@ -96,6 +93,7 @@ pub(super) fn node_id(
         }
         Err(error) => format!("`{}`: {error}", escaped(text)),
     };
+
     let remedy = match text.split_once(':') {
         Some((name, _)) => format!("write `{name}: `, with a space after the colon"),
         None if text.contains(REPLACEMENT) => "save the file as UTF-8".to_owned(),
@@ -108,21 +106,26 @@ pub(super) fn node_id(
     None
 }
 
+fn non_string_name_remedy(value: &Value) -> String {
+    match value.entries().as_slice() {
+        [(name, value)] if value.value.is_null() => {
+            format!("remove the colon after `{}`", name.value.text().unwrap_or("NAME"))
+        }
+        [] => "put the name in quotes".to_owned(),
+        _ => "write only the name; its address belongs under `hosts`".to_owned(),
+    }
+}
+
 /// Returns the voters that are missing from `hosts`, unless `hosts` is empty.
-pub(super) fn unlisted_voters<'a>(
-    hosts: Option<&'a Value>,
-    voters: &'a [(NodeId, Position)],
-) -> impl Iterator<Item = NodeId> + 'a {
-    let listed = match hosts {
-        Some(Value::Map(hosts)) => hosts.as_slice(),
-        _ => &[],
-    };
-    let is_listed = |id: &NodeId| {
-        listed
-            .iter()
-            .any(|(key, _)| key.value.text().is_some_and(|name| strip_quotes(name) == id.as_str()))
-    };
-    voters.iter().map(|(id, _)| *id).filter(move |id| !listed.is_empty() && !is_listed(id))
+pub(super) fn unlisted_voters(hosts: Option<&Value>, voters: &[(NodeId, Position)]) -> Vec<NodeId> {
+    let Some(Value::Map(hosts)) = hosts else { return Vec::new() };
+    if hosts.is_empty() {
+        return Vec::new();
+    }
+
+    let listed: Vec<&str> =
+        hosts.iter().filter_map(|(key, _)| key.value.text()).map(strip_quotes).collect();
+    voters.iter().map(|(id, _)| *id).filter(|id| !listed.contains(&id.as_str())).collect()
 }
 
 /// Warns about voters' entries that are at the top level instead of under `hosts`, where they have
@@ -154,58 +157,44 @@ pub(super) fn hosts(
     let mut positions: BTreeMap<NodeId, Position> = BTreeMap::new();
     let diagnostics = section.diagnostics;
     let promotes_hosts = usize::from(voter_count) > voters.len();
+
     for (name, at, entry) in section.take_remaining() {
         let path = format!("hosts.{name}");
         let Some(id) = node_id(&path, &Value::Quoted(name.into()), at, diagnostics) else {
             continue;
         };
+
         let is_voter = voters.iter().any(|(voter, _)| *voter == id);
-        match retirement_marker(entry) {
-            Some(marker) if is_voter => {
-                let problem =
-                    format!("this host is a voter, but `{marker}` marks it as out of service");
-                let remedy =
-                    "remove that key, or replace the voter with `ringrift-p2p voters replace`";
-                diagnostics.warn(&path, Some(entry.at), problem, remedy);
-            }
-            Some(_) => {
+        if let Some(marker) = retirement_marker(entry) {
+            if !is_voter {
                 retired.push(id);
                 continue;
             }
-            None => {}
+            let problem =
+                format!("this host is a voter, but `{marker}` marks it as out of service");
+            let remedy = "remove that key, or replace the voter with `ringrift-p2p voters replace`";
+            diagnostics.warn(&path, Some(entry.at), problem, remedy);
         }
+
         let is_group = entry.value.is_null() || entry.value.is_boolean();
-        let host = match entry.value.text().filter(|_| !is_group) {
-            Some(text) => match shorthand(name, text, is_voter, section.schema) {
+        let host = match entry.value.text() {
+            Some(text) if !is_group => match shorthand(name, text, is_voter, section.schema) {
                 Ok(address) => Host::with_address(address, http),
                 Err((problem, remedy)) => {
                     diagnostics.error(&path, Some(entry.at), problem, remedy);
                     continue;
                 }
             },
-            None => host(
-                id,
-                Section::new(path, Some(entry), section.schema, diagnostics),
-                is_voter,
-                promotes_hosts,
-                http,
-            ),
+            _ => {
+                let keys = Section::new(path, Some(entry), section.schema, diagnostics);
+                host(id, keys, is_voter, promotes_hosts, http)
+            }
         };
-        if let Address::Name(text) = &host.address
-            && address::is_mistyped_ip(text)
-        {
-            let problem =
-                format!("`{text}` is treated as a host name, but looks like a mistyped IP address");
-            diagnostics.warn(
-                format!("hosts.{name}"),
-                Some(entry.at),
-                problem,
-                "check for letters in place of digits",
-            );
-        }
+        warn_mistyped_ip(name, &host, entry.at, diagnostics);
         hosts.insert(id, host);
         positions.insert(id, at);
     }
+
     for (id, at) in voters {
         if !hosts.contains_key(id) {
             let address = address::from_name(*id, "voters", Some(*at), diagnostics);
@@ -213,18 +202,30 @@ pub(super) fn hosts(
         }
         positions.entry(*id).or_insert(*at);
     }
+
     cross_checks::check_distinct_addresses(&hosts, &positions, diagnostics);
     cross_checks::warn_loopback_voters(&hosts, &positions, voters, diagnostics);
     cross_checks::check_priorities(&hosts, &positions, voters, promotes_hosts, diagnostics);
     (hosts, retired)
 }
 
+fn warn_mistyped_ip(name: &str, host: &Host, at: Position, diagnostics: &Diagnostics) {
+    if let Address::Name(text) = &host.address
+        && address::is_mistyped_ip(text)
+    {
+        let problem =
+            format!("`{text}` is treated as a host name, but looks like a mistyped IP address");
+        let remedy = "check for letters in place of digits";
+        diagnostics.warn(format!("hosts.{name}"), Some(at), problem, remedy);
+    }
+}
+
 impl Host {
     /// Creates a host with defaults for everything but its address.
     pub(crate) fn with_address(address: Address, http: &HttpConfig) -> Self {
-        let (port, bind) = (http.port.unwrap_or(DEFAULT_PORT), http.bind);
-        let wait = Bind::default_wait([None, bind]);
-        Self::defaults(address, port, bind, wait, HostPriority::Unnumbered)
+        let port = http.port.unwrap_or(DEFAULT_PORT);
+        let wait = Bind::default_wait([None, http.bind]);
+        Self::defaults(address, port, http.bind, wait, HostPriority::Unnumbered)
     }
 
     /// Returns the entries of `address` if it is a list of several, and otherwise nothing.
@@ -242,7 +243,9 @@ impl Host {
         self.address = Address::Ip(ip);
         if let Some(index) = self.more_addresses.iter().position(|other| *other == ip) {
             self.more_addresses.remove(index);
-            self.listed_fallbacks -= usize::from(index < self.listed_fallbacks);
+            if index < self.listed_fallbacks {
+                self.listed_fallbacks -= 1;
+            }
         }
     }
 }
@@ -281,9 +284,12 @@ fn host(
     let http = HttpConfig::from_host_section(section.group("http"));
     let wait = section.duration("bind_wait", Duration::ZERO..=HOUR);
     let priority = priority(&mut section, is_voter, promotes_hosts);
-    let ssh =
-        if configured.is_none() && tailscale.is_none() { ssh_address(&mut section) } else { None };
-    let has_address = configured.is_some() || tailscale.is_some() || ssh.is_some();
+
+    let explicit = match configured.as_ref().or(tailscale.as_ref()) {
+        Some(address) => Some(address.clone()),
+        None => ssh_address(&mut section),
+    };
+    let has_address = explicit.is_some();
     if is_voter && !has_address {
         let remedy = match section.names().find(|key| is_address(&section, key)) {
             Some(key) => format!("if `{key}` is its address, rename that key to `address`"),
@@ -291,26 +297,28 @@ fn host(
         };
         section.warn("", "no `address` is set, so the name is resolved as a host name", remedy);
     }
+
     // Other programs that share the file may use these keys for something else.
     section.skip_if_foreign("standby", |value| value.text().and_then(parse_bool).is_some());
     section.skip_if_foreign("zone", |value| value.text().is_some());
     section.skip_if_foreign("gpu", |value| value.text().is_some());
 
-    let from_name =
-        || address::from_name(id, &section.key_path(""), section.at, section.diagnostics);
-    let address =
-        configured.clone().or_else(|| tailscale.clone()).or(ssh).unwrap_or_else(from_name);
+    let address = match explicit {
+        Some(address) => address,
+        None => address::from_name(id, &section.key_path(""), section.at, section.diagnostics),
+    };
     let (mut host, section) = Host::with_address(address, http_default).read(section);
     host.omits_address = !is_voter && !has_address;
     host.listed_fallbacks = more_addresses.len();
     host.more_addresses = more_addresses;
-    if let (Some(Address::Ip(configured)), Some(Address::Ip(tailscale_ip))) =
-        (&configured, &tailscale)
+    if let Some(Address::Ip(configured)) = &configured
+        && let Some(Address::Ip(tailscale_ip)) = &tailscale
         && configured != tailscale_ip
         && !host.more_addresses.contains(tailscale_ip)
     {
         host.more_addresses.push(*tailscale_ip);
     }
+
     host.http_port = http.port.or(http_default.port).unwrap_or(host.port);
     host.http_bind = http.bind.or(http_default.bind).or(host.bind);
     let binds = [host.bind, host.http_bind];
@@ -322,6 +330,7 @@ fn host(
         );
     }
     host.bind_wait = wait.unwrap_or_else(|| Bind::default_wait(binds));
+
     host.priority = priority;
     host.tailscale_ip = tailscale.as_ref().map(ToString::to_string);
     host
@@ -331,15 +340,19 @@ fn host(
 /// `p2p_orchestrator`. Such a host would otherwise be reported as missing forever.
 fn retirement_marker(entry: &Node) -> Option<String> {
     let states = ["retired", "offline", "proxy_only", "terminated", "archived", "setup"];
-    entry.value.entries().into_iter().find_map(|(key, value)| {
-        let (key, text) = (key.value.text()?, value.value.text()?);
+    for (key, value) in entry.value.entries() {
+        let Some(key) = key.value.text() else { continue };
+        let Some(text) = value.value.text() else { continue };
         let is_retired = match key {
             "status" => states.contains(&strip_quotes(text)),
             "p2p_enabled" => parse_bool(text) == Some(false),
             _ => false,
         };
-        is_retired.then(|| format!("{key}: {text}"))
-    })
+        if is_retired {
+            return Some(format!("{key}: {text}"));
+        }
+    }
+    None
 }
 
 /// Returns whether `key` is an unknown key whose value is an IP address.
@@ -355,19 +368,27 @@ fn addresses(section: &mut Section<'_>) -> (Option<Address>, Vec<IpAddr>) {
         return (address(section, "address"), Vec::new());
     };
     section.take("address");
-    let ip = |entry: &Node| match address::read(entry.value.text()?) {
-        Ok(Address::Ip(ip)) => Some(ip),
-        _ => None,
-    };
-    let ips: Option<Vec<IpAddr>> = list.iter().map(ip).collect();
-    match ips.filter(|ips| (1..=MAX_ADDRESSES).contains(&ips.len())) {
-        Some(ips) => (ips.first().map(|first| Address::Ip(*first)), ips[1..].to_vec()),
-        None => {
-            let remedy = "list 1 to 8 IP addresses; a host name cannot be part of a list";
-            section.error("address", "invalid address list", remedy);
-            (None, Vec::new())
-        }
+
+    if let Some(ips) = ip_list(list)
+        && ips.len() <= MAX_ADDRESSES
+        && let Some((first, fallbacks)) = ips.split_first()
+    {
+        return (Some(Address::Ip(*first)), fallbacks.to_vec());
     }
+
+    let remedy = "list 1 to 8 IP addresses; a host name cannot be part of a list";
+    section.error("address", "invalid address list", remedy);
+    (None, Vec::new())
+}
+
+/// Parses a list, or returns `None` unless each entry is a unicast IP address.
+fn ip_list(list: &[Node]) -> Option<Vec<IpAddr>> {
+    let mut ips = Vec::new();
+    for entry in list {
+        let Ok(Address::Ip(ip)) = address::read(entry.value.text()?) else { return None };
+        ips.push(ip);
+    }
+    Some(ips)
 }
 
 /// Takes an IP address or a host name. An empty string counts as missing.
@@ -376,6 +397,7 @@ fn address(section: &mut Section<'_>, name: &str) -> Option<Address> {
     if text.is_empty() {
         return None;
     }
+
     match address::read(text) {
         Ok(Address::Name(text)) if address::is_placeholder(&text) => {
             let problem = format!("`{text}` is a placeholder");
@@ -393,38 +415,47 @@ fn address(section: &mut Section<'_>, name: &str) -> Option<Address> {
 /// Takes `ssh_host` as a fallback address, for files written for other programs. A host name or a
 /// port other than 22 suggests a relay, whose address is not the host's.
 fn ssh_address(section: &mut Section<'_>) -> Option<Address> {
-    let port = section.peek("ssh_port").filter(|port| !port.is_null());
-    if port.is_some_and(|port| port.text().map(parse_integer) != Some(Ok(22))) {
+    if let Some(port) = section.peek("ssh_port")
+        && !port.is_null()
+        && parse_integer(port.text()?) != Ok(22)
+    {
         return None;
     }
+
     let ip: IpAddr = strip_quotes(section.peek("ssh_host")?.text()?).parse().ok()?;
-    (!ip.is_loopback()).then(|| {
-        section.take("ssh_host");
-        Address::Ip(ip)
-    })
+    if ip.is_loopback() {
+        return None;
+    }
+
+    section.take("ssh_host");
+    Some(Address::Ip(ip))
 }
 
 /// Takes `priority`. For a host that is not a voter, it applies once the host is promoted.
 fn priority(section: &mut Section<'_>, is_voter: bool, promotes_hosts: bool) -> HostPriority {
-    let node = section.take("priority");
-    let parsed = node.map(|node| read_priority(&node.value));
-    let word = node.and_then(|node| node.value.text()).map(str::to_lowercase);
-    let is_invalid = parsed == Some(None);
+    let Some(node) = section.take("priority") else { return HostPriority::Unnumbered };
+    if let Some(priority) = read_priority(&node.value) {
+        return priority;
+    }
+
     let remedy = "use an integer from 1 (highest) to 65535, or `never`";
-    if is_invalid && word.is_some_and(|word| keys::nearest(&word, &["never"], 1).is_some()) {
+    if let Some(word) = node.value.text()
+        && keys::nearest(&word.to_lowercase(), &["never"], 1).is_some()
+    {
         section.warn(
             "priority",
             "invalid priority, so this host may lead",
             "did you mean `never`?",
         );
-    } else if is_invalid && promotes_hosts && !is_voter {
+    } else if promotes_hosts && !is_voter {
         section.warn("priority", "invalid priority, ignored", remedy);
     }
+
     // For hosts that are not voters, the key may belong to another program.
-    if is_invalid && is_voter {
+    if is_voter {
         section.error("priority", "invalid priority", remedy);
     }
-    parsed.flatten().unwrap_or(HostPriority::Unnumbered)
+    HostPriority::Unnumbered
 }
 
 fn read_priority(value: &Value) -> Option<HostPriority> {
@@ -432,8 +463,10 @@ fn read_priority(value: &Value) -> Option<HostPriority> {
     if text.eq_ignore_ascii_case("never") {
         return Some(HostPriority::Never);
     }
-    let order = parse_integer(text).ok().and_then(|number| u16::try_from(number).ok());
-    order.filter(|order| *order > 0).map(HostPriority::Order)
+    match u16::try_from(parse_integer(text).ok()?) {
+        Ok(0) | Err(_) => None,
+        Ok(order) => Some(HostPriority::Order(order)),
+    }
 }
 
 impl Section<'_> {
@@ -444,8 +477,11 @@ impl Section<'_> {
     /// Takes a GPU model.
     fn gpu(&mut self, name: &str) -> Option<String> {
         let text = trimmed(self.any_scalar(name)?);
-        names_a_gpu(text)
-            .then(|| if text.eq_ignore_ascii_case("true") { "yes" } else { text }.to_owned())
+        if !names_a_gpu(text) {
+            return None;
+        }
+        let model = if text.eq_ignore_ascii_case("true") { "yes" } else { text };
+        Some(model.to_owned())
     }
 }
 

@@ -40,14 +40,17 @@ impl HttpConfig {
                 section.warn(key, "ignored here", "set it in `http` at the top level");
             }
         }
+
         let (http, section) = Self::defaults().read(section);
         let cluster_wide = [
             ("readers", http.readers.is_some()),
             ("admin_group", http.admin_group.is_some()),
             ("trust_localhost", http.trust_localhost.is_some()),
         ];
-        for (key, _) in cluster_wide.into_iter().filter(|(_, is_set)| *is_set) {
-            section.error(key, "cannot be set per host", "move it to `http` at the top level");
+        for (key, is_set) in cluster_wide {
+            if is_set {
+                section.error(key, "cannot be set per host", "move it to `http` at the top level");
+            }
         }
         http
     }
@@ -65,10 +68,9 @@ impl Section<'_> {
     /// Elsewhere an empty value selects the default, but these defaults allow the most, and an
     /// unset template variable must not lift a restriction.
     pub(super) fn take_empty(&mut self, name: &str, meaning: &str) -> bool {
-        let is_blank = |text| strip_quotes(text).is_empty();
-        let is_empty = self
-            .peek(name)
-            .is_some_and(|value| value.is_null() || value.text().is_some_and(is_blank));
+        let Some(value) = self.peek(name) else { return false };
+        let is_empty =
+            value.is_null() || value.text().is_some_and(|text| strip_quotes(text).is_empty());
         if is_empty {
             self.take_entry(name);
             let problem = format!("the empty value is read as `{meaning}`");
@@ -87,16 +89,22 @@ impl Section<'_> {
         if self.take_empty(name, ADMIN_GROUP) {
             return Some(ADMIN_GROUP.to_owned());
         }
+
         self.parse_with(name, |text| {
             let group = strip_quotes(text);
-            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
-            if !group.is_empty() && !group.starts_with('-') && group.chars().all(is_allowed) {
+            if is_group_name(group) {
                 return Ok(group.to_owned());
             }
             let problem = format!("`{}` is not a valid group name", escaped(text));
             Err((problem, "use letters, digits, '.', '_', '-' and '@'"))
         })
     }
+}
+
+fn is_group_name(name: &str) -> bool {
+    !name.is_empty()
+        && !name.starts_with('-')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c))
 }
 
 #[cfg(test)]

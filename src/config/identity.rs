@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use ringrift_wire::NodeId;
 
 use super::scalar::{escaped, strip_quotes};
-use super::{Address, Config, Env};
+use super::{Config, Env};
 
 /// The file that contains this node's name.
 pub(super) const NODE_FILE: &str = "/etc/ringrift/node-id";
@@ -73,36 +73,65 @@ pub fn identify(
     config: &Config,
     is_local: impl Fn(IpAddr) -> bool,
 ) -> Result<NodeId, IdentityError> {
-    let file = env.node_file.as_ref().map(|read| read.as_deref().map_err(Clone::clone));
-    let name_sources = [
-        ("--node", flag.map(Ok)),
-        ("RINGRIFT_NODE_ID", env.node.as_deref().map(Ok)),
-        (NODE_FILE, file),
-        ("node.json", config.local.as_ref().map(|local| Ok(local.name.as_str()))),
-    ];
-    let all_hosts = || config.hosts.keys().copied().collect();
-    if let Some((origin, name)) =
-        name_sources.into_iter().find_map(|(origin, name)| name.map(|name| (origin, name)))
-    {
-        let bad_name = |problem| IdentityError::BadName { origin, problem };
-        let name = strip_quotes(name.map_err(bad_name)?);
-        let name: NodeId =
-            name.parse().map_err(|error| bad_name(format!("`{}`: {error}", escaped(name))))?;
-        if !config.hosts.contains_key(&name) && !config.membership.open {
-            return Err(match config.retired.contains(&name) {
-                true => IdentityError::Retired { origin, name },
-                false => IdentityError::Unknown { origin, name, choices: all_hosts() },
-            });
-        }
-        return Ok(name);
+    if let Some(name) = flag {
+        return identify_by_name("--node", name, config);
     }
-    let is_own =
-        |address: &Address| address.ip().is_some_and(|ip| !ip.is_loopback() && is_local(ip));
-    let matches: Vec<NodeId> =
-        config.hosts.iter().filter(|(_, host)| is_own(&host.address)).map(|(id, _)| *id).collect();
+    if let Some(name) = &env.node {
+        return identify_by_name("RINGRIFT_NODE_ID", name, config);
+    }
+    if let Some(contents) = &env.node_file {
+        return match contents {
+            Ok(name) => identify_by_name(NODE_FILE, name, config),
+            Err(problem) => {
+                Err(IdentityError::BadName { origin: NODE_FILE, problem: problem.clone() })
+            }
+        };
+    }
+    if let Some(local) = &config.local {
+        return identify_by_name("node.json", local.name.as_str(), config);
+    }
+    identify_by_address(config, is_local)
+}
+
+/// Parses the name that `origin` gives, and checks that the configuration admits it.
+fn identify_by_name(
+    origin: &'static str,
+    text: &str,
+    config: &Config,
+) -> Result<NodeId, IdentityError> {
+    let text = strip_quotes(text);
+    let name = text.parse::<NodeId>().map_err(|error| IdentityError::BadName {
+        origin,
+        problem: format!("`{}`: {error}", escaped(text)),
+    })?;
+
+    if config.hosts.contains_key(&name) || config.membership.open {
+        Ok(name)
+    } else if config.retired.contains(&name) {
+        Err(IdentityError::Retired { origin, name })
+    } else {
+        let choices = config.hosts.keys().copied().collect();
+        Err(IdentityError::Unknown { origin, name, choices })
+    }
+}
+
+fn identify_by_address(
+    config: &Config,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> Result<NodeId, IdentityError> {
+    let mut matches = Vec::new();
+    for (id, host) in &config.hosts {
+        if let Some(ip) = host.address.ip()
+            && !ip.is_loopback()
+            && is_local(ip)
+        {
+            matches.push(*id);
+        }
+    }
+
     match matches.as_slice() {
         [id] => Ok(*id),
-        [] => Err(IdentityError::NotFound { choices: all_hosts() }),
+        [] => Err(IdentityError::NotFound { choices: config.hosts.keys().copied().collect() }),
         _ => Err(IdentityError::Ambiguous { choices: matches }),
     }
 }

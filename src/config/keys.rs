@@ -57,32 +57,39 @@ impl Schema {
         {
             return Some(Suggestion::Joined(key));
         }
-        // The keys of `forward` are port numbers.
-        let belongs_to =
-            |keys: &[&str], key: &str| keys.contains(&key) || key.parse::<u16>().is_ok();
-        let has_one_of = |keys: &[&str]| {
-            value
-                .entries()
-                .iter()
-                .any(|(key, _)| key.value.text().is_some_and(|key| belongs_to(keys, key)))
-        };
-        let locations: Vec<String> = self
-            .all_keys()
-            .filter(|(_, key)| *key == name)
-            // A section such as `health` is ours only if it contains one of our keys.
-            .filter(|(section, _)| {
-                let inner = self.keys_of(name);
-                *section != TOP || inner.is_empty() || has_one_of(&inner)
-            })
-            .map(|(section, _)| match section {
-                TOP => format!("`{name}` at the top level"),
-                section => format!("`{section}.{name}`"),
-            })
-            .collect();
+
+        let mut locations = Vec::new();
+        for (section, key) in self.all_keys() {
+            if key != name {
+                continue;
+            }
+            if section != TOP {
+                locations.push(format!("`{section}.{name}`"));
+            } else if self.fits_top_level_key(name, value) {
+                locations.push(format!("`{name}` at the top level"));
+            }
+        }
         if !locations.is_empty() {
             return Some(Suggestion::Misplaced(locations.join(" or ")));
         }
+
         nearest(name, &section_keys, max_edits).map(Suggestion::Misspelt)
+    }
+
+    /// Returns whether `value` may be meant for our top-level key `name`. A section such as
+    /// `health` is ours only if it contains one of our keys.
+    fn fits_top_level_key(&self, name: &str, value: &Value) -> bool {
+        let known_keys: Vec<&str> = self.keys_of(name);
+        if known_keys.is_empty() {
+            return true;
+        }
+
+        // The keys of `forward` are port numbers.
+        value
+            .entries()
+            .into_iter()
+            .filter_map(|(key, _)| key.value.text())
+            .any(|key| known_keys.contains(&key) || key.parse::<u16>().is_ok())
     }
 }
 
@@ -101,9 +108,10 @@ pub(super) enum Suggestion {
 pub(super) fn explain_joined(key: &str, joined: &str) -> (String, String) {
     let rest = joined.trim_start_matches(key).trim_start();
     let value = rest.trim_start_matches([':', '=']).trim_start();
-    let problem = match rest.starts_with('=') {
-        true => format!("expected `{key}:`, got `{key}=`"),
-        false => format!("missing space after `{key}:`"),
+    let problem = if rest.starts_with('=') {
+        format!("expected `{key}:`, got `{key}=`")
+    } else {
+        format!("missing space after `{key}:`")
     };
     (problem, format!("write `{key}: {}`", escaped(value)))
 }
@@ -114,10 +122,12 @@ pub(super) fn nearest(
     known_keys: &[&'static str],
     max_edits: usize,
 ) -> Option<&'static str> {
-    let distance = |key: &&'static str| strsim::damerau_levenshtein(name, key);
-    let closest = known_keys.iter().copied().min_by_key(distance)?;
+    let (closest, distance) = known_keys
+        .iter()
+        .map(|&key| (key, strsim::damerau_levenshtein(name, key)))
+        .min_by_key(|&(_, distance)| distance)?;
     let max_edits = max_edits.min(closest.len().max(name.len()) / 2);
-    (distance(&closest) <= max_edits).then_some(closest)
+    (distance <= max_edits).then_some(closest)
 }
 
 #[cfg(test)]

@@ -54,10 +54,12 @@ impl ToValue for LeaseMemory {
 impl Section<'_> {
     /// Takes `short` or `long`.
     pub(super) fn lease_memory(&mut self, name: &str) -> Option<LeaseMemory> {
-        let values = [LeaseMemory::Short, LeaseMemory::Long];
-        let read = |word: &str| values.into_iter().find(|value| value.as_str() == word);
-        self.choice(name, read, "use `short` or `long`")
+        self.choice(name, from_keyword, "use `short` or `long`")
     }
+}
+
+fn from_keyword(word: &str) -> Option<LeaseMemory> {
+    [LeaseMemory::Short, LeaseMemory::Long].into_iter().find(|memory| memory.as_str() == word)
 }
 
 #[cfg(test)]

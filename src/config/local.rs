@@ -71,7 +71,8 @@ mod node_id {
 #[must_use]
 pub fn machine_id() -> Option<String> {
     let text = fs::read_to_string("/etc/machine-id").ok()?;
-    Some(text.trim().to_owned()).filter(|id| id.len() == 32)
+    let id = text.trim();
+    if id.len() == 32 { Some(id.to_owned()) } else { None }
 }
 
 /// Reads a per-machine JSON file next to `config`. A configuration with a non-default file name has
@@ -83,16 +84,19 @@ pub(super) fn load_beside<T: DeserializeOwned>(
     if !config.ends_with("distributed_hosts.yaml") {
         return Ok(None);
     }
+
     let path = config.with_file_name(name);
-    let parsed = match text::read(&path, MAX_BYTES) {
-        Ok(text) => serde_json::from_str(&text).map_err(|error| error.to_string()),
+    let error = match text::read(&path, MAX_BYTES) {
+        Ok(text) => match serde_json::from_str(&text) {
+            Ok(parsed) => return Ok(Some(parsed)),
+            Err(error) => error.to_string(),
+        },
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => Err(error.to_string()),
+        Err(error) => error.to_string(),
     };
-    parsed.map(Some).map_err(|error| {
-        let remedy = "delete it, and run `setup` again with this machine's options";
-        ConfigErrors::single(Some(path), format!("cannot be read: {error}"), remedy)
-    })
+
+    let remedy = "delete it, and run `setup` again with this machine's options";
+    Err(ConfigErrors::single(Some(path), format!("cannot be read: {error}"), remedy))
 }
 
 impl LocalNode {
@@ -134,7 +138,8 @@ impl LocalNode {
     /// Returns whether this file was written on a machine with another `/etc/machine-id`.
     #[must_use]
     pub fn is_clone(&self) -> bool {
-        self.machine_id.as_ref().is_some_and(|saved| machine_id().is_some_and(|id| id != *saved))
+        let Some(saved) = &self.machine_id else { return false };
+        machine_id().is_some_and(|id| id != *saved)
     }
 
     /// Returns whether `ip`, at which the node was once known, is no longer its address.
@@ -157,6 +162,7 @@ impl LocalNode {
         if self.nat || machine_has(old) {
             return;
         }
+
         let new_address = if may_be_own_tailscale_address(old) {
             // Until tailscaled has assigned an address, the saved one may merely be late.
             tun_addresses().into_iter().find(|ip| ip.is_ipv4() == old.is_ipv4())
@@ -178,7 +184,10 @@ impl Config {
     #[must_use]
     pub fn address_of(&self, id: NodeId) -> Option<&Address> {
         let host = self.hosts.get(&id)?;
-        (!host.omits_address || self.local.is_none()).then_some(&host.address)
+        if host.omits_address && self.local.is_some() {
+            return None;
+        }
+        Some(&host.address)
     }
 
     /// Merges `node.json` into the configuration of the node `me`, or drops it if it describes
@@ -186,6 +195,7 @@ impl Config {
     pub fn merge_local_node(&mut self, me: NodeId) {
         self.local.take_if(|local| local.name != me);
         let Some(local) = &self.local else { return };
+
         let address = Address::Ip(local.address);
         self.is_unlisted |= !self.hosts.contains_key(&me);
         let host = self.hosts.entry(me).or_insert_with(|| Host::with_address(address, &self.http));
@@ -194,12 +204,18 @@ impl Config {
         {
             host.set_primary(local.address);
         }
+
         // Bind to the permanent IPv6 address. Peers record the source address of datagrams, and a
         // temporary address would be gone after a reboot.
-        let permanent =
-            host.address.ip().filter(|ip| !local.nat && local_addrs::has_temporary_in_prefix(*ip));
-        host.bind =
-            host.bind.or(permanent.filter(|_| host.more_addresses.is_empty()).map(Bind::Ip));
+        if let Some(ip) = host.address.ip()
+            && !local.nat
+            && local_addrs::has_temporary_in_prefix(ip)
+            && host.more_addresses.is_empty()
+            && host.bind.is_none()
+        {
+            host.bind = Some(Bind::Ip(ip));
+        }
+
         if local.witness {
             host.priority = HostPriority::Never;
             self.health = None;
@@ -213,8 +229,13 @@ impl Config {
 /// Adds the seeds of `node.json` as peers. The configuration may name only the bootstrap node,
 /// which can be gone by now.
 pub fn add_seeds(config: &Config, params: &mut node::Params) {
-    for (name, &address) in config.local.iter().flat_map(|local| &local.seeds) {
-        let Some(id) = name.parse().ok().filter(|id| *id != params.setup.id) else { continue };
+    let Some(local) = &config.local else { return };
+    for (name, &address) in &local.seeds {
+        let Ok(id) = name.parse::<NodeId>() else { continue };
+        if id == params.setup.id {
+            continue;
+        }
+
         match params.setup.peers.iter_mut().find(|peer| peer.id == id) {
             Some(_) if matches!(config.address_of(id), Some(Address::Name(_))) => {}
             Some(peer) => peer.address = Some(address),
@@ -222,7 +243,9 @@ pub fn add_seeds(config: &Config, params: &mut node::Params) {
                 params.setup.peers.push(node::Peer { id, address: Some(address) });
                 // `standbys: all` applies only to nodes that are not configured peers, so a seed
                 // that becomes a peer must be listed as a standby explicitly.
-                params.standbys.hosts.extend(config.standbys.allow_unlisted.then_some(id));
+                if config.standbys.allow_unlisted {
+                    params.standbys.hosts.insert(id);
+                }
             }
         }
     }

@@ -55,14 +55,21 @@ impl From<SocketAddr> for OwnAddress {
 /// Lists every address of every interface. The list is empty if the query fails.
 #[must_use]
 pub fn all() -> Vec<LocalAddr> {
-    let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let addrs = entries.filter_map(|entry| {
-        let address = entry.address?;
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
-        let ip = v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))?;
-        Some(LocalAddr { interface: entry.interface_name, ip })
-    });
-    addrs.collect()
+    let Ok(entries) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
+
+    let mut addrs = Vec::new();
+    for entry in entries {
+        let Some(address) = entry.address else { continue };
+        let ip = if let Some(v4) = address.as_sockaddr_in() {
+            IpAddr::from(v4.ip())
+        } else if let Some(v6) = address.as_sockaddr_in6() {
+            IpAddr::from(v6.ip())
+        } else {
+            continue;
+        };
+        addrs.push(LocalAddr { interface: entry.interface_name, ip });
+    }
+    addrs
 }
 
 /// Returns the source address of the route to `destination`, or the permanent address of the same
@@ -103,9 +110,13 @@ pub fn is_short_lived(ip: IpAddr) -> bool {
 #[must_use]
 pub fn has_temporary_in_prefix(ip: IpAddr) -> bool {
     let IpAddr::V6(ip) = ip else { return false };
-    flags(&if_inet6()).any(|(other, flags)| {
-        other != ip && flags & TEMPORARY != 0 && other.segments()[..4] == ip.segments()[..4]
-    })
+    flags(&if_inet6())
+        .any(|(other, flags)| other != ip && flags & TEMPORARY != 0 && have_same_prefix(other, ip))
+}
+
+/// Returns whether two addresses are in the same /64 prefix.
+fn have_same_prefix(a: Ipv6Addr, b: Ipv6Addr) -> bool {
+    a.segments()[..4] == b.segments()[..4]
 }
 
 /// Reads the kernel's IPv6 address table, which unlike `getifaddrs` includes the address flags.
@@ -125,9 +136,11 @@ fn flags(table: &str) -> impl Iterator<Item = (Ipv6Addr, u8)> {
 /// Returns a permanent address in the same /64 prefix as `source`, preferring `source` itself.
 /// Falls back to `source` if there is none.
 fn permanent_in_prefix(source: Ipv6Addr, table: &str) -> Ipv6Addr {
-    let stable = flags(table).filter(|(_, flags)| flags & SHORT_LIVED == 0).map(|(ip, _)| ip);
-    let same_prefix = stable.filter(|ip| ip.segments()[..4] == source.segments()[..4]);
-    same_prefix.min_by_key(|ip| *ip != source).unwrap_or(source)
+    flags(table)
+        .filter(|&(ip, flags)| flags & SHORT_LIVED == 0 && have_same_prefix(ip, source))
+        .map(|(ip, _)| ip)
+        .min_by_key(|ip| *ip != source)
+        .unwrap_or(source)
 }
 
 /// Returns whether this machine has the address `ip`.

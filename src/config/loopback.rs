@@ -40,18 +40,20 @@ pub fn on_loopback(config: &Config, layout: Layout) -> Config {
     loopback_config.data_dir = None;
     loopback_config.hosts.clear();
     loopback_config.retired.clear();
+
     // There are far fewer than 254 voters.
     for (number, id) in (1_u8..=254).zip(&config.voters) {
-        let configured_host = config.hosts.get(id).cloned();
-        let mut host = configured_host.unwrap_or_else(|| {
-            Host::with_address(Address::Name(id.as_str().to_owned()), &config.http)
-        });
+        let mut host = match config.hosts.get(id) {
+            Some(host) => host.clone(),
+            None => Host::with_address(Address::Name(id.as_str().to_owned()), &config.http),
+        };
         host.bind = None;
         host.http_bind = None;
         host.bind_wait = Duration::ZERO;
         host.tailscale_ip = None;
         host.more_addresses.clear();
         host.listed_fallbacks = 0;
+
         let last_octet = match layout {
             Layout::Addresses => number,
             Layout::Ports => {

@@ -41,6 +41,7 @@ impl MembershipConfig {
             defaults.probe_interval = election.heartbeat_interval.min(DEFAULT_PROBE_INTERVAL);
         }
         let (membership, section) = defaults.read(section);
+
         let Self { probe_interval, probe_timeout, max_members, .. } = membership;
         if election.peer_timeout < 2 * probe_interval {
             let problem = format!(
@@ -50,7 +51,10 @@ impl MembershipConfig {
             );
             section.error("probe_interval", problem, "lower it, or raise `election.peer_timeout`");
         }
-        if let Some(timeout) = probe_timeout.filter(|timeout| 2 * *timeout > probe_interval) {
+
+        if let Some(timeout) = probe_timeout
+            && 2 * timeout > probe_interval
+        {
             let problem = format!(
                 "{} is more than half of `probe_interval` ({})",
                 format_duration(timeout),
@@ -59,6 +63,7 @@ impl MembershipConfig {
             let remedy = "lower it, or omit it to adapt to the measured round-trip time";
             section.error("probe_timeout", problem, remedy);
         }
+
         if hosts > max_members {
             let problem = format!("the limit is {max_members} members, but `hosts` lists {hosts}");
             section.diagnostics.error("membership.max_members", section.at, problem, "raise it");

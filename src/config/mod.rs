@@ -194,3 +194,13 @@ pub enum HostPriority {
     /// Votes but never leads.
     Never,
 }
+
+impl HostPriority {
+    /// Returns the priority of a node, given its entry in `hosts` if it has one.
+    const fn of(host: Option<&Host>) -> Self {
+        match host {
+            Some(host) => host.priority,
+            None => Self::Unnumbered,
+        }
+    }
+}

@@ -28,13 +28,14 @@ pub fn node_params(
     rng_seed: u64,
     has_work: bool,
 ) -> node::Params {
-    let others = config.hosts.iter().filter(|(id, _)| **id != me);
-    let peers = others.map(|(id, host)| {
-        let address = host.address.ip().map(|ip| SocketAddr::new(ip, host.port));
-        node::Peer { id: *id, address }
-    });
-    let election = &config.election;
-    let gossip = &config.membership;
+    let mut peers = Vec::new();
+    for (&id, host) in &config.hosts {
+        if id != me {
+            let address = host.address.ip().map(|ip| SocketAddr::new(ip, host.port));
+            peers.push(node::Peer { id, address });
+        }
+    }
+
     let setup = node::Setup {
         id: me,
         boot,
@@ -43,10 +44,13 @@ pub fn node_params(
         initial_voters: config.voters.iter().copied().collect(),
         voter_count: config.election.voter_count,
         bootstraps_alone: false,
-        peers: peers.collect(),
+        peers,
         has_key: config.gossip.requires_key(),
         rng_seed,
     };
+
+    let election = &config.election;
+    let gossip = &config.membership;
     node::Params {
         setup,
         standbys: standbys(config),
@@ -81,14 +85,22 @@ pub fn node_params(
 
 /// Returns the parameters for promoting standbys.
 fn standbys(config: &Config) -> node::StandbyParams {
-    let is_standby = |host: &&Host| host.standby && host.priority != HostPriority::Never;
-    let hosts = config.hosts.iter();
-    let zone = |(id, host): (&NodeId, &Host)| Some((*id, host.zone.clone()?));
+    let mut hosts = BTreeSet::new();
+    let mut zones = BTreeMap::new();
+    for (&id, host) in &config.hosts {
+        if host.standby && host.priority != HostPriority::Never {
+            hosts.insert(id);
+        }
+        if let Some(zone) = &host.zone {
+            zones.insert(id, zone.clone());
+        }
+    }
+
     node::StandbyParams {
         replace_after: config.standbys.replace_after,
-        hosts: hosts.clone().filter(|(_, host)| is_standby(host)).map(|(id, _)| *id).collect(),
+        hosts,
         include_unconfigured: config.standbys.allow_unlisted,
-        zones: hosts.filter_map(zone).collect(),
+        zones,
     }
 }
 
@@ -96,25 +108,25 @@ fn standbys(config: &Config) -> node::StandbyParams {
 /// may have become a voter. The bootstrap voters follow in file order, and then the other hosts.
 #[must_use]
 pub fn static_ranks(config: &Config) -> BTreeMap<NodeId, StaticRank> {
-    let priority =
-        |id: &NodeId| config.hosts.get(id).map_or(HostPriority::Unnumbered, |host| host.priority);
     let non_voters = config.hosts.keys().copied().filter(|id| !config.voters.contains(id));
     let mut ordered: Vec<NodeId> = config.voters.iter().copied().chain(non_voters).collect();
     // The sort is stable, so ties keep their file order.
-    ordered.sort_by_key(|id| match priority(id) {
+    ordered.sort_by_key(|id| match HostPriority::of(config.hosts.get(id)) {
         HostPriority::Order(order) => (0, order),
         HostPriority::Unnumbered if config.voters.contains(id) => (1, 0),
         HostPriority::Never if config.voters.contains(id) => (2, 0),
         HostPriority::Unnumbered => (3, 0),
         HostPriority::Never => (4, 0),
     });
-    (1..=u16::MAX)
-        .zip(ordered)
-        .map(|(order, id)| {
-            let gpu = config.hosts.get(&id).is_some_and(|host| host.gpu.is_some());
-            (id, StaticRank { order, gpu, never_leads: priority(&id) == HostPriority::Never })
-        })
-        .collect()
+
+    let mut ranks = BTreeMap::new();
+    for (order, id) in (1..=u16::MAX).zip(ordered) {
+        let host = config.hosts.get(&id);
+        let gpu = host.is_some_and(|host| host.gpu.is_some());
+        let never_leads = HostPriority::of(host) == HostPriority::Never;
+        ranks.insert(id, StaticRank { order, gpu, never_leads });
+    }
+    ranks
 }
 
 impl Config {
@@ -186,16 +198,15 @@ pub fn derived_params(config: &Config, runs_exec: bool) -> DerivedParams {
     let has_work = runs_exec || hooks.has_work() || config.virtual_ip.is_some();
     let range = config.lease_range(has_work);
     let grace = if has_work && !range.is_fixed() { hooks.grace } else { Duration::ZERO };
+
     let mut hosts = config.voters.iter().filter_map(|id| config.hosts.get(id));
-    let is_on_tailnet = |host: &Host| {
-        host.address.ip().is_some_and(|ip| host.declares_tailscale(ip) || is_tailscale(ip))
-    };
     let has_names = hosts.clone().any(|host| host.address.ip().is_none());
     let wants_long_lease = voters > 1
         && (has_work || config.wants_long_lease_on_tailscale())
         && !config.expects_second_paths();
     let min = if wants_long_lease && hosts.any(is_on_tailnet) { range.max } else { range.min };
     let depends_on_names = wants_long_lease && has_names && min < range.max;
+
     let (memory, _) = config.lease_memory(runs_exec);
     let max = match memory {
         LeaseMemory::Short => range.conservative(election.heartbeat_interval).min.max(min),
@@ -203,21 +214,26 @@ pub fn derived_params(config: &Config, runs_exec: bool) -> DerivedParams {
     };
     let lease = LeaseRange { min: min + grace, max: max + grace };
     let heartbeat = range.heartbeat_interval_for(range.min, election.heartbeat_interval);
-    let nanos = |duration: Duration| duration.as_nanos();
+
     let max_lease = config.max_lease();
-    let drift = nanos(max_lease) * u128::from(election.clock_drift_ppm) * 2 / 1_000_000;
+    let drift = max_lease.as_nanos() * u128::from(election.clock_drift_ppm) * 2 / 1_000_000;
     let max_lease_with_drift =
         max_lease + Duration::from_nanos(u64::try_from(drift).unwrap_or(u64::MAX));
     // The voters campaign δ apart, and two round trips take δ/2 each.
     let stagger_count = u32::try_from(voters).unwrap_or(u32::MAX).saturating_add(1);
+
     DerivedParams {
         quorum,
         failures_tolerated: voters.saturating_sub(quorum),
         lease,
-        heartbeats_per_lease: nanos(lease.min) / nanos(heartbeat).max(1),
+        heartbeats_per_lease: lease.min.as_nanos() / heartbeat.as_nanos().max(1),
         mean_failover: lease.min.saturating_sub(heartbeat / 2),
         lease_if_on_tailscale: depends_on_names.then_some(range.max + grace),
         worst_failover_near: max_lease_with_drift + Duration::from_millis(50) * stagger_count,
         worst_failover_far: max_lease_with_drift + Duration::from_secs(1) * stagger_count,
     }
+}
+
+fn is_on_tailnet(host: &Host) -> bool {
+    host.address.ip().is_some_and(|ip| host.declares_tailscale(ip) || is_tailscale(ip))
 }

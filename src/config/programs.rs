@@ -23,18 +23,25 @@ pub fn why_not_executable(program: &str) -> Option<String> {
 /// Describes why there is no such executable.
 pub fn locate(program: &OsStr) -> Result<PathBuf, String> {
     if program.as_encoded_bytes().contains(&b'/') {
-        return problem(Path::new(program)).map_or_else(|| Ok(program.into()), Err);
+        return match problem(Path::new(program)) {
+            Some(problem) => Err(problem),
+            None => Ok(program.into()),
+        };
     }
+
     let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     let candidates: Vec<PathBuf> =
         std::env::split_paths(&path).map(|dir| dir.join(program)).collect();
     if let Some(file) = candidates.iter().find(|file| problem(file).is_none()) {
         return Ok(file.clone());
     }
-    let existing_problem =
-        candidates.iter().find(|file| file.exists()).and_then(|file| problem(file));
-    Err(existing_problem
-        .unwrap_or_else(|| format!("program `{}` not found in PATH", program.display())))
+
+    if let Some(file) = candidates.iter().find(|file| file.exists())
+        && let Some(problem) = problem(file)
+    {
+        return Err(problem);
+    }
+    Err(format!("program `{}` not found in PATH", program.display()))
 }
 
 /// Returns why this user may not execute `program`, which [`locate`] finds. The mode alone does not
@@ -66,6 +73,7 @@ impl Config {
             Probe::Command(argv) => Some(argv),
             Probe::Http(_) => None,
         });
+
         let commands = [
             ("hooks.on_gain", hooks.on_gain.as_ref()),
             ("hooks.on_lose", hooks.on_lose.as_ref()),
@@ -79,19 +87,19 @@ impl Config {
     /// machine.
     #[must_use]
     pub fn broken_programs(&self) -> Vec<(&'static str, String)> {
-        let find_problem = |(key, program): (_, &str)| {
-            let reason = why_not_executable(program)?;
-            let reason = match program.split_once(' ') {
-                Some((first, rest)) if why_not_executable(first).is_none() => {
-                    format!(
-                        "the program and its arguments must be separate list items; write [{first}, {rest}]"
-                    )
-                }
-                _ => reason,
-            };
-            Some((key, reason))
-        };
-        self.programs().filter_map(find_problem).collect()
+        let mut broken = Vec::new();
+        for (key, program) in self.programs() {
+            let Some(mut reason) = why_not_executable(program) else { continue };
+            if let Some((first, rest)) = program.split_once(' ')
+                && why_not_executable(first).is_none()
+            {
+                reason = format!(
+                    "the program and its arguments must be separate list items; write [{first}, {rest}]"
+                );
+            }
+            broken.push((key, reason));
+        }
+        broken
     }
 }
 

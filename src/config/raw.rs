@@ -103,11 +103,15 @@ impl Value {
 
     fn collect<'a>(&'a self, entries: &mut Vec<&'a (Node, Node)>) {
         let Self::Map(map) = self else { return };
-        let is_merge = |(key, _): &&(Node, Node)| key.value.is("<<");
-        entries.extend(map.iter().filter(|entry| !is_merge(entry)));
-        for (_, from) in map.iter().filter(is_merge) {
+        entries.extend(map.iter().filter(|(key, _)| !key.value.is("<<")));
+
+        for (_, from) in map.iter().filter(|(key, _)| key.value.is("<<")) {
             match &from.value {
-                Self::List(groups) => groups.iter().for_each(|group| group.value.collect(entries)),
+                Self::List(groups) => {
+                    for group in groups.iter() {
+                        group.value.collect(entries);
+                    }
+                }
                 group => group.collect(entries),
             }
         }
@@ -125,74 +129,102 @@ pub(crate) fn read(text: &str) -> Result<Node, ConfigErrors> {
         anchors: HashMap::new(),
         alias_budget: MAX_ALIASED_VALUES,
     };
-    reader.document().map_err(|(at, problem)| {
-        let cause = stray_text(text, at).or_else(|| unquoted_variable(text, at));
-        let (at, problem, remedy) = cause.unwrap_or_else(|| {
-            (at, format!("not valid YAML: {problem}"), "correct the syntax".to_owned())
+    let (at, problem) = match reader.document() {
+        Ok(root) => return Ok(root),
+        Err(error) => error,
+    };
+
+    // The parser often reports only a symptom, so look for the real cause.
+    let error = stray_marker(text)
+        .or_else(|| invisible_character(text, at))
+        .or_else(|| unquoted_variable(text, at))
+        .unwrap_or_else(|| {
+            file_error(at, &format!("not valid YAML: {problem}"), "correct the syntax")
         });
-        let error = ConfigError { key: String::new(), at: Some(at), problem, remedy };
-        ConfigErrors { path: None, errors: vec![error], omitted_count: 0 }
-    })
+    Err(ConfigErrors { path: None, errors: vec![error], omitted_count: 0 })
 }
 
-/// Looks for the real cause of a syntax error: a Markdown fence, a conflict marker, or an invisible
-/// character. The character may be up to 20 lines above the error, since the parser can run past
-/// it.
-fn stray_text(text: &str, error_at: Position) -> Option<(Position, String, String)> {
-    let lines = || (1_u64..).zip(text.lines());
-    let marker = lines().find_map(|(line, text)| {
-        let (problem, remedy) = match text.split(' ').next()? {
-            fence if fence.starts_with("```") => {
-                ("unexpected Markdown code fence", format!("remove the line `{}`", text.trim_end()))
-            }
-            "<<<<<<<" | ">>>>>>>" => (
-                "unresolved merge conflict",
-                "keep one of the two versions, and remove the lines with <<<, === and >>>"
-                    .to_owned(),
-            ),
-            _ => return None,
-        };
-        Some((Position { line, column: 1 }, problem.to_owned(), remedy))
-    });
-    let invisible_char = || {
-        let nearby_lines = lines()
-            .filter(|(line, _)| (error_at.line.saturating_sub(20)..=error_at.line).contains(line));
-        let invisible_chars = nearby_lines.filter_map(|(line, text)| {
-            // Invisible characters are harmless in comments.
-            let code = if text.starts_with('#') { "" } else { text.split(" #").next()? };
-            let (column, name) = find_invisible(code)?;
-            Some((Position { line, column: column as u64 + 1 }, name))
-        });
-        let (at, name) = invisible_chars.last()?;
-        Some((
-            at,
-            format!("unexpected {name}"),
-            "replace it with a plain space, or remove it".to_owned(),
-        ))
-    };
-    marker.or_else(invisible_char)
+/// Creates an error that concerns no particular key.
+fn file_error(at: Position, problem: &str, remedy: &str) -> ConfigError {
+    ConfigError {
+        key: String::new(),
+        at: Some(at),
+        problem: problem.to_owned(),
+        remedy: remedy.to_owned(),
+    }
+}
+
+/// Finds the first Markdown fence or conflict marker.
+fn stray_marker(text: &str) -> Option<ConfigError> {
+    for (line, text) in (1_u64..).zip(text.lines()) {
+        let at = Position { line, column: 1 };
+        if text.starts_with("```") {
+            let remedy = format!("remove the line `{}`", text.trim_end());
+            return Some(file_error(at, "unexpected Markdown code fence", &remedy));
+        }
+        if matches!(text.split(' ').next(), Some("<<<<<<<" | ">>>>>>>")) {
+            let remedy = "keep one of the two versions, and remove the lines with <<<, === and >>>";
+            return Some(file_error(at, "unresolved merge conflict", remedy));
+        }
+    }
+    None
+}
+
+/// Finds an invisible character near a syntax error. It may be up to 20 lines above the error,
+/// since the parser can run past it.
+fn invisible_character(text: &str, error_at: Position) -> Option<ConfigError> {
+    let nearby_lines = error_at.line.saturating_sub(20)..=error_at.line;
+    let mut nearest = None;
+    for (line, text) in (1_u64..).zip(text.lines()) {
+        // Invisible characters are harmless in comments.
+        if nearby_lines.contains(&line)
+            && !text.starts_with('#')
+            && let Some(code) = text.split(" #").next()
+            && let Some((column, name)) = find_invisible(code)
+        {
+            nearest = Some((Position { line, column: column as u64 + 1 }, name));
+        }
+    }
+
+    let (at, name) = nearest?;
+    let remedy = "replace it with a plain space, or remove it";
+    Some(file_error(at, &format!("unexpected {name}"), remedy))
 }
 
 /// Finds `${NAME}` at a syntax error. Inside `{}` or `[]`, YAML parses its braces as syntax.
-fn unquoted_variable(text: &str, error_at: Position) -> Option<(Position, String, String)> {
-    let line = text.lines().nth(usize::try_from(error_at.line.checked_sub(1)?).ok()?)?;
+fn unquoted_variable(text: &str, error_at: Position) -> Option<ConfigError> {
+    let line = text.lines().nth(to_index(error_at.line)?)?;
     let (before, _) = line.split(" #").next()?.split_once("${")?;
     let at = Position { line: error_at.line, column: before.chars().count() as u64 + 1 };
+    if at.column > error_at.column {
+        return None;
+    }
+
     let remedy = format!("{NO_VARIABLES}. If it is meant for a shell, put the argument in quotes");
-    (at.column <= error_at.column).then(|| (at, "`${` is not valid YAML here".to_owned(), remedy))
+    Some(file_error(at, "`${` is not valid YAML here", &remedy))
 }
 
 /// Replaces the remedy of each error whose value begins with a variable.
 pub(crate) fn explain_variables(text: &str, errors: &mut [ConfigError]) {
     let lines: Vec<&str> = text.lines().collect();
-    let is_variable = |at: Position| {
-        let line = lines.get(usize::try_from(at.line.checked_sub(1)?).ok()?)?;
-        let mut value = line.chars().skip(usize::try_from(at.column.checked_sub(1)?).ok()?);
-        Some(value.find(|c| !matches!(c, '"' | '\'')) == Some('$'))
-    };
-    for error in errors.iter_mut().filter(|error| error.at.and_then(is_variable) == Some(true)) {
-        NO_VARIABLES.clone_into(&mut error.remedy);
+    for error in errors {
+        if let Some(at) = error.at
+            && first_character(&lines, at) == Some('$')
+        {
+            NO_VARIABLES.clone_into(&mut error.remedy);
+        }
     }
+}
+
+/// Returns the first character of the value at `at`, after any quotes.
+fn first_character(lines: &[&str], at: Position) -> Option<char> {
+    let line = lines.get(to_index(at.line)?)?;
+    line.chars().skip(to_index(at.column)?).find(|c| !matches!(c, '"' | '\''))
+}
+
+/// Converts a 1-based line or column number to an index.
+fn to_index(number: u64) -> Option<usize> {
+    usize::try_from(number.checked_sub(1)?).ok()
 }
 
 /// Rephrases the parser's most common messages in terms of the likely mistake.
@@ -216,8 +248,13 @@ fn explain_syntax_error(problem: &str) -> &str {
         ("or ']'", "missing closing `]`"),
         ("or '}'", "missing closing `}`"),
     ];
-    let matched = explanations.iter().find(|(pattern, _)| problem.contains(pattern));
-    matched.map_or(problem, |(_, explanation)| explanation)
+
+    for (pattern, explanation) in explanations {
+        if problem.contains(pattern) {
+            return explanation;
+        }
+    }
+    problem
 }
 
 type SyntaxError = (Position, String);
@@ -235,6 +272,7 @@ impl<'a> Reader<'a> {
         let empty = Value::Map(Rc::default());
         let mut root = Node { value: empty, at: Position { line: 1, column: 1 } };
         let mut documents = 0;
+
         loop {
             let (event, at) = self.next()?;
             match event {
@@ -274,6 +312,7 @@ impl<'a> Reader<'a> {
         if depth > MAX_DEPTH {
             return Err((at, format!("nested more than {MAX_DEPTH} levels deep")));
         }
+
         let mut size: usize = 1;
         let (value, anchor) = match event {
             Event::Scalar(text, style, id, tag) => {
@@ -315,13 +354,15 @@ impl<'a> Reader<'a> {
                 let Some((node, expanded_size)) = self.anchors.get(&id) else {
                     return Err((at, String::from("an alias refers to its own anchor")));
                 };
-                let alias_budget = self.alias_budget.checked_sub(*expanded_size);
-                self.alias_budget = alias_budget
-                    .ok_or_else(|| (at, String::from("aliases expand to too many values")))?;
+                let Some(alias_budget) = self.alias_budget.checked_sub(*expanded_size) else {
+                    return Err((at, String::from("aliases expand to too many values")));
+                };
+                self.alias_budget = alias_budget;
                 return Ok((Node { value: node.value.clone(), at }, *expanded_size));
             }
             _ => return Err((at, String::from("missing value"))),
         };
+
         let node = Node { value, at };
         if anchor != 0 {
             self.anchors.insert(anchor, (node.clone(), size));

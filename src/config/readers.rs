@@ -43,6 +43,7 @@ impl Readers {
         let Some(text) = entry.text().map(strip_quotes) else {
             return Err(format!("expected a network, got {}", entry.kind()));
         };
+
         let items = text.split(|c: char| c == ',' || c.is_whitespace()).map(strip_quotes);
         for item in items.filter(|item| !item.is_empty()) {
             if item.eq_ignore_ascii_case("all") {
@@ -50,29 +51,40 @@ impl Readers {
             } else if item.eq_ignore_ascii_case("private") {
                 self.private = true;
             } else {
-                let network = item.parse().map(|ip: IpAddr| ip.into()).or_else(|_| item.parse());
-                let network =
-                    network.map_err(|_| format!("`{}` is not a network", escaped(item)))?;
-                self.networks.push(to_canonical(network));
+                self.networks.push(to_canonical(parse_network(item)?));
             }
         }
         Ok(())
     }
 }
 
+/// Parses a network, or a single IP address.
+fn parse_network(text: &str) -> Result<IpNet, String> {
+    if let Ok(ip) = text.parse::<IpAddr>() {
+        return Ok(ip.into());
+    }
+    text.parse().map_err(|_| format!("`{}` is not a network", escaped(text)))
+}
+
 /// Converts an IPv4-mapped network to IPv4, the form in which client addresses are compared.
 fn to_canonical(network: IpNet) -> IpNet {
     let IpNet::V6(v6) = network else { return network };
-    let mapped = v6.addr().to_ipv4_mapped().zip(v6.prefix_len().checked_sub(96));
-    mapped.and_then(|(ip, length)| IpNet::new(ip.into(), length).ok()).unwrap_or(network)
+    let Some(ip) = v6.addr().to_ipv4_mapped() else { return network };
+    let Some(prefix_len) = v6.prefix_len().checked_sub(96) else { return network };
+    IpNet::new(ip.into(), prefix_len).unwrap_or(network)
 }
 
 impl ToValue for Readers {
     fn to_value(&self) -> Option<Json> {
-        let keywords = [("all", self.all), ("private", self.private)];
-        let keywords = keywords.into_iter().filter(|(_, is_set)| *is_set);
-        let keywords = keywords.map(|(keyword, _)| keyword.to_owned());
-        Some(keywords.chain(self.networks.iter().map(ToString::to_string)).collect())
+        let mut entries = Vec::new();
+        if self.all {
+            entries.push("all".to_owned());
+        }
+        if self.private {
+            entries.push("private".to_owned());
+        }
+        entries.extend(self.networks.iter().map(ToString::to_string));
+        Some(entries.into())
     }
 }
 
@@ -82,11 +94,13 @@ impl Section<'_> {
         if self.take_empty(name, "[]") {
             return Some(Readers::default());
         }
+
         let node = self.take(name)?;
         let entries = match &node.value {
             Value::List(list) => list.as_slice(),
             _ => core::slice::from_ref(node),
         };
+
         let mut readers = Readers::default();
         for entry in entries {
             if let Err(problem) = readers.insert(&entry.value) {

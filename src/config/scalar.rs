@@ -24,13 +24,15 @@ pub fn find_invisible(text: &str) -> Option<(usize, String)> {
 /// characters.
 #[must_use]
 pub fn escaped(text: &str) -> String {
-    let is_invisible =
-        |c: char| c.is_control() || INVISIBLE_CHARS.iter().any(|(invisible, _)| *invisible == c);
-    let escape = |c: char| match is_invisible(c) {
-        true => format!("<U+{:04X}>", u32::from(c)),
-        false => c.to_string(),
-    };
-    let mut escaped: String = text.chars().take(100).map(escape).collect();
+    let mut escaped = String::new();
+    for c in text.chars().take(100) {
+        if c.is_control() || INVISIBLE_CHARS.iter().any(|(invisible, _)| *invisible == c) {
+            escaped.push_str(&format!("<U+{:04X}>", u32::from(c)));
+        } else {
+            escaped.push(c);
+        }
+    }
+
     if text.chars().nth(100).is_some() {
         escaped.push_str("...");
     }
@@ -53,21 +55,23 @@ pub fn parse_bool(text: &str) -> Option<bool> {
 /// The text is not an integer, or has a leading zero.
 pub fn parse_integer(text: &str) -> Result<i128, String> {
     let text = strip_quotes(text);
-    let invalid = || format!("`{}` is not an integer", escaped(text));
     let whole = match text.split_once('.') {
         Some((whole, zeros)) if !zeros.is_empty() && zeros.bytes().all(|byte| byte == b'0') => {
             whole
         }
         _ => text,
     };
+
     let digits = whole.trim_start_matches(['-', '+']);
-    if digits.len() > 1
-        && digits.starts_with('0')
-        && digits.bytes().all(|byte| byte.is_ascii_digit())
-    {
+    if digits.len() > 1 && digits.starts_with('0') && is_digits(digits) {
         return Err(format!("`{text}` has a leading zero, which some programs read as octal"));
     }
-    whole.parse().map_err(|_| invalid())
+
+    whole.parse().map_err(|_| format!("`{}` is not an integer", escaped(text)))
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Returns the explicit port of a URL, if it has one.
@@ -80,12 +84,10 @@ pub fn port_of(url: &Uri) -> Result<Option<u16>, String> {
     let explicit = authority.rsplit_once(host).and_then(|(_, rest)| rest.strip_prefix(':'));
     match explicit {
         None | Some("") => Ok(None),
-        Some(port) => port
-            .parse::<u16>()
-            .ok()
-            .filter(|port| *port > 0)
-            .map(Some)
-            .ok_or_else(|| format!("`{port}` is not a valid port")),
+        Some(text) => match text.parse::<u16>() {
+            Ok(0) | Err(_) => Err(format!("`{text}` is not a valid port")),
+            Ok(port) => Ok(Some(port)),
+        },
     }
 }
 
@@ -102,12 +104,14 @@ pub fn node_url(text: &str) -> Result<(Uri, u16), String> {
         Err(_) => format!("http://{text}"),
     };
     let url: Uri = full.parse().map_err(|error| format!("{error}"))?;
+
     if url.scheme_str() != Some("http") {
         return Err("only http:// is supported".to_owned());
     }
     if url.host().is_none_or(str::is_empty) {
         return Err("the host is missing".to_owned());
     }
+
     let port = port_of(&url)?.unwrap_or(DEFAULT_PORT);
     Ok((url, port))
 }
@@ -122,16 +126,19 @@ pub const MONTHS_HINT: &str = "`M` means months; write `m` for minutes";
 /// The text is not a duration, or is out of range.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = strip_quotes(text);
-    let out_of_range = || format!("{text} seconds is out of range");
     if let Ok(seconds) = text.parse::<i128>() {
-        return u64::try_from(seconds).map(Duration::from_secs).map_err(|_| out_of_range());
+        return u64::try_from(seconds)
+            .map(Duration::from_secs)
+            .map_err(|_| format!("{text} seconds is out of range"));
     }
-    let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+
     if has_month_symbol(text) {
         // Beside other capitals, as in `1H30M`, it was more likely meant as minutes.
-        let ambiguous = || format!("`{}` is not a duration: {MONTHS_HINT}", escaped(text));
-        return parse_with_units(text).ok_or_else(ambiguous);
+        return parse_with_units(text)
+            .ok_or_else(|| format!("`{}` is not a duration: {MONTHS_HINT}", escaped(text)));
     }
+
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let with_units = if is_number { format!("{text}s") } else { text.to_ascii_lowercase() };
     parse_with_units(&with_units).ok_or_else(|| format!("`{}` is not a duration", escaped(text)))
 }
@@ -145,9 +152,11 @@ pub fn has_month_symbol(text: &str) -> bool {
 /// Parses a duration with units. Huge numbers are rejected first, because humantime 2.4 panics on
 /// some of them.
 fn parse_with_units(text: &str) -> Option<Duration> {
-    let too_long = |digits: &str| digits.len() > 9;
-    let is_sane = text.len() < 64 && !text.split(|c: char| !c.is_ascii_digit()).any(too_long);
-    if is_sane { humantime::parse_duration(text.trim()).ok() } else { None }
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
+    if text.len() >= 64 || numbers.any(|digits| digits.len() > 9) {
+        return None;
+    }
+    humantime::parse_duration(text.trim()).ok()
 }
 
 /// Parses a ratio such as `1%`, `0.5 %` or `500ppm` into parts per million.
@@ -156,24 +165,26 @@ fn parse_with_units(text: &str) -> Option<Duration> {
 /// The text is not a ratio, or has no unit.
 pub fn ratio_ppm(text: &str) -> Result<u32, String> {
     let text = strip_quotes(text);
-    let read = || {
-        if let Some(ppm) = text.to_ascii_lowercase().strip_suffix("ppm") {
-            return ppm.trim_end().parse().ok();
-        }
-        let percent = text.strip_suffix('%')?.trim_end();
-        let (whole, fraction) = percent.split_once('.').unwrap_or((percent, "0"));
-        let is_digits =
-            |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        if !is_digits(whole) || !is_digits(fraction) || fraction.len() > 4 {
-            return None;
-        }
-        let fraction = format!("{fraction:0<4}").parse::<u32>().ok()?;
-        whole.parse::<u32>().ok()?.checked_mul(10_000)?.checked_add(fraction)
-    };
-    read().ok_or_else(|| match text.parse::<f64>() {
-        Ok(_) => "the unit is missing".to_owned(),
-        Err(_) => format!("`{}` is not a ratio", escaped(text)),
-    })
+    match parse_ratio(text) {
+        Some(ppm) => Ok(ppm),
+        None if text.parse::<f64>().is_ok() => Err("the unit is missing".to_owned()),
+        None => Err(format!("`{}` is not a ratio", escaped(text))),
+    }
+}
+
+fn parse_ratio(text: &str) -> Option<u32> {
+    if let Some(ppm) = text.to_ascii_lowercase().strip_suffix("ppm") {
+        return ppm.trim_end().parse().ok();
+    }
+
+    let percent = text.strip_suffix('%')?.trim_end();
+    let (whole, fraction) = percent.split_once('.').unwrap_or((percent, "0"));
+    if !is_digits(whole) || !is_digits(fraction) || fraction.len() > 4 {
+        return None;
+    }
+
+    let fraction = format!("{fraction:0<4}").parse::<u32>().ok()?;
+    whole.parse::<u32>().ok()?.checked_mul(10_000)?.checked_add(fraction)
 }
 
 #[cfg(test)]

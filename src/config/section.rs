@@ -69,13 +69,18 @@ impl<'a> Section<'a> {
         let at = node.map(|node| node.at);
         let mut section =
             Self { path, at, entries: Vec::new(), taken: Vec::new(), schema, diagnostics };
-        let Some(node) = node.filter(|node| !node.value.is_null()) else { return section };
+
+        let Some(node) = node else { return section };
+        if node.value.is_null() {
+            return section;
+        }
         if !matches!(node.value, Value::Map(_)) {
             let problem = format!("expected a mapping, got {}", node.value.kind());
             section.error("", problem, "write indented `key: value` lines below it");
             return section;
         }
         section.check_merges(&node.value);
+
         let mut seen = HashSet::new();
         for (key, value) in node.value.entries() {
             let Some(raw_name) = key.value.text() else {
@@ -84,43 +89,41 @@ impl<'a> Section<'a> {
                 diagnostics.warn(section.path.as_str(), Some(key.at), problem, remedy);
                 continue;
             };
+
             let name = trimmed(raw_name);
-            if !seen.insert(name) {
-                continue;
+            if seen.insert(name) {
+                section.check_invisible(raw_name, key.at);
+                section.entries.push((name, key.at, value));
             }
-            if let Some((offset, invisible)) = find_invisible(raw_name) {
-                let at = Position { column: key.at.column + offset as u64, ..key.at };
-                let key = section.key_path(name);
-                match offset {
-                    // YAML does not count an invisible character as indentation, so the key ends up
-                    // in the wrong mapping.
-                    0 => diagnostics.error(
-                        key,
-                        Some(at),
-                        format!("indented with a {invisible}"),
-                        "indent with plain spaces",
-                    ),
-                    _ => diagnostics.warn(
-                        key,
-                        Some(at),
-                        format!("the key contains a {invisible}"),
-                        "retype it",
-                    ),
-                }
-            }
-            section.entries.push((name, key.at, value));
         }
         section
+    }
+
+    /// Reports an invisible character in the key that starts at `key_at`.
+    fn check_invisible(&self, raw_name: &str, key_at: Position) {
+        let Some((offset, invisible)) = find_invisible(raw_name) else { return };
+        let at = Some(Position { column: key_at.column + offset as u64, ..key_at });
+        let key = self.key_path(trimmed(raw_name));
+
+        if offset == 0 {
+            // YAML does not count an invisible character as indentation, so the key ends up in the
+            // wrong mapping.
+            let problem = format!("indented with a {invisible}");
+            self.diagnostics.error(key, at, problem, "indent with plain spaces");
+        } else {
+            self.diagnostics.warn(key, at, format!("the key contains a {invisible}"), "retype it");
+        }
     }
 
     /// Reports each `<<` that merges nothing, usually because the `*` of an alias is missing.
     fn check_merges(&self, map: &Value) {
         let Value::Map(entries) = map else { return };
-        for (_, source) in entries
-            .iter()
-            .filter(|(key, source)| key.value.is("<<") && !source.value.is_mergeable())
-        {
-            let anchor = source.value.text().map_or_else(|| "NAME".to_owned(), escaped);
+        for (key, source) in entries.iter() {
+            if !key.value.is("<<") || source.value.is_mergeable() {
+                continue;
+            }
+
+            let anchor = escaped(source.value.text().unwrap_or("NAME"));
             let problem = "`<<` takes an alias of a mapping, or a list of such aliases";
             self.diagnostics.error(
                 self.key_path("<<"),
@@ -148,8 +151,10 @@ impl<'a> Section<'a> {
     }
 
     fn position(&self, name: &str) -> Option<Position> {
-        let taken = self.taken.iter().find(|taken| taken.name == name).map(|taken| taken.at);
-        if name.is_empty() { self.at } else { taken }
+        if name.is_empty() {
+            return self.at;
+        }
+        self.taken.iter().find(|taken| taken.name == name).map(|taken| taken.at)
     }
 
     /// Returns the position of a key's value if the key was taken and its value was valid.
@@ -175,7 +180,7 @@ impl<'a> Section<'a> {
     /// Takes the value of a key. A null value counts as missing.
     pub(super) fn take(&mut self, name: &str) -> Option<&'a Node> {
         let (_, node) = self.take_entry(name)?;
-        (!node.value.is_null()).then_some(node)
+        if node.value.is_null() { None } else { Some(node) }
     }
 
     /// Takes a key, returning its position and its value, even if that is null.
@@ -189,8 +194,9 @@ impl<'a> Section<'a> {
     /// Discards a key with a warning if its value must be meant for another program that shares the
     /// file.
     pub(super) fn skip_if_foreign(&mut self, name: &str, is_ours: impl Fn(&Value) -> bool) {
-        let is_foreign = |value: &Value| !value.is_null() && !is_ours(value);
-        if self.peek(name).is_some_and(is_foreign)
+        if let Some(value) = self.peek(name)
+            && !value.is_null()
+            && !is_ours(value)
             && let Some((at, node)) = self.take_entry(name)
         {
             let problem = match node.value.text() {
@@ -228,55 +234,60 @@ impl<'a> Section<'a> {
     /// Elsewhere, a key that resembles none of ours only draws a warning: it may belong to a later
     /// release, and must not prevent this one from starting.
     pub(super) fn finish(&mut self, group: &str) {
+        for (name, at, node) in self.take_remaining() {
+            self.report_unknown_key(group, name, at, &node.value);
+        }
+    }
+
+    fn report_unknown_key(&self, group: &str, name: &str, at: Position, value: &Value) {
         let is_shared = group == keys::TOP || group == keys::HOST;
         let diagnostics = self.diagnostics;
-        for (name, at, node) in self.take_remaining() {
-            if is_shared && diagnostics.is_foreign(name) {
-                diagnostics.ignore(self.key_path(name), name);
-                continue;
+        let key = self.key_path(name);
+        let at = Some(at);
+        if is_shared && diagnostics.is_foreign(name) {
+            diagnostics.ignore(key, name);
+            return;
+        }
+
+        let max_edits = if !is_shared {
+            3
+        } else if group == keys::HOST && name.len() <= 5 {
+            1
+        } else {
+            2
+        };
+        let remedy = match self.schema.suggest(group, name, value, max_edits) {
+            Some(Suggestion::Joined(known_key)) => {
+                let (problem, remedy) = explain_joined(known_key, name);
+                diagnostics.error(self.key_path(known_key), at, problem, remedy);
+                return;
             }
-            let max_edits = match name.len() {
-                _ if !is_shared => 3,
-                ..=5 if group == keys::HOST => 1,
-                _ => 2,
-            };
-            let (key, at) = (self.key_path(name), Some(at));
-            let remedy = match self.schema.suggest(group, name, &node.value, max_edits) {
-                Some(Suggestion::Joined(known_key)) => {
-                    let (problem, remedy) = explain_joined(known_key, name);
-                    diagnostics.error(self.key_path(known_key), at, problem, remedy);
-                    continue;
-                }
-                Some(Suggestion::Misplaced(place)) => format!("did you mean {place}?"),
-                Some(Suggestion::Misspelt(known_key)) => format!("did you mean `{known_key}`?"),
-                None if is_shared => {
-                    diagnostics.ignore(key, name);
-                    continue;
-                }
-                // Inside braces, `1,5` parses as the value 1 followed by the key `5`.
-                None if name.starts_with(|c: char| c.is_ascii_digit()) => {
-                    diagnostics.error(
-                        key,
-                        at,
-                        "expected a key, got a number",
-                        "use a decimal point, as in 1.5",
-                    );
-                    continue;
-                }
-                None => {
-                    let remedy =
-                        format!("this version supports {}", self.schema.keys_of(group).join(", "));
-                    diagnostics.warn(key, at, "unknown key, ignored", remedy);
-                    continue;
-                }
-            };
-            match is_shared {
-                true if name == "key_file" => {
-                    diagnostics.warn(key, at, "ignored here, so nothing is encrypted", remedy);
-                }
-                true => diagnostics.warn(key, at, "ignored here", remedy),
-                false => diagnostics.error(key, at, "unknown key", remedy),
+            Some(Suggestion::Misplaced(place)) => format!("did you mean {place}?"),
+            Some(Suggestion::Misspelt(known_key)) => format!("did you mean `{known_key}`?"),
+            None if is_shared => {
+                diagnostics.ignore(key, name);
+                return;
             }
+            // Inside braces, `1,5` parses as the value 1 followed by the key `5`.
+            None if name.starts_with(|c: char| c.is_ascii_digit()) => {
+                let remedy = "use a decimal point, as in 1.5";
+                diagnostics.error(key, at, "expected a key, got a number", remedy);
+                return;
+            }
+            None => {
+                let remedy =
+                    format!("this version supports {}", self.schema.keys_of(group).join(", "));
+                diagnostics.warn(key, at, "unknown key, ignored", remedy);
+                return;
+            }
+        };
+
+        if !is_shared {
+            diagnostics.error(key, at, "unknown key", remedy);
+        } else if name == "key_file" {
+            diagnostics.warn(key, at, "ignored here, so nothing is encrypted", remedy);
+        } else {
+            diagnostics.warn(key, at, "ignored here", remedy);
         }
     }
 
@@ -296,26 +307,16 @@ impl<'a> Section<'a> {
         let node = self.take(name)?;
         let Some(text) = node.value.text() else {
             let problem = format!("expected a string, got {}", node.value.kind());
-            let inner = node.value.entries();
-            // An unrendered template such as `{{ address }}` parses as a mapping whose key is a
-            // mapping.
-            let is_template = inner.iter().any(|(key, _)| matches!(key.value, Value::Map(_)));
-            let inner = inner.iter().find_map(|(_, value)| value.value.text());
-            let remedy = match is_template {
-                true => "render the template first".to_owned(),
-                false => {
-                    let value = inner.map_or("VALUE".to_owned(), escaped);
-                    format!("write it on one line: `{name}: {value}`")
-                }
-            };
-            self.error(name, problem, remedy);
+            self.error(name, problem, non_scalar_remedy(name, &node.value));
             return None;
         };
+
         if text.contains(REPLACEMENT) {
             let problem = format!("`{}` contains an undecodable character", escaped(text));
             self.error(name, problem, "save the file as UTF-8");
             return None;
         }
+
         if let Some((_, invisible)) = find_invisible(text) {
             // An invisible character can make two strings differ although they look the same.
             self.warn(name, format!("`{}` contains a {invisible}", escaped(text)), "retype it");
@@ -323,6 +324,7 @@ impl<'a> Section<'a> {
         if text.contains("${") {
             self.warn(name, format!("`{}` is taken literally", escaped(text)), NO_VARIABLES);
         }
+
         self.accept(text)
     }
 
@@ -332,8 +334,13 @@ impl<'a> Section<'a> {
         name: &str,
         read: impl FnOnce(&'a str) -> Result<T, (String, &'static str)>,
     ) -> Option<T> {
-        let read = read(self.text(name)?);
-        read.map_err(|(problem, remedy)| self.error(name, problem, remedy)).ok()
+        match read(self.text(name)?) {
+            Ok(value) => Some(value),
+            Err((problem, remedy)) => {
+                self.error(name, problem, remedy);
+                None
+            }
+        }
     }
 
     /// Takes one of a fixed set of keywords. `read` receives it in lower case.
@@ -343,8 +350,10 @@ impl<'a> Section<'a> {
         read: impl FnOnce(&str) -> Option<T>,
         remedy: &'static str,
     ) -> Option<T> {
-        let problem = |text| (format!("invalid value `{text}`"), remedy);
-        self.parse_with(name, |text| read(&text.to_ascii_lowercase()).ok_or_else(|| problem(text)))
+        self.parse_with(name, |text| {
+            read(&text.to_ascii_lowercase())
+                .ok_or_else(|| (format!("invalid value `{text}`"), remedy))
+        })
     }
 
     /// Takes a scalar and parses its text, regardless of its YAML type. `expected` names the type
@@ -357,8 +366,12 @@ impl<'a> Section<'a> {
         read: impl FnOnce(&str) -> Result<T, String>,
     ) -> Option<T> {
         let node = self.take(name)?;
-        let not_scalar = || Err(format!("expected {expected}, got {}", node.value.kind()));
-        match node.value.text().map_or_else(not_scalar, read) {
+        let parsed = match node.value.text() {
+            Some(text) => read(text),
+            None => Err(format!("expected {expected}, got {}", node.value.kind())),
+        };
+
+        match parsed {
             Ok(value) => self.accept(value),
             Err(problem) => {
                 self.error(name, problem, remedy);
@@ -375,8 +388,10 @@ impl<'a> Section<'a> {
         let remedy = format!("use an integer from {} to {}", range.start(), range.end());
         self.scalar(name, "an integer", remedy, |text| {
             let number = parse_integer(text)?;
-            let in_range = T::try_from(number).ok().filter(|number| range.contains(number));
-            in_range.ok_or_else(|| format!("{number} is out of range"))
+            match T::try_from(number) {
+                Ok(value) if range.contains(&value) => Ok(value),
+                _ => Err(format!("{number} is out of range")),
+            }
         })
     }
 
@@ -393,17 +408,21 @@ impl<'a> Section<'a> {
         name: &str,
         range: RangeInclusive<Duration>,
     ) -> Option<Duration> {
-        let (low, high) = (format_duration(*range.start()), format_duration(*range.end()));
+        let low = format_duration(*range.start());
+        let high = format_duration(*range.end());
         let remedy = format!(
             "use a duration from {low} to {high}, in seconds or with a unit (250ms, 1.5s, 2m)"
         );
+
         self.scalar(name, "a duration", remedy, |text| {
             let duration = scalar::parse_duration(text)?;
-            let in_range = range.contains(&duration).then_some(duration);
-            in_range.ok_or_else(|| match scalar::has_month_symbol(text) {
-                true => format!("{} is out of range: {}", text.trim(), scalar::MONTHS_HINT),
-                false => format!("{} is out of range", format_duration(duration)),
-            })
+            if range.contains(&duration) {
+                Ok(duration)
+            } else if scalar::has_month_symbol(text) {
+                Err(format!("{} is out of range: {}", text.trim(), scalar::MONTHS_HINT))
+            } else {
+                Err(format!("{} is out of range", format_duration(duration)))
+            }
         })
     }
 
@@ -414,10 +433,13 @@ impl<'a> Section<'a> {
         name: &str,
         range: RangeInclusive<Duration>,
     ) -> Option<Duration> {
-        let number =
-            self.peek(name).and_then(Value::text).and_then(|text| parse_integer(text).ok());
+        let written = self.peek(name).and_then(Value::text);
         let duration = self.duration(name, range)?;
-        if let Some(number) = number.filter(|_| duration > minutes(5)) {
+
+        if duration > minutes(5)
+            && let Some(written) = written
+            && let Ok(number) = parse_integer(written)
+        {
             let text = format_duration(duration);
             let problem = format!("{number} is read as seconds, which is {text}");
             let text = text.replace(' ', "");
@@ -439,7 +461,10 @@ impl<'a> Section<'a> {
         );
         self.scalar(name, "a ratio", remedy, |text| {
             let ratio = scalar::ratio_ppm(text)?;
-            range.contains(&ratio).then_some(ratio).ok_or_else(|| format!("{text} is out of range"))
+            if !range.contains(&ratio) {
+                return Err(format!("{text} is out of range"));
+            }
+            Ok(ratio)
         })
     }
 
@@ -470,10 +495,25 @@ impl<'a> Section<'a> {
     pub(super) fn path(&mut self, name: &str) -> Option<PathBuf> {
         self.parse_with(name, |text| {
             let path = PathBuf::from(trimmed(text));
-            let problem = || format!("`{}` is a relative path", escaped(text));
-            path.is_absolute().then_some(path).ok_or_else(|| (problem(), "use an absolute path"))
+            if !path.is_absolute() {
+                let problem = format!("`{}` is a relative path", escaped(text));
+                return Err((problem, "use an absolute path"));
+            }
+            Ok(path)
         })
     }
+}
+
+/// Returns the remedy for a list or a mapping where the key `name` takes a scalar.
+fn non_scalar_remedy(name: &str, value: &Value) -> String {
+    let entries = value.entries();
+    // An unrendered template such as `{{ address }}` parses as a mapping whose key is a mapping.
+    if entries.iter().any(|(key, _)| matches!(key.value, Value::Map(_))) {
+        return "render the template first".to_owned();
+    }
+
+    let inner = entries.iter().find_map(|(_, value)| value.value.text()).unwrap_or("VALUE");
+    format!("write it on one line: `{name}: {}`", escaped(inner))
 }
 
 /// Reports every duplicate key, including those in other programs' sections. The parser limits the
@@ -491,45 +531,46 @@ fn check_duplicates_in(
     schema: &Schema,
     diagnostics: &Diagnostics,
 ) {
-    let child_path =
-        |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
     match &node.value {
         Value::List(list) if visited.insert(Rc::as_ptr(list).cast()) => {
-            list.iter()
-                .for_each(|item| check_duplicates_in(path, item, visited, schema, diagnostics));
+            for item in list.iter() {
+                check_duplicates_in(path, item, visited, schema, diagnostics);
+            }
         }
         Value::Map(map) if visited.insert(Rc::as_ptr(map).cast()) => {
             let mut first_positions: BTreeMap<&str, Position> = BTreeMap::new();
             for (key, value) in map.iter() {
-                // For compatibility, other programs' sections may repeat numeric keys.
-                let is_number =
-                    matches!(&key.value, Value::Plain(text) if text.parse::<i128>().is_ok());
-                let name = key
-                    .value
-                    .text()
-                    .filter(|_| !is_number || [keys::TOP, "hosts", "forward"].contains(&path));
-                // Other programs' sections may also repeat `<<`.
-                let Some(name) = name.filter(|name| *name != "<<" || is_our_section(path, schema))
-                else {
+                let Some(name) = unique_name(&key.value, path, schema) else {
                     check_duplicates_in(path, value, visited, schema, diagnostics);
                     continue;
                 };
+
+                let child_path =
+                    if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
                 if let Some(first) = first_positions.get(name) {
                     let problem = format!("duplicate key, first defined on line {}", first.line);
-                    diagnostics.error(
-                        child_path(name),
-                        Some(key.at),
-                        problem,
-                        "remove one of them",
-                    );
+                    diagnostics.error(&child_path, Some(key.at), problem, "remove one of them");
                 } else {
                     first_positions.insert(name, key.at);
                 }
-                check_duplicates_in(&child_path(name), value, visited, schema, diagnostics);
+                check_duplicates_in(&child_path, value, visited, schema, diagnostics);
             }
         }
         _ => {}
     }
+}
+
+/// Returns the name of `key` if it must be unique in the mapping at `path`.
+fn unique_name<'a>(key: &'a Value, path: &str, schema: &Schema) -> Option<&'a str> {
+    // For compatibility, other programs' sections may repeat numeric keys and `<<`.
+    let is_number = matches!(key, Value::Plain(text) if text.parse::<i128>().is_ok());
+    if is_number && ![keys::TOP, "hosts", "forward"].contains(&path) {
+        return None;
+    }
+    if key.is("<<") && !is_our_section(path, schema) {
+        return None;
+    }
+    key.text()
 }
 
 fn is_our_section(path: &str, schema: &Schema) -> bool {

@@ -20,6 +20,7 @@ impl Config {
         let hosts = self.hosts.iter().map(|(id, host)| (id.to_string(), host.to_value(&self.http)));
         let retired =
             self.retired.iter().map(|id| (id.to_string(), json!({ "p2p_enabled": false })));
+
         collect_present([
             ("cluster", Some(json!(self.cluster))),
             ("voters", Some(self.voters.iter().map(|id| id.as_str()).collect())),
@@ -42,31 +43,40 @@ impl Config {
 
 impl Host {
     fn to_value(&self, default: &HttpConfig) -> Value {
-        let addresses = self.address_list();
-        let default_wait = Bind::default_wait([self.bind, self.http_bind]);
         // Omit values that match their defaults.
-        let port = (self.http_port != default.port.unwrap_or(self.port)).then_some(self.http_port);
-        let bind = self.http_bind.filter(|_| self.http_bind != default.bind.or(self.bind));
+        let mut http = HttpConfig::defaults();
+        if self.http_port != default.port.unwrap_or(self.port) {
+            http.port = Some(self.http_port);
+        }
+        if self.http_bind != default.bind.or(self.bind) {
+            http.bind = self.http_bind;
+        }
+        let default_wait = Bind::default_wait([self.bind, self.http_bind]);
+        let bind_wait = if self.bind_wait == default_wait { None } else { Some(self.bind_wait) };
+
         // List the addressing keys first.
         let mut declared = self.keys();
         let mut keys = collect_present([
-            (
-                "address",
-                match addresses.as_slice() {
-                    _ if self.omits_address => None,
-                    [] => Some(json!(self.address.to_string())),
-                    _ => Some(json!(addresses)),
-                },
-            ),
+            ("address", self.address_value()),
             ("tailscale_ip", self.tailscale_ip.to_value()),
             ("port", declared.shift_remove("port")),
             ("bind", declared.shift_remove("bind")),
-            ("bind_wait", self.bind_wait.to_value().filter(|_| self.bind_wait != default_wait)),
-            ("http", non_empty(HttpConfig { port, bind, ..HttpConfig::defaults() }.keys())),
+            ("bind_wait", bind_wait.to_value()),
+            ("http", non_empty(http.keys())),
             ("priority", self.priority.to_value()),
         ]);
         keys.extend(declared);
         keys.into()
+    }
+
+    fn address_value(&self) -> Option<Value> {
+        if self.omits_address {
+            return None;
+        }
+        match self.address_list().as_slice() {
+            [] => Some(json!(self.address.to_string())),
+            addresses => Some(json!(addresses)),
+        }
     }
 }
 
@@ -82,5 +92,5 @@ impl ToValue for HostPriority {
 
 /// Converts `keys` to a mapping, or returns `None` if it is empty.
 fn non_empty(keys: Map<String, Value>) -> Option<Value> {
-    (!keys.is_empty()).then_some(Value::Object(keys))
+    if keys.is_empty() { None } else { Some(Value::Object(keys)) }
 }

@@ -31,41 +31,58 @@ impl Config {
     /// Returns one digest for each of [`SECTIONS`].
     #[must_use]
     pub fn settings_digests(&self) -> Vec<u32> {
-        let defaults = parse("voters: [x]").map(|loaded| loaded.config.to_map());
-        let (defaults, mut settings) = (defaults.unwrap_or_default(), self.to_map());
-        let digest = |section: &str| {
+        let defaults =
+            parse("voters: [x]").map(|loaded| loaded.config.to_map()).unwrap_or_default();
+        let mut settings = self.to_map();
+
+        let mut digests = Vec::new();
+        for section in SECTIONS {
             let mut value = settings.remove(section).unwrap_or_default();
             if let Value::Object(keys) = &mut value {
-                match section {
-                    "hosts" => keep_host_keys(keys),
-                    "election" if !self.explicit_keys.lease_memory => {
-                        keys.shift_remove("lease_memory");
-                    }
-                    "membership" => drop(keys.shift_remove("open")),
-                    _ => {}
-                }
-                // Drop keys that have their default, so that a key added by a later release changes
-                // the digest only once it is set.
-                let default = |key: &str| defaults.get(section)?.get(key);
-                keys.retain(|key, value| default(key) != Some(value));
+                self.keep_compared_keys(section, keys, defaults.get(section));
                 if keys.is_empty() {
                     value = Value::Null;
                 }
             }
+
             value.sort_all_objects();
             let hash = fnv1a(value.to_string().bytes());
-            (hash ^ (hash >> 32)) as u32
-        };
-        SECTIONS.map(digest).to_vec()
+            digests.push((hash ^ (hash >> 32)) as u32);
+        }
+        digests
+    }
+
+    /// Reduces the `keys` of a section to those that its digest covers.
+    fn keep_compared_keys(
+        &self,
+        section: &str,
+        keys: &mut Map<String, Value>,
+        defaults: Option<&Value>,
+    ) {
+        match section {
+            "hosts" => keep_host_keys(keys),
+            "election" if !self.explicit_keys.lease_memory => {
+                keys.shift_remove("lease_memory");
+            }
+            "membership" => {
+                keys.shift_remove("open");
+            }
+            _ => {}
+        }
+
+        // Drop keys that have their default, so that a key added by a later release changes the
+        // digest only once it is set.
+        if let Some(defaults) = defaults {
+            keys.retain(|key, value| defaults.get(key) != Some(value));
+        }
     }
 }
 
 fn keep_host_keys(hosts: &mut Map<String, Value>) {
     hosts.retain(|_, host| {
-        host.as_object_mut().is_some_and(|keys| {
-            keys.retain(|key, _| HOST_KEYS.contains(&key.as_str()));
-            !keys.is_empty()
-        })
+        let Value::Object(keys) = host else { return false };
+        keys.retain(|key, _| HOST_KEYS.contains(&key.as_str()));
+        !keys.is_empty()
     });
 }
 

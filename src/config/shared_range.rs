@@ -8,6 +8,7 @@
 
 use core::net::IpAddr;
 use ipnet::IpNet;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::libc::ARPHRD_ETHER;
 use std::env;
 
@@ -90,27 +91,34 @@ pub fn is_tailscale_installed() -> bool {
 /// Returns the addresses that `tailscaled` has assigned to its tun device.
 #[must_use]
 pub fn tun_addresses() -> Vec<IpAddr> {
-    let on_tun =
-        local_addrs::all().into_iter().filter(|local| local.interface.starts_with("tailscale"));
-    on_tun.map(|local| local.ip).filter(|ip| in_tailscale_range(*ip)).collect()
+    local_addrs::all()
+        .into_iter()
+        .filter(|local| local.interface.starts_with("tailscale") && in_tailscale_range(local.ip))
+        .map(|local| local.ip)
+        .collect()
 }
 
 fn ethernet_addresses() -> Vec<IpNet> {
-    let entries: Vec<_> = nix::ifaddrs::getifaddrs().into_iter().flatten().collect();
-    let hardware_type = |name: &str| {
-        let mut entries = entries.iter().filter(|entry| entry.interface_name == name);
-        entries.find_map(|entry| Some(entry.address?.as_link_addr()?.hatype()))
-    };
-    let addresses = entries.iter().filter_map(|entry| {
-        let ip = entry.address?.as_sockaddr_in()?.ip().into();
-        // An address may have a label such as `eth0:1`.
-        let interface = entry.interface_name.split(':').next()?;
-        if !in_tailscale_range(ip) || hardware_type(interface)? != ARPHRD_ETHER {
-            return None;
-        }
-        IpNet::with_netmask(ip, entry.netmask?.as_sockaddr_in()?.ip().into()).ok()
-    });
-    addresses.collect()
+    let entries: Vec<_> = getifaddrs().into_iter().flatten().collect();
+    entries.iter().filter_map(|entry| ethernet_address(entry, &entries)).collect()
+}
+
+/// Returns the address of `entry` if it is in the range and on an Ethernet interface.
+fn ethernet_address(entry: &InterfaceAddress, entries: &[InterfaceAddress]) -> Option<IpNet> {
+    let ip = entry.address?.as_sockaddr_in()?.ip().into();
+    // An address may have a label such as `eth0:1`.
+    let interface = entry.interface_name.split(':').next()?;
+    if !in_tailscale_range(ip) || hardware_type(interface, entries)? != ARPHRD_ETHER {
+        return None;
+    }
+    IpNet::with_netmask(ip, entry.netmask?.as_sockaddr_in()?.ip().into()).ok()
+}
+
+fn hardware_type(interface: &str, entries: &[InterfaceAddress]) -> Option<u16> {
+    entries
+        .iter()
+        .filter(|entry| entry.interface_name == interface)
+        .find_map(|entry| Some(entry.address?.as_link_addr()?.hatype()))
 }
 
 impl Host {
@@ -118,14 +126,19 @@ impl Host {
     /// Tailscale. That takes precedence over the routes.
     #[must_use]
     pub fn declares_tailscale(&self, ip: IpAddr) -> bool {
-        // A host name may resolve to any address except the literal one in `address`.
-        let names_ip = |text: &str| match text.parse::<IpAddr>() {
+        if !in_tailscale_range(ip) {
+            return false;
+        }
+        if self.bind == Some(Bind::Tailscale) {
+            return true;
+        }
+
+        let Some(declared) = &self.tailscale_ip else { return false };
+        match declared.parse::<IpAddr>() {
             Ok(declared) => declared == ip,
+            // A host name may resolve to any address except the literal one in `address`.
             Err(_) => self.address.ip() != Some(ip),
-        };
-        in_tailscale_range(ip)
-            && (self.bind == Some(Bind::Tailscale)
-                || self.tailscale_ip.as_deref().is_some_and(names_ip))
+        }
     }
 }
 

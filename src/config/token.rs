@@ -35,7 +35,8 @@ impl Token {
     /// Returns whether `presented` matches the token, in constant time.
     #[must_use]
     pub fn matches(&self, presented: &[u8]) -> bool {
-        let (text, inner) = (self.0.as_str(), self.unquoted());
+        let text = self.0.as_str();
+        let inner = self.unquoted();
         let is_inner =
             inner.as_bytes().ct_eq(presented) & Choice::from(u8::from(!inner.is_empty()));
         (text.as_bytes().ct_eq(presented) | is_inner).into()
@@ -84,8 +85,11 @@ pub fn find(env: &Env) -> Result<Option<Token>, TokenError> {
 /// that a token imposes on local users.
 #[must_use]
 pub fn is_empty(env: &Env) -> bool {
-    let token = find_even_if_blank(env);
-    token.is_ok_and(|token| token.map_or(env.has_empty_token_variable, |token| token.is_blank()))
+    match find_even_if_blank(env) {
+        Ok(Some(token)) => token.is_blank(),
+        Ok(None) => env.has_empty_token_variable,
+        Err(_) => false,
+    }
 }
 
 fn find_even_if_blank(env: &Env) -> Result<Option<Token>, TokenError> {
@@ -109,10 +113,14 @@ pub fn find_for_client() -> Result<Option<Token>, TokenError> {
 /// # Errors
 /// The token is invalid.
 pub fn find_read_token(env: &Env) -> Result<Option<Token>, String> {
-    let invalid =
-        || format!("{READ_VARIABLE} must be one word of at most 512 visible ASCII characters");
-    let token = env.read_token.as_deref().map(|text| Token::new(text).ok_or_else(invalid));
-    Ok(token.transpose()?.filter(|token| !token.is_blank()))
+    let Some(text) = &env.read_token else { return Ok(None) };
+    match Token::new(text) {
+        Some(token) if token.is_blank() => Ok(None),
+        Some(token) => Ok(Some(token)),
+        None => {
+            Err(format!("{READ_VARIABLE} must be one word of at most 512 visible ASCII characters"))
+        }
+    }
 }
 
 /// Returns warnings about tokens that are empty or easy to guess.
@@ -124,23 +132,28 @@ pub fn warnings(env: &Env) -> Vec<String> {
              send commands, through the Unix socket: set {VARIABLE} or {VARIABLE}_FILE, or remove the empty variable"
         )];
     }
+
     let value = env.token.as_deref().map(strip_quotes);
     if value.is_some_and(|value| value.starts_with('/') && Path::new(value).is_file()) {
         return vec![format!(
             "{VARIABLE} is set to a file path, so the path itself is the admin token; to read the token from that file, set {VARIABLE}_FILE instead"
         )];
     }
+
     let tokens =
         [("admin", find(env).ok().flatten()), ("read", find_read_token(env).ok().flatten())];
-    let is_short = |token: &Token| token.0.as_str().len() < MIN_SAFE_LENGTH;
-    let short = tokens.into_iter().filter(|(_, token)| token.as_ref().is_some_and(is_short));
-    let warning = |(kind, _)| {
-        format!(
-            "the {kind} token is shorter than {MIN_SAFE_LENGTH} characters and may be guessed: generate one with \
-             `openssl rand -hex 16`"
-        )
-    };
-    short.map(warning).collect()
+    let mut warnings = Vec::new();
+    for (kind, token) in tokens {
+        if let Some(token) = token
+            && token.0.as_str().len() < MIN_SAFE_LENGTH
+        {
+            warnings.push(format!(
+                "the {kind} token is shorter than {MIN_SAFE_LENGTH} characters and may be guessed: generate one with \
+                 `openssl rand -hex 16`"
+            ));
+        }
+    }
+    warnings
 }
 
 #[cfg(test)]

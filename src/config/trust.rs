@@ -27,46 +27,78 @@ use super::{Config, Env, Probe};
 pub fn may_run_hooks(config: &Config, flag: Option<&Path>, env: &Env) -> Result<(), ConfigErrors> {
     let runs_check =
         config.health.as_ref().is_some_and(|check| matches!(check.probe, Probe::Command(_)));
-    let runs_something = runs_check || !config.hooks.is_empty();
-    let Some(path) = config.path.as_deref().filter(|_| runs_something) else { return Ok(()) };
-    let refused = |cause: String, remedy: String| {
-        let problem =
-            format!("{cause}, so another user could make this node run arbitrary commands");
-        let key = if config.hooks.is_empty() { "health" } else { "hooks" };
-        let error = ConfigError { key: key.to_owned(), at: None, problem, remedy };
-        Err(ConfigErrors { path: Some(path.to_owned()), errors: vec![error], omitted_count: 0 })
-    };
+    if !runs_check && config.hooks.is_empty() {
+        return Ok(());
+    }
+    let Some(path) = &config.path else { return Ok(()) };
+
+    let is_explicit = flag.is_some() || env.config.is_some();
+    let Err(Untrusted { cause, remedy }) = check_file(path, is_explicit) else { return Ok(()) };
+
+    let problem = format!("{cause}, so another user could make this node run arbitrary commands");
+    let key = if config.hooks.is_empty() { "health" } else { "hooks" };
+    let error = ConfigError { key: key.to_owned(), at: None, problem, remedy };
+    Err(ConfigErrors { path: Some(path.clone()), errors: vec![error], omitted_count: 0 })
+}
+
+/// Why another user could have written a file, and how to prevent that.
+struct Untrusted {
+    cause: String,
+    remedy: String,
+}
+
+fn check_file(path: &Path, is_explicit: bool) -> Result<(), Untrusted> {
     let own_uid = geteuid().as_raw();
-    if flag.is_none() && env.config.is_none() && path.is_relative() {
-        let link_and_target = |path| [fs::symlink_metadata(path), fs::metadata(path)];
-        let owners =
-            path.ancestors().flat_map(link_and_target).flatten().map(|metadata| metadata.uid());
-        if let Some(owner) = owners.into_iter().find(|owner| ![0, own_uid].contains(owner)) {
-            let remedy = "if you trust the file, specify it with --config".to_owned();
-            return refused(format!("{} belongs to user {owner}", path.display()), remedy);
+    if !is_explicit && path.is_relative() {
+        check_owners(path, own_uid)?;
+    }
+    check_permissions(path, own_uid)
+}
+
+/// Checks that each component of `path` belongs to this user or root.
+fn check_owners(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
+    for ancestor in path.ancestors() {
+        let link_and_target = [fs::symlink_metadata(ancestor), fs::metadata(ancestor)];
+        for metadata in link_and_target.iter().flatten() {
+            let owner = metadata.uid();
+            if owner != 0 && owner != own_uid {
+                return Err(Untrusted {
+                    cause: format!("{} belongs to user {owner}", path.display()),
+                    remedy: "if you trust the file, specify it with --config".to_owned(),
+                });
+            }
         }
     }
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let (users, groups) = (read("/etc/passwd"), read("/etc/group"));
+    Ok(())
+}
+
+/// Checks that `path` and its parent directories are writable only by their owners.
+fn check_permissions(path: &Path, own_uid: u32) -> Result<(), Untrusted> {
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+
     // If the path is a symlink, check the parent directories of both the link and its target.
     let ends = [std::path::absolute(path), fs::canonicalize(path)];
     for path in ends.iter().flatten().flat_map(|end| end.ancestors()) {
         let Ok(metadata) = fs::metadata(path) else { continue };
-        let mode = metadata.mode();
-        let group = metadata.gid();
-        let display_path = path.display();
         if is_safe(path, &metadata) {
             continue;
         }
-        if mode & 0o002 != 0 {
-            return refused(
-                format!("{display_path} is world-writable"),
-                format!("chmod o-w {display_path}"),
-            );
+
+        let path = path.display();
+        if metadata.mode() & 0o002 != 0 {
+            return Err(Untrusted {
+                cause: format!("{path} is world-writable"),
+                remedy: format!("chmod o-w {path}"),
+            });
         }
+
+        let group = metadata.gid();
         if !is_private(group, &[0, own_uid, metadata.uid()], &users, &groups) {
-            let cause = format!("{display_path} is writable by group {group}");
-            return refused(cause, format!("chmod g-w {display_path}"));
+            return Err(Untrusted {
+                cause: format!("{path} is writable by group {group}"),
+                remedy: format!("chmod g-w {path}"),
+            });
         }
     }
     Ok(())
@@ -76,11 +108,9 @@ pub fn may_run_hooks(config: &Config, flag: Option<&Path>, env: &Env) -> Result<
 /// directory, or is on a read-only mount.
 fn is_safe(path: &Path, metadata: &Metadata) -> bool {
     const STICKY: u32 = 0o1000;
-    let is_read_only =
-        || statvfs(path).is_ok_and(|mounted| mounted.f_flag.contains(StatVfsMountFlags::RDONLY));
     metadata.mode() & 0o022 == 0
         || (metadata.is_dir() && metadata.mode() & STICKY != 0)
-        || is_read_only()
+        || statvfs(path).is_ok_and(|mounted| mounted.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 /// The service's user account, which the package and `setup` create.
@@ -92,31 +122,43 @@ pub const SERVICE_USER: &str = "ringrift-p2p";
 /// This machine has no such user.
 pub fn uid_and_gid(user: &str) -> io::Result<(u32, u32)> {
     let users = fs::read_to_string("/etc/passwd")?;
-    let entry = users_in(&users).find(|(name, ..)| *name == user);
-    let not_found = || io::Error::other(format!("user {user} does not exist"));
-    entry.map(|(_, id, group)| (id, group)).ok_or_else(not_found)
+    let Some((_, uid, gid)) = users_in(&users).find(|(name, ..)| *name == user) else {
+        return Err(io::Error::other(format!("user {user} does not exist")));
+    };
+    Ok((uid, gid))
 }
 
 /// Parses `/etc/passwd` into names, UIDs and primary GIDs.
 fn users_in(text: &str) -> impl Iterator<Item = (&str, u32, u32)> {
     text.lines().filter_map(|line| {
         let mut fields = line.split(':');
-        Some((fields.next()?, fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?))
+        let name = fields.next()?;
+        let uid = fields.nth(1)?.parse().ok()?;
+        let gid = fields.next()?.parse().ok()?;
+        Some((name, uid, gid))
     })
 }
 
 /// Returns whether all members of `group` are `trusted` users. A group that is not in `/etc/group`
 /// is assumed to be the private group of the user with the same ID.
 fn is_private(group: u32, trusted: &[u32], users: &str, groups: &str) -> bool {
-    let users: Vec<_> = users_in(users).collect();
-    let listed = groups.lines().find_map(|line| {
-        let mut fields = line.split(':').skip(2);
-        (fields.next()?.parse() == Ok(group)).then(|| fields.next().unwrap_or_default())
-    });
-    let Some(members) = listed else { return trusted.contains(&group) };
-    let members: Vec<&str> = members.split(',').collect();
-    let is_member = |(name, _, gid): &&(&str, u32, u32)| *gid == group || members.contains(name);
-    users.iter().filter(is_member).all(|(_, id, _)| trusted.contains(id))
+    let Some(members) = listed_members(group, groups) else { return trusted.contains(&group) };
+    users_in(users)
+        .filter(|(name, _, gid)| *gid == group || members.contains(name))
+        .all(|(_, uid, _)| trusted.contains(&uid))
+}
+
+/// Returns the users that `/etc/group` lists for `group`, or `None` if it has no such group.
+fn listed_members(group: u32, groups: &str) -> Option<Vec<&str>> {
+    for line in groups.lines() {
+        let mut fields = line.split(':');
+        if let Some(gid) = fields.nth(2)
+            && gid.parse() == Ok(group)
+        {
+            return Some(fields.next().unwrap_or_default().split(',').collect());
+        }
+    }
+    None
 }
 
 #[cfg(test)]

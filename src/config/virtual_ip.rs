@@ -74,21 +74,26 @@ pub fn parse_virtual_ip(text: &str) -> Result<IpAddr, String> {
             return Err(format!("{invalid}; {}", invalid.remedy("repeat --address for each")));
         }
     };
+
     // A unit may start before its LAN is up, and then has to wait for an interface like any other.
     let is_unit = std::env::var_os("INVOCATION_ID").is_some();
-    tailnet_virtual_ip_error(ip).filter(|_| !is_unit).map_or(Ok(ip), Err)
+    match tailnet_virtual_ip_error(ip) {
+        Some(error) if !is_unit => Err(error),
+        _ => Ok(ip),
+    }
 }
 
 /// Returns an error if this machine takes `ip` for a Tailscale address. Parsing a configuration
 /// does not check this, because the file must also load on a witness in another network.
 #[must_use]
 pub fn tailnet_virtual_ip_error(ip: IpAddr) -> Option<String> {
-    is_tailscale(ip).then(|| {
-        format!(
-            "{ip} is on none of this machine's LANs, and a Tailscale address cannot move between \
-             machines; use `forward`, which works on any network"
-        )
-    })
+    if !is_tailscale(ip) {
+        return None;
+    }
+    Some(format!(
+        "{ip} is on none of this machine's LANs, and a Tailscale address cannot move between \
+         machines; use `forward`, which works on any network"
+    ))
 }
 
 fn parse(text: &str) -> Result<IpAddr, Invalid> {
@@ -96,21 +101,29 @@ fn parse(text: &str) -> Result<IpAddr, Invalid> {
     let Some((ip, prefix_len)) = words.next().and_then(parse_word) else {
         return Err(Invalid::Syntax(text.to_owned()));
     };
-    // Both addresses of a point-to-point subnet are usable.
-    let subnet =
-        IpNet::new(ip, prefix_len).ok().filter(|net| prefix_len + 1 < net.max_prefix_len());
-    match words.next() {
-        Some(word) if parse_word(word).is_some() => Err(Invalid::Several(text.to_owned())),
-        Some(_) => Err(Invalid::Options(text.to_owned(), ip)),
-        None if is_immovable(ip) => Err(Invalid::Immovable(ip)),
-        None if subnet.is_some_and(|net| net.network() == ip) => {
-            Err(Invalid::Network(text.to_owned(), ip))
-        }
-        None if subnet.is_some_and(|net| ip.is_ipv4() && net.broadcast() == ip) => {
-            Err(Invalid::Broadcast(text.to_owned(), ip))
-        }
-        None => Ok(ip),
+    if let Some(word) = words.next() {
+        return Err(match parse_word(word) {
+            Some(_) => Invalid::Several(text.to_owned()),
+            None => Invalid::Options(text.to_owned(), ip),
+        });
     }
+
+    if is_immovable(ip) {
+        return Err(Invalid::Immovable(ip));
+    }
+
+    // Both addresses of a point-to-point subnet are usable.
+    if let Ok(subnet) = IpNet::new(ip, prefix_len)
+        && prefix_len + 1 < subnet.max_prefix_len()
+    {
+        if subnet.network() == ip {
+            return Err(Invalid::Network(text.to_owned(), ip));
+        }
+        if ip.is_ipv4() && subnet.broadcast() == ip {
+            return Err(Invalid::Broadcast(text.to_owned(), ip));
+        }
+    }
+    Ok(ip)
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -138,19 +151,24 @@ fn outlasts_a_lost_heartbeat(election: &ElectionConfig) -> bool {
 /// Nodes have always started with such a value, so it is not an error even if it begins with an IP
 /// address. `check` rejects it then: see [`ignores_virtual_ip`].
 pub(super) fn skip_if_unusable(top: &mut Section<'_>) {
-    let has_space = |text: &str| trimmed(text).contains(' ');
-    let text = top.peek("address").and_then(Value::text).filter(|text| has_space(text));
-    if let Some(Err(invalid @ (Invalid::Several(_) | Invalid::Options(..)))) =
-        text.map(|text| parse(strip_quotes(trimmed(text))))
+    if let Some(text) = top.peek("address").and_then(Value::text)
+        && has_space(text)
+        && let Err(invalid) = parse(strip_quotes(trimmed(text)))
+        && matches!(invalid, Invalid::Several(_) | Invalid::Options(..))
     {
         top.take("address");
         top.warn("address", format!("{IGNORED}, because {invalid}"), invalid.remedy(ONE_ADDRESS));
     }
+
     top.skip_if_foreign("address", |value| match value {
         Value::Plain(text) | Value::Quoted(text) => !has_space(text),
         Value::List(_) => true,
         Value::Map(_) => false,
     });
+}
+
+fn has_space(text: &str) -> bool {
+    trimmed(text).contains(' ')
 }
 
 /// Returns whether `warning` is about a virtual IP that the node would not use.
@@ -170,6 +188,7 @@ pub(super) fn read(
         top.error("address", "expected one address, got a list", ONE_ADDRESS);
         return None;
     }
+
     let ip = match parse(strip_quotes(top.text("address")?)) {
         Ok(ip) => ip,
         // Linux can assign such an address, so an existing cluster may depend on it.
@@ -182,13 +201,15 @@ pub(super) fn read(
             return None;
         }
     };
-    let uses_ip =
-        |host: &Host| host.address == Address::Ip(ip) || host.more_addresses.contains(&ip);
-    let owner = hosts.iter().find(|(_, host)| uses_ip(host));
+
+    let owner = hosts
+        .iter()
+        .find(|(_, host)| host.address == Address::Ip(ip) || host.more_addresses.contains(&ip));
     if let Some((id, _)) = owner {
         let problem = format!("{ip} is already the address of {id}");
         top.error("address", problem, "choose an address that no machine uses");
     }
+
     if election.lease.is_fixed() && !outlasts_a_lost_heartbeat(election) {
         let problem = format!(
             "a lease of {} with heartbeats of {} is too short for a virtual IP, whose lifetime is counted in whole seconds",

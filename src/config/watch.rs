@@ -61,11 +61,12 @@ impl FileWatch {
                 }
             }
         }
+
         let Some(on_disk) = &self.on_disk else { return FileState::Invalid };
-        let encrypts = |gossip: &GossipConfig| gossip.key_file.is_some();
-        let is_gossip_applied = encrypts(&on_disk.gossip) == encrypts(&self.config.gossip)
-            && plaintext_policy
-                .is_none_or(|current_policy| current_policy == on_disk.gossip.plaintext.as_str());
+        let is_encrypted = self.config.gossip.key_file.is_some();
+        let is_gossip_applied = on_disk.gossip.key_file.is_some() == is_encrypted
+            && plaintext_policy.is_none_or(|policy| policy == on_disk.gossip.plaintext.as_str());
+
         // Ignore the file's hash, which covers comments, and `voters`, which a running cluster
         // manages itself.
         let mut membership = on_disk.membership.clone();
@@ -82,6 +83,7 @@ impl FileWatch {
             gossip: self.config.gossip.clone(),
             ..on_disk.clone()
         };
+
         if is_gossip_applied && normalized == *self.config {
             FileState::Unchanged
         } else {

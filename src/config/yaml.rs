@@ -70,14 +70,18 @@ pub fn inline(value: &Value) -> String {
 fn is_plain(text: &str) -> bool {
     const RESERVED_WORDS: [&str; 10] =
         ["true", "false", "yes", "no", "on", "off", "y", "n", "null", "nan"];
-    let is_safe_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
-    let has_words = text.split(' ').all(|word| !word.is_empty() && word.bytes().all(is_safe_byte));
-    let is_unambiguous = match text.bytes().next() {
+
+    if !text.split(' ').all(is_plain_word) {
+        return false;
+    }
+
+    match text.bytes().next() {
         // An IP address, or a number with a unit. Letters that occur in hexadecimal, octal or
         // exponent notation do not count as units.
         Some(b'0'..=b'9') => {
-            let is_unit = |byte: u8| matches!(byte, b'g'..=b'n' | b'p'..=b'w' | b'y'..=b'z');
-            text.matches('.').count() > 1 || text.bytes().any(is_unit)
+            let has_unit =
+                text.bytes().any(|byte| matches!(byte, b'g'..=b'n' | b'p'..=b'w' | b'y'..=b'z'));
+            text.matches('.').count() > 1 || has_unit
         }
         Some(b'/') => true,
         Some(first) => {
@@ -85,8 +89,12 @@ fn is_plain(text: &str) -> bool {
                 && !RESERVED_WORDS.contains(&text.to_ascii_lowercase().as_str())
         }
         None => false,
-    };
-    has_words && is_unambiguous
+    }
+}
+
+fn is_plain_word(word: &str) -> bool {
+    !word.is_empty()
+        && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte))
 }
 
 /// Formats a duration as in the file: `15s`, `250ms`, `1m 30s`.
