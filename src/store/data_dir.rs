@@ -17,10 +17,12 @@ pub(super) fn make_private_dir(path: &Path) -> Result<(), StoreError> {
         .create(path)
         .and_then(|()| fs::metadata(path))
         .map_err(io_error("create the directory", path))?;
+
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o022 != 0 {
         return Err(StoreError::NotPrivate { path: path.to_path_buf(), mode });
     }
+
     if !existed && let Some(parent) = path.parent() {
         // A new directory's entry must be as durable as the files in it. The parent of a
         // single-component relative path is empty.
@@ -41,6 +43,7 @@ pub(super) fn lock(data_dir: &Path) -> Result<(File, bool), StoreError> {
         .mode(0o600)
         .open(&path)
         .map_err(io_error("open", &path))?;
+
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -51,10 +54,10 @@ pub(super) fn lock(data_dir: &Path) -> Result<(File, bool), StoreError> {
         }
         Err(TryLockError::Error(error)) => return Err(io_error("lock", &path)(error)),
     }
+
     let pid_len = file.metadata().map_err(io_error("read the metadata of", &path))?.len();
-    file.set_permissions(Permissions::from_mode(0o600))
-        .and_then(|()| file.set_len(0))
-        .map_err(io_error("write", &path))?;
+    file.set_permissions(Permissions::from_mode(0o600)).map_err(io_error("write", &path))?;
+    file.set_len(0).map_err(io_error("write", &path))?;
     match writeln!(file, "{}", std::process::id()) {
         // A voter can start on a full disk, since `votes` is preallocated.
         Err(error) if is_disk_full(&error) => {}
@@ -65,6 +68,7 @@ pub(super) fn lock(data_dir: &Path) -> Result<(File, bool), StoreError> {
 
 /// Records a clean exit. If this fails, the next start merely counts as following a crash.
 pub fn mark_clean(data_dir: &Path) {
-    let lock = OpenOptions::new().write(true).open(data_dir.join("lock"));
-    let _ = lock.and_then(|lock| lock.set_len(0));
+    if let Ok(lock) = OpenOptions::new().write(true).open(data_dir.join("lock")) {
+        let _ = lock.set_len(0);
+    }
 }

@@ -53,9 +53,8 @@ impl DiskProbe {
     pub fn run(&mut self) -> DiskProbeResult {
         let started_at = Monotonic::now();
         match self.location.verify().and_then(|()| self.write()) {
-            Ok(written) => {
-                DiskProbeResult { took: written.then(|| started_at.elapsed()), error: None }
-            }
+            Ok(true) => DiskProbeResult { took: Some(started_at.elapsed()), error: None },
+            Ok(false) => DiskProbeResult { took: None, error: None },
             Err(error) => DiskProbeResult { took: None, error: Some(error) },
         }
     }
@@ -73,10 +72,12 @@ impl DiskProbe {
         if length == 0 {
             in_place::disable_cow(&file);
         }
+
         // Write different bytes each time, so that the disk cannot skip the write.
         self.write_count = self.write_count.wrapping_add(1);
         let mut bytes = [0; PROBE_FILE_LEN];
         bytes[..8].copy_from_slice(&self.write_count.to_le_bytes());
+
         match file.write_all_at(&bytes, 0).and_then(|()| file.sync_data()) {
             Ok(()) => {
                 self.file = Some(file);

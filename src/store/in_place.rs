@@ -14,7 +14,9 @@ use super::{create_file, sync_dir};
 /// Sets the `NOCOW` attribute on an empty file.
 pub(super) fn disable_cow(file: &File) {
     // Other file systems reject the attribute.
-    let _ = ioctl_getflags(file).and_then(|flags| ioctl_setflags(file, flags | IFlags::NOCOW));
+    if let Ok(flags) = ioctl_getflags(file) {
+        let _ = ioctl_setflags(file, flags | IFlags::NOCOW);
+    }
 }
 
 /// Replaces a copy-on-write `votes` file from an earlier release with a `NOCOW` copy, if there is
@@ -30,10 +32,12 @@ pub(super) fn migrate(votes: &Path) {
         return;
     }
     drop(file);
+
     let temp_path = votes.with_file_name("votes.new");
     if replace_with_copy(votes, &temp_path).is_err() {
         let _ = fs::remove_file(&temp_path);
     }
+
     // The disk probe recreates its file with the attribute.
     let _ = fs::remove_file(votes.with_file_name("check"));
 }

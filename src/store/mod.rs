@@ -212,6 +212,7 @@ pub fn open(
     let (lock, exited_cleanly) = lock(data_dir)?;
     let path = data_dir.join("votes");
     in_place::migrate(&path);
+
     // A promise is meaningless without the identity of the clock that times it.
     let promise_source = promise_path.zip(options.boot_clock);
     let Started { slots, file_id, previous_boot, promise, is_proven } =
@@ -229,6 +230,7 @@ pub fn open(
         let proof = Proof { boot_clock, file_id, nonce: boot.nonce, sequence, promise };
         promise_file = Some(PromiseFile::create(path, proof));
     }
+
     let restored = Restored { store: store_id, record, promise, may_release: is_proven };
     let location = StoreLocation { path, file: file_id };
     let store = Store { slots, promise: promise_file, location, _lock: lock };
@@ -258,6 +260,7 @@ fn start_new(data_dir: &Path, path: &Path, options: &StoreOptions) -> Result<Sta
         store_id: options.new_store_id,
     };
     let (slots, file_id) = votes_file::create(data_dir, path, slot)?;
+
     // This node may have made a promise with a store that it has since lost.
     let promise = RestoredPromise::Unknown { last_possible: options.now };
     Ok(Started { slots, file_id, previous_boot: None, promise, is_proven: false })
@@ -275,6 +278,7 @@ fn start_existing(
     if !slot.belongs_to(owner(options.node)) {
         return Err(StoreError::WrongNode { path: path.to_path_buf(), node: options.node });
     }
+
     let mut assumed_promise = RestoredPromise::Unknown { last_possible: options.now };
     if slot.is_from_first_release() {
         slot.owner = owner(options.node);
@@ -283,6 +287,7 @@ fn start_existing(
         proof = None;
         assumed_promise = RestoredPromise::Exact(None);
     }
+
     // This machine has written a newer slot, whose vote the store has forgotten.
     if proof.is_some_and(|proof| proof.sequence > slot.sequence) {
         return Err(StoreError::Outdated { path: path.to_path_buf() });

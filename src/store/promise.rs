@@ -126,6 +126,7 @@ impl PromiseFile {
         if self.overwrite(&encode(&self.content)).is_ok() {
             return Ok(());
         }
+
         self.open = None;
         let Err(error) = fs::remove_file(&self.path) else { return Ok(()) };
         // A read-only file system returns an error even if the file does not exist.
@@ -161,6 +162,7 @@ pub(super) fn encode(content: &Proof) -> [u8; FILE_LEN] {
     writer.u64(content.file_id.inode);
     writer.u64(content.nonce);
     writer.u64(content.sequence);
+
     let (kind, name, nonce, term, until) = match content.promise {
         RestoredPromise::Exact(None) => (0, None, 0, 0, Instant::ZERO),
         RestoredPromise::Exact(Some(promise)) => {
@@ -173,6 +175,7 @@ pub(super) fn encode(content: &Proof) -> [u8; FILE_LEN] {
     writer.u64(nonce);
     writer.u64(term);
     writer.u64(until.as_nanos());
+
     writer.write_checksum();
     bytes
 }
@@ -185,10 +188,12 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Proof> {
     if reader.bytes()? != *MAGIC || reader.u32()? != VERSION {
         return None;
     }
+
     let boot_clock = reader.u128()?;
     let file_id = FileId { device: reader.u64()?, inode: reader.u64()? };
     let writer_nonce = reader.u64()?;
     let sequence = reader.u64()?;
+
     let kind = reader.u8()?;
     let to = reader.name()?;
     let nonce = reader.u64()?;
@@ -200,6 +205,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Proof> {
         (2, None) => RestoredPromise::Unknown { last_possible: until },
         _ => return None,
     };
+
     Some(Proof { boot_clock, file_id, nonce: writer_nonce, sequence, promise })
 }
 

@@ -122,6 +122,7 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
     writer.u64(slot.sequence);
     writer.u64(slot.boot.sequence);
     writer.u64(slot.boot.nonce);
+
     if let Some(record) = &slot.record {
         writer.u8(record_flags(record));
         writer.name(record.voted_for);
@@ -133,6 +134,7 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
         writer.u8(0);
         writer.bytes(&[0; RECORD_LEN]);
     }
+
     for start in slot.unclean_starts {
         writer.u64(start);
     }
@@ -142,6 +144,7 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
     if slot.version > OLDEST_VERSION {
         writer.u64(V2_PLACEHOLDER);
     }
+
     writer.write_checksum();
     bytes
 }
@@ -163,6 +166,7 @@ fn write_voters(writer: &mut Writer<'_>, set: &VoterSet) {
     writer.u8(u8::try_from(set.len()).unwrap_or(u8::MAX));
     writer.u8(set.target_size);
     writer.name(set.next);
+
     for voter in set.voters() {
         writer.name(Some(voter.id));
         writer.u64(voter.store);
@@ -187,6 +191,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<Slot>, u32> {
         Some(newer) if newer > VERSION => return Err(newer),
         _ => return Ok(None),
     };
+
     if bytes.get(..SLOT_LEN).is_some_and(has_valid_checksum)
         && let Some(slot) = read_fields(version, &mut reader)
     {
@@ -199,6 +204,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Option<Slot>, u32> {
 fn read_fields(version: u32, reader: &mut Reader<'_>) -> Option<Slot> {
     let sequence = reader.u64()?;
     let boot = Boot { sequence: reader.u64()?, nonce: reader.u64()? };
+
     let flags = reader.u8()?;
     let mut record = if flags & HAS_RECORD == 0 {
         reader.bytes::<RECORD_LEN>()?;
@@ -214,6 +220,7 @@ fn read_fields(version: u32, reader: &mut Reader<'_>) -> Option<Slot> {
             removed: flags & REMOVED != 0,
         })
     };
+
     let mut unclean = UncleanStarts::default();
     for start in &mut unclean {
         *start = reader.u64()?;
@@ -227,6 +234,7 @@ fn read_fields(version: u32, reader: &mut Reader<'_>) -> Option<Slot> {
     if version > OLDEST_VERSION && reader.u64()? != V2_PLACEHOLDER {
         return None;
     }
+
     Some(Slot { version, sequence, boot, record, owner, unclean_starts: unclean, store_id: store })
 }
 
@@ -235,6 +243,7 @@ fn read_voters(reader: &mut Reader<'_>) -> Option<VoterSet> {
     let count = usize::from(reader.u8()?);
     let target_size = reader.u8()?;
     let next = reader.name()?;
+
     let mut voters = Vec::new();
     for index in 0..MAX_VOTERS {
         if index < count {
@@ -245,6 +254,7 @@ fn read_voters(reader: &mut Reader<'_>) -> Option<VoterSet> {
             reader.bytes::<VOTER_LEN>()?;
         }
     }
+
     let mut set = VoterSet::new(id, voters);
     set.target_size = target_size;
     set.next = next;
@@ -304,6 +314,7 @@ impl<M: Medium> Slots<M> {
         let mut next = self.newest.clone();
         change(&mut next);
         next.sequence = self.newest.sequence.saturating_add(1);
+
         let older_index = 1 - self.durable_index;
         self.medium.write(older_index * STRIDE as u64, &encode(&next))?;
         self.durable_index = older_index;

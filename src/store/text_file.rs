@@ -11,12 +11,14 @@ use tracing::warn;
 
 /// Returns the contents of a file, or an empty string if it cannot be read.
 pub(super) fn read(data_dir: &Path, file: &str) -> String {
-    fs::read_to_string(data_dir.join(file)).unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
+    match fs::read_to_string(data_dir.join(file)) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        Err(error) => {
             warn!(file, %error, "cannot read a file in the data directory");
+            String::new()
         }
-        String::new()
-    })
+    }
 }
 
 /// Replaces a file, and waits until that is durable.
@@ -64,7 +66,8 @@ impl Writer {
 
     fn spawn(&self) -> io::Result<Sender<String>> {
         let (queue, writes) = mpsc::channel::<String>();
-        let (data_dir, file) = (self.data_dir.clone(), self.file);
+        let data_dir = self.data_dir.clone();
+        let file = self.file;
         thread::Builder::new().name(file.to_owned()).spawn(move || {
             while let Ok(first) = writes.recv() {
                 let latest = writes.try_iter().last().unwrap_or(first);

@@ -29,11 +29,13 @@ pub(super) fn open(path: &Path) -> Result<Option<VotesFile>, StoreError> {
     if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
         return Err(StoreError::Locked { path: path.to_path_buf(), holder: None });
     }
+
     let file_id = file_id_of(&file, path)?;
     let mut content = read(&file, path)?;
     if content.is_empty() {
         return Ok(None);
     }
+
     let (index, slot) = newest_slot(&content, path)?;
     let mut raw_slot = content.split_off(if index == 0 { 0 } else { slot::STRIDE });
     raw_slot.truncate(slot::STRIDE);
@@ -81,10 +83,12 @@ pub(super) fn create(
     // locks.
     let _ = file.try_lock();
     let file_id = file_id_of(&file, &temp_path)?;
+
     let mut content = vec![0; slot::FILE_LEN];
     content[..slot::SLOT_LEN].copy_from_slice(&slot::encode(&slot));
     file.write_all(&content).map_err(io_error("write", path))?;
     file.sync_all().map_err(io_error("write", path))?;
+
     fs::rename(&temp_path, path).map_err(io_error("write", path))?;
     sync_dir(data_dir).map_err(io_error("write", path))?;
     Ok((Slots::new(file, 0, slot), file_id))

@@ -115,6 +115,7 @@ fn write_batch(disk: &mut impl Disk, batch: &[WriteRequest]) -> Vec<WriteResult>
 /// Writes the newest of `requests`, which are of one kind, and gives all of them its outcome.
 fn write_newest(disk: &mut impl Disk, requests: &[&WriteRequest]) -> Vec<WriteResult> {
     let Some(newest) = requests.last() else { return Vec::new() };
+
     let started_at = Monotonic::now();
     let mut error = disk.write(newest.write.clone(), newest.version).err();
     let mut took = match newest.kind() {
@@ -122,6 +123,7 @@ fn write_newest(disk: &mut impl Disk, requests: &[&WriteRequest]) -> Vec<WriteRe
         // The promise file is not synced, so it says nothing about the disk's speed.
         WriteKind::Promise => None,
     };
+
     let succeeded = error.is_none();
     let mut results = Vec::with_capacity(requests.len());
     for request in requests {

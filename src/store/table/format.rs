@@ -92,10 +92,20 @@ pub(super) fn record(nonce: u64, state: &StoredTable, changes: Option<&[Change]>
         ReplicaHealth::Rescued => 3,
     };
     body.extend([health, u8::from(changes.is_none())]);
+
     match changes {
-        Some(changes) => changes.iter().for_each(|change| change.encode_to(&mut body)),
-        None => state.table.snapshot().for_each(|change| change.encode_to(&mut body)),
+        Some(changes) => {
+            for change in changes {
+                change.encode_to(&mut body);
+            }
+        }
+        None => {
+            for change in state.table.snapshot() {
+                change.encode_to(&mut body);
+            }
+        }
     }
+
     let length = body.len() as u32;
     [&checksum(length, &body).to_le_bytes()[..], &length.to_le_bytes(), &body].concat()
 }
@@ -118,6 +128,7 @@ pub(super) fn decode(file: &[u8], owner: u64) -> Result<Log, LoadError> {
     if written_by != owner {
         return Err(LoadError::Foreign);
     }
+
     let mut log = Log { end: LOG_START, ..Log::default() };
     while log.end < end {
         let mut rest = file.get(log.end..end.min(file.len())).unwrap_or_default();
@@ -144,6 +155,7 @@ fn decode_header(file: &[u8]) -> Option<(u64, usize, usize)> {
     let owner = take_u64(&mut rest)?;
     let last_record_start = usize::try_from(take_u64(&mut rest)?).ok()?;
     let end = usize::try_from(take_u64(&mut rest)?).ok()?;
+
     // A file is renamed into place only after its first record is synced, so `last_record_start` is
     // always past the start of the log.
     if last_record_start <= LOG_START || last_record_start > end {
@@ -173,7 +185,8 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 fn take_record<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let expected = u32::from_le_bytes(take(bytes)?);
     let length = u32::from_le_bytes(take(bytes)?);
-    bytes.split_off(..length as usize).filter(|body| checksum(length, body) == expected)
+    let body = bytes.split_off(..length as usize)?;
+    (checksum(length, body) == expected).then_some(body)
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
@@ -192,6 +205,7 @@ impl Log {
         self.state.version = TableVersion { term: take_u64(body)?, index: take_u64(body)? };
         let [health, is_snapshot] = take(body)?;
         self.state.health = *HEALTHS.get(usize::from(health))?;
+
         if is_snapshot != 0 {
             self.state.table = Table::default();
         }

@@ -76,6 +76,7 @@ pub fn open(
     let path = data_dir.join(FILE_NAME);
     let mut file = TableFile { path, owner: owner(node), nonce, log: None };
     let Some(previous_nonce) = previous_nonce else { return Ok((file, StoredTable::default())) };
+
     let path = file.path.display().to_string();
     match file.load() {
         Ok(Ok(Log { mut state, nonce, .. })) => {
@@ -100,10 +101,8 @@ pub fn open(
                 path,
                 "lock table not found, which is normal on the first start after an upgrade"
             );
-            return Ok((
-                file,
-                StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() },
-            ));
+            let state = StoredTable { health: ReplicaHealth::Lost, ..StoredTable::default() };
+            return Ok((file, state));
         }
         Err(error) => warn!(path, %error, "lock table discarded: it cannot be read"),
     }
@@ -132,6 +131,7 @@ impl TableFile {
         let Some(mut log) = self.log.take().filter(|log| log.is_at(&self.path)) else {
             return self.compact(state);
         };
+
         let record = format::record(self.nonce, state, changes);
         if log.end + record.len() > log.compact_at {
             match self.compact(state) {
@@ -142,6 +142,7 @@ impl TableFile {
                 Err(_) => log.compact_at = log.capacity.min(log.end + log.capacity / 16),
             }
         }
+
         self.log.insert(log).append(self.owner, &record)
     }
 
@@ -150,6 +151,7 @@ impl TableFile {
         let record = format::record(self.nonce, state, None);
         let end = LOG_START + record.len();
         let capacity = (4 * end).next_multiple_of(MIN_CAPACITY);
+
         let temp_path = self.path.with_extension("new");
         let file = match self.replace(&temp_path, &record, capacity) {
             Ok(file) => file,
@@ -158,6 +160,7 @@ impl TableFile {
                 return Err(error);
             }
         };
+
         self.log = Some(OpenLog { file, end, capacity, compact_at: capacity / 2 });
         Ok(())
     }
@@ -172,6 +175,7 @@ impl TableFile {
         file.write_all_at(&format::header(self.owner, end, end), 0)?;
         file.write_all_at(record, LOG_START as u64)?;
         file.sync_all()?;
+
         fs::rename(temp_path, &self.path)?;
         sync_dir(self.path.parent().unwrap_or(&self.path))?;
         Ok(file)
@@ -212,9 +216,11 @@ impl OpenLog {
 
 fn write_zeros(file: &File, start: usize, end: usize) -> io::Result<()> {
     let zeros = vec![0; 64 * 1024];
-    (start..end).step_by(zeros.len()).try_for_each(|offset| {
-        file.write_all_at(&zeros[..zeros.len().min(end - offset)], offset as u64)
-    })
+    for offset in (start..end).step_by(zeros.len()) {
+        let length = zeros.len().min(end - offset);
+        file.write_all_at(&zeros[..length], offset as u64)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -31,9 +31,11 @@ pub fn spawn(
     let (writes, queue) = sync_channel(1);
     let (results, completed) = mpsc::channel(1);
     let mut worker = Worker { file, on_error, is_failing: false };
+
     // Write on the calling thread, so that the start is recorded before the node can vote.
     let succeeded = worker.write(&loaded, Some(&[]));
     let unrecorded = if succeeded { None } else { Some(loaded) };
+
     thread::Builder::new()
         .name("lock-table".into())
         .spawn(move || worker.run(unrecorded, &queue, &results))?;
@@ -80,6 +82,7 @@ impl<F: Fn(Option<String>)> Worker<F> {
         // After a failure, the file's state is unknown, so only a snapshot can follow.
         let changes = if self.is_failing { None } else { changes };
         let result = self.file.write(state, changes);
+
         let path = self.file.path.display();
         match &result {
             Err(error) if !self.is_failing => {
@@ -92,6 +95,7 @@ impl<F: Fn(Option<String>)> Worker<F> {
             }
             _ => {}
         }
+
         self.is_failing = result.is_err();
         result.is_ok()
     }
