@@ -71,11 +71,15 @@ pub fn boot_clock_id() -> Option<u128> {
 /// Combines the boot ID with the offset of the boot clock in this time namespace.
 fn clock_id(boot_id: &str, offsets: &str) -> Option<u128> {
     let digits: String = boot_id.trim().split('-').collect();
-    let boot = u128::from_str_radix(&digits, 16).ok().filter(|&id| id != 0)?;
+    let boot = u128::from_str_radix(&digits, 16).ok()?;
+    if boot == 0 {
+        return None;
+    }
+
     let offset = offsets.lines().find_map(|line| line.trim().strip_prefix("boottime"));
-    let mut offset = offset.unwrap_or_default().split_whitespace().map(str::parse::<i64>);
-    let mut next = || offset.next().map_or(Some(0), Result::ok).map(i64::cast_unsigned);
-    let (seconds, nanos) = (next()?, next()?);
+    let mut fields = offset.unwrap_or_default().split_whitespace();
+    let seconds = fields.next().unwrap_or("0").parse::<i64>().ok()?.cast_unsigned();
+    let nanos = fields.next().unwrap_or("0").parse::<i64>().ok()?.cast_unsigned();
     Some(boot ^ (u128::from(seconds) << 64) ^ u128::from(nanos))
 }
 
@@ -123,12 +127,14 @@ impl Timer {
     /// This method is cancel safe.
     pub async fn sleep(&self, duration: Duration) -> io::Result<()> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
+
         // Zero would disarm the timer.
         let duration = duration.max(Duration::from_nanos(1));
         let it_value = Timespec::try_from(duration).unwrap_or(Timespec { tv_sec: 1, tv_nsec: 0 });
         let it_interval = Timespec { tv_sec: 0, tv_nsec: 0 };
         let value = Itimerspec { it_interval, it_value };
         timerfd_settime(self.0.get_ref(), TimerfdTimerFlags::empty(), &value)?;
+
         loop {
             let mut ready = self.0.readable().await?;
             let mut expirations = [0_u8; 8];

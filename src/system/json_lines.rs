@@ -58,10 +58,13 @@ impl<T: DeserializeOwned> LineReader<T> {
             }
             return Vec::new();
         };
+
         let rest = self.pending.split_off(self.pending.len() - (chunk.len() - end - 1));
         let lines = core::mem::replace(&mut self.pending, rest);
-        let lines = lines.split(|&byte| byte == b'\n');
-        lines.filter_map(|line| serde_json::from_slice(line).ok()).collect()
+        lines
+            .split(|&byte| byte == b'\n')
+            .filter_map(|line| serde_json::from_slice(line).ok())
+            .collect()
     }
 }
 

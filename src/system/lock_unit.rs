@@ -61,12 +61,15 @@ impl LockUnit {
     }
 
     fn installed_below(directory: &Path) -> Vec<Self> {
-        let units = children(directory).filter_map(|path| {
-            let name = path.file_name()?.to_str()?;
-            let lock = name.strip_prefix("ringrift-lock@")?.strip_suffix(".service.d")?;
-            Some(Self::below(directory, lock.parse().ok()?))
-        });
-        let mut units: Vec<_> = units.filter(|unit| unit.installed_text().is_some()).collect();
+        let mut units = Vec::new();
+        for path in children(directory) {
+            let Some(lock) = lock_of_drop_in_directory(&path) else { continue };
+            let unit = Self::below(directory, lock);
+            if unit.installed_text().is_some() {
+                units.push(unit);
+            }
+        }
+
         units.sort_by(|a, b| a.name.cmp(&b.name));
         units
     }
@@ -80,16 +83,24 @@ impl LockUnit {
     fn selects_node(&self) -> bool {
         let text = self.installed_text().unwrap_or_default();
         let line = unit_file::start_commands(&text).next_back();
+
         // `--install` quotes only whole words. One may be shell code, such as "ping -c1 gateway".
         let line = line.unwrap_or_default().replace(r"\\", "_").replace(r#"\""#, "_");
-        let words = line.split('"').enumerate().flat_map(|(index, part)| {
+        let mut words = Vec::new();
+        for (index, part) in line.split('"').enumerate() {
             let is_quoted = index % 2 == 1;
-            part.split(move |c| c == ' ' && !is_quoted)
-        });
-        let mut options = words.skip_while(|&word| word != "lock").take_while(|&word| word != "--");
-        options.any(|word| {
-            ["--url", "--node", "--config", "-c"].iter().any(|name| word.starts_with(name))
-        })
+            if is_quoted {
+                words.push(part);
+            } else {
+                words.extend(part.split(' '));
+            }
+        }
+
+        words
+            .into_iter()
+            .skip_while(|&word| word != "lock")
+            .take_while(|&word| word != "--")
+            .any(is_node_option)
     }
 
     /// Returns the unit file followed by its drop-ins, or nothing if the unit is masked. Earlier
@@ -109,6 +120,7 @@ impl LockUnit {
         if text.is_empty() {
             return Ok(text);
         }
+
         let mut drop_ins = BTreeMap::new();
         for path in paths.as_flattened() {
             let directory = path.with_added_extension("d");
@@ -118,12 +130,23 @@ impl LockUnit {
                 }
             }
         }
+
         for file in drop_ins.values().filter(|file| file.extension() == Some("conf".as_ref())) {
             text.push('\n');
             text += &fs::read_to_string(file)?;
         }
         Ok(text)
     }
+}
+
+/// Extracts the lock from the path of a `ringrift-lock@LOCK.service.d` directory.
+fn lock_of_drop_in_directory(path: &Path) -> Option<LockName> {
+    let name = path.file_name()?.to_str()?;
+    name.strip_prefix("ringrift-lock@")?.strip_suffix(".service.d")?.parse().ok()
+}
+
+fn is_node_option(word: &str) -> bool {
+    ["--url", "--node", "--config", "-c"].iter().any(|name| word.starts_with(name))
 }
 
 /// Returns whether systemd always starts a unit with this text, and restarts it promptly even after
@@ -154,15 +177,17 @@ pub(crate) fn enabled_locks() -> Vec<LockName> {
 
 fn enabled_locks_below(directory: &Path, runtime_directory: &Path) -> Vec<LockName> {
     let wants = directory.join("multi-user.target.wants");
-    let mut units = LockUnit::installed_below(directory);
-    units.retain(|unit| {
-        wants.join(&unit.name).is_symlink()
+    let mut locks = Vec::new();
+    for unit in LockUnit::installed_below(directory) {
+        if wants.join(&unit.name).is_symlink()
             && !unit.selects_node()
-            && unit
-                .effective_text([directory, runtime_directory])
-                .is_ok_and(|text| runs_continuously(&text))
-    });
-    units.into_iter().map(|unit| unit.lock).collect()
+            && let Ok(text) = unit.effective_text([directory, runtime_directory])
+            && runs_continuously(&text)
+        {
+            locks.push(unit.lock);
+        }
+    }
+    locks
 }
 
 fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {

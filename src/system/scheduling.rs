@@ -23,6 +23,7 @@ pub fn apply(settings: Scheduling) -> Vec<String> {
         let remedy = "grant CAP_SYS_NICE, or set LimitNICE= in the unit file";
         warnings.push(format!("cannot apply scheduling.nice {nice}: {error}; {remedy}"));
     }
+
     if settings.lock_memory
         && let Err(error) = lock_memory()
     {
@@ -39,6 +40,7 @@ pub fn apply(settings: Scheduling) -> Vec<String> {
 fn lock_memory() -> io::Result<()> {
     use rustix::mm::{MlockAllFlags, mlockall};
     use rustix::thread::{CapabilitySet, capabilities};
+
     if let Some(limit) = getrlimit(Resource::Memlock).current
         && !capabilities(None)?.effective.contains(CapabilitySet::IPC_LOCK)
     {
@@ -47,6 +49,7 @@ fn lock_memory() -> io::Result<()> {
         );
         return Err(io::Error::other(reason));
     }
+
     let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     Ok(mlockall(flags)?)
 }

@@ -59,11 +59,16 @@ impl ServiceManager {
         let Some(path) = env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else {
             return Self::default();
         };
-        let number = |name| env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-        let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
-        let watchdog = number("WATCHDOG_USEC").filter(|&micros| is_ours && micros > 0);
+
+        let is_ours =
+            numeric_variable("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+        let watchdog = match numeric_variable("WATCHDOG_USEC") {
+            Some(micros) if is_ours && micros > 0 => Some(Duration::from_micros(micros)),
+            _ => None,
+        };
+
         match connect(&path) {
-            Ok(socket) => Self::new(socket, watchdog.map(Duration::from_micros)),
+            Ok(socket) => Self::new(socket, watchdog),
             Err(error) => {
                 debug!(%error, "cannot reach the service manager");
                 Self::default()
@@ -80,7 +85,10 @@ impl ServiceManager {
     /// timeout.
     #[must_use]
     pub fn new(socket: UnixDatagram, watchdog: Option<Duration>) -> Self {
-        let interval = watchdog.map_or(STATUS_INTERVAL, |timeout| STATUS_INTERVAL.min(timeout / 3));
+        let interval = match watchdog {
+            Some(timeout) => STATUS_INTERVAL.min(timeout / 3),
+            None => STATUS_INTERVAL,
+        };
         let connection = Connection {
             socket,
             has_watchdog: watchdog.is_some(),
@@ -96,12 +104,15 @@ impl ServiceManager {
     /// Sends any notification that is due. Call this on each turn of the event loop, and nowhere
     /// else.
     pub fn tick(&mut self, now: Instant, status: &Status) {
-        let Some(connection) =
-            self.connection.as_mut().filter(|connection| connection.next_due <= now)
-        else {
+        let Some(connection) = &mut self.connection else { return };
+        if now < connection.next_due {
             return;
-        };
-        let mut message = String::from(if connection.has_watchdog { "WATCHDOG=1\n" } else { "" });
+        }
+
+        let mut message = String::new();
+        if connection.has_watchdog {
+            message.push_str("WATCHDOG=1\n");
+        }
         if !connection.is_ready {
             message.push_str("READY=1\n");
         }
@@ -112,6 +123,7 @@ impl ServiceManager {
             message.push_str(&text);
             message.push('\n');
         }
+
         if message.is_empty() || connection.send(&message) {
             connection.is_ready = true;
             if has_changed {
@@ -140,8 +152,8 @@ impl ServiceManager {
 
     /// Reports that the node is shutting down.
     pub fn stopping(&mut self) {
-        if let Some(connection) =
-            self.connection.as_mut().filter(|connection| !connection.is_stopping)
+        if let Some(connection) = &mut self.connection
+            && !connection.is_stopping
         {
             connection.is_stopping = true;
             // Losing this message is harmless, since the manager has usually requested the
@@ -166,6 +178,10 @@ impl Connection {
         }
         sent.is_ok()
     }
+}
+
+fn numeric_variable(name: &str) -> Option<u64> {
+    env::var(name).ok()?.parse().ok()
 }
 
 /// Connects to the socket at `path`. A leading `@` denotes an abstract socket.
