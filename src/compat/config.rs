@@ -10,21 +10,15 @@ use std::rc::Rc;
 pub(crate) fn rename(root: &mut Node) -> Vec<Warning> {
     let Value::Map(top_level) = &mut root.value else { return Vec::new() };
     let top_level = Rc::make_mut(top_level);
+
     for (section, legacy, current) in KEYS {
-        let sections = top_level.iter_mut().filter(|(key, _)| key.value.is(section));
-        for (_, node) in sections {
-            let Value::Map(keys) = &mut node.value else { continue };
-            for (key, value) in
-                Rc::make_mut(keys).iter_mut().filter(|(key, _)| key.value.is(legacy))
-            {
-                key.value = Value::Plain(current.into());
-                if let Some((_, word)) = WORDS.iter().find(|(word, _)| value.value.is_keyword(word))
-                {
-                    value.value = Value::Plain((*word).into());
-                }
+        for (key, node) in top_level.iter_mut() {
+            if key.value.is(section) {
+                rename_key(node, legacy, current);
             }
         }
     }
+
     let mut warnings = Vec::new();
     for (removed, advice) in REMOVED_KEYS {
         let count = top_level.len();
@@ -34,6 +28,21 @@ pub(crate) fn rename(root: &mut Node) -> Vec<Warning> {
         }
     }
     warnings
+}
+
+/// Renames the key `legacy` in `section`, and its value if that is a legacy keyword.
+fn rename_key(section: &mut Node, legacy: &str, current: &str) {
+    let Value::Map(keys) = &mut section.value else { return };
+    for (key, value) in Rc::make_mut(keys) {
+        if !key.value.is(legacy) {
+            continue;
+        }
+
+        key.value = Value::Plain(current.into());
+        if let Some((_, word)) = WORDS.iter().find(|(word, _)| value.value.is_keyword(word)) {
+            value.value = Value::Plain((*word).into());
+        }
+    }
 }
 
 #[cfg(test)]

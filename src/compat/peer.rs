@@ -60,16 +60,19 @@ impl Tracker {
             return self.add(now, envelope.boot.nonce).map(ping);
         };
         process.last_heard = now;
+
         let (id, sent_at) = process.challenge.as_mut()?;
         if matches!(&envelope.message, Message::Ack(ack) if ack.request_id == *id) {
             process.challenge = None;
             self.publish();
             return None;
         }
-        (now.since(*sent_at) >= CHALLENGE_INTERVAL).then(|| {
-            *sent_at = now;
-            ping(*id)
-        })
+
+        if now.since(*sent_at) < CHALLENGE_INTERVAL {
+            return None;
+        }
+        *sent_at = now;
+        Some(ping(*id))
     }
 
     /// Adds a process, evicting the least recently heard one if necessary, and returns the ID of
@@ -81,15 +84,18 @@ impl Tracker {
                 self.processes.iter().min_by_key(|(_, process)| process.last_heard)?;
             self.processes.remove(&oldest);
         }
+
         self.processes.insert(nonce, Process { last_heard: now, challenge: Some((id, now)) });
         self.publish();
         Some(id)
     }
 
     fn publish(&self) {
-        let processes = self.processes.iter();
-        let states = processes.map(|(&nonce, process)| (nonce, process.challenge.is_none()));
-        self.published.0.store(Arc::new(states.collect()));
+        let mut states = BTreeMap::new();
+        for (&nonce, process) in &self.processes {
+            states.insert(nonce, process.challenge.is_none());
+        }
+        self.published.0.store(Arc::new(states));
     }
 }
 

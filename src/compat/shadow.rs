@@ -48,6 +48,7 @@ pub fn spawn(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let url = endpoints.first().map(|endpoint| endpoint.url.clone()).unwrap_or_default();
     let results = Arc::new(ArcSwap::from_pointee(Shadow { url, ..Shadow::default() }));
+
     let shadow = Arc::clone(&results);
     thread::Builder::new().name("shadow".to_owned()).spawn(move || {
         // Both loops share one thread, so their updates of the results cannot race.
@@ -70,11 +71,8 @@ async fn compare_loop(
     let Some(endpoint) = endpoints.first() else { return };
     loop {
         let requested_at = SystemClock.now();
-        let response = endpoint.status().await;
-        let response = response.and_then(|body| {
-            let parsed = serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object);
-            parsed.ok_or_else(|| "its /status response is not a JSON object".to_owned())
-        });
+        let response = fetch_status(endpoint).await;
+
         let previous = shadow.load_full();
         let mut next = Shadow::clone(&previous);
         match response {
@@ -88,6 +86,7 @@ async fn compare_loop(
                     &previous,
                     requested_at,
                 );
+
                 for (gauge, field) in metrics.totals.shadow_disagrees.iter().zip(&next.fields) {
                     gauge.set(field.differs_since.is_some().into());
                 }
@@ -103,7 +102,16 @@ async fn compare_loop(
             }
         }
         shadow.store(Arc::new(next));
+
         sleep(COMPARE_INTERVAL).await;
+    }
+}
+
+async fn fetch_status(endpoint: &Endpoint) -> Result<Value, String> {
+    let body = endpoint.status().await?;
+    match serde_json::from_slice::<Value>(&body) {
+        Ok(status) if status.is_object() => Ok(status),
+        _ => Err("its /status response is not a JSON object".to_owned()),
     }
 }
 
@@ -120,6 +128,7 @@ async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
             });
         }
         let leaders: BTreeSet<NodeId> = requests.join_all().await.into_iter().flatten().collect();
+
         let mut next = Shadow::clone(&shadow.load());
         if leaders.len() > 1 && !next.leaders.iter().eq(&leaders) {
             let names: Vec<&str> = leaders.iter().map(NodeId::as_str).collect();
@@ -127,6 +136,7 @@ async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
         }
         next.leaders = leaders.into_iter().collect();
         shadow.store(Arc::new(next));
+
         sleep(LEADER_COUNT_INTERVAL).await;
     }
 }
@@ -134,7 +144,10 @@ async fn count_leaders_loop(endpoints: &[Endpoint], shadow: &ArcSwap<Shadow>) {
 /// Returns the name of a legacy process if its status claims leadership.
 fn claimed_leader(status: &Value) -> Option<NodeId> {
     let is_leader = status["is_leader"] == true || status["role"] == "leader";
-    status["node_id"].as_str().filter(|_| is_leader)?.parse().ok()
+    if !is_leader {
+        return None;
+    }
+    status["node_id"].as_str()?.parse().ok()
 }
 
 /// Logs each field that has started or stopped differing.
@@ -144,7 +157,7 @@ fn log_changes(previous: &Shadow, next: &Shadow) {
             .fields
             .iter()
             .any(|earlier| earlier.name == field.name && earlier.differs_since.is_some());
-        let (name, ours, theirs) = (field.name, &field.ours, &field.theirs);
+        let ShadowField { name, ours, theirs, .. } = field;
         match (did_differ, field.differs_since.is_some()) {
             (false, true) => {
                 info!(field = name, %ours, %theirs, "disagrees with the legacy process");
@@ -163,24 +176,27 @@ fn compare(
     previous: &Shadow,
     requested_at: Instant,
 ) -> Vec<ShadowField> {
-    let field = |name: &'static str, ours: Value, differs: bool| {
+    let [leader, peers, voters] = SHADOW_FIELDS;
+    let our_leader = ours.leader.map_or(Value::Null, |id| json!(id.as_str()));
+    let our_peers = ours.peers.reachable();
+    let comparisons = [
+        (leader, our_leader, leaders_differ(ours, theirs.get(leader))),
+        (peers, json!(our_peers), counts_differ(our_peers, theirs.get(peers))),
+        (voters, json!(ours.voters_alive), counts_differ(ours.voters_alive, theirs.get(voters))),
+    ];
+
+    let mut fields = Vec::new();
+    for (name, ours, differs) in comparisons {
         let earlier = previous.fields.iter().find(|field| field.name == name);
         let since = earlier.and_then(|field| field.differs_since).unwrap_or(requested_at);
         let theirs = theirs.get(name).cloned().unwrap_or(Value::Null);
-        ShadowField { name, ours, theirs, differs_since: differs.then_some(since) }
-    };
-    let compare_count = |name: &'static str, ours: usize| {
-        let differs =
-            theirs.get(name).and_then(Value::as_u64).is_some_and(|count| count != ours as u64);
-        field(name, json!(ours), differs)
-    };
-    let [leader, peers, voters] = SHADOW_FIELDS;
-    let our_leader = ours.leader.map_or(Value::Null, |id| json!(id.as_str()));
-    vec![
-        field(leader, our_leader, leaders_differ(ours, theirs.get(leader))),
-        compare_count(peers, ours.peers.reachable()),
-        compare_count(voters, ours.voters_alive),
-    ]
+        fields.push(ShadowField { name, ours, theirs, differs_since: differs.then_some(since) });
+    }
+    fields
+}
+
+fn counts_differ(ours: usize, theirs: Option<&Value>) -> bool {
+    theirs.and_then(Value::as_u64).is_some_and(|count| count != ours as u64)
 }
 
 fn leaders_differ(ours: &View<'_>, theirs: Option<&Value>) -> bool {
@@ -192,6 +208,7 @@ fn leaders_differ(ours: &View<'_>, theirs: Option<&Value>) -> bool {
         Some(Value::String(name)) if name.is_empty() => return ours.leader.is_some(),
         Some(theirs) => theirs.as_str().and_then(|name| name.parse::<NodeId>().ok()),
     };
+
     match (ours.leader, theirs) {
         (_, None) => true,
         (Some(ours), Some(theirs)) => ours != theirs,

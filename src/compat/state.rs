@@ -34,20 +34,24 @@ pub struct ShadowField {
 impl Shadow {
     /// Converts to the API type. `age` returns the seconds elapsed since an instant.
     pub(crate) fn to_api(&self, age: impl Fn(Instant) -> f64) -> ShadowInfo {
-        let to_compared_field = |field: &ShadowField| ComparedField {
-            ours: field.ours.clone(),
-            theirs: field.theirs.clone(),
-            agrees: field.differs_since.is_none(),
-            disagrees_seconds: field.differs_since.map(&age),
-        };
-        let fields =
-            self.fields.iter().map(|field| (field.name.to_owned(), to_compared_field(field)));
+        let fields = self.fields.iter().map(|field| (field.name.to_owned(), field.to_api(&age)));
         ShadowInfo {
             url: self.url.clone(),
             compared_seconds_ago: self.compared_at.map(&age),
             error: self.error.clone(),
             fields: fields.collect(),
             leaders: self.leaders.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl ShadowField {
+    fn to_api(&self, age: impl Fn(Instant) -> f64) -> ComparedField {
+        ComparedField {
+            ours: self.ours.clone(),
+            theirs: self.theirs.clone(),
+            agrees: self.differs_since.is_none(),
+            disagrees_seconds: self.differs_since.map(age),
         }
     }
 }

@@ -37,12 +37,17 @@ const SLOT_LEN: usize = 512;
 
 /// Decodes the slot at the start of `bytes`. The caller has checked the magic and the version.
 pub(crate) fn decode(bytes: &[u8]) -> Option<Slot> {
-    let bytes = bytes.get(..SLOT_LEN).filter(|slot| has_valid_checksum(slot))?;
+    let bytes = bytes.get(..SLOT_LEN)?;
+    if !has_valid_checksum(bytes) {
+        return None;
+    }
+
     let mut reader = Reader(bytes);
     reader.bytes::<12>()?;
     let sequence = reader.u64()?;
     let boot = Boot { sequence: reader.u64()?, nonce: reader.u64()? };
     reader.bytes::<48>()?;
+
     let flags = reader.u8()?;
     let voted_for = reader.name()?;
     let term = reader.u64()?;
@@ -55,12 +60,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Slot> {
         drained: flags & 2 != 0,
         ..VoteRecord::new(Duration::ZERO)
     };
+    let record = (flags & 1 != 0).then_some(record);
+
     let mut unclean = UncleanStarts::default();
     for start in &mut unclean {
         *start = reader.u64()?;
     }
-    let record = (flags & 1 != 0).then_some(record);
     let owner = reader.u64()?;
+
     Some(Slot {
         version: OLDEST_VERSION,
         sequence,

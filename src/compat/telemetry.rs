@@ -10,9 +10,12 @@ use crate::telemetry::metrics::instruments::Sample;
 
 /// Adds the legacy alias of each renamed label.
 pub(crate) fn add_labels(family: &str, labels: &mut Vec<(&str, &str)>) {
-    for (_, legacy, current) in LABELS.iter().filter(|(metric, ..)| *metric == family) {
-        let value = labels.iter().find(|(label, _)| label == current).map(|(_, value)| *value);
-        labels.extend(value.map(|value| (*legacy, value)));
+    for (metric, legacy, current) in LABELS {
+        if metric == family
+            && let Some(&(_, value)) = labels.iter().find(|(label, _)| *label == current)
+        {
+            labels.push((legacy, value));
+        }
     }
 }
 
@@ -24,12 +27,14 @@ pub(crate) fn families(scrape: &Scrape<'_>) -> impl Iterator<Item = MetricFamily
             let kind = if is_counter { MetricType::COUNTER } else { MetricType::GAUGE };
             return build_family(legacy, kind, "Always 0.", &[], vec![Sample::new(&[], 0.0)]);
         };
+
         let mut samples = (family.samples)(scrape);
         for label in samples.iter_mut().flat_map(|sample| &mut sample.labels) {
             if let Some((legacy_value, _)) = WORDS.iter().find(|(_, current)| current == label) {
                 *label = (*legacy_value).to_owned();
             }
         }
+
         let help = format!("Alias of {}.", family.name);
         build_family(legacy, family.kind, &help, family.labels, samples)
     })

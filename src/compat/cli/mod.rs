@@ -12,7 +12,7 @@ pub mod shadow;
 
 use clap::Args;
 use ringrift_wire::NodeId;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use crate::compat::names::{OPTIONS, REMOVED_COMMANDS};
@@ -60,7 +60,9 @@ impl CompatArgs {
     ) -> Result<(Option<AdvertiseAddr>, Vec<String>), Failure> {
         let host = config.hosts.get(&me);
         let configured = host.map_or(DEFAULT_PORT, |host| host.port);
-        if let Some(port) = self.port.filter(|&port| port != configured) {
+        if let Some(port) = self.port
+            && port != configured
+        {
             return Err(Failure::usage(format!(
                 "--port {port}: other nodes expect {me} at port {configured}; set hosts.{me}.port \
                  in the configuration of every node"
@@ -72,14 +74,15 @@ impl CompatArgs {
                  `voters: [{voters}]`"
             )));
         }
+
         let mut warnings = Vec::new();
         let mut advertise_addr = address;
         if let Some(text) = &self.advertise_host {
-            let is_configured =
-                |name: &Address| matches!(name, Address::Name(name) if name == text);
+            let is_configured = host
+                .is_some_and(|host| matches!(&host.address, Address::Name(name) if name == text));
             match text.parse::<AdvertiseAddr>() {
                 Ok(advertised) => advertise_addr = advertise_addr.or(Some(advertised)),
-                Err(_) if host.is_some_and(|host| is_configured(&host.address)) => {}
+                Err(_) if is_configured => {}
                 Err(_) => warnings.push(format!(
                     "--advertise-host {text} is ignored: set hosts.{me}.address in the \
                      configuration of every node, or use --address with an IP address"
@@ -90,6 +93,7 @@ impl CompatArgs {
             let text = "--peers and --relay-peers are ignored: the configuration lists the hosts";
             warnings.push(text.to_owned());
         }
+
         Ok((advertise_addr, warnings))
     }
 }
@@ -112,6 +116,7 @@ pub fn normalize_args(
     if is_legacy && !has_subcommand {
         arguments.insert(1, OsString::from("run"));
     }
+
     rename_options(arguments, || config::find(None, &Env::from_process()).is_ok()).into_iter()
 }
 
@@ -120,17 +125,21 @@ pub fn normalize_args(
 /// The legacy `--follow` becomes `--join`, or is dropped if there is a configuration file.
 fn rename_options(arguments: Vec<OsString>, has_file: impl Fn() -> bool) -> Vec<OsString> {
     let command = arguments.get(1).cloned().unwrap_or_default();
-    let is_config_option =
-        |word: &OsString| word == "-c" || word.as_encoded_bytes().starts_with(b"--config");
-    let has_file = arguments.iter().any(is_config_option) || has_file();
-    let mut is_before_separator = true;
+    let has_file = arguments.iter().any(|word| is_config_option(word)) || has_file();
+
     let mut words = arguments.into_iter();
     let mut renamed = Vec::new();
     while let Some(word) = words.next() {
-        is_before_separator &= word != "--";
-        let text = word.to_str().filter(|_| is_before_separator).unwrap_or_default();
-        let (name, value) =
-            text.split_once('=').map_or((text, None), |(name, rest)| (name, Some(rest)));
+        if word == "--" {
+            renamed.push(word);
+            break;
+        }
+
+        let text = word.to_str().unwrap_or_default();
+        let (name, value) = match text.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (text, None),
+        };
         let rename = OPTIONS.iter().find(|(owner, legacy, _)| command == *owner && name == *legacy);
         match (rename, value) {
             (None, _) => renamed.push(word),
@@ -146,7 +155,13 @@ fn rename_options(arguments: Vec<OsString>, has_file: impl Fn() -> bool) -> Vec<
             }
         }
     }
+
+    renamed.extend(words);
     renamed
+}
+
+fn is_config_option(word: &OsStr) -> bool {
+    word == "-c" || word.as_encoded_bytes().starts_with(b"--config")
 }
 
 /// Returns an error that names the replacement, if `arguments` invoke a command that has been

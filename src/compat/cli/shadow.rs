@@ -2,7 +2,6 @@
 //! never leads and runs no hooks.
 
 use clap::Args;
-use core::iter;
 use ringrift_wire::NodeId;
 
 use crate::config::{Config, HostPriority};
@@ -49,23 +48,33 @@ impl ShadowArgs {
         proxy: Option<&Proxy>,
     ) -> Result<Option<Vec<Endpoint>>, Failure> {
         let Some(url) = &self.shadow else { return Ok(None) };
-        let others = config.voters.iter().filter(|&&id| id != me);
-        let others = others.filter_map(|id| config.hosts.get(id));
-        let others = others.map(|host| host.address.with_port(host.http_port));
-        let urls: Vec<String> = iter::once(url.clone()).chain(others).collect();
+
+        let mut urls = vec![url.clone()];
+        for id in &config.voters {
+            if *id != me
+                && let Some(host) = config.hosts.get(id)
+            {
+                urls.push(host.address.with_port(host.http_port));
+            }
+        }
         let endpoints = Endpoint::parse_all(&urls, proxy)
             .map_err(|error| Failure::usage(format!("--shadow: {error}")))?;
+
         if let Some(host) = config.hosts.get_mut(&me) {
             host.priority = HostPriority::Never;
         }
         if let Some(port) = port {
             for host in config.hosts.values_mut() {
-                (host.port, host.http_port) = (port, port);
+                host.port = port;
+                host.http_port = port;
             }
         }
-        let hooks = &mut config.hooks;
-        (hooks.on_gain, hooks.on_lose, hooks.on_leader_change) = (None, None, None);
-        (config.health, config.virtual_ip) = (None, None);
+
+        config.hooks.on_gain = None;
+        config.hooks.on_lose = None;
+        config.hooks.on_leader_change = None;
+        config.health = None;
+        config.virtual_ip = None;
         Ok(Some(endpoints))
     }
 }
