@@ -34,8 +34,9 @@ impl Launcher {
     }
 
     fn start(&self, id: NodeId) -> io::Result<Child> {
-        let mut options = OpenOptions::new();
-        let log = options.append(true).create(true).open(self.directory.join(log_name(id)))?;
+        let log_path = self.directory.join(log_name(id));
+        let log = OpenOptions::new().append(true).create(true).open(log_path)?;
+
         let mut command = Command::new(&self.executable);
         for name in ENV_VARS {
             command.env_remove(name);
@@ -136,13 +137,17 @@ impl Voter {
         let description = match child.try_wait() {
             Ok(None) => return,
             Ok(Some(status)) => {
-                self.failed |= status
-                    .code()
-                    .is_some_and(|code| code != 0 && signal_from_exit_code(code).is_none());
+                if let Some(code) = status.code()
+                    && code != 0
+                    && signal_from_exit_code(code).is_none()
+                {
+                    self.failed = true;
+                }
                 describe_exit(status, &self.log)
             }
             Err(error) => error.to_string(),
         };
+
         self.child = None;
         self.status = None;
         self.state = ProcessState::Exited(description);
@@ -163,12 +168,20 @@ impl Voter {
     /// Requests the status in the background, unless a request is in flight. The result is sent to
     /// `results`.
     pub(super) fn poll_status(&mut self, results: &mpsc::Sender<StatusPoll>) {
-        let Some(pid) = self.pid().filter(|_| !self.is_polling) else { return };
+        let Some(pid) = self.pid() else { return };
+        if self.is_polling {
+            return;
+        }
         self.is_polling = true;
-        let (id, url, results) = (self.id, self.url.clone(), results.clone());
+
+        let id = self.id;
+        let url = self.url.clone();
+        let results = results.clone();
         tokio::spawn(async move {
-            let response = get_with_timeout(STATUS_TIMEOUT, &url, "/status").await.ok();
-            let status = response.and_then(|(_, body)| parse(&body).ok());
+            let status = match get_with_timeout(STATUS_TIMEOUT, &url, "/status").await {
+                Ok((_, body)) => parse(&body).ok(),
+                Err(_) => None,
+            };
             // The receiver is dropped only on shutdown.
             let _ = results.send(StatusPoll { id, pid, status }).await;
         });
@@ -184,8 +197,10 @@ impl Voter {
 
     /// Sends SIGTERM to the process.
     pub(super) fn terminate(&mut self) {
-        let pid = self.pid().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-        if let Some(pid) = pid {
+        if let Some(pid) = self.pid()
+            && let Ok(pid) = i32::try_from(pid)
+            && let Some(pid) = Pid::from_raw(pid)
+        {
             // The child has not been reaped yet, so its PID cannot have been reused.
             let _ = kill_process(pid, Signal::TERM);
         }

@@ -18,7 +18,7 @@ use self::view::{ClusterTable, Screen};
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Address, Config, Env, Layout};
 use crate::exit::{Exit, Failure, Signals};
-use crate::net::ports;
+use crate::net::ports::{self, BindError};
 use crate::node_client::block_on;
 use crate::system::entropy;
 use crate::terminal::ColorMode;
@@ -45,29 +45,33 @@ pub fn run(config_file: Option<&Path>, data_dir: Option<&Path>) -> Result<(), Fa
     for warning in &loaded.warnings {
         eprintln!("warning: {warning}");
     }
+
     let has_loopback_range = machine_has([127, 0, 0, 2].into());
     let layout = if has_loopback_range { Layout::Addresses } else { Layout::Ports };
     let config = config::on_loopback(&loaded.config, layout);
     check_ports(&config)?;
+
     let directory = Directory::create(data_dir).map_err(directory_failure)?;
     let result = run_voters(&config, &directory);
-    directory.clean_up(result.as_ref().is_ok_and(|succeeded| *succeeded));
+    directory.clean_up(matches!(result, Ok(true)));
     result.map(|_| ())
 }
 
 /// Fails if any port is in use, so that nothing is started in that case.
 fn check_ports(config: &Config) -> Result<(), Failure> {
     // Keep the UDP and TCP sockets open, so that two voters with the same port are detected too.
-    let mut sockets = (Vec::new(), Vec::new());
+    let mut tcp_listeners = Vec::new();
+    let mut udp_sockets = Vec::new();
     for host in config.hosts.values() {
         let Address::Ip(ip) = host.address else { continue };
-        let bound = ports::bind_udp(Some(ip), host.port)
-            .map(|udp| sockets.0.push(udp))
-            .and_then(|()| ports::bind_tcp(Some(ip), host.http_port))
-            .map(|tcp| sockets.1.push(tcp));
-        bound.map_err(|error| Failure::unavailable(format!("{error}; nothing was started")))?;
+        udp_sockets.push(ports::bind_udp(Some(ip), host.port).map_err(port_failure)?);
+        tcp_listeners.push(ports::bind_tcp(Some(ip), host.http_port).map_err(port_failure)?);
     }
     Ok(())
+}
+
+fn port_failure(error: BindError) -> Failure {
+    Failure::unavailable(format!("{error}; nothing was started"))
 }
 
 fn directory_failure(error: io::Error) -> Failure {
@@ -89,6 +93,7 @@ impl Directory {
             builder.recursive(true).create(&path)?;
             return Ok(Self { path, is_temporary: false });
         }
+
         let name = format!("ringrift-p2p-{:016x}", entropy::random_u64()?);
         let path = std::env::temp_dir().join(name);
         builder.create(&path)?;
@@ -113,12 +118,16 @@ fn run_voters(config: &Config, directory: &Directory) -> Result<bool, Failure> {
     let file = directory.path.join("cluster.yaml");
     let yaml = config.to_yaml();
     fs::write(&file, yaml).map_err(directory_failure)?;
+
     let result = block_on(async {
         let launcher = Launcher::new(file, directory.path.clone())?;
-        let voters = config.voters.iter().filter_map(|id| Voter::new(config, *id, &directory.path));
-        Cluster { launcher, voters: voters.collect(), directory: directory.path.clone() }
-            .run()
-            .await
+        let voters = config
+            .voters
+            .iter()
+            .filter_map(|id| Voter::new(config, *id, &directory.path))
+            .collect();
+        let cluster = Cluster { launcher, voters, directory: directory.path.clone() };
+        cluster.run().await
     });
     result.flatten().map_err(|error| Failure::new(Exit::Invariant, error.to_string()))
 }
@@ -140,9 +149,11 @@ impl Cluster {
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut screen = Screen::new(on_terminal, ColorMode::Auto.painter());
+
         for voter in &mut self.voters {
             voter.start(&self.launcher)?;
         }
+
         let mut reply = INPUT_HELP.to_owned();
         loop {
             let table = ClusterTable::new(&self.voters, &self.directory, &reply);
@@ -150,6 +161,7 @@ impl Cluster {
                 // Standard output is closed.
                 break;
             }
+
             tokio::select! {
                 _ = signals.next() => break,
                 _ = ticks.tick() => {
@@ -171,6 +183,7 @@ impl Cluster {
                 },
             }
         }
+
         screen.leave();
         self.stop().await;
         Ok(!self.voters.iter().any(Voter::has_failed))
@@ -200,11 +213,16 @@ impl Cluster {
             let names: Vec<&str> = self.voters.iter().map(|voter| voter.id.as_str()).collect();
             return format!("unknown voter {name}; the voters are {}", names.join(", "));
         };
+
         voter.reap();
         if voter.pid().is_some() {
-            let pid = voter.node_pid().map_or_else(|| "PID".to_owned(), |pid| pid.to_string());
+            let pid = match voter.node_pid() {
+                Some(pid) => pid.to_string(),
+                None => "PID".to_owned(),
+            };
             return format!("{name} is still running; use `kill -9 {pid}` to simulate a crash");
         }
+
         match voter.start(&self.launcher) {
             Ok(()) => format!("restarted {name}"),
             Err(error) => format!("cannot start {name}: {error}"),
@@ -216,6 +234,7 @@ impl Cluster {
         for voter in &mut self.voters {
             voter.terminate();
         }
+
         let all_exited = async {
             while self.voters.iter_mut().any(Voter::is_running) {
                 tokio::time::sleep(STOP_CHECK_INTERVAL).await;
@@ -226,6 +245,7 @@ impl Cluster {
                 voter.kill().await;
             }
         }
+
         println!("all voters have stopped");
     }
 }
@@ -237,6 +257,7 @@ impl Cluster {
 fn read_lines(on_terminal: bool) -> io::Result<mpsc::Receiver<String>> {
     let (sender, lines) = mpsc::channel(16);
     let quit_on_eof = on_terminal && io::stdin().is_terminal();
+
     std::thread::Builder::new().name("input".into()).spawn(move || {
         for line in io::stdin().lock().lines().map_while(Result::ok) {
             if sender.blocking_send(line).is_err() {

@@ -52,14 +52,6 @@ pub(super) struct ClusterTable {
 
 impl ClusterTable {
     pub(super) fn new(voters: &[Voter], directory: &Path, reply: &str) -> Self {
-        let rows = voters.iter().map(|voter| Row {
-            name: voter.id.to_string(),
-            pid: voter.node_pid(),
-            address: voter.address.to_string(),
-            role: voter.status.as_ref().map_or_else(String::new, |status| status.role.clone()),
-            is_alive: voter.status.is_some(),
-            state: voter.state.clone(),
-        });
         let leaders = voters.iter().filter_map(|voter| {
             let status = voter.status.as_ref().filter(|status| status.is_leader)?;
             let election_time = status.leader_election_seconds.map(seconds);
@@ -67,8 +59,9 @@ impl ClusterTable {
         });
         let reason =
             voters.iter().find_map(|voter| voter.status.as_ref()?.no_leader_reason.clone());
+
         Self {
-            rows: rows.collect(),
+            rows: voters.iter().map(Row::new).collect(),
             leader: leaders.max_by_key(|leader| leader.term),
             reason,
             directory: directory.display().to_string(),
@@ -90,8 +83,11 @@ impl ClusterTable {
                 (None, None) => "no leader: the voters are not responding yet".to_owned(),
             };
         };
-        let election_time =
-            election_time.as_ref().map(|time| format!(" within {time}")).unwrap_or_default();
+
+        let election_time = match election_time {
+            Some(time) => format!(" within {time}"),
+            None => String::new(),
+        };
         match previous {
             Some(previous) if previous != name => {
                 format!("{name} took over from {previous}{election_time}")
@@ -101,10 +97,12 @@ impl ClusterTable {
     }
 
     fn lines(&self, previous: Option<&str>, painter: Painter) -> Vec<String> {
-        let (alive, total) = (self.alive_count(), self.rows.len());
         let style = if self.leader.is_some() { Style::Good } else { Style::Bad };
         let mut lines = fixed_height_lines(&self.headline(previous), HEADLINE_LINES);
-        lines.iter_mut().for_each(|line| *line = painter.paint(style, line));
+        for line in &mut lines {
+            *line = painter.paint(style, line);
+        }
+
         let header = ["VOTER", "PID", "ADDRESS", "STATE"];
         let rows = with_header(header, self.rows.iter().map(Row::cells));
         let leader = self.leader.as_ref().map(|leader| leader.name.as_str());
@@ -114,12 +112,15 @@ impl ClusterTable {
             _ => None,
         }));
         lines.push(String::new());
+
+        let alive = self.alive_count();
+        let total = self.rows.len();
         lines.push(format!(
             "{alive} of {total} voters are alive; data and logs: {}",
             self.directory
         ));
-        let leads = |row: &&Row| Some(row.name.as_str()) == leader;
-        lines.push(match self.rows.iter().find(leads).and_then(|row| row.pid) {
+        let leader_row = self.rows.iter().find(|row| Some(row.name.as_str()) == leader);
+        lines.push(match leader_row.and_then(|row| row.pid) {
             Some(pid) => format!("To kill the leader, run in another terminal: kill -9 {pid}"),
             None => String::new(),
         });
@@ -129,6 +130,7 @@ impl ClusterTable {
             None => String::new(),
         });
         lines.push(String::new());
+
         lines.extend(fixed_height_lines(&self.reply, REPLY_LINES));
         lines
     }
@@ -137,11 +139,23 @@ impl ClusterTable {
 /// Wraps `text` into exactly `count` lines, padding or truncating as needed.
 fn fixed_height_lines(text: &str, count: usize) -> Vec<String> {
     let text = wrap(&sanitize(text), 0);
-    let lines = text.lines().map(ToOwned::to_owned).chain(core::iter::repeat(String::new()));
-    lines.take(count).collect()
+    let mut lines: Vec<String> = text.lines().map(ToOwned::to_owned).collect();
+    lines.resize(count, String::new());
+    lines
 }
 
 impl Row {
+    fn new(voter: &Voter) -> Self {
+        Self {
+            name: voter.id.to_string(),
+            pid: voter.node_pid(),
+            address: voter.address.to_string(),
+            role: voter.status.as_ref().map(|status| status.role.clone()).unwrap_or_default(),
+            is_alive: voter.status.is_some(),
+            state: voter.state.clone(),
+        }
+    }
+
     fn cells(&self) -> [String; 4] {
         let state = match &self.state {
             ProcessState::New => "not started".to_owned(),
@@ -174,13 +188,15 @@ impl Screen {
     pub(super) fn show(&mut self, table: &ClusterTable) -> io::Result<()> {
         let last = self.last.replace(table.clone());
         if !self.is_terminal {
-            return changes(last.as_ref(), table)
-                .iter()
-                .try_for_each(|line| write_out(&format!("{line}\n")));
+            for line in changes(last.as_ref(), table) {
+                write_out(&format!("{line}\n"))?;
+            }
+            return Ok(());
         }
         if last.as_ref() == Some(table) {
             return Ok(());
         }
+
         if let Some(leader) = table.leader.as_ref().map(|leader| &leader.name)
             && self.leader.as_ref() != Some(leader)
         {
@@ -224,12 +240,13 @@ fn truncate(line: &str) -> String {
     let mut column = 0;
     let mut in_escape = false;
     for char in line.chars() {
-        in_escape |= char == '\x1b';
-        if in_escape || column < COLUMNS {
+        if in_escape || char == '\x1b' {
             out.push(char);
+            in_escape = char != 'm';
+        } else if column < COLUMNS {
+            out.push(char);
+            column += 1;
         }
-        column += usize::from(!in_escape);
-        in_escape &= char != 'm';
     }
     out
 }
@@ -246,6 +263,7 @@ fn changes(previous: Option<&ClusterTable>, now: &ClusterTable) -> Vec<String> {
     if previous.is_none() {
         lines.push(format!("data and logs: {}", now.directory));
     }
+
     for (index, row) in now.rows.iter().enumerate() {
         let Row { name, address, .. } = row;
         // The set of voters never changes, so rows correspond by index.
@@ -262,10 +280,12 @@ fn changes(previous: Option<&ClusterTable>, now: &ClusterTable) -> Vec<String> {
             _ => {}
         }
     }
+
     let alive = previous.map_or(0, ClusterTable::alive_count);
     if alive != now.alive_count() {
         lines.push(format!("{} of {} voters alive", now.alive_count(), now.rows.len()));
     }
+
     let old_leader = previous
         .and_then(|previous| previous.leader.as_ref())
         .map(|leader| (&leader.name, leader.term));
