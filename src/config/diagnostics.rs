@@ -37,7 +37,7 @@ impl Diagnostics {
         problem: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        self.errors.borrow_mut().push(key.into(), at, problem.into(), remedy.into());
+        self.errors.borrow_mut().push(ConfigError::new(key, at, problem, remedy));
     }
 
     /// Reports a warning: the configuration is usable, but probably not what was intended.
@@ -48,7 +48,11 @@ impl Diagnostics {
         problem: impl Into<String>,
         remedy: impl Into<String>,
     ) {
-        self.warnings.borrow_mut().push(key.into(), at, problem.into(), remedy.into());
+        self.add_warning(ConfigError::new(key, at, problem, remedy));
+    }
+
+    pub(super) fn add_warning(&self, warning: ConfigError) {
+        self.warnings.borrow_mut().push(warning);
     }
 
     /// Records a key that belongs to another program.
@@ -74,9 +78,9 @@ impl Diagnostics {
 }
 
 impl Findings {
-    fn push(&mut self, key: String, at: Option<Position>, problem: String, remedy: String) {
+    fn push(&mut self, finding: ConfigError) {
         if self.kept.len() < MAX_KEPT {
-            self.kept.push(ConfigError { key, at, problem, remedy });
+            self.kept.push(finding);
         } else {
             self.omitted_count += 1;
         }

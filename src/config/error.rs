@@ -23,6 +23,32 @@ pub struct ConfigError {
     pub problem: String,
     /// What to do about it, as a lowercase fragment.
     pub remedy: String,
+    pub(super) kind: ProblemKind,
+}
+
+/// Identifies the problems that callers act on, whatever their wording.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProblemKind {
+    /// The node would start without the virtual IP that the file sets.
+    IgnoredVirtualIp,
+    Other,
+}
+
+impl ConfigError {
+    pub(super) fn new(
+        key: impl Into<String>,
+        at: Option<Position>,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self {
+            key: key.into(),
+            at,
+            problem: problem.into(),
+            remedy: remedy.into(),
+            kind: ProblemKind::Other,
+        }
+    }
 }
 
 impl fmt::Display for ConfigError {
@@ -57,8 +83,7 @@ pub struct ConfigErrors {
 impl ConfigErrors {
     /// Creates a report of one error without a key or position.
     pub(super) fn single(path: Option<PathBuf>, problem: String, remedy: &str) -> Self {
-        let remedy = remedy.to_owned();
-        let error = ConfigError { key: String::new(), at: None, problem, remedy };
+        let error = ConfigError::new("", None, problem, remedy);
         Self { path, errors: vec![error], omitted_count: 0 }
     }
 }

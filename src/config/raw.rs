@@ -146,12 +146,7 @@ pub(crate) fn read(text: &str) -> Result<Node, ConfigErrors> {
 
 /// Creates an error that concerns no particular key.
 fn file_error(at: Position, problem: &str, remedy: &str) -> ConfigError {
-    ConfigError {
-        key: String::new(),
-        at: Some(at),
-        problem: problem.to_owned(),
-        remedy: remedy.to_owned(),
-    }
+    ConfigError::new("", Some(at), problem, remedy)
 }
 
 /// Finds the first Markdown fence or conflict marker.

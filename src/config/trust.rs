@@ -37,7 +37,7 @@ pub fn may_run_hooks(config: &Config, flag: Option<&Path>, env: &Env) -> Result<
 
     let problem = format!("{cause}, so another user could make this node run arbitrary commands");
     let key = if config.hooks.is_empty() { "health" } else { "hooks" };
-    let error = ConfigError { key: key.to_owned(), at: None, problem, remedy };
+    let error = ConfigError::new(key, None, problem, remedy);
     Err(ConfigErrors { path: Some(path.clone()), errors: vec![error], omitted_count: 0 })
 }
 

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
+use super::error::{ConfigError, ProblemKind};
 use super::raw::Value;
 use super::scalar::{strip_quotes, trimmed};
 use super::section::Section;
@@ -17,9 +18,6 @@ use ringrift_proto::election::lease::{guard, under_drift};
 /// The longest time by which the address can expire ahead of the lease, with a slow round trip.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(1_500);
 const _: () = assert!(EXPIRY_MARGIN.as_nanos() > ringrift_p2p_address::EXPIRY_MARGIN.as_nanos());
-
-/// The start of the warning about a virtual IP that the node does not use.
-const IGNORED: &str = "the virtual IP is ignored";
 
 const ONE_ADDRESS: &str =
     "the leader holds one address; for more, use `ringrift-p2p lock NAME --address IP`";
@@ -155,9 +153,15 @@ pub(super) fn skip_if_unusable(top: &mut Section<'_>) {
         && has_space(text)
         && let Err(invalid) = parse(strip_quotes(trimmed(text)))
         && matches!(invalid, Invalid::Several(_) | Invalid::Options(..))
+        && let Some(node) = top.take("address")
     {
-        top.take("address");
-        top.warn("address", format!("{IGNORED}, because {invalid}"), invalid.remedy(ONE_ADDRESS));
+        top.diagnostics.add_warning(ConfigError {
+            key: top.key_path("address"),
+            at: Some(node.at),
+            problem: format!("the virtual IP is ignored, because {invalid}"),
+            remedy: invalid.remedy(ONE_ADDRESS),
+            kind: ProblemKind::IgnoredVirtualIp,
+        });
     }
 
     top.skip_if_foreign("address", |value| match value {
@@ -174,7 +178,7 @@ fn has_space(text: &str) -> bool {
 /// Returns whether `warning` is about a virtual IP that the node would not use.
 #[must_use]
 pub fn ignores_virtual_ip(warning: &Warning) -> bool {
-    matches!(warning, Warning::Key(finding) if finding.problem.starts_with(IGNORED))
+    matches!(warning, Warning::Key(finding) if finding.kind == ProblemKind::IgnoredVirtualIp)
 }
 
 /// Parses and validates the virtual IP.
