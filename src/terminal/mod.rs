@@ -8,6 +8,7 @@ pub mod text;
 use clap::ValueEnum;
 use core::fmt::{self, Write as _};
 use core::time::Duration;
+use ringrift_client::api::MemberState;
 use std::io::{self, ErrorKind, IsTerminal as _, Write as _};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
@@ -51,12 +52,12 @@ pub enum ColorMode {
 impl ColorMode {
     /// Returns the painter for standard output.
     pub fn painter(self) -> Painter {
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         Painter(match self {
             Self::Always => true,
             Self::Never => false,
-            Self::Auto => io::stdout().is_terminal() && !is_set("NO_COLOR") && !is_dumb,
+            Self::Auto => io::stdout().is_terminal() && !no_color && !is_dumb,
         })
     }
 }
@@ -92,16 +93,26 @@ impl Painter {
         }
     }
 
+    /// Like [`Self::paint`], but leaves `text` unchanged if there is no style.
+    pub fn paint_optional(self, style: Option<Style>, text: &str) -> String {
+        match style {
+            Some(style) => self.paint(style, text),
+            None => text.to_owned(),
+        }
+    }
+
     /// Returns the style for a member state, or `None` if color is disabled.
     pub fn state_style(self, text: &str) -> Option<Style> {
-        match text {
-            "alive" => Some(Style::Good),
-            "suspect" => Some(Style::Warn),
-            "dead" => Some(Style::Bad),
-            "left" | "unknown" => Some(Style::Dim),
+        if !self.0 {
+            return None;
+        }
+        match MemberState::from_name(text)? {
+            MemberState::Alive => Some(Style::Good),
+            MemberState::Suspect => Some(Style::Warn),
+            MemberState::Dead => Some(Style::Bad),
+            MemberState::Left | MemberState::Unknown => Some(Style::Dim),
             _ => None,
         }
-        .filter(|_| self.0)
     }
 }
 
@@ -128,18 +139,20 @@ pub fn table_lines<const N: usize>(
             *width = cell.chars().count().max(*width);
         }
     }
-    let line = |(index, row): (usize, &[String; N])| {
+
+    let mut lines = Vec::new();
+    for (index, row) in rows.iter().enumerate() {
         let mut line = String::new();
         let last = row.iter().rposition(|cell| !cell.is_empty()).unwrap_or(0);
         for (column, (cell, width)) in row.iter().zip(widths).enumerate().take(last + 1) {
             let style = if index == 0 { Some(Style::Dim) } else { style(column, row) };
-            line += &style.map_or_else(|| cell.clone(), |style| painter.paint(style, cell));
+            line += &painter.paint_optional(style, cell);
             let gap = if column == last { 0 } else { width - cell.chars().count() + 2 };
             line.extend(core::iter::repeat_n(' ', gap));
         }
-        line
-    };
-    rows.iter().enumerate().map(line).collect()
+        lines.push(line);
+    }
+    lines
 }
 
 /// Writes a table laid out by [`table_lines`]. If it is wider than [`COLUMNS`], the last cell of
@@ -152,19 +165,27 @@ pub fn table<const N: usize>(
 ) -> fmt::Result {
     let plain = table_lines(rows, Painter(false), |_, _| None);
     if plain.iter().all(|line| line.chars().count() <= COLUMNS) {
-        return table_lines(rows, painter, style)
-            .iter()
-            .try_for_each(|line| writeln!(out, "{line}"));
+        for line in table_lines(rows, painter, style) {
+            writeln!(out, "{line}")?;
+        }
+        return Ok(());
     }
+
     let mut narrowed = rows.to_vec();
-    narrowed.iter_mut().filter_map(|row| row.last_mut()).for_each(String::clear);
-    for (index, (line, row)) in table_lines(&narrowed, painter, &style).iter().zip(rows).enumerate()
-    {
+    for row in &mut narrowed {
+        if let Some(note) = row.last_mut() {
+            note.clear();
+        }
+    }
+
+    let lines = table_lines(&narrowed, painter, &style);
+    for (index, (line, row)) in lines.iter().zip(rows).enumerate() {
         writeln!(out, "{line}")?;
-        if let Some(note) = row.last().filter(|note| index > 0 && !note.is_empty()) {
-            let note = wrap(note, 4);
-            let note =
-                style(N - 1, row).map_or_else(|| note.clone(), |style| painter.paint(style, &note));
+        if index > 0
+            && let Some(note) = row.last()
+            && !note.is_empty()
+        {
+            let note = painter.paint_optional(style(N - 1, row), &wrap(note, 4));
             writeln!(out, "    {note}")?;
         }
     }
@@ -205,20 +226,26 @@ pub struct Progress {
 impl Progress {
     /// Starts the timer for a message such as `waiting for 10.0.0.1:8770`.
     pub fn start(text: impl Into<String>) -> Self {
-        let text = text.into();
-        let show = move |stopped: &Receiver<()>| {
-            let start = Instant::now();
-            let mut pause = PROGRESS_DELAY;
-            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                pause = PROGRESS_INTERVAL;
-                let _ = write!(io::stderr(), "\r\x1b[K{}", message(&text, start.elapsed()));
-            }
-            if pause == PROGRESS_INTERVAL {
-                let _ = write!(io::stderr(), "\r\x1b[K");
-            }
-        };
-        let is_terminal = io::stderr().is_terminal();
-        Self { _thread: is_terminal.then(|| ScopedThread::spawn(show).ok()).flatten() }
+        if !io::stderr().is_terminal() {
+            return Self { _thread: None };
+        }
+
+        let text: String = text.into();
+        Self { _thread: ScopedThread::spawn(move |stopped| show_progress(&text, stopped)).ok() }
+    }
+}
+
+/// Redraws the progress message until `stopped` disconnects, and then erases it.
+fn show_progress(text: &str, stopped: &Receiver<()>) {
+    let start = Instant::now();
+    let mut pause = PROGRESS_DELAY;
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        pause = PROGRESS_INTERVAL;
+        let _ = write!(io::stderr(), "\r\x1b[K{}", message(text, start.elapsed()));
+    }
+
+    if pause == PROGRESS_INTERVAL {
+        let _ = write!(io::stderr(), "\r\x1b[K");
     }
 }
 
@@ -232,6 +259,7 @@ pub fn frame(text: &str, is_terminal: bool, first: bool) -> String {
     if !is_terminal {
         return if first { text.to_owned() } else { format!("\n{text}") };
     }
+
     let mut out = String::from(if first { "\x1b[2J\x1b[H" } else { "\x1b[H" });
     for line in text.lines() {
         out.push_str(line);

@@ -42,13 +42,16 @@ pub fn wrap(text: &str, indent: usize) -> String {
     let mut words: Vec<String> = Vec::new();
     let mut is_command = false;
     for word in text.split(' ') {
-        match words.last_mut().filter(|_| is_command) {
-            Some(command) => *command += &format!(" {word}"),
-            None => words.push(word.to_owned()),
+        if is_command && let Some(command) = words.last_mut() {
+            *command += &format!(" {word}");
+        } else {
+            words.push(word.to_owned());
         }
         is_command ^= word.matches('`').count() % 2 == 1;
     }
-    let (mut out, mut column) = (String::new(), indent);
+
+    let mut out = String::new();
+    let mut column = indent;
     for word in words {
         let length = word.chars().count();
         if column > indent && column + 1 + length > COLUMNS {
