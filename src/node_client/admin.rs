@@ -1,5 +1,6 @@
 //! Sends admin commands to a node, and explains its refusals.
 
+use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use ringrift_client::api::{ErrorCode, RefusalResponse};
 use ringrift_wire::NodeId;
@@ -7,8 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::target::Target;
-use super::{HttpError, NodeUrl, failure, parse, raw_json, request};
-use crate::config::token;
+use super::{HttpError, failure, parse, raw_json, request};
+use crate::config::token::{self, Token};
 use crate::exit::{Exit, Failure};
 use crate::http::NO_EXPLANATION;
 
@@ -24,26 +25,8 @@ pub fn post<T: DeserializeOwned>(
 ) -> Result<(String, T), Failure> {
     let body = serde_json::to_string(body).ok().filter(|body| body != "null").unwrap_or_default();
     let token = token::find_for_client()?;
-    let send = |node: &NodeUrl, path: &str| {
-        request(node, &Method::POST, path, body.clone(), token.as_ref())
-    };
-    let forwarded = match target.name().filter(|name| name.parse::<NodeId>().is_ok()) {
-        Some(name) => {
-            let local = target.local()?;
-            Some((send(&local, &format!("{path}?node={name}")), local))
-        }
-        None => None,
-    };
-    let (sent, node) = match forwarded {
-        // No node was named, or none is running on this machine.
-        None | Some((Err(HttpError::Connect(_)), _)) => {
-            let node = target.find()?;
-            (send(&node, path), node)
-        }
-        Some(sent) => sent,
-    };
-    let addr = node.authority();
-    let (status, response_body) = sent.map_err(|error| failure(&addr, &error))?;
+    let (addr, status, response_body) = send(target, path, body, token.as_ref())?;
+
     let invalid = |error| {
         let detail = format!("POST {path} returned {status}: {error}");
         failure(&addr, &HttpError::InvalidResponse(detail))
@@ -53,6 +36,34 @@ pub fn post<T: DeserializeOwned>(
         return Err(refused(&addr, status, &refusal, token.is_some()));
     }
     Ok((raw_json(&response_body), parse(&response_body).map_err(invalid)?))
+}
+
+/// Sends a command through the local node if it can be forwarded, and otherwise directly. Returns
+/// the address that responded, and its response.
+fn send(
+    target: Target<'_>,
+    path: &str,
+    body: String,
+    token: Option<&Token>,
+) -> Result<(String, StatusCode, Bytes), Failure> {
+    if let Some(name) = target.name()
+        && name.parse::<NodeId>().is_ok()
+    {
+        let local = target.local()?;
+        let path = format!("{path}?node={name}");
+        match request(&local, &Method::POST, &path, body.clone(), token) {
+            Ok((status, response)) => return Ok((local.authority(), status, response)),
+            // No node is running on this machine.
+            Err(HttpError::Connect(_)) => {}
+            Err(error) => return Err(failure(&local.authority(), &error)),
+        }
+    }
+
+    let node = target.find()?;
+    match request(&node, &Method::POST, path, body, token) {
+        Ok((status, response)) => Ok((node.authority(), status, response)),
+        Err(error) => Err(failure(&node.authority(), &error)),
+    }
 }
 
 /// Converts a node's refusal into a one-line error with a remedy.
@@ -77,12 +88,7 @@ pub fn refused(
             token::VARIABLE
         ),
         (StatusCode::FORBIDDEN, _) if code == Some(ErrorCode::NotAdmin) => {
-            // `sudo` may have a PATH without /usr/local/bin.
-            let program = std::env::current_exe().unwrap_or_else(|_| "ringrift-p2p".into());
-            let words = [program.into_os_string()].into_iter().chain(std::env::args_os().skip(1));
-            let words: Vec<String> =
-                words.map(|word| shell_quoted(&word.to_string_lossy())).collect();
-            format!("permission denied: {error}. Or run `sudo {}`", words.join(" "))
+            format!("permission denied: {error}. Or run `sudo {}`", absolute_command_line())
         }
         (StatusCode::FORBIDDEN, _) if code == Some(ErrorCode::Unidentified) => format!(
             "permission denied: {addr} cannot identify you, because its Unix socket is \
@@ -92,9 +98,10 @@ pub fn refused(
         ),
         (StatusCode::FORBIDDEN, _) => format!("{addr} refused the request: {error}"),
         (_, Some(Some(leader_addr))) => {
-            let leader = leader_id.clone().flatten();
-            let machine = leader
-                .map_or_else(|| leader_addr.clone(), |leader| format!("{leader} ({leader_addr})"));
+            let machine = match leader_id {
+                Some(Some(leader)) => format!("{leader} ({leader_addr})"),
+                _ => leader_addr.clone(),
+            };
             format!(
                 "{error_code}: {error}. Nothing has changed. Run this on {machine}: `{}`. Nodes \
                  forward commands only if they have a gossip key or an admin token",
@@ -103,14 +110,26 @@ pub fn refused(
         }
         _ => format!("{error_code}: {error}"),
     };
+
     // A command that timed out may still take effect, so it does not count as refused.
     let exit = if code == Some(ErrorCode::Timeout) { Exit::Unavailable } else { Exit::Refused };
     Failure { error_code: code, ..Failure::new(exit, message) }
 }
 
+/// Returns this process's command line with the program's full path, because `sudo` may have a PATH
+/// without /usr/local/bin.
+fn absolute_command_line() -> String {
+    let program = std::env::current_exe().unwrap_or_else(|_| "ringrift-p2p".into());
+    let mut words = vec![shell_quoted(&program.to_string_lossy())];
+    for argument in std::env::args_os().skip(1) {
+        words.push(shell_quoted(&argument.to_string_lossy()));
+    }
+    words.join(" ")
+}
+
 fn shell_quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,@".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-=:,@".contains(c));
+    if is_plain && !word.is_empty() {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
@@ -121,12 +140,10 @@ fn command_line(mut arguments: impl Iterator<Item = String>) -> String {
     let mut words = vec!["ringrift-p2p".to_owned()];
     let _program = arguments.next();
     while let Some(word) = arguments.next() {
-        match word.as_str() {
-            "--url" | "--node" | "--config" | "-c" => drop(arguments.next()),
-            _ if ["--url=", "--node=", "--config="]
-                .iter()
-                .any(|prefix| word.starts_with(prefix)) => {}
-            _ => words.push(word),
+        if matches!(word.as_str(), "--url" | "--node" | "--config" | "-c") {
+            let _value = arguments.next();
+        } else if !matches!(word.split_once('='), Some(("--url" | "--node" | "--config", _))) {
+            words.push(word);
         }
     }
     words.join(" ")

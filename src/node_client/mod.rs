@@ -63,9 +63,10 @@ pub enum HttpError {
 impl From<ringrift_client::Error> for HttpError {
     fn from(error: ringrift_client::Error) -> Self {
         match error {
-            ringrift_client::Error::Connect(error) => {
-                error.downcast().map_or_else(Self::Connect, Self::TokenWithheld)
-            }
+            ringrift_client::Error::Connect(error) => match error.downcast::<UnknownListener>() {
+                Ok(listener) => Self::TokenWithheld(listener),
+                Err(error) => Self::Connect(error),
+            },
             other => Self::InvalidResponse(other.to_string()),
         }
     }
@@ -81,7 +82,7 @@ pub struct NodeUrl {
 
 impl PartialEq for NodeUrl {
     fn eq(&self, other: &Self) -> bool {
-        (&self.host, self.port) == (&other.host, other.port)
+        self.host == other.host && self.port == other.port
     }
 }
 
@@ -171,17 +172,23 @@ impl NodeUrl {
         token: Option<&Token>,
         on_error_status: impl FnOnce(StatusCode, &[u8]) -> Failure,
     ) -> Result<(String, T), Failure> {
-        let failed = |error| failure(&self.authority(), &error);
-        let response = request(self, &Method::GET, path, String::new(), token);
-        let (status, body) = response.map_err(failed)?;
+        let addr = self.authority();
+        let (status, body) = request(self, &Method::GET, path, String::new(), token)
+            .map_err(|error| failure(&addr, &error))?;
+
         if is_restricted(&body, status) {
-            return Err(failed(HttpError::Restricted));
+            return Err(failure(&addr, &HttpError::Restricted));
         }
         if status != StatusCode::OK {
             return Err(on_error_status(status, &body));
         }
-        let invalid = |error| failed(HttpError::InvalidResponse(format!("GET {path}: {error}")));
-        Ok((raw_json(&body), parse(&body).map_err(invalid)?))
+
+        match parse(&body) {
+            Ok(response) => Ok((raw_json(&body), response)),
+            Err(error) => {
+                Err(failure(&addr, &HttpError::InvalidResponse(format!("GET {path}: {error}"))))
+            }
+        }
     }
 }
 
@@ -330,13 +337,21 @@ pub async fn send(
             let connected = tokio::time::timeout(TIMEOUT, node.connect()).await;
             let stream =
                 connected.map_err(|_| HttpError::Timeout(TIMEOUT))?.map_err(HttpError::Connect)?;
-            direct_address = stream.peer_addr().ok().filter(|_| node.proxy.is_none());
+            if node.proxy.is_none() {
+                direct_address = stream.peer_addr().ok();
+            }
             Ok::<_, HttpError>(stream)
         };
         let (stream, unknown) = listener::connect(&node.authority(), token.is_some(), tcp).await?;
-        let token = token.filter(|_| unknown.is_none()).cloned();
-        let token = token.or_else(|| read_token().filter(|_| method == Method::GET));
-        let (method, path, host) = (method.clone(), path.to_owned(), node.authority());
+
+        let token = match token {
+            Some(token) if unknown.is_none() => Some(token.clone()),
+            _ if method == Method::GET => read_token(),
+            _ => None,
+        };
+        let method = method.clone();
+        let path = path.to_owned();
+        let host = node.authority();
         let request = move || {
             let request = Request::builder().method(&method).uri(&path).header("host", &host);
             match &token {
@@ -344,13 +359,17 @@ pub async fn send(
                 None => request,
             }
         };
-        let response = exchange(stream, request(), body, MAX_BODY_BYTES).await;
-        let (status, body) =
-            response.map_err(|error| HttpError::InvalidResponse(error.to_string()))?;
-        if let Some(listener) = unknown.filter(|_| status == StatusCode::UNAUTHORIZED) {
+        let (status, body) = exchange(stream, request(), body, MAX_BODY_BYTES)
+            .await
+            .map_err(|error| HttpError::InvalidResponse(error.to_string()))?;
+
+        if status == StatusCode::UNAUTHORIZED
+            && let Some(listener) = unknown
+        {
             return Err(HttpError::TokenWithheld(listener));
         }
-        if let Some(address) = direct_address.filter(|_| is_restricted(&body, status))
+        if let Some(address) = direct_address
+            && is_restricted(&body, status)
             && let Some(response) = retry_read(address, request, MAX_BODY_BYTES).await
         {
             return Ok(response);

@@ -41,9 +41,7 @@ impl Target<'_> {
 
     /// Returns the value of `--node`, unless it is an address rather than a name.
     pub fn name(&self) -> Option<&str> {
-        let is_name =
-            |node: &&str| !node.contains(':') && node.parse::<core::net::IpAddr>().is_err();
-        self.node.filter(is_name)
+        self.node.filter(|node| !node.contains(':') && node.parse::<core::net::IpAddr>().is_err())
     }
 
     /// Returns the local node that belongs to the same cluster as the named node.
@@ -52,27 +50,37 @@ impl Target<'_> {
     }
 
     fn find_by_name(&self, name: &str) -> Result<NodeUrl, Failure> {
-        // Prefer the running node's view, because the file may predate an address change.
         let local_node = self.local()?;
-        let config = config::open_for(self.config, Some(name), &Env::from_process()).ok();
-        let config = config.map(|loaded| loaded.config);
+        let config = config::open_for(self.config, Some(name), &Env::from_process())
+            .ok()
+            .map(|loaded| loaded.config);
         let configured = config.as_ref().and_then(|config| address_in(config, name));
+
         // A file that was named explicitly takes precedence, unless `setup` has left the address out.
         let is_left_out =
             configured.is_none() && config.as_ref().is_some_and(|config| config.local.is_some());
-        let local_status = (self.config.is_none() || is_left_out)
-            .then(|| local_node.read::<StatusResponse>("/status").ok())
-            .flatten();
-        if let Some((_, status)) = &local_status {
+        let local_status = if self.config.is_none() || is_left_out {
+            local_node.read::<StatusResponse>("/status").ok().map(|(_, status)| status)
+        } else {
+            None
+        };
+
+        // Prefer the running node's view, because the file may predate an address change.
+        if let Some(status) = &local_status {
             if status.node_id == name {
                 return Ok(local_node);
             }
-            if let Some(peer) = status.all_peers.get(name).filter(|peer| !peer.host.is_empty()) {
-                let host = peer.host.parse().map(Address::Ip);
-                let host = host.unwrap_or_else(|_| Address::Name(peer.host.clone()));
+            if let Some(peer) = status.all_peers.get(name)
+                && !peer.host.is_empty()
+            {
+                let host = match peer.host.parse() {
+                    Ok(ip) => Address::Ip(ip),
+                    Err(_) => Address::Name(peer.host.clone()),
+                };
                 return NodeUrl::from_arg(&host.with_port(peer.port));
             }
         }
+
         if let Some(addr) = configured {
             return NodeUrl::from_arg(&addr);
         }
@@ -82,20 +90,28 @@ impl Target<'_> {
                  running: use --url"
             )));
         }
-        let mut names: Vec<String> =
-            config.iter().flat_map(|config| config.hosts.keys()).map(ToString::to_string).collect();
-        names.extend(local_status.iter().flat_map(|(_, status)| status.all_peers.keys().cloned()));
-        names.sort_unstable();
-        names.dedup();
-        let hint = match names.as_slice() {
-            [] => {
-                "no configuration file was found, and no node is running on this machine: use --url"
-                    .to_owned()
-            }
-            names => format!("known nodes: {}", names.join(", ")),
-        };
-        Err(Failure::usage(format!("unknown node {name}; {hint}")))
+        Err(unknown_node(name, config.as_ref(), local_status.as_ref()))
     }
+}
+
+/// Returns an error that lists the nodes that the configuration and the local node know.
+fn unknown_node(name: &str, config: Option<&Config>, status: Option<&StatusResponse>) -> Failure {
+    let mut names = Vec::new();
+    if let Some(config) = config {
+        names.extend(config.hosts.keys().map(ToString::to_string));
+    }
+    if let Some(status) = status {
+        names.extend(status.all_peers.keys().cloned());
+    }
+    names.sort_unstable();
+    names.dedup();
+
+    let hint = match names.as_slice() {
+        [] => "no configuration file was found, and no node is running on this machine: use --url"
+            .to_owned(),
+        names => format!("known nodes: {}", names.join(", ")),
+    };
+    Failure::usage(format!("unknown node {name}; {hint}"))
 }
 
 /// Returns the address of the node on this machine, using its configured port if there is one.
@@ -114,12 +130,15 @@ fn local_in_cluster_of(node: Option<&str>, file: Option<&Path>) -> Result<NodeUr
         Err(_) => None,
     };
     let port = port.unwrap_or(DEFAULT_PORT);
-    let listens = |last_octet: &u8| {
-        let addr = SocketAddr::from(([127, 0, 0, *last_octet], port));
-        TcpStream::connect_timeout(&addr, Duration::from_millis(100)).is_ok()
-    };
+
     // Under `ringrift-p2p cluster` the first voter may be down, so use the first one that listens.
-    Ok(NodeUrl::local((1..=9).find(listens).unwrap_or(1), port))
+    for last_octet in 1..=9 {
+        let addr = SocketAddr::from(([127, 0, 0, last_octet], port));
+        if TcpStream::connect_timeout(&addr, Duration::from_millis(100)).is_ok() {
+            return Ok(NodeUrl::local(last_octet, port));
+        }
+    }
+    Ok(NodeUrl::local(1, port))
 }
 
 /// Returns the HTTP port of this machine's node. If the machine cannot be identified, returns the
@@ -131,6 +150,7 @@ fn local_port(config: &Config, env: &Env) -> Option<u16> {
         // A node that the file does not list uses the default port.
         return config.hosts.get(&me).map(|host| host.http_port);
     }
+
     let mut ports = config.hosts.values().map(|host| host.http_port);
     let first = ports.next()?;
     ports.all(|port| port == first).then_some(first)

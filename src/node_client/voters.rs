@@ -6,10 +6,11 @@
 use core::time::Duration;
 use hyper::{Method, StatusCode};
 use ringrift_client::api::{
-    ErrorCode, MemberInfo, MembersResponse, OperatorResponse, RefusalResponse, VoterChangeRequest,
-    VotersResponse,
+    ErrorCode, MemberInfo, MemberState, MembersResponse, OperatorResponse, RefusalResponse,
+    VoterChangeRequest, VotersResponse,
 };
 use ringrift_proto::election::MAX_TRANSFER_DURATION;
+use serde::de::DeserializeOwned;
 use std::time::Instant;
 
 use super::admin::refused;
@@ -36,10 +37,9 @@ pub fn post(
     let body = serde_json::to_string(change).unwrap_or_default();
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     let mut target = node.clone();
+
     loop {
         let addr = target.authority();
-        let invalid =
-            |error| failure(&addr, &HttpError::InvalidResponse(format!("POST /voters: {error}")));
         let timed_out = Instant::now() >= deadline;
         let (status, response) =
             match request(&target, &Method::POST, "/voters", body.clone(), token.as_ref()) {
@@ -54,9 +54,10 @@ pub fn post(
                 Err(error) => return Err(failure(&addr, &error)),
             };
         if status == StatusCode::OK {
-            return Ok((raw_json(&response), parse(&response).map_err(invalid)?));
+            return Ok((raw_json(&response), parse_response(&addr, &response)?));
         }
-        let mut refusal: RefusalResponse = parse(&response).map_err(invalid)?;
+
+        let mut refusal: RefusalResponse = parse_response(&addr, &response)?;
         if target != *node && status == StatusCode::UNAUTHORIZED {
             let message = format!(
                 "only the node at {addr} can do this, and it accepts commands only from its own \
@@ -65,17 +66,7 @@ pub fn post(
             );
             return Err(Failure::refused(message));
         }
-        let redirect = refusal.address.clone().flatten();
-        let is_retryable = matches!(
-            refusal.error_code(),
-            Some(
-                ErrorCode::NotLeader
-                    | ErrorCode::NotFounder
-                    | ErrorCode::ChangeInProgress
-                    | ErrorCode::Timeout
-            )
-        );
-        if !is_retryable || timed_out {
+        if !is_retryable(&refusal) || timed_out {
             if refusal.error_code() == Some(ErrorCode::NotLeader)
                 && refusal.leader_id.clone().flatten().is_none()
             {
@@ -85,12 +76,35 @@ pub fn post(
             }
             return Err(refused(&addr, status, &refusal, token.is_some()));
         }
+
+        let redirect = refusal.address.clone().flatten();
         // Two nodes may briefly redirect to each other, so pause before all but the first redirect.
         if redirect.is_none() || target != *node {
             std::thread::sleep(RETRY_INTERVAL);
         }
-        target = redirect.map_or_else(|| Ok(node.clone()), |next| NodeUrl::from_arg(&next))?;
+        target = match redirect {
+            Some(next) => NodeUrl::from_arg(&next)?,
+            None => node.clone(),
+        };
     }
+}
+
+fn parse_response<T: DeserializeOwned>(addr: &str, body: &[u8]) -> Result<T, Failure> {
+    parse(body).map_err(|error| {
+        failure(addr, &HttpError::InvalidResponse(format!("POST /voters: {error}")))
+    })
+}
+
+fn is_retryable(refusal: &RefusalResponse) -> bool {
+    matches!(
+        refusal.error_code(),
+        Some(
+            ErrorCode::NotLeader
+                | ErrorCode::NotFounder
+                | ErrorCode::ChangeInProgress
+                | ErrorCode::Timeout
+        )
+    )
 }
 
 /// Waits until `node` no longer lists `name` as a voter, and returns whether that happened in time.
@@ -117,33 +131,38 @@ pub fn wait_until_removed(node: &NodeUrl, name: &str) -> bool {
 /// Such a machine can look dead in gossip only because a firewall drops its UDP datagrams.
 pub fn check_bootstrap(node: &NodeUrl, missing: &[String]) -> Result<(), Failure> {
     let (_, members) = node.read_as_admin::<MembersResponse>("/members")?;
-    let unreachable =
-        members.members.iter().filter(|member| !member.is_self && member.state != "alive");
     let tcp_responders = std::thread::scope(|scope| {
-        let query = |member: &MemberInfo| {
-            let url = NodeUrl::from_arg(member.address.as_ref()?).ok()?;
-            let (_, voters) = url.read::<VotersResponse>("/voters").ok()?;
-            Some((member.node_id.clone(), url, voters))
-        };
-        let threads: Vec<_> =
-            unreachable.map(|member| scope.spawn(move || query(member))).collect();
+        let mut threads = Vec::new();
+        for member in &members.members {
+            if !member.is_self && member.state() != Some(MemberState::Alive) {
+                threads.push(scope.spawn(move || query_voters(member)));
+            }
+        }
         threads.into_iter().filter_map(|thread| thread.join().ok().flatten()).collect::<Vec<_>>()
     });
-    let message = tcp_responders.iter().find_map(|(name, url, voters)| {
+
+    for (name, url, voters) in tcp_responders {
         let url = url.authority();
         if voters.version > 0 {
-            return Some(format!(
+            return Err(Failure::refused(format!(
                 "{name} at {url} already belongs to a cluster, but its gossip does not arrive \
                  here. A firewall may be blocking UDP: run `ringrift-p2p check --net`. Nothing \
                  has changed"
-            ));
+            )));
         }
-        missing.contains(name).then(|| {
-            format!(
+        if missing.contains(&name) {
+            return Err(Failure::refused(format!(
                 "{name} is not missing: it responds at {url}, but only over TCP. A firewall may \
                  be blocking UDP: run `ringrift-p2p check --net`. Nothing has changed"
-            )
-        })
-    });
-    message.map_or(Ok(()), |message| Err(Failure::refused(message)))
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a member's name, its address and its view of the voters, if it responds over HTTP.
+fn query_voters(member: &MemberInfo) -> Option<(String, NodeUrl, VotersResponse)> {
+    let url = NodeUrl::from_arg(member.address.as_ref()?).ok()?;
+    let (_, voters) = url.read::<VotersResponse>("/voters").ok()?;
+    Some((member.node_id.clone(), url, voters))
 }

@@ -43,8 +43,10 @@ impl MemberList {
 
     /// Returns whether the node has heard from another member since it started.
     pub(super) fn has_contact(&self) -> bool {
-        let mut members = self.members.iter().map(|member| &member.info.base);
-        members.any(|member| !member.is_self && member.last_seen_seconds.is_some())
+        self.members
+            .iter()
+            .map(|member| &member.info.base)
+            .any(|member| !member.is_self && member.last_seen_seconds.is_some())
     }
 
     pub fn filtered(mut self, filter: &MemberFilter) -> Self {

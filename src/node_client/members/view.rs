@@ -3,7 +3,7 @@
 //! A node that has just started knows neither the members nor their labels. Passing on its list
 //! would, for example, remove every backend from a load balancer.
 
-use ringrift_proto::membership::Health;
+use ringrift_client::api::MemberState;
 use std::collections::BTreeMap;
 
 use super::list::{Member, MemberList};
@@ -28,21 +28,25 @@ pub(super) struct WatchedFields {
 }
 
 pub(super) fn watched_fields(list: &MemberList) -> Vec<WatchedFields> {
-    let fields = |member: &Member| WatchedFields {
-        name: member.info.base.node_id.clone(),
-        address: member.info.base.address.clone(),
-        labels: member.info.labels.clone(),
-        is_alive: StateSelector::ALIVE.matches(&member.info.base.state),
-    };
-    list.members.iter().map(fields).collect()
+    list.members
+        .iter()
+        .map(|member| WatchedFields {
+            name: member.info.base.node_id.clone(),
+            address: member.info.base.address.clone(),
+            labels: member.info.labels.clone(),
+            is_alive: StateSelector::ALIVE.matches(&member.info.base.state),
+        })
+        .collect()
 }
 
 #[derive(Debug, Default)]
 pub(super) struct View {
     /// The members that [`Self::update`] last returned.
     previous: Option<Vec<Member>>,
-    /// Until there are any: the node's latest list, and its uptime when that list last changed.
-    settling: (Vec<WatchedFields>, f64),
+    /// Until there are any: the node's latest list.
+    settling: Vec<WatchedFields>,
+    /// The node's uptime when `settling` last changed.
+    changed_at: f64,
     /// The node's uptime when it was last seen isolated.
     isolated_at: f64,
 }
@@ -59,6 +63,7 @@ impl View {
         if is_isolated || has_restarted {
             self.isolated_at = uptime;
         }
+
         if uptime < GRACE_SECONDS.max(self.isolated_at + CATCH_UP_SECONDS) {
             if let Some(previous) = self.previous.take() {
                 list.members = fill_gaps(list.members, previous);
@@ -66,6 +71,7 @@ impl View {
                 return None;
             }
         }
+
         self.previous = Some(list.members.clone());
         Some(list)
     }
@@ -73,11 +79,12 @@ impl View {
     /// Records a new node's list, and returns whether the node appears to have caught up.
     fn settle(&mut self, list: &MemberList, uptime: f64) -> bool {
         let fields = watched_fields(list);
-        if fields != self.settling.0 {
-            self.settling = (fields, uptime);
+        if fields != self.settling {
+            self.settling = fields;
+            self.changed_at = uptime;
         }
         let has_synced = list.members.len() > 1 && !list.members.iter().any(is_unknown);
-        has_synced && uptime - self.settling.1 >= SETTLE_SECONDS
+        has_synced && uptime - self.changed_at >= SETTLE_SECONDS
     }
 }
 
@@ -95,6 +102,7 @@ fn fill_gaps(mut members: Vec<Member>, previous: Vec<Member>) -> Vec<Member> {
         }
     }
     members.extend(previous.into_values());
+
     // Restore the node's order.
     members
         .sort_by_cached_key(|member| (!member.info.base.is_self, member.info.base.node_id.clone()));
@@ -102,7 +110,7 @@ fn fill_gaps(mut members: Vec<Member>, previous: Vec<Member>) -> Vec<Member> {
 }
 
 fn is_unknown(member: &Member) -> bool {
-    member.info.base.state == Health::Unknown.into_str()
+    member.info.base.state() == Some(MemberState::Unknown)
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ pub fn run(
     if let Some(problem) = why_not_executable(program) {
         return Err(Failure::usage(format!("cannot run the command: {problem}")));
     }
+
     let mut runner = Runner { program, arguments, child: None };
     block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
@@ -61,6 +62,7 @@ async fn follow(node: &NodeUrl, filter: &MemberFilter, runner: &mut Runner<'_>) 
     let mut view = View::default();
     let mut accepted = None;
     let mut backoff = MIN_BACKOFF;
+
     loop {
         let list = next_list(node, &mut view).await.filtered(filter);
         let fields = Some(watched_fields(&list));
@@ -92,6 +94,7 @@ async fn next_list(node: &NodeUrl, view: &mut View) -> MemberList {
             },
             Err(failure) => failure.message,
         };
+
         if reason != reported {
             report(&format!("waiting for the node: {reason}"));
             reported = reason;
@@ -125,6 +128,7 @@ impl Runner<'_> {
         let mut stdin = File::from(memfd_create("members", MemfdFlags::CLOEXEC)?);
         stdin.write_all(input.as_bytes())?;
         stdin.rewind()?;
+
         let child = Command::new(self.program).args(self.arguments).stdin(stdin).spawn()?;
         let status = self.child.insert(child).wait().await?;
         if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
@@ -136,6 +140,7 @@ impl Runner<'_> {
         if timeout(STOP_TIMEOUT, child.wait()).await.is_ok() {
             return;
         }
+
         let seconds = STOP_TIMEOUT.as_secs();
         report(&format!("{} is still running after {seconds} s; killing it", self.program));
         // The process group also contains what earlier runs have started, such as a load balancer.
