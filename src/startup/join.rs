@@ -4,6 +4,7 @@
 use core::time::Duration;
 use ringrift_client::api::StatusResponse;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::env;
 use std::fs;
@@ -46,18 +47,15 @@ impl JoinSettings {
     /// # Errors
     /// Exit status 64 if the proxy URL is invalid.
     pub fn proxy(&self, saved: Option<&str>) -> Result<Option<Proxy>, Failure> {
-        let first_set = |names: [&str; 2]| {
-            names.into_iter().find_map(|name| env::var(name).ok().filter(|text| !text.is_empty()))
+        let no_proxy = first_variable(["NO_PROXY", "no_proxy"]).unwrap_or_default();
+        let proxy = if let Some(url) = self.proxy.as_deref().or(saved) {
+            Proxy::new(url, &no_proxy).map_err(Failure::usage)?
+        } else if let Some(url) = first_variable(["ALL_PROXY", "all_proxy"]) {
+            Proxy::new(&url, &no_proxy).map_err(Failure::usage)?.inherited()
+        } else {
+            return Ok(None);
         };
-        let no_proxy = first_set(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        let proxy = match (self.proxy.as_deref().or(saved), first_set(["ALL_PROXY", "all_proxy"])) {
-            (Some(proxy), _) => Proxy::new(proxy, &no_proxy).map(Some),
-            (None, Some(proxy)) => {
-                Proxy::new(&proxy, &no_proxy).map(|proxy| Some(proxy.inherited()))
-            }
-            (None, None) => Ok(None),
-        };
-        proxy.map_err(Failure::usage)
+        Ok(Some(proxy))
     }
 
     /// Reads the configuration file, or fetches the configuration from the nodes given with
@@ -76,27 +74,19 @@ impl JoinSettings {
         if self.nodes.is_empty() {
             return Ok(config::open_for(config_flag, node, env)?);
         }
+
         let name = node.or(env.node.as_deref()).ok_or_else(|| {
             Failure::usage("--join: name this node with `--node NAME` or RINGRIFT_NODE_ID")
         })?;
-        let endpoints = Endpoint::parse_all(&self.nodes, self.proxy(None)?.as_ref())
-            .map_err(|error| Failure::usage(format!("--join: {error}")))?;
-        let token = token::find_read_token(env).map_err(Failure::usage)?;
-        let keyring = self.key_file.as_deref().map(Keyring::read).transpose();
-        let keyring = keyring.map_err(|error| Failure::usage(error.to_string()))?;
-        let key = keyring.map(|keyring| keyring.first().clone());
-        let authorized =
-            |endpoint: Endpoint| endpoint.with_key(key.clone()).with_token(token.clone());
-        let endpoints: Vec<_> = endpoints.into_iter().map(authorized).collect();
-        let unavailable = |error: String| Failure::unavailable(format!("--join: {error}"));
-        let cache = name.parse().ok().and_then(|id| config::data_dir(data_dir, None, id, env));
-        let cache = cache.map(|dir| dir.join("joined.yaml"));
-        let cached =
-            cache.as_deref().and_then(|path| self.parse(&fs::read_to_string(path).ok()?).ok());
+        let endpoints = self.endpoints(env)?;
+
+        let cache = cache_path(name, data_dir, env);
+        let cached = cache.as_deref().and_then(|path| self.read_cache(path));
+
         let timeout = if cached.is_some() { REJOIN_TIMEOUT } else { JOIN_TIMEOUT };
         let fetched = block_on(fetch_first(&endpoints, Instant::now() + timeout))?;
         let (status, inherited) = match (fetched, cached) {
-            (Ok((status, _, Protocol::Legacy)), cached) if key.is_some() => {
+            (Ok((status, _, Protocol::Legacy)), cached) if self.key_file.is_some() => {
                 warn!(target: log_targets::JOIN,
                     from = status.node_id,
                     "the node claims to run 0.2.0 or earlier, so its response is unauthenticated; \
@@ -111,6 +101,7 @@ impl JoinSettings {
             }
             (Err(error), None) => return Err(unavailable(error)),
         };
+
         let is_listed = status.node_id == name || status.all_peers.contains_key(name);
         if !status.admits_others && !is_listed {
             return Err(unavailable(format!(
@@ -118,15 +109,43 @@ impl JoinSettings {
                  cluster's configuration, set `membership.open: true` there, or use a gossip key"
             )));
         }
+
         let text = config_from_status(&status, inherited).to_string();
         let loaded = self
             .parse(&text)
             .map_err(|error| unavailable(format!("{}: {error}", status.node_id)))?;
-        if let Some(Err(error)) = cache.map(|path| write_cache(&path, &text)) {
+        if let Some(path) = cache
+            && let Err(error) = write_cache(&path, &text)
+        {
             warn!(target: log_targets::JOIN, %error, "cannot cache the configuration; a restart will need a reachable node");
         }
         info!(target: log_targets::JOIN, from = status.node_id, "fetched the configuration from another node");
         Ok(loaded)
+    }
+
+    /// Returns the nodes to join through, with the credentials to present to them.
+    fn endpoints(&self, env: &Env) -> Result<Vec<Endpoint>, Failure> {
+        let endpoints = Endpoint::parse_all(&self.nodes, self.proxy(None)?.as_ref())
+            .map_err(|error| Failure::usage(format!("--join: {error}")))?;
+        let token = token::find_read_token(env).map_err(Failure::usage)?;
+        let key = match &self.key_file {
+            Some(file) => {
+                let keyring =
+                    Keyring::read(file).map_err(|error| Failure::usage(error.to_string()))?;
+                Some(keyring.first().clone())
+            }
+            None => None,
+        };
+
+        Ok(endpoints
+            .into_iter()
+            .map(|endpoint| endpoint.with_key(key.clone()).with_token(token.clone()))
+            .collect())
+    }
+
+    fn read_cache(&self, path: &Path) -> Option<LoadedConfig> {
+        let text = fs::read_to_string(path).ok()?;
+        self.parse(&text).ok()
     }
 
     /// Parses a fetched configuration, and adds this node's key file to it.
@@ -140,6 +159,20 @@ impl JoinSettings {
         }
         config::parse(&text.to_string()).map_err(|error| error.to_string())
     }
+}
+
+/// Returns the value of the first of these environment variables that is set and not empty.
+fn first_variable(names: [&str; 2]) -> Option<String> {
+    names.into_iter().find_map(|name| env::var(name).ok().filter(|text| !text.is_empty()))
+}
+
+fn unavailable(error: String) -> Failure {
+    Failure::unavailable(format!("--join: {error}"))
+}
+
+fn cache_path(name: &str, data_dir: Option<&Path>, env: &Env) -> Option<PathBuf> {
+    let dir = config::data_dir(data_dir, None, name.parse().ok()?, env)?;
+    Some(dir.join("joined.yaml"))
 }
 
 /// Caches the configuration next to the vote store, so that this node can restart even if no other
@@ -167,12 +200,14 @@ impl Inherited {
     /// Returns the settings to use if the response could be forged: those from the last join, or
     /// else the defaults of `setup`.
     fn without_authentication(cached: Option<&LoadedConfig>) -> Self {
-        let strict = [("readers", json!(["private"])), ("admin_group", json!(ADMIN_GROUP))];
-        let strict = || strict.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-        Self {
-            http: cached.map_or_else(strict, |cached| cached.config.http.access_keys()),
-            lease_memory: None,
-        }
+        let http = match cached {
+            Some(cached) => cached.config.http.access_keys(),
+            None => Map::from_iter([
+                ("readers".to_owned(), json!(["private"])),
+                ("admin_group".to_owned(), json!(ADMIN_GROUP)),
+            ]),
+        };
+        Self { http, lease_memory: None }
     }
 }
 
@@ -184,16 +219,12 @@ async fn fetch_first(
     loop {
         let mut errors = Vec::new();
         for endpoint in endpoints {
-            let response = endpoint.fetch_status().await.and_then(|(body, protocol)| {
-                serde_json::from_slice(&body)
-                    .and_then(|status| Ok((status, serde_json::from_slice(&body)?, protocol)))
-                    .map_err(|error| format!("not a ringrift-p2p node: {error}"))
-            });
-            match response {
+            match fetch(endpoint).await {
                 Ok(status) => return Ok(status),
                 Err(error) => errors.push(format!("{}: {error}", endpoint.url)),
             }
         }
+
         if Instant::now() >= deadline {
             return Err(format!("no node responded: {}", errors.join("; ")));
         }
@@ -201,18 +232,33 @@ async fn fetch_first(
     }
 }
 
+async fn fetch(endpoint: &Endpoint) -> Result<(StatusResponse, Inherited, Protocol), String> {
+    let (body, protocol) = endpoint.fetch_status().await?;
+    Ok((parse_status(&body)?, parse_status(&body)?, protocol))
+}
+
+fn parse_status<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(body).map_err(|error| format!("not a ringrift-p2p node: {error}"))
+}
+
 /// Reconstructs the cluster's configuration from a node's status.
 fn config_from_status(status: &StatusResponse, inherited: Inherited) -> Value {
     let mut hosts = Map::new();
     for id in &status.voter_node_ids {
-        let peer = status.all_peers.get(id).map(|peer| (&peer.host, peer.port));
-        let own_address = (&status.network.advertise_host, status.network.advertise_port);
-        let (host, port) =
-            if *id == status.node_id { own_address } else { peer.unwrap_or((id, own_address.1)) };
+        let (host, port) = if *id == status.node_id {
+            (&status.network.advertise_host, status.network.advertise_port)
+        } else if let Some(peer) = status.all_peers.get(id) {
+            (&peer.host, peer.port)
+        } else {
+            (id, status.network.advertise_port)
+        };
         hosts.insert(id.clone(), json!({ "address": host, "port": port }));
     }
-    let election =
-        inherited.lease_memory.map_or(json!({}), |memory| json!({ "lease_memory": memory }));
+
+    let election = match inherited.lease_memory {
+        Some(memory) => json!({ "lease_memory": memory }),
+        None => json!({}),
+    };
     // JSON is valid YAML, so the result is parsed and validated like a configuration file.
     json!({
         "cluster": status.cluster,

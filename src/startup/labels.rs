@@ -25,8 +25,10 @@ pub fn given(flags: &[String], env: &Env) -> Result<Option<Labels>, Failure> {
 fn parse<'a>(assignments: impl Iterator<Item = &'a str>) -> Result<Labels, String> {
     let mut pairs = Vec::new();
     for text in assignments.filter(|text| !text.is_empty()) {
-        pairs
-            .push(text.split_once('=').ok_or_else(|| format!("expected KEY=VALUE, got {text:?}"))?);
+        let Some(pair) = text.split_once('=') else {
+            return Err(format!("expected KEY=VALUE, got {text:?}"));
+        };
+        pairs.push(pair);
     }
     Labels::new(pairs).map_err(|error| error.to_string())
 }
@@ -43,8 +45,6 @@ pub fn warnings(labels: &Labels) -> Vec<String> {
 }
 
 fn likely_mistake(value: &str) -> Option<&'static str> {
-    let is_label =
-        |word: &str| word.split_once('=').is_some_and(|(key, _)| Labels::check_key(key).is_ok());
     if value.split([',', ';', ' ']).skip(1).any(is_label) {
         Some(
             "which seems to contain another label: repeat --label for each, or separate them with \
@@ -57,6 +57,10 @@ fn likely_mistake(value: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+fn is_label(word: &str) -> bool {
+    word.split_once('=').is_some_and(|(key, _)| Labels::check_key(key).is_ok())
 }
 
 #[cfg(test)]

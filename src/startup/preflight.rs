@@ -26,10 +26,19 @@ pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<Str
                 .to_owned(),
         );
     }
-    errors.extend(MemberOptions::load(config.path.as_deref()).err().map(|error| error.to_string()));
-    errors.extend(read_keyring(&config.gossip).err().map(|error| error.to_string()));
-    errors.extend(token::find(env).err().map(|error| error.to_string()));
-    errors.extend(token::find_read_token(env).err());
+
+    if let Err(error) = MemberOptions::load(config.path.as_deref()) {
+        errors.push(error.to_string());
+    }
+    if let Err(error) = read_keyring(&config.gossip) {
+        errors.push(error.to_string());
+    }
+    if let Err(error) = token::find(env) {
+        errors.push(error.to_string());
+    }
+    if let Err(error) = token::find_read_token(env) {
+        errors.push(error);
+    }
     errors
 }
 
@@ -44,15 +53,23 @@ pub fn needs_programs_to_start(config: &Config, me: NodeId) -> bool {
 
 /// Returns an error for each hook or health check that cannot be executed on this machine.
 pub fn program_errors(config: &Config) -> Vec<String> {
-    let broken = config.broken_programs().into_iter();
-    broken.map(|(key, problem)| format!("cannot run {key}: {problem}")).collect()
+    config
+        .broken_programs()
+        .into_iter()
+        .map(|(key, problem)| format!("cannot run {key}: {problem}"))
+        .collect()
 }
 
 /// Returns an error for each hook or health check that exists, but that this user may not execute.
 /// A node starts regardless.
 pub fn permission_errors(config: &Config) -> Vec<String> {
-    let describe = |(key, program)| Some(format!("cannot run {key}: {}", why_denied(program)?));
-    config.programs().filter_map(describe).collect()
+    let mut errors = Vec::new();
+    for (key, program) in config.programs() {
+        if let Some(problem) = why_denied(program) {
+            errors.push(format!("cannot run {key}: {problem}"));
+        }
+    }
+    errors
 }
 
 /// Returns the voters as of the last run of node `me`, if it has stored any and they can be read.
@@ -65,9 +82,23 @@ pub fn stored_voters(config: &Config, me: NodeId, env: &Env) -> Option<VoterSet>
 pub fn access_warnings(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
     let mut warnings = token::warnings(env);
     let Some(me) = me else { return warnings };
+
     let host = config.hosts.get(&me);
     warnings.extend(host.and_then(unreachable_api));
-    let public_ip = match host.map_or(config.http.bind, |host| host.http_bind) {
+    if let Some(ip) = public_api_address(config, host)
+        && config.http.readers.is_none()
+    {
+        warnings.push(format!(
+            "anyone who can reach the public address {ip} can read this node's HTTP API: set \
+             `http.readers` to `private`, or to `all` if that is intended"
+        ));
+    }
+    warnings
+}
+
+/// Returns the public address at which the HTTP API of `host` can be reached, if there is one.
+fn public_api_address(config: &Config, host: Option<&Host>) -> Option<IpAddr> {
+    match host.map_or(config.http.bind, |host| host.http_bind) {
         Some(Bind::Tailscale) => None,
         Some(Bind::Ip(ip)) if !ip.is_unspecified() => ports::public_address(Some(ip)),
         _ => match host.and_then(|host| host.address.ip()) {
@@ -76,28 +107,27 @@ pub fn access_warnings(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<St
             Some(ip) if !is_private(ip) => Some(ip),
             _ => ports::public_address(None),
         },
-    };
-    warnings.extend(public_ip.filter(|_| config.http.readers.is_none()).map(|ip| {
-        format!(
-            "anyone who can reach the public address {ip} can read this node's HTTP API: set \
-             `http.readers` to `private`, or to `all` if that is intended"
-        )
-    }));
-    warnings
+    }
 }
 
 /// Explains why other nodes cannot connect to `host`, if it binds HTTP to loopback.
 pub fn unreachable_api(host: &Host) -> Option<String> {
     let binds_loopback = matches!(host.http_bind, Some(Bind::Ip(ip)) if ip.is_loopback());
-    // Tailscale in userspace mode delivers connections to localhost.
-    let arrives_on_loopback =
-        |ip: IpAddr| ip.is_loopback() || (in_tailscale_range(ip) && !machine_has(ip));
-    (binds_loopback && !host.address.ip().is_some_and(arrives_on_loopback)).then(|| {
+    if !binds_loopback || host.address.ip().is_some_and(arrives_on_loopback) {
+        return None;
+    }
+
+    Some(
         "`http.bind` is loopback, so other nodes cannot connect to this one: `forward`, joining, \
          forwarded commands and lock listings fail. To keep the API private, remove it and set \
          `http.readers` instead"
-            .to_owned()
-    })
+            .to_owned(),
+    )
+}
+
+fn arrives_on_loopback(ip: IpAddr) -> bool {
+    // Tailscale in userspace mode delivers connections to localhost.
+    ip.is_loopback() || (in_tailscale_range(ip) && !machine_has(ip))
 }
 
 #[cfg(test)]
