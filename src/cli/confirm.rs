@@ -11,29 +11,26 @@ pub(super) fn confirm_off(
     confirmed: &[String],
     prompt: &str,
 ) -> Result<(), Failure> {
-    let sorted = |names: &[String]| {
-        let mut names = names.to_vec();
-        names.sort_unstable();
-        names
-    };
-    let mut typed = confirmed.to_vec();
-    if typed.is_empty() {
-        eprint!("{prompt}");
-        let _ = io::stderr().flush();
-        let mut line = String::new();
-        let _ = io::stdin().lock().read_line(&mut line);
-        typed = line
-            .split([' ', ',', '\n'])
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect();
-    }
-    if sorted(&typed) == sorted(lost) {
+    let mut typed = if confirmed.is_empty() { read_names(prompt) } else { confirmed.to_vec() };
+    typed.sort_unstable();
+    let mut expected = lost.to_vec();
+    expected.sort_unstable();
+    if typed == expected {
         return Ok(());
     }
+
     Err(Failure::refused(format!(
         "the names do not match; nothing has changed. In a script, confirm with \
          `--yes-these-are-off {}`",
         lost.join(",")
     )))
+}
+
+fn read_names(prompt: &str) -> Vec<String> {
+    eprint!("{prompt}");
+    let _ = io::stderr().flush();
+
+    let mut line = String::new();
+    let _ = io::stdin().lock().read_line(&mut line);
+    line.split([' ', ',', '\n']).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }

@@ -2,7 +2,7 @@
 //! each voter's last response.
 
 use core::fmt::{self, Write as _};
-use ringrift_client::api::{ElectionStatusResponse, RankedVoter};
+use ringrift_client::api::ElectionStatusResponse;
 
 use super::history;
 use crate::terminal::text::{seconds, wrap};
@@ -18,31 +18,36 @@ pub(super) fn render(
 ) -> fmt::Result {
     out.push('\n');
     let reasons = &election.why;
-    let repeats_no_leader =
-        |answer: &&String| reasons.no_leader.as_ref().is_some_and(|reason| answer.contains(reason));
-    let not_leading = reasons.not_leading.as_ref().filter(|answer| !repeats_no_leader(answer));
+    let not_leading = match (&reasons.not_leading, &reasons.no_leader) {
+        (Some(answer), Some(no_leader)) if answer.contains(no_leader) => None,
+        (answer, _) => answer.as_ref(),
+    };
     for (question, answer) in [
         ("Why is there no leader?", reasons.no_leader.as_ref()),
         ("Why is this node not the leader?", not_leading),
         ("Why does no other voter take over?", reasons.no_preemption.as_ref()),
     ] {
         // Skip an explanation that the problem list or an earlier answer has already given.
-        let Some(answer) = answer.filter(|answer| !contains_sentence(out, answer)) else {
-            continue;
-        };
-        writeln!(out, "{question}\n  {}", wrap(answer, 2))?;
+        if let Some(answer) = answer
+            && !contains_sentence(out, answer)
+        {
+            writeln!(out, "{question}\n  {}", wrap(answer, 2))?;
+        }
     }
-    let row = |voter: &RankedVoter| {
-        let response = voter.said.as_ref()?;
-        let received = format!("{} ago", seconds(response.seconds_ago));
-        Some([voter.node_id.clone(), received, response.text.clone()])
-    };
-    let header = ["VOTER", "RECEIVED", "LAST RESPONSE"];
-    let rows = with_header(header, election.priority.iter().filter_map(row));
-    if rows.len() > 1 {
+
+    let mut rows = Vec::new();
+    for voter in &election.priority {
+        if let Some(response) = &voter.said {
+            let received = format!("{} ago", seconds(response.seconds_ago));
+            rows.push([voter.node_id.clone(), received, response.text.clone()]);
+        }
+    }
+    if !rows.is_empty() {
+        let header = ["VOTER", "RECEIVED", "LAST RESPONSE"];
         out.push('\n');
-        table(out, &rows, painter, |_, _| None)?;
+        table(out, &with_header(header, rows), painter, |_, _| None)?;
     }
+
     if election.last_elections.is_empty() {
         return Ok(());
     }
@@ -53,16 +58,18 @@ pub(super) fn render(
 /// Returns whether `text` contains `sentence`, ignoring line breaks and the sentence's first
 /// letter, which may be capitalized.
 fn contains_sentence(text: &str, sentence: &str) -> bool {
-    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let sentence = words(sentence);
-    let rest = sentence.char_indices().nth(1).map_or("", |(offset, _)| &sentence[offset..]);
-    !rest.is_empty() && words(text).contains(rest.trim_end_matches('.'))
+    let rest: String = collapse_whitespace(sentence).chars().skip(1).collect();
+    !rest.is_empty() && collapse_whitespace(text).contains(rest.trim_end_matches('.'))
+}
+
+fn collapse_whitespace(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringrift_client::api::{ByName, ElectionRecord, Reasons, VoterWord};
+    use ringrift_client::api::{ByName, ElectionRecord, RankedVoter, Reasons, VoterWord};
 
     #[test]
     fn omits_repeated_reasons_and_empty_tables() {

@@ -59,8 +59,7 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
 async fn open(node: &str, last_id: Option<&str>) -> Result<EventStream, Failure> {
     let token = read_token();
     let open = EventStream::open_with_token(node, last_id, token.as_ref().map(Token::for_client));
-    let opened = timeout(TIMEOUT, open).await;
-    match opened {
+    match timeout(TIMEOUT, open).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(ringrift_client::Error::Status(401))) => {
             let reopened = timeout(TIMEOUT, open_from_other_sources(node, last_id)).await;
@@ -76,9 +75,11 @@ async fn open(node: &str, last_id: Option<&str>) -> Result<EventStream, Failure>
 
 async fn open_from_other_sources(node: &str, last_id: Option<&str>) -> Option<EventStream> {
     for address in lookup_host(node).await.ok()? {
-        let (node, last_id) = (node.to_owned(), last_id.map(ToOwned::to_owned));
+        let node = node.to_owned();
+        let last_id = last_id.map(ToOwned::to_owned);
         let open = move |stream| {
-            let (node, last_id) = (node.clone(), last_id.clone());
+            let node = node.clone();
+            let last_id = last_id.clone();
             async move { EventStream::open_on(stream, &node, last_id.as_deref()).await.ok() }
         };
         if let Some(stream) = other_sources::retry(address, open).await {
@@ -91,37 +92,56 @@ async fn open_from_other_sources(node: &str, last_id: Option<&str>) -> Option<Ev
 async fn print_events(args: &EventsArgs, node: &str) -> Result<(), Failure> {
     let json = args.show.json;
     let painter = args.show.color.painter();
+
     let progress = Progress::start(format!("waiting for {node}"));
     let mut stream = open(node, None).await?;
-    let closed =
-        || Failure::unavailable(format!("{node} closed the stream before its first event"));
     // The stream starts with a state snapshot. It carries the newest event's ID, so past events
     // are counted back from it.
-    let state = stream.next().await.ok_or_else(closed)?;
+    let state = expect_event(&mut stream, node).await?;
     let (process, newest_sequence) = parse_id(&state.id)
         .ok_or_else(|| failure(node, &HttpError::InvalidResponse("invalid event ID".to_owned())))?;
     drop(progress);
+
     let mut last_id = state.id.clone();
     let replay_after = newest_sequence.saturating_sub(args.lines);
     if replay_after < newest_sequence {
         stream = open(node, Some(&format!("{process}-{replay_after}"))).await?;
         loop {
-            let event = stream.next().await.ok_or_else(closed)?;
-            let sequence = parse_id(&event.id).filter(|&(id, _)| id == process).map(|(_, n)| n);
+            let event = expect_event(&mut stream, node).await?;
             last_id.clone_from(&event.id);
             if !print(&event, json, painter)? {
                 return Ok(());
             }
+
+            let has_more = parse_id(&event.id)
+                .is_some_and(|(id, sequence)| id == process && sequence < newest_sequence);
             // `reset` means that the node no longer has all the requested events.
-            if event.name == "reset" || sequence.is_none_or(|sequence| sequence >= newest_sequence)
-            {
+            if event.name == "reset" || !has_more {
                 break;
             }
         }
     }
+
     if !args.follow || !print(&state, json, painter)? {
         return Ok(());
     }
+    follow(stream, node, last_id, json, painter).await
+}
+
+async fn expect_event(stream: &mut EventStream, node: &str) -> Result<Event, Failure> {
+    stream.next().await.ok_or_else(|| {
+        Failure::unavailable(format!("{node} closed the stream before its first event"))
+    })
+}
+
+/// Prints the events after `last_id` until standard output is closed.
+async fn follow(
+    mut stream: EventStream,
+    node: &str,
+    mut last_id: String,
+    json: bool,
+    painter: Painter,
+) -> Result<(), Failure> {
     loop {
         while let Some(event) = stream.next().await {
             last_id.clone_from(&event.id);
@@ -129,6 +149,7 @@ async fn print_events(args: &EventsArgs, node: &str) -> Result<(), Failure> {
                 return Ok(());
             }
         }
+
         let _ = writeln!(io::stderr(), "connection to {node} lost; reconnecting");
         stream = loop {
             sleep(RECONNECT_INTERVAL).await;
@@ -165,7 +186,21 @@ fn as_json(event: &Event) -> String {
 }
 
 fn as_text(event: &Event, painter: Painter) -> String {
-    let style = match event.name.as_str() {
+    let fields = fields(event);
+    let text = match event.name.as_str() {
+        "state" | "reset" => parse::<StateEvent>(event.data.as_bytes()).ok().map(state),
+        _ => fields.get("text").and_then(Value::as_str).map(sanitize),
+    };
+    let text = wrap(&text.unwrap_or_else(|| sanitize(&event.name).replace('_', " ")), TIME_WIDTH);
+    let text = painter.paint_optional(event_style(&event.name), &text);
+
+    let time = fields.get("at").and_then(Value::as_str).and_then(time_of_day);
+    let time = format!("{:1$}", time.as_deref().unwrap_or("-"), TIME_WIDTH - 2);
+    format!("{}  {text}", painter.paint(Style::Dim, &time))
+}
+
+fn event_style(name: &str) -> Option<Style> {
+    match name {
         "leader_changed" | "leadership_gained" | "state" | "reset" => Some(Style::Bold),
         "leadership_lost" | "member_died" | "election_lost" | "name_taken" => Some(Style::Bad),
         "member_suspected"
@@ -177,17 +212,7 @@ fn as_text(event: &Event, painter: Painter) -> String {
         | "member_held_off" => Some(Style::Warn),
         "member_refuted" | "member_joined" => Some(Style::Good),
         _ => None,
-    };
-    let fields = fields(event);
-    let text = match event.name.as_str() {
-        "state" | "reset" => parse::<StateEvent>(event.data.as_bytes()).ok().map(state),
-        _ => fields.get("text").and_then(Value::as_str).map(sanitize),
-    };
-    let text = wrap(&text.unwrap_or_else(|| sanitize(&event.name).replace('_', " ")), TIME_WIDTH);
-    let text = style.map_or_else(|| text.clone(), |style| painter.paint(style, &text));
-    let time = fields.get("at").and_then(Value::as_str).and_then(time_of_day);
-    let time = format!("{:1$}", time.as_deref().unwrap_or("-"), TIME_WIDTH - 2);
-    format!("{}  {text}", painter.paint(Style::Dim, &time))
+    }
 }
 
 /// Shortens an RFC 3339 timestamp to the form `03:04:05.600Z`.

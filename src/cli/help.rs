@@ -78,16 +78,21 @@ pub(super) fn with_groups(command: Command) -> Command {
     let header = command.get_styles().get_header();
     let literal = command.get_styles().get_literal();
     let width = command.get_subcommands().map(|sub| sub.get_name().len()).max().unwrap_or(0);
-    let render_group = |&(heading, names): &(&str, &[&str])| {
+
+    let mut groups = Vec::new();
+    for &(heading, names) in GROUPS {
         let mut text = format!("  {header}{heading}:{header:#}\n");
         for name in names {
-            let about = command.find_subcommand(name).and_then(Command::get_about);
-            let about = about.map_or_else(|| HELP_ABOUT.to_owned(), ToString::to_string);
+            let about = match command.find_subcommand(name).and_then(Command::get_about) {
+                Some(about) => about.to_string(),
+                None => HELP_ABOUT.to_owned(),
+            };
             let _ = writeln!(text, "  {literal}{name:width$}{literal:#}  {about}");
         }
-        text
-    };
-    let list = GROUPS.iter().map(render_group).collect::<Vec<_>>().join("  \n");
+        groups.push(text);
+    }
+
+    let list = groups.join("  \n");
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n\
          {header}Commands:{header:#}\n{list}\n\

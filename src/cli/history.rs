@@ -143,12 +143,12 @@ fn describe_elections(node: &NodeUrl, painter: Painter) -> Result<String, Failur
 fn elected_at(record: &ElectionRecord) -> String {
     let duration = if record.winner.is_some() { record.duration_seconds } else { 0.0 };
     let duration = Duration::try_from_secs_f64(duration).unwrap_or_default();
-    let won_at =
-        humantime::parse_rfc3339(&record.started_at).ok().and_then(|at| at.checked_add(duration));
-    won_at.map_or_else(
-        || record.started_at.clone(),
-        |at| humantime::format_rfc3339_millis(at).to_string(),
-    )
+    if let Ok(started_at) = humantime::parse_rfc3339(&record.started_at)
+        && let Some(won_at) = started_at.checked_add(duration)
+    {
+        return humantime::format_rfc3339_millis(won_at).to_string();
+    }
+    record.started_at.clone()
 }
 
 /// Writes a table of up to `limit` elections. Below each row, a line explains why that leadership

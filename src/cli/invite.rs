@@ -28,8 +28,10 @@ pub struct InviteArgs {
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = parse_duration(text)?;
-    let is_in_range = (Duration::from_secs(60)..=MAX_TTL).contains(&ttl);
-    is_in_range.then_some(ttl).ok_or_else(|| "expected a duration from 1m to 1h".to_owned())
+    if !(Duration::from_secs(60)..=MAX_TTL).contains(&ttl) {
+        return Err("expected a duration from 1m to 1h".to_owned());
+    }
+    Ok(ttl)
 }
 
 /// Creates a join token and returns the text to print.

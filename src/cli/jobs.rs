@@ -5,18 +5,21 @@ use core::fmt::{self, Write as _};
 use core::time::Duration;
 use hyper::StatusCode;
 use ringrift_client::api::{
-    ErrorCode, ErrorResponse, JobInfo, JobRun, JobsRequest, JobsResponse, OperatorResponse,
+    ErrorCode, ErrorResponse, JobInfo, JobOutcome, JobRun, JobsRequest, JobsResponse,
+    OperatorResponse,
 };
 use ringrift_wire::LockName;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::operator::post;
 use super::target::TargetArgs;
 use crate::exit::Failure;
 use crate::http::recorded_user;
-use crate::node_client::parse;
+use crate::node_client::{admin, parse};
 use crate::terminal::text::{or_dash, seconds};
 use crate::terminal::{ColorMode, Painter, Style, table_lines, with_header};
+
+/// The result of a run that has exited with status 0.
+const SUCCESS: &str = "success";
 
 /// The arguments of `jobs`.
 #[derive(Debug, Args)]
@@ -61,13 +64,17 @@ pub enum JobAction {
 
 /// Fetches the history of one job or of all, as raw JSON and parsed.
 fn read(node: &TargetArgs, job: Option<LockName>) -> Result<(String, JobsResponse), Failure> {
-    let path = job.map_or_else(|| "/jobs".to_owned(), |job| format!("/jobs/{job}"));
+    let path = match job {
+        Some(job) => format!("/jobs/{job}"),
+        None => "/jobs".to_owned(),
+    };
     node.find()?.read_or_else(&path, |status, body| {
-        let reason = match status {
-            StatusCode::NOT_FOUND => "the node runs an earlier release: upgrade it".to_owned(),
-            _ => {
-                parse::<ErrorResponse>(body).map_or_else(|_| status.to_string(), |body| body.error)
-            }
+        let reason = if status == StatusCode::NOT_FOUND {
+            "the node runs an earlier release: upgrade it".to_owned()
+        } else if let Ok(response) = parse::<ErrorResponse>(body) {
+            response.error
+        } else {
+            status.to_string()
         };
         Failure::unavailable(format!("the job history is unavailable: {reason}"))
     })
@@ -77,6 +84,7 @@ fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String
     let (_, history) = node.find()?.read_as_admin::<JobsResponse>(&format!("/jobs/{job}"))?;
     let mut users: Vec<String> = history.jobs.into_iter().map(|job| job.user).collect();
     let user = user.map(|user| recorded_user(user).to_string());
+
     // The route is idempotent, but here a name that matches nothing is more likely a typo.
     if users.is_empty() {
         return Err(Failure::refused(format!("no run of {job} is recorded; nothing has changed")));
@@ -90,15 +98,17 @@ fn forget(job: LockName, user: Option<&str>, node: &TargetArgs) -> Result<String
         }
         users = vec![user.clone()];
     }
+
     let mut request = JobsRequest::default();
-    (request.forget, request.user) = (Some(job.to_string()), user);
-    let describe = |_: OperatorResponse| format!("forgot {job}, run as {}\n", users.join(", "));
-    post(node, false, "/jobs", &request, describe).map_err(|failure| {
-        match failure.has_code(ErrorCode::MethodNotAllowed) {
-            true => Failure::unavailable("the node runs an earlier release: upgrade it"),
-            false => failure,
+    request.forget = Some(job.to_string());
+    request.user = user;
+    match admin::post::<OperatorResponse>(node.as_target(), "/jobs", &request) {
+        Ok(_) => Ok(format!("forgot {job}, run as {}\n", users.join(", "))),
+        Err(failure) if failure.has_code(ErrorCode::MethodNotAllowed) => {
+            Err(Failure::unavailable("the node runs an earlier release: upgrade it"))
         }
-    })
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Returns the text to print.
@@ -110,10 +120,12 @@ pub fn run(args: &JobsArgs) -> Result<String, Failure> {
     if let Some(JobAction::Forget { job, user, node }) = &args.action {
         return forget(*job, user.as_deref(), node);
     }
+
     let (json, response) = read(&args.target, args.job)?;
     if args.json {
         return Ok(json);
     }
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     let mut out = String::new();
     let painter = args.color.painter();
@@ -128,29 +140,26 @@ pub fn run(args: &JobsArgs) -> Result<String, Failure> {
 
 /// Writes the latest run of each job.
 fn overview(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> fmt::Result {
-    let row = |job: &JobInfo| {
-        let run = job.runs.first()?;
+    let mut rows = Vec::new();
+    for job in jobs {
+        let Some(run) = job.runs.first() else { continue };
         let [started, node, user, duration, result] = cells(run);
-        [job.job.clone(), started, node, user, duration, result, last_success(job, now)].into()
-    };
+        rows.push([job.job.clone(), started, node, user, duration, result, last_success(job, now)]);
+    }
+
     let header = ["JOB", "STARTED (UTC)", "NODE", "USER", "DURATION", "RESULT", "LAST SUCCESS"];
-    let rows = with_header(header, jobs.iter().filter_map(row));
-    let lines =
-        table_lines(&rows, painter, |column, row| style(&row[column]).filter(|_| column == 5));
-    lines.iter().try_for_each(|line| writeln!(out, "{line}"))
+    write_table(out, &with_header(header, rows), 5, painter)
 }
 
 /// Writes the runs of one job by all users, newest first.
 fn history(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> fmt::Result {
     let mut runs: Vec<&JobRun> = jobs.iter().flat_map(|job| &job.runs).collect();
     runs.sort_by_key(|run| core::cmp::Reverse(run.token));
+
     let header = ["STARTED (UTC)", "NODE", "USER", "DURATION", "RESULT"];
     let rows = with_header(header, runs.into_iter().map(cells));
-    for line in
-        table_lines(&rows, painter, |column, row| style(&row[column]).filter(|_| column == 4))
-    {
-        writeln!(out, "{line}")?;
-    }
+    write_table(out, &rows, 4, painter)?;
+
     writeln!(out)?;
     for job in jobs {
         writeln!(out, "Last success as {}: {}", job.user, last_success(job, now))?;
@@ -158,27 +167,46 @@ fn history(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> fm
     Ok(())
 }
 
+fn write_table<const N: usize>(
+    out: &mut String,
+    rows: &[[String; N]],
+    result_column: usize,
+    painter: Painter,
+) -> fmt::Result {
+    let lines = table_lines(rows, painter, |column, row| {
+        if column == result_column { style(&row[column]) } else { None }
+    });
+    for line in lines {
+        writeln!(out, "{line}")?;
+    }
+    Ok(())
+}
+
 fn cells(run: &JobRun) -> [String; 5] {
-    let result = match (run.outcome.as_str(), run.exit_status) {
-        ("finished", Some(0)) => "success".to_owned(),
-        ("finished", Some(status)) => format!("failed (exit {status})"),
-        (outcome, _) => outcome.replace('_', " "),
+    let result = match (run.outcome(), run.exit_status) {
+        (Some(JobOutcome::Finished), Some(0)) => SUCCESS.to_owned(),
+        (Some(JobOutcome::Finished), Some(status)) => format!("failed (exit {status})"),
+        _ => run.outcome.replace('_', " "),
     };
     let duration = or_dash(run.duration_seconds.map(seconds));
     [timestamp(run.started_unix), run.node.clone(), run.user.clone(), duration, result]
 }
 
 fn style(result: &str) -> Option<Style> {
-    match result {
-        "success" => Some(Style::Good),
-        "running" | "finished" => None,
+    if result == SUCCESS {
+        return Some(Style::Good);
+    }
+    match JobOutcome::from_name(result) {
+        Some(JobOutcome::Running | JobOutcome::Finished) => None,
         _ => Some(Style::Bad),
     }
 }
 
 fn last_success(job: &JobInfo, now: f64) -> String {
-    let ago = |at: f64| format!("{} ago", seconds(now - at));
-    job.last_success_unix.map_or_else(|| "never".to_owned(), ago)
+    match job.last_success_unix {
+        Some(at) => format!("{} ago", seconds(now - at)),
+        None => "never".to_owned(),
+    }
 }
 
 /// Formats Unix seconds as `2026-01-02 03:04:05`.

@@ -5,7 +5,7 @@ use core::fmt::{self, Write as _};
 use core::time::Duration;
 use ringrift_client::api::{
     ErrorCode, ErrorResponse, ExtendedLockInfo, ExtendedLocksResponse, LockRequest, LockResponse,
-    LocksRequest, OperatorResponse, ServiceInfo,
+    LocksRequest, MemberState, OperatorResponse, ServiceInfo,
 };
 use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::node::Refused;
@@ -90,17 +90,26 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a move may take before the command says what it is waiting for.
 const MOVE_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
+/// The reason for a delayed move that the user was last given.
+#[derive(PartialEq)]
+enum MoveNotice {
+    /// The holder is stopping its command.
+    Stopping,
+    /// The holder has stopped renewing.
+    Expiring { holder_state: Option<String> },
+}
+
 fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Failure> {
     let request = LockRequest { move_to: Some(to.to_string()), ..LockRequest::default() };
     // Read it first, because the former holder is no candidate for a moment after the move.
     let service = find_service(lock, node);
     post(node, false, &format!("/locks/{lock}"), &request, |_: LockResponse| String::new())
         .map_err(|failure| explain_refusal(failure, service.as_ref(), to))?;
+
     let node = node.find()?;
     let start = Instant::now();
     let mut timeout = MOVE_TIMEOUT;
-    // Whether the holder had stopped renewing when the last notice was printed.
-    let mut noticed_state = None;
+    let mut last_notice = None;
     while start.elapsed() < timeout {
         let (_, table) = node.read_as_admin::<ExtendedLocksResponse>("/locks")?;
         if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
@@ -110,28 +119,38 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
                 }
                 return Ok(format!("{to} holds {lock}\n"));
             }
+
             let stale_note = stale_note(held);
             let is_stale = stale_note.is_some();
             // Report again when an unresponsive holder is declared dead, since its lock can then be
             // broken.
-            let state = Some(is_stale.then(|| held.holder_state.clone()));
-            if noticed_state != state && (is_stale || start.elapsed() >= MOVE_NOTICE_DELAY) {
-                noticed_state = state;
+            let reason = if is_stale {
+                MoveNotice::Expiring { holder_state: held.holder_state.clone() }
+            } else {
+                MoveNotice::Stopping
+            };
+            if last_notice.as_ref() != Some(&reason)
+                && (is_stale || start.elapsed() >= MOVE_NOTICE_DELAY)
+            {
+                last_notice = Some(reason);
                 let notice = match stale_note {
                     Some(note) => format!("Waiting for {lock} to expire. {note}"),
                     None => format!("Waiting for {} to stop and release {lock}.", held.base.holder),
                 };
                 eprintln!("{}", wrap(&notice, 0));
             }
+
             // The holder's grace period may be as long as the TTL, so extend the timeout, but only
             // while the target is still waiting for the lock.
             let is_waiting = held.base.waiting.iter().any(|waiter| waiter == to.as_str());
-            let ttl = held.ttl_seconds.filter(|_| is_waiting).unwrap_or(0.0);
-            let ttl = Duration::try_from_secs_f64(ttl).unwrap_or_default();
-            timeout = timeout.max(MOVE_TIMEOUT + ttl.min(start.elapsed()));
+            if is_waiting && let Some(ttl) = held.ttl_seconds {
+                let ttl = Duration::try_from_secs_f64(ttl).unwrap_or_default();
+                timeout = timeout.max(MOVE_TIMEOUT + ttl.min(start.elapsed()));
+            }
         }
         sleep(Duration::from_millis(100));
     }
+
     Err(Failure::unavailable(format!(
         "{to} does not hold {lock} yet: the holder may be a `once` job, which is not moved, or \
          unreachable, in which case the lock has to expire; see `ringrift-p2p locks`"
@@ -139,67 +158,85 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
 }
 
 fn find_service(lock: LockName, node: &TargetArgs) -> Option<ServiceInfo> {
-    let (_, table) = node.find().ok()?.read_as_admin::<ExtendedLocksResponse>("/locks").ok()?;
+    let table = read_table(node).ok()?;
     table.services.into_iter().find(|service| service.lock == lock.as_str())
+}
+
+fn read_table(node: &TargetArgs) -> Result<ExtendedLocksResponse, Failure> {
+    let (_, table) = node.find()?.read_as_admin("/locks")?;
+    Ok(table)
 }
 
 /// Gives the real reason for a refused move. The leader treats an unhealthy target as not waiting.
 fn explain_refusal(failure: Failure, service: Option<&ServiceInfo>, to: NodeId) -> Failure {
-    let is_about_target =
-        failure.has_code(ErrorCode::NotWaiting) || failure.has_code(ErrorCode::NotHeld);
-    let Some(service) = service.filter(|_| is_about_target) else { return failure };
+    if !failure.has_code(ErrorCode::NotWaiting) && !failure.has_code(ErrorCode::NotHeld) {
+        return failure;
+    }
+    let Some(service) = service else { return failure };
+
     let mut on_target = service.candidates.iter().filter(|candidate| candidate.node == to.as_str());
     if on_target.clone().any(|candidate| is_healthy_name(&candidate.health)) {
         return failure;
     }
-    on_target.find_map(candidate_fault).map_or(failure, |fault| {
-        Failure::refused(format!("cannot move {}: {fault}; nothing has changed", service.lock))
-    })
+    let Some(fault) = on_target.find_map(candidate_fault) else { return failure };
+    Failure::refused(format!("cannot move {}: {fault}; nothing has changed", service.lock))
 }
 
 /// Returns a note if `--prefer` will take the service away from `to` again.
 fn failback_note(service: &ServiceInfo, to: NodeId) -> Option<String> {
-    let candidates = service.candidates.iter();
-    let target = candidates.clone().find(|candidate| candidate.node == to.as_str())?;
-    let ranked = candidates.filter(|candidate| !candidate.drained);
-    let (rank, preferred) = ranked.filter_map(|c| Some((c.preference?, &c.node))).min()?;
-    (rank < target.preference?).then(|| {
-        format!(
-            "--prefer will bring {} back to {preferred} once that has been healthy for a minute. To \
-             keep it away, run {} there.",
-            service.lock,
-            admin_command("drain")
-        )
-    })
+    let target = service.candidates.iter().find(|candidate| candidate.node == to.as_str())?;
+    let (rank, preferred) = service
+        .candidates
+        .iter()
+        .filter(|candidate| !candidate.drained)
+        .filter_map(|candidate| Some((candidate.preference?, &candidate.node)))
+        .min()?;
+    if rank >= target.preference? {
+        return None;
+    }
+
+    Some(format!(
+        "--prefer will bring {} back to {preferred} once that has been healthy for a minute. To \
+         keep it away, run {} there.",
+        service.lock,
+        admin_command("drain")
+    ))
 }
 
 fn break_lock(lock: LockName, confirmed: &[String], node: &TargetArgs) -> Result<String, Failure> {
-    let (_, table) = node.find()?.read_as_admin::<ExtendedLocksResponse>("/locks")?;
+    let table = read_table(node)?;
     let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) else {
         return Err(Failure::refused(format!(
             "{}; nothing has changed",
             Refused::NotHeld { lock }
         )));
     };
-    let (holder, token) = (&held.base.holder, held.base.token);
+
+    let holder = &held.base.holder;
+    let token = held.base.token;
     if held.holder_state.is_none() {
         return Err(Failure::unavailable(
             "the node or the leader runs an earlier release, which cannot break locks: upgrade it",
         ));
     }
     // The leader decides, but do not ask for a confirmation that it is certain to refuse.
-    if let (false, Ok(by)) = (is_holder_gone(held), holder.parse()) {
+    if !is_holder_gone(held)
+        && let Ok(by) = holder.parse()
+    {
         let refusal = Refused::HolderAlive { lock, by };
         return Err(Failure::refused(format!("{}: {refusal}", refusal.code())));
     }
+
     eprintln!("{}", wrap(&format!("{} Its token is {token}.", describe_holder(held)), 0));
     let prompt = format!(
         "{holder} must be powered off. If its command is still running, {lock} will have two\n\
          holders. Type the name of the machine to continue: "
     );
     confirm_off(core::slice::from_ref(holder), confirmed, &prompt)?;
+
     let mut request = LocksRequest::default();
-    (request.break_lock, request.token) = (Some(lock.to_string()), Some(token));
+    request.break_lock = Some(lock.to_string());
+    request.token = Some(token);
     post(node, false, "/locks", &request, |_: OperatorResponse| {
         format!("{holder} no longer holds {lock}\n")
     })
@@ -211,10 +248,10 @@ fn end_quarantine(node: &TargetArgs) -> Result<String, Failure> {
     let mut out = post(node, false, "/locks", &request, |_: OperatorResponse| {
         "locks are no longer quarantined\n".to_owned()
     })?;
+
     // The quarantine has ended, so the command must not fail if the table is unavailable.
-    let table = node.find().and_then(|node| node.read_as_admin::<ExtendedLocksResponse>("/locks"));
-    let locks = table.map(|(_, table)| table.locks).unwrap_or_default();
-    for note in locks.iter().filter(|held| is_holder_gone(held)).filter_map(stale_note) {
+    let Ok(table) = read_table(node) else { return Ok(out) };
+    for note in table.locks.iter().filter(|held| is_holder_gone(held)).filter_map(stale_note) {
         writeln!(out, "\n{}", wrap(&note, 0))?;
     }
     Ok(out)
@@ -234,6 +271,7 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
         Some(LockAction::EndQuarantine { node }) => return end_quarantine(node),
         None => {}
     }
+
     let node = args.show.node.target().find()?;
     let (json, table) = node.read_or_else::<ExtendedLocksResponse>("/locks", |_, body| {
         let refusal: ErrorResponse = parse(body).unwrap_or_default();
@@ -242,19 +280,22 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
     if args.show.json {
         return Ok(json);
     }
+
     let mut out = String::new();
     if !table.locks.is_empty() {
         render(&mut out, &table.locks, args.show.color.painter())?;
-    } else if table.settling_seconds.or(table.quarantine_seconds).is_some() {
+    } else if table.settling_seconds.is_some() || table.quarantine_seconds.is_some() {
         writeln!(out, "no lock is known to be held")?;
     } else {
         writeln!(out, "no lock is held")?;
     }
+
     if !table.services.is_empty() {
         out.push('\n');
         let summary = fetch_services_summary(&node).unwrap_or_default();
         services::render(&mut out, &table.services, &summary, args.show.color.painter())?;
     }
+
     for note in table.locks.iter().filter_map(stale_note).chain(notes(&table)) {
         writeln!(out, "\n{}", wrap(&note, 0))?;
     }
@@ -273,19 +314,27 @@ pub(super) fn render(
     locks: &[ExtendedLockInfo],
     painter: Painter,
 ) -> fmt::Result {
-    let row = |info: &ExtendedLockInfo| {
-        let (held, ttl) = (&info.base, or_dash(info.ttl_seconds.map(seconds)));
-        let held_for = if held.done { "finished".to_owned() } else { seconds(held.since_seconds) };
-        let (token, waiting) = (held.token.to_string(), held.waiting.join(", "));
-        [held.lock.clone(), held.holder.clone(), held_for, token, ttl, waiting]
-    };
     let header = ["LOCK", "HOLDER", "SINCE", "TOKEN", "TTL", "WAITING"];
     table(out, &with_header(header, locks.iter().map(row)), painter, |_, _| None)
 }
 
+fn row(info: &ExtendedLockInfo) -> [String; 6] {
+    let held = &info.base;
+    let held_for = if held.done { "finished".to_owned() } else { seconds(held.since_seconds) };
+    [
+        held.lock.clone(),
+        held.holder.clone(),
+        held_for,
+        held.token.to_string(),
+        or_dash(info.ttl_seconds.map(seconds)),
+        held.waiting.join(", "),
+    ]
+}
+
 /// Returns whether the holder's machine is reachable, or may be: an earlier release does not say.
 fn is_holder_reachable(held: &ExtendedLockInfo) -> bool {
-    matches!(held.holder_state.as_deref(), None | Some("alive" | "suspect"))
+    held.holder_state.is_none()
+        || matches!(held.holder_state(), Some(MemberState::Alive | MemberState::Suspect))
 }
 
 fn is_holder_gone(held: &ExtendedLockInfo) -> bool {
@@ -294,11 +343,12 @@ fn is_holder_gone(held: &ExtendedLockInfo) -> bool {
 
 /// Describes the holder's machine, its last renewal and the time until its lock expires.
 fn describe_holder(held: &ExtendedLockInfo) -> String {
-    let machine = match held.holder_state.as_deref().unwrap_or("unknown") {
+    let state = held.holder_state.as_deref().unwrap_or(MemberState::Unknown.as_str());
+    let machine = match MemberState::from_name(state) {
         _ if held.holder_removed => "was removed from the cluster".to_owned(),
-        "left" => "has left the cluster".to_owned(),
-        "unknown" => "is unreachable".to_owned(),
-        state => format!("is {state}"),
+        Some(MemberState::Left) => "has left the cluster".to_owned(),
+        Some(MemberState::Unknown) => "is unreachable".to_owned(),
+        _ => format!("is {state}"),
     };
     format!(
         "{} is held by {}, which {machine}. The leader has seen no renewal for {}, and the lock \
@@ -312,24 +362,26 @@ fn describe_holder(held: &ExtendedLockInfo) -> String {
 
 /// Returns a note with a remedy if the holder has stopped renewing, or its machine is unreachable.
 fn stale_note(held: &ExtendedLockInfo) -> Option<String> {
-    let (lock, holder) = (&held.base.lock, &held.base.holder);
     if is_holder_reachable(held) && held.renewed_seconds? < STALE_AFTER.as_secs_f64() {
         return None;
     }
-    let remedy = match is_holder_gone(held) {
-        true => format!(
-            "If {holder} is off for good, run {}.",
-            admin_command(&format!("locks break {lock}"))
-        ),
-        false => format!("Check the holder's process on {holder}."),
+
+    let holder = &held.base.holder;
+    let remedy = if is_holder_gone(held) {
+        let command = admin_command(&format!("locks break {}", held.base.lock));
+        format!("If {holder} is off for good, run {command}.")
+    } else {
+        format!("Check the holder's process on {holder}.")
     };
     Some(format!("{} {remedy}", describe_holder(held)))
 }
 
 pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
     let remaining = seconds(table.quarantine_seconds?);
-    let cause = table.quarantine_cause.as_deref();
-    let cause = cause.unwrap_or("the record of earlier grants may be incomplete");
+    let cause = table
+        .quarantine_cause
+        .as_deref()
+        .unwrap_or("the record of earlier grants may be incomplete");
     Some(format!(
         "Locks are quarantined for another {remaining}, because {cause}. If all earlier lock \
          holders have stopped, run {}.",
@@ -338,15 +390,18 @@ pub(super) fn quarantine_note(table: &ExtendedLocksResponse) -> Option<String> {
 }
 
 /// Returns notes on anything that keeps the leader from granting locks as requested.
-fn notes(table: &ExtendedLocksResponse) -> impl Iterator<Item = String> {
-    let settling_note = table.settling_seconds.filter(|_| table.quarantine_seconds.is_none());
-    let settling_note = settling_note.map(seconds).map(|remaining| {
-        format!(
+fn notes(table: &ExtendedLocksResponse) -> Vec<String> {
+    let mut notes = Vec::new();
+    if let Some(note) = quarantine_note(table) {
+        notes.push(note);
+    } else if let Some(remaining) = table.settling_seconds.map(seconds) {
+        notes.push(format!(
             "No lock is granted for another {remaining}, because an earlier leader may have left \
             grants that are not recorded."
-        )
-    });
-    let ttl_limit_note = table.limited_by.as_ref().map(|voter| {
+        ));
+    }
+
+    if let Some(voter) = &table.limited_by {
         let long_grants = match table.long_grants_seconds.map(seconds) {
             Some(remaining) => format!(
                 "Longer grants may be outstanding for another {remaining}: wait for that before you \
@@ -354,10 +409,10 @@ fn notes(table: &ExtendedLocksResponse) -> impl Iterator<Item = String> {
             ),
             None => "All longer grants have expired.".to_owned(),
         };
-        format!(
+        notes.push(format!(
             "The voter {voter} runs an earlier release, which limits every TTL to the leader's \
              lease plus 3 s. {long_grants}"
-        )
-    });
-    [quarantine_note(table), settling_note, ttl_limit_note].into_iter().flatten()
+        ));
+    }
+    notes
 }

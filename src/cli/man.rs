@@ -31,6 +31,7 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) -> String {
     let mut text = Vec::new();
     let name = command.get_name().to_owned();
     generate(args.shell, &mut command, &name, &mut text);
+
     // For a binary with a hyphen in its name, the bash script of clap_complete 4.6 mangles the name
     // one way to detect the subcommand and another way to look up its options.
     let detected = name.replace('-', "__");
@@ -49,6 +50,7 @@ pub fn man(args: &ManArgs, command: Command) -> Result<String, Failure> {
         Man::new(command).render(&mut text)?;
         return Ok(String::from_utf8_lossy(&text).into_owned());
     };
+
     let written = std::fs::create_dir_all(directory).and_then(|()| generate_to(command, directory));
     written.map_err(|error| {
         Failure::unavailable(format!("cannot write to {}: {error}", directory.display()))

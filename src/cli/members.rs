@@ -77,6 +77,7 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
         watch::run(&node, &filter, program, arguments)?;
         return Ok(String::new());
     }
+
     if args.show.json && filter != MemberFilter::default() {
         return Ok(MemberList::fetch(&node)?.filtered(&filter).into_json());
     }
@@ -84,10 +85,12 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
     if args.show.json {
         return Ok(json);
     }
+
     members.members.retain(|member| filter.matches(&member.base.state, &member.labels));
     // This only supplies the roles, so the table is still printed if the request fails.
-    let election = node.read::<ElectionStatusResponse>("/election/status").ok();
-    let election = election.map(|(_, election)| election);
+    let election =
+        node.read::<ElectionStatusResponse>("/election/status").ok().map(|(_, election)| election);
+
     let mut out = String::new();
     let painter = args.show.color.painter();
     render(&mut out, &members, election.as_ref(), painter)?;
@@ -105,35 +108,41 @@ fn render(
     painter: Painter,
 ) -> fmt::Result {
     let header = ["NODE", "ROLE", "STATE", "RTT", "LOSS", "LAST SEEN", "ADDRESS", "NOTE"];
-    let rows = members.members.iter().map(|member| {
-        let member = &member.base;
-        let rank = election.and_then(|election| {
-            election.priority.iter().find(|voter| voter.node_id == member.node_id)
-        });
-        let ineligible =
-            rank.and_then(|rank| rank.ineligible.as_ref()).map(|reason| reason.replace('_', " "));
-        let role = election.map(|election| match election.voters.contains(&member.node_id) {
-            true => "voter",
-            false => "observer",
-        });
-        let loss = format!("{:.0} %", member.packet_loss_rate * 100.0);
-        let last_seen = member.last_seen_seconds.map(seconds);
-        [
-            member.node_id.clone(),
-            or_dash(role),
-            member.state.clone(),
-            or_dash(member.rtt_ms.map(millis)),
-            or_dash((!member.is_self).then_some(loss)),
-            if member.is_self { String::from("self") } else { or_dash(last_seen) },
-            or_dash(member.address.as_ref()),
-            note(member, ineligible),
-        ]
-    });
+    let rows = members.members.iter().map(|member| member_row(&member.base, election));
     table(out, &with_header(header, rows), painter, |column, row| match header[column] {
         "STATE" => painter.state_style(&row[column]),
         "NOTE" => Some(Style::Warn),
         _ => None,
     })
+}
+
+fn member_row(member: &MemberInfo, election: Option<&ElectionStatusResponse>) -> [String; 8] {
+    let role = match election {
+        Some(election) if election.voters.contains(&member.node_id) => "voter",
+        Some(_) => "observer",
+        None => "-",
+    };
+    let loss = if member.is_self {
+        String::from("-")
+    } else {
+        format!("{:.0} %", member.packet_loss_rate * 100.0)
+    };
+    let last_seen = if member.is_self {
+        String::from("self")
+    } else {
+        or_dash(member.last_seen_seconds.map(seconds))
+    };
+
+    [
+        member.node_id.clone(),
+        role.to_owned(),
+        member.state.clone(),
+        or_dash(member.rtt_ms.map(millis)),
+        loss,
+        last_seen,
+        or_dash(member.address.as_ref()),
+        note(member, election),
+    ]
 }
 
 /// Writes the labels of the members that have any. They would not fit in the main table.
@@ -142,10 +151,13 @@ fn label_table(
     members: &ExtendedMembersResponse,
     painter: Painter,
 ) -> fmt::Result {
-    let labeled = members.members.iter().filter(|member| !member.labels.is_empty());
-    let rows: Vec<[String; 2]> = labeled
+    let rows: Vec<[String; 2]> = members
+        .members
+        .iter()
+        .filter(|member| !member.labels.is_empty())
         .map(|member| [member.base.node_id.clone(), format_labels(&member.labels)])
         .collect();
+
     if rows.is_empty() {
         return Ok(());
     }
@@ -165,26 +177,35 @@ fn format_labels(labels: &BTreeMap<String, String>) -> String {
 }
 
 /// Describes anything unusual about a member.
-fn note(member: &MemberInfo, ineligible: Option<String>) -> String {
-    let suspicion = member.suspicion.as_ref().map(|suspicion| {
-        format!("suspected by {} for {}", suspicion.by, seconds(suspicion.since_seconds))
-    });
-    let dead =
-        member.declared_dead_by.as_ref().map(|accuser| format!("declared dead by {accuser}"));
-    let suppressed = member
-        .held_off_seconds_left
-        .map(|remaining| format!("flapping; treated as dead for another {}", seconds(remaining)));
-    let via_tcp = (member.via.as_deref() == Some("tcp")).then(|| "over TCP".to_owned());
-    let notes = [
-        ineligible,
-        suspicion,
-        dead,
-        suppressed,
-        via_tcp,
-        member.conflict.clone(),
-        member.address_refused.clone(),
-    ];
-    notes.into_iter().flatten().collect::<Vec<_>>().join("; ")
+fn note(member: &MemberInfo, election: Option<&ElectionStatusResponse>) -> String {
+    let mut notes = Vec::new();
+    if let Some(election) = election
+        && let Some(voter) = election.priority.iter().find(|voter| voter.node_id == member.node_id)
+        && let Some(reason) = &voter.ineligible
+    {
+        notes.push(reason.replace('_', " "));
+    }
+
+    if let Some(suspicion) = &member.suspicion {
+        notes.push(format!(
+            "suspected by {} for {}",
+            suspicion.by,
+            seconds(suspicion.since_seconds)
+        ));
+    }
+    if let Some(accuser) = &member.declared_dead_by {
+        notes.push(format!("declared dead by {accuser}"));
+    }
+    if let Some(remaining) = member.held_off_seconds_left {
+        notes.push(format!("flapping; treated as dead for another {}", seconds(remaining)));
+    }
+
+    if member.via.as_deref() == Some("tcp") {
+        notes.push("over TCP".to_owned());
+    }
+    notes.extend(member.conflict.clone());
+    notes.extend(member.address_refused.clone());
+    notes.join("; ")
 }
 
 /// Writes the reachability matrix, with a row for each reporting voter and a column for each peer.
@@ -199,27 +220,32 @@ fn reachability(
         rows.values().flat_map(|row| row.hears.keys()).chain(rows.keys()).collect();
     names.sort_unstable();
     names.dedup();
+
     let width = names.iter().map(|name| name.chars().count()).max().unwrap_or_default();
     write!(out, "\n{:width$}   ", "FROM")?;
-    (1..=names.len()).try_for_each(|number| write!(out, "{number:>6}"))?;
+    for number in 1..=names.len() {
+        write!(out, "{number:>6}")?;
+    }
     out.push('\n');
+
     let loss_threshold = f64::from(NORMAL_LOSS) / 1e3;
     for (number, from) in (1..).zip(&names) {
         write!(out, "{number} {from:width$} ")?;
         for to in &names {
-            let (text, style) = match rows.get(*from).map(|row| row.hears.get(*to)) {
+            let (text, style) = match rows.get(*from).and_then(|row| row.hears.get(*to)) {
                 _ if from == to => ("·".to_owned(), Style::Dim),
-                None | Some(None) => ("?".to_owned(), Style::Dim),
-                Some(Some(None)) => ("no".to_owned(), Style::Bad),
-                Some(Some(Some(link))) if link.packet_loss_rate_up_to > loss_threshold => {
+                None => ("?".to_owned(), Style::Dim),
+                Some(None) => ("no".to_owned(), Style::Bad),
+                Some(Some(link)) if link.packet_loss_rate_up_to > loss_threshold => {
                     (format!("{:.0} %", link.packet_loss_rate_up_to * 100.0), Style::Warn)
                 }
-                Some(Some(Some(link))) => (format!("{:.0}", link.rtt_ms_below), Style::Good),
+                Some(Some(link)) => (format!("{:.0}", link.rtt_ms_below), Style::Good),
             };
             write!(out, "{}", painter.paint(style, &format!("{text:>6}")))?;
         }
         out.push('\n');
     }
+
     let legend = format!(
         "Each row is one voter's report. 16: the round-trip time is below 16 ms. 30 %: packet \
          loss is up to 30 % (shown above {:.0} %). no: unreachable. ?: not reported.",

@@ -166,19 +166,23 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         }
         return exit_with(reaper::run().map(|()| Exit::Success).map_err(failed));
     }
+
     let arguments: Vec<OsString> = arguments.collect();
     if let Some(failure) = compat::cli::removed_command(&arguments) {
         return exit_with(Err(failure));
     }
-    let arguments = match parse(compat::cli::normalize_args(arguments)) {
-        Ok(arguments) => arguments,
+    match parse(compat::cli::normalize_args(arguments)) {
+        Ok(arguments) => dispatch(arguments.command),
         Err(error) => {
             // clap reports `--help` and `--version` as errors. A closed output is ignored.
             let _ = error.print();
-            return if error.use_stderr() { Exit::Usage } else { Exit::Success };
+            if error.use_stderr() { Exit::Usage } else { Exit::Success }
         }
-    };
-    let text = match arguments.command {
+    }
+}
+
+fn dispatch(subcommand: CliCommand) -> Exit {
+    let text = match subcommand {
         CliCommand::Run(args) => return exit_with(run::run(args)),
         CliCommand::Exec(args) => return exit_with(exec::run(args)),
         CliCommand::Cluster(args) => return finish(cluster::run(&args)),

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::target::{NamedArgs, TargetArgs};
+use crate::config::PlaintextPolicy;
 use crate::exit::Failure;
 use crate::node_client::admin;
 
@@ -80,10 +81,11 @@ pub fn transfer(args: &TransferArgs) -> Result<String, Failure> {
 /// # Errors
 /// See [`step_down`].
 pub fn drain(args: &NodeArgs) -> Result<String, Failure> {
-    let text = |response: OperatorResponse| {
-        format!("{} is drained; {}", response.node_id, describe_leader(&response))
-    };
-    post(&args.node.target(), args.json, "/election/drain", &(), text)
+    post(&args.node.target(), args.json, "/election/drain", &(), describe_drain)
+}
+
+fn describe_drain(response: OperatorResponse) -> String {
+    format!("{} is drained; {}", response.node_id, describe_leader(&response))
 }
 
 /// `resume`: undoes a drain.
@@ -124,17 +126,22 @@ pub fn reload_keys(args: &NodeArgs) -> Result<String, Failure> {
 /// Describes what a key reload has changed.
 fn describe_reload(before: &GossipKeys, response: &GossipKeys) -> String {
     let keys = response.keys.join(", ");
-    let keys = match response.keys == before.keys {
-        true => format!("the key file has not changed: {keys}\n"),
-        false => format!("keys in use: {keys}; the first is used for encryption\n"),
+    let keys = if response.keys == before.keys {
+        format!("the key file has not changed: {keys}\n")
+    } else {
+        format!("keys in use: {keys}; the first is used for encryption\n")
     };
-    match response.plaintext.as_deref().filter(|_| response.plaintext != before.plaintext) {
-        Some("deny") => format!("plaintext is now rejected; {keys}"),
-        Some("accept") => {
-            format!("gossip is now encrypted, and plaintext is still accepted; {keys}")
-        }
-        Some(_) => format!("gossip is now sent in plaintext; {keys}"),
-        None => keys,
+    if response.plaintext == before.plaintext {
+        return keys;
+    }
+
+    let Some(policy) = response.plaintext.as_deref() else { return keys };
+    if policy == PlaintextPolicy::Deny.as_str() {
+        format!("plaintext is now rejected; {keys}")
+    } else if policy == PlaintextPolicy::Accept.as_str() {
+        format!("gossip is now encrypted, and plaintext is still accepted; {keys}")
+    } else {
+        format!("gossip is now sent in plaintext; {keys}")
     }
 }
 
@@ -157,11 +164,14 @@ fn describe_leader(response: &OperatorResponse) -> String {
 }
 
 fn format_leader(leader: Option<&str>, term: u64, note: Option<&str>) -> String {
-    let leader = match leader {
+    let mut text = match leader {
         Some(leader) => format!("{leader} leads in term {term}\n"),
         None => format!("no leader is known yet after term {term}\n"),
     };
-    leader + &note.map(|note| format!("note: {note}\n")).unwrap_or_default()
+    if let Some(note) = note {
+        text += &format!("note: {note}\n");
+    }
+    text
 }
 
 fn describe_trigger(response: TriggerResponse) -> String {

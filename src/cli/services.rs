@@ -4,6 +4,7 @@ use core::fmt;
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::time::format_duration;
+use ringrift_wire::Health;
 
 use crate::state::services::{candidate_fault, is_healthy_name};
 use crate::state::summary::ServicesSummary;
@@ -29,7 +30,7 @@ pub(super) fn render(
     let rows = with_header(HEADER, services.iter().map(|service| row(service, summary)));
     table(out, &rows, painter, |column, row| match (HEADER[column], row[column].as_str()) {
         ("HEALTH", UNKNOWN) | ("FAILOVER", NO_FAILOVER) => Some(Style::Warn),
-        ("HEALTH", "passing") => Some(Style::Good),
+        ("HEALTH", health) if health == Health::Passing.as_str() => Some(Style::Good),
         ("HEALTH", health) if !is_healthy_name(health) => Some(Style::Bad),
         _ => None,
     })

@@ -8,7 +8,8 @@ use core::fmt;
 use core::fmt::Write as _;
 use core::time::Duration;
 use ringrift_client::api::{
-    ElectionStatusResponse, ExtendedLocksResponse, Problem, StatusResponse, VoterInfo,
+    ElectionStatusResponse, ExtendedLocksResponse, Ineligibility, Problem, ProblemCode, Severity,
+    StatusResponse, VoterInfo,
 };
 use serde::Deserialize;
 use std::io::{self, IsTerminal as _};
@@ -18,7 +19,7 @@ use super::target::{NamedArgs, ShowArgs};
 use super::{diagnose, leader_work, locks, services};
 use crate::exit::{Exit, Failure};
 use crate::node_client::NodeUrl;
-use crate::state::summary::{HeldLock, MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
+use crate::state::summary::{MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
 use crate::terminal::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
 use crate::terminal::{self, Painter, Style};
 
@@ -72,6 +73,7 @@ pub fn run(args: &StatusArgs) -> Result<Exit, Failure> {
         terminal::print(&text)?;
         return Ok(if args.check && !is_healthy { Exit::NoLeader } else { Exit::Success });
     };
+
     let is_terminal = io::stdout().is_terminal();
     let mut is_first_frame = true;
     loop {
@@ -89,6 +91,7 @@ pub fn run(args: &StatusArgs) -> Result<Exit, Failure> {
         if !terminal::print_if_open(&text)? {
             return Ok(Exit::Success);
         }
+
         is_first_frame = false;
         thread::sleep(interval);
     }
@@ -100,10 +103,11 @@ pub fn run(args: &StatusArgs) -> Result<Exit, Failure> {
 /// Exit status 1 if there is no leader. Otherwise see [`run`].
 pub fn leader(args: &NamedArgs) -> Result<String, Failure> {
     let (_, status) = args.target().find()?.read::<StatusResponse>("/status")?;
-    let reason = || status.no_leader_reason.clone().unwrap_or_default();
-    let no_leader_error =
-        || Failure::new(Exit::NoLeader, format!("there is no leader: {}", reason()));
-    status.leader_id.clone().map(|leader| leader + "\n").ok_or_else(no_leader_error)
+    let Some(leader) = status.leader_id else {
+        let reason = status.no_leader_reason.unwrap_or_default();
+        return Err(Failure::new(Exit::NoLeader, format!("there is no leader: {reason}")));
+    };
+    Ok(leader + "\n")
 }
 
 /// The parts of `/status` that this command prints.
@@ -128,11 +132,13 @@ struct LeaseMemoryInfo {
 /// Returns the text to print, and whether the cluster has a leader and no critical problem.
 fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
     let (json, StatusBody { status, summary, lease_memory }) = node.read("/status")?;
-    let is_critical = status.problems.iter().any(|problem| problem.severity == "critical");
+    let is_critical =
+        status.problems.iter().any(|problem| problem.severity() == Some(Severity::Critical));
     let is_healthy = status.leader_id.is_some() && !is_critical;
     if args.show.json {
         return Ok((json, is_healthy));
     }
+
     let mut text = String::new();
     let painter = args.show.color.painter();
     render(&mut text, &status, summary.as_ref(), lease_memory.as_ref(), painter)?;
@@ -162,11 +168,17 @@ fn render_lock_table(
     if listed.len() < table.locks.len() {
         writeln!(out, "{}", more_locks(table.locks.len() - listed.len()))?;
     }
-    let is_reported = status.problems.iter().any(|problem| problem.code == "locks_quarantined");
-    match locks::quarantine_note(&table).filter(|_| !is_reported) {
-        Some(note) => writeln!(out, "\n{}", wrap(&note, 0)),
-        None => Ok(()),
+
+    if let Some(note) = locks::quarantine_note(&table)
+        && !has_problem(status, ProblemCode::LocksQuarantined)
+    {
+        writeln!(out, "\n{}", wrap(&note, 0))?;
     }
+    Ok(())
+}
+
+fn has_problem(status: &StatusResponse, code: ProblemCode) -> bool {
+    status.problems.iter().any(|problem| problem.code() == Some(code))
 }
 
 fn more_locks(count: usize) -> String {
@@ -183,12 +195,13 @@ fn render_work(out: &mut String, summary: &Summary) {
         };
         out.push_str(&line("address", &format!("{address} {place}")));
     }
+
     let Some(table) = summary.table.as_ref().filter(|table| table.lock_count > 0) else { return };
-    let describe = |held: &HeldLock| {
+    let mut parts = Vec::new();
+    for held in &table.locks {
         let note = if held.silent_seconds.is_some() { " (not renewed)" } else { "" };
-        format!("{} on {}{note}", held.lock, held.holder)
-    };
-    let mut parts: Vec<String> = table.locks.iter().map(describe).collect();
+        parts.push(format!("{} on {}{note}", held.lock, held.holder));
+    }
     if table.lock_count > parts.len() {
         parts.push(more_locks(table.lock_count - parts.len()));
     }
@@ -200,6 +213,7 @@ fn render_services(out: &mut String, summary: &ServicesSummary, painter: Painter
     if summary.listed.is_empty() {
         return Ok(());
     }
+
     services::render(out, &summary.listed, summary, painter)?;
     if summary.count > summary.listed.len() {
         writeln!(out, "{}", more_locks(summary.count - summary.listed.len()))?;
@@ -214,14 +228,15 @@ fn render_services(out: &mut String, summary: &ServicesSummary, painter: Painter
 /// table cannot be fetched.
 fn lock_table(node: &NodeUrl, status: &StatusResponse) -> ExtendedLocksResponse {
     let has_leader = status.leader_id.is_some() && status.leader_lost.is_none();
-    let is_unreachable = status.problems.iter().any(|problem| problem.code == "summary_missing");
+    let is_unreachable = has_problem(status, ProblemCode::SummaryMissing);
     let is_needed = has_leader && !is_unreachable && !(status.is_leader && status.locks.is_empty());
-    let table = is_needed.then(|| node.read("/locks").ok()).flatten();
-    table.map(|(_, table)| table).unwrap_or_else(|| {
-        let mut table = ExtendedLocksResponse::default();
-        table.locks = status.locks.iter().cloned().map(Into::into).collect();
-        table
-    })
+    if is_needed && let Ok((_, table)) = node.read("/locks") {
+        return table;
+    }
+
+    let mut table = ExtendedLocksResponse::default();
+    table.locks = status.locks.iter().cloned().map(Into::into).collect();
+    table
 }
 
 fn render(
@@ -232,54 +247,25 @@ fn render(
     painter: Painter,
 ) -> fmt::Result {
     render_leader(out, status, painter)?;
+
     if !status.problems.is_empty() {
         out.push('\n');
-        status.problems.iter().try_for_each(|problem| render_problem(out, problem, painter))?;
-    }
-    out.push('\n');
-    let style = if status.voter_quorum_ok { Style::Good } else { Style::Bad };
-    let reachable =
-        painter.paint(style, &format!("{} of {}", status.voters_alive, status.voters.len()));
-    // Until the cluster has bootstrapped, nobody votes.
-    let is_bootstrapping = status.voter_config_version == 0 && status.leader_id.is_none();
-    let needed = if is_bootstrapping {
-        "all are needed to bootstrap".to_owned()
-    } else {
-        format!("quorum {}", status.voter_quorum_size)
-    };
-    writeln!(out, "{:INDENT$}{reachable} reachable ({needed})", "voters")?;
-    let (alive_nodes, known_nodes) = (status.alive_peers + 1, status.all_peers.len() + 1);
-    out.push_str(&line("nodes", &format!("{alive_nodes} of {known_nodes} reachable")));
-    if status.lease_length > 0.0 && status.leader_id.is_some() {
-        let reason_suffix = status
-            .lease_reason
-            .as_ref()
-            .map(|reason_suffix| format!(", because of {reason_suffix}"));
-        let reason_suffix = reason_suffix.unwrap_or_default();
-        let length = seconds(status.lease_length);
-        let lease = match no_failover_reason(status, summary) {
-            None => format!("a failed leader is replaced within {length}{reason_suffix}"),
-            Some(reason) => format!("{length}{reason_suffix}; no failover: {reason}"),
-        };
-        out.push_str(&line("lease", &lease));
-        if let Some(memory) = lease_memory.filter(|_| status.lease_mode == "auto") {
-            out.push_str(&line("stalls", &describe_lease_memory(&memory.value, &memory.reason)));
+        for problem in &status.problems {
+            render_problem(out, problem, painter)?;
         }
     }
+
+    out.push('\n');
+    render_reachability(out, status, painter)?;
+    render_lease(out, status, summary, lease_memory);
     if let Some(work) = leader_work::describe(status.work.as_ref(), summary) {
         out.push_str(&line("work", &work));
     }
     if let Some(summary) = summary {
         render_work(out, summary);
     }
-    let (node, version) = (&status.node_id, &status.version);
-    let role =
-        if is_bootstrapping && status.voters.contains_key(node) { "voter" } else { &status.role };
-    let up = match status.uptime_seconds {
-        ..1.0 => "less than 1 s".to_owned(),
-        uptime => seconds(uptime.floor()),
-    };
-    out.push_str(&line("this node", &format!("{node} ({role}), up {up}, version {version}")));
+    render_this_node(out, status);
+
     out.push('\n');
     if let Some(table) = summary.and_then(|summary| summary.table.as_ref()) {
         render_services(out, &table.services, painter)?;
@@ -292,27 +278,99 @@ fn render(
     })
 }
 
+/// Returns whether the cluster has yet to bootstrap. Until it has, nobody votes.
+fn is_bootstrapping(status: &StatusResponse) -> bool {
+    status.voter_config_version == 0 && status.leader_id.is_none()
+}
+
+/// Writes how many voters and how many nodes are reachable.
+fn render_reachability(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::Result {
+    let style = if status.voter_quorum_ok { Style::Good } else { Style::Bad };
+    let reachable =
+        painter.paint(style, &format!("{} of {}", status.voters_alive, status.voters.len()));
+    let needed = if is_bootstrapping(status) {
+        "all are needed to bootstrap".to_owned()
+    } else {
+        format!("quorum {}", status.voter_quorum_size)
+    };
+    writeln!(out, "{:INDENT$}{reachable} reachable ({needed})", "voters")?;
+
+    let alive_nodes = status.alive_peers + 1;
+    let known_nodes = status.all_peers.len() + 1;
+    out.push_str(&line("nodes", &format!("{alive_nodes} of {known_nodes} reachable")));
+    Ok(())
+}
+
+/// Writes the leader's lease, if there is one, and what it means for a failover.
+fn render_lease(
+    out: &mut String,
+    status: &StatusResponse,
+    summary: Option<&Summary>,
+    lease_memory: Option<&LeaseMemoryInfo>,
+) {
+    if status.lease_length <= 0.0 || status.leader_id.is_none() {
+        return;
+    }
+
+    let reason_suffix = match &status.lease_reason {
+        Some(reason) => format!(", because of {reason}"),
+        None => String::new(),
+    };
+    let length = seconds(status.lease_length);
+    let lease = match no_failover_reason(status, summary) {
+        None => format!("a failed leader is replaced within {length}{reason_suffix}"),
+        Some(reason) => format!("{length}{reason_suffix}; no failover: {reason}"),
+    };
+    out.push_str(&line("lease", &lease));
+
+    if status.lease_mode == "auto"
+        && let Some(memory) = lease_memory
+    {
+        out.push_str(&line("stalls", &describe_lease_memory(&memory.value, &memory.reason)));
+    }
+}
+
+fn render_this_node(out: &mut String, status: &StatusResponse) {
+    let StatusResponse { node_id: node, version, .. } = status;
+    let role = if is_bootstrapping(status) && status.voters.contains_key(node) {
+        "voter"
+    } else {
+        &status.role
+    };
+    let up = match status.uptime_seconds {
+        ..1.0 => "less than 1 s".to_owned(),
+        uptime => seconds(uptime.floor()),
+    };
+    out.push_str(&line("this node", &format!("{node} ({role}), up {up}, version {version}")));
+}
+
 /// Returns the reason why no other voter could replace the leader now, if there is one. The web
 /// page applies the same rule.
 fn no_failover_reason(status: &StatusResponse, summary: Option<&Summary>) -> Option<&'static str> {
-    let is_other = |id: &&String| status.leader_id.as_ref() != Some(id);
-    let others = status.voters.iter();
-    let others =
-        others.filter(|(id, voter)| is_other(id) && voter.alive && acknowledges(summary, id));
-    let may_lead = |(id, voter): (&String, &VoterInfo)| {
-        let seen = summary.and_then(|summary| summary.voters.get(id));
-        !matches!(voter.ineligible.as_deref(), Some("drained" | "never_leads"))
-            && seen.is_none_or(|seen| seen.faults.broken_programs.is_empty())
-    };
+    let others: Vec<_> = status
+        .voters
+        .iter()
+        .filter(|&(id, _)| status.leader_id.as_ref() != Some(id))
+        .filter(|(id, voter)| voter.alive && acknowledges(summary, id))
+        .collect();
+
     if status.voters.len() == 1 {
         Some("the leader is the only voter")
-    } else if others.clone().count() < status.voter_quorum_size {
+    } else if others.len() < status.voter_quorum_size {
         Some("there is no quorum without the leader")
-    } else if !others.clone().any(may_lead) {
+    } else if !others.iter().any(|(id, voter)| may_lead(summary, id, voter)) {
         Some("no other reachable voter may lead")
     } else {
         None
     }
+}
+
+fn may_lead(summary: Option<&Summary>, id: &str, voter: &VoterInfo) -> bool {
+    if matches!(voter.ineligibility(), Some(Ineligibility::Drained | Ineligibility::NeverLeads)) {
+        return false;
+    }
+    let seen = summary.and_then(|summary| summary.voters.get(id));
+    seen.is_none_or(|seen| seen.faults.broken_programs.is_empty())
 }
 
 fn acknowledges(summary: Option<&Summary>, voter: &str) -> bool {
@@ -323,22 +381,29 @@ fn acknowledges(summary: Option<&Summary>, voter: &str) -> bool {
 /// Writes the current leader, and its successor if a preemption is pending.
 fn render_leader(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::Result {
     let Some(leader) = &status.leader_id else {
-        let since = status.no_leader_seconds.map(|elapsed| format!(" for {}", seconds(elapsed)));
-        let none = painter.paint(Style::Bad, &format!("none{}", since.unwrap_or_default()));
-        return writeln!(out, "{:INDENT$}{none}", "leader");
+        let none = match status.no_leader_seconds {
+            Some(elapsed) => format!("none for {}", seconds(elapsed)),
+            None => "none".to_owned(),
+        };
+        return writeln!(out, "{:INDENT$}{}", "leader", painter.paint(Style::Bad, &none));
     };
+
     let lost = match &status.leader_lost {
         Some(_) => format!(", {}", painter.paint(Style::Warn, "unresponsive")),
         None => String::new(),
     };
-    let elected = status.leader_for_seconds.map(|ago| format!(", elected {} ago", seconds(ago)));
-    let elected = elected.unwrap_or_default();
+    let elected = match status.leader_for_seconds {
+        Some(ago) => format!(", elected {} ago", seconds(ago)),
+        None => String::new(),
+    };
     let name = painter.paint(Style::Bold, leader);
     writeln!(out, "{:INDENT$}{name}{lost}, term {}{elected}", "leader", status.term)?;
+
     let Some(next) = &status.next_leader else { return Ok(()) };
-    let when = next.in_seconds.filter(|remaining| *remaining > 0.0);
-    let when = when
-        .map_or_else(|| "soon".to_owned(), |remaining| format!("in {}", seconds(remaining.ceil())));
+    let when = match next.in_seconds {
+        Some(remaining) if remaining > 0.0 => format!("in {}", seconds(remaining.ceil())),
+        _ => "soon".to_owned(),
+    };
     out.write_str(&line(
         "next",
         &format!("{} takes over {when}, because it ranks higher", next.node_id),
@@ -347,18 +412,18 @@ fn render_leader(out: &mut String, status: &StatusResponse, painter: Painter) ->
 
 fn render_problem(out: &mut String, problem: &Problem, painter: Painter) -> fmt::Result {
     let Problem { severity, text, fix, .. } = problem;
-    let style = match severity.as_str() {
-        "critical" => Style::Bad,
-        "warning" => Style::Warn,
+    let style = match problem.severity() {
+        Some(Severity::Critical) => Style::Bad,
+        Some(Severity::Warning) => Style::Warn,
         _ => Style::Bold,
     };
-    writeln!(
-        out,
-        "{}{}",
-        painter.paint(style, &format!("{severity:INDENT$}")),
-        wrap(text, INDENT)
-    )?;
-    out.write_str(&fix.as_ref().map(|fix| line("  fix", fix)).unwrap_or_default())
+    let label = painter.paint(style, &format!("{severity:INDENT$}"));
+
+    writeln!(out, "{label}{}", wrap(text, INDENT))?;
+    if let Some(fix) = fix {
+        out.push_str(&line("  fix", fix));
+    }
+    Ok(())
 }
 
 /// Returns the voter table, in priority order.
@@ -366,21 +431,25 @@ fn voter_rows(status: &StatusResponse, summary: Option<&Summary>) -> Vec<[String
     let header = ["VOTER", "STATE", "RTT", "LAST SEEN", "VOTED FOR"];
     let mut voters: Vec<(&String, &VoterInfo)> = status.voters.iter().collect();
     voters.sort_by_key(|(id, voter)| (voter.priority, *id));
-    let rows = voters.into_iter().map(|(id, voter)| {
+
+    let mut rows = Vec::new();
+    for (id, voter) in voters {
         let mark = if status.leader_id.as_ref() == Some(id) { " *" } else { "" };
-        let reason =
-            voter.ineligible.as_ref().map(|reason| format!(", {}", reason.replace('_', " ")));
-        let reason =
-            if acknowledges(summary, id) { reason } else { Some(", not counted".to_owned()) };
+        let mut state = voter.state.clone();
+        if !acknowledges(summary, id) {
+            state += ", not counted";
+        } else if let Some(reason) = &voter.ineligible {
+            state += &format!(", {}", reason.replace('_', " "));
+        }
         let last_seen = voter.last_seen_seconds.map(|ago| format!("{} ago", seconds(ago)));
-        [
+        rows.push([
             format!("{id}{mark}"),
-            voter.state.clone() + &reason.unwrap_or_default(),
+            state,
             or_dash(voter.rtt_ms.map(millis)),
             if voter.is_self { String::from("self") } else { or_dash(last_seen) },
             or_dash(voter.voted_for.as_ref()),
-        ]
-    });
+        ]);
+    }
     terminal::with_header(header, rows)
 }
 

@@ -3,9 +3,10 @@
 use clap::{Args, Subcommand};
 use core::fmt::Write as _;
 use ringrift_client::api::{
-    ElectionStatusResponse, ExtendedVotersResponse, MembersResponse, StandbyEntry,
+    ElectionStatusResponse, ExtendedVotersResponse, Ineligibility, MemberState, MembersResponse,
     VoterChangeRequest, VoterEntry, VotersResponse,
 };
+use ringrift_proto::node::status::VoteProblem;
 
 use super::confirm::confirm_off;
 use super::target::admin_command;
@@ -99,31 +100,16 @@ pub enum VotersCommand {
 /// Exit status 64 for invalid arguments, 69 if the node is unreachable or its response is invalid,
 /// and 75 if the change is refused.
 pub fn run(args: &VotersArgs) -> Result<String, Failure> {
-    let node = args.url.as_deref().map_or_else(|| local(None), NodeUrl::from_arg)?;
+    let node = match &args.url {
+        Some(url) => NodeUrl::from_arg(url)?,
+        None => local(None)?,
+    };
+
     let defaults = VoterChangeRequest::default();
     let mut text = String::new();
     let change = match &args.command {
-        None => {
-            let (json, voters) = node.read::<ExtendedVotersResponse>("/voters")?;
-            if args.json {
-                return Ok(json);
-            }
-            text = render(&voters.base, &witnesses(&node), args.color.painter())?;
-            for (name, to) in voters.pending_moves.iter() {
-                writeln!(text, "pending: {name} moves to {to} once every voter reaches it there")?;
-            }
-            return Ok(text);
-        }
-        Some(VotersCommand::Export) => {
-            let (json, voters) = node.read::<VotersResponse>("/voters")?;
-            if let Some(waiting) = &voters.waiting {
-                let message = format!(
-                    "the cluster has not bootstrapped yet, so it has no voter list: {waiting}"
-                );
-                return Err(Failure::refused(message));
-            }
-            return Ok(if args.json { json } else { to_yaml(&voters) });
-        }
+        None => return list(&node, args),
+        Some(VotersCommand::Export) => return export(&node, args),
         Some(VotersCommand::Add { node }) => {
             let (name, address) = split_address(node);
             VoterChangeRequest { add: Some(name), address, ..defaults }
@@ -153,11 +139,15 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
             VoterChangeRequest { rescue_without: Some(lost.clone()), ..defaults }
         }
     };
+
     let (json, response) = post(&node, &change)?;
-    let replaced = change.replace.as_ref().filter(|[old, new]| old != new).map(|[old, _]| old);
-    let removed = change.remove.as_ref().or(replaced);
-    let removed_leader = removed.filter(|&name| response.leader_id.as_ref() == Some(name));
-    let is_complete = removed_leader.is_none_or(|name| wait_until_removed(&node, name));
+    let is_complete = match removed_node(&change) {
+        Some(name) if response.leader_id.as_deref() == Some(name) => {
+            wait_until_removed(&node, name)
+        }
+        _ => true,
+    };
+
     if args.json {
         return Ok(json);
     }
@@ -175,14 +165,49 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
     Ok(text)
 }
 
+fn list(node: &NodeUrl, args: &VotersArgs) -> Result<String, Failure> {
+    let (json, voters) = node.read::<ExtendedVotersResponse>("/voters")?;
+    if args.json {
+        return Ok(json);
+    }
+
+    let mut text = render(&voters.base, &witnesses(node), args.color.painter())?;
+    for (name, to) in voters.pending_moves.iter() {
+        writeln!(text, "pending: {name} moves to {to} once every voter reaches it there")?;
+    }
+    Ok(text)
+}
+
+fn export(node: &NodeUrl, args: &VotersArgs) -> Result<String, Failure> {
+    let (json, voters) = node.read::<VotersResponse>("/voters")?;
+    if let Some(waiting) = &voters.waiting {
+        let message =
+            format!("the cluster has not bootstrapped yet, so it has no voter list: {waiting}");
+        return Err(Failure::refused(message));
+    }
+    Ok(if args.json { json } else { to_yaml(&voters) })
+}
+
+/// Returns the node that `change` removes, or replaces with another.
+fn removed_node(change: &VoterChangeRequest) -> Option<&str> {
+    match (&change.remove, &change.replace) {
+        (Some(name), _) => Some(name.as_str()),
+        (None, Some([old, new])) if old != new => Some(old.as_str()),
+        _ => None,
+    }
+}
+
 /// Returns the voters that never lead. They are only marked in the table, so a failure is ignored.
 fn witnesses(node: &NodeUrl) -> Vec<String> {
     let Ok((_, election)) = node.read::<ElectionStatusResponse>("/election/status") else {
         return Vec::new();
     };
-    let voters = election.priority.into_iter();
-    let witnesses = voters.filter(|voter| voter.ineligible.as_deref() == Some("never_leads"));
-    witnesses.map(|voter| voter.node_id).collect()
+    election
+        .priority
+        .into_iter()
+        .filter(|voter| voter.ineligibility() == Some(Ineligibility::NeverLeads))
+        .map(|voter| voter.node_id)
+        .collect()
 }
 
 /// Describes the effect of `voters remove` on a node that is not a voter.
@@ -221,12 +246,13 @@ fn with_port(address: &str) -> String {
 fn check_removal(voters: &VotersResponse, name: &str) -> Result<(), Failure> {
     let remaining: Vec<&VoterEntry> =
         voters.voters.iter().filter(|voter| voter.node_id != name).collect();
-    let alive = remaining.iter().filter(|voter| voter.state == "alive").count();
+    let alive = remaining.iter().filter(|voter| voter.state() == Some(MemberState::Alive)).count();
     // If the cluster already cannot survive a failure, nothing is lost as long as a quorum remains.
     let is_no_worse = voters.survives == 0 && alive > remaining.len() / 2;
     if remaining.len() == voters.voters.len() || alive > remaining.len() / 2 + 1 || is_no_worse {
         return Ok(());
     }
+
     let message = format!(
         "without {name}, the cluster could not survive a failure: {alive} of {} voters would be \
          alive. Nothing has changed. Add a voter first, use `voters replace`, or pass --yes",
@@ -255,49 +281,22 @@ fn render(
     if let Some(waiting) = &voters.waiting {
         return Ok(wrap(waiting, 0) + "\n");
     }
-    let mut out = String::new();
-    let (count, target_size) = (voters.voters.len(), voters.wanted);
-    let of_target = if count == target_size { String::new() } else { format!(" of {target_size}") };
-    let available = voters.voters.iter().filter(|voter| voter.can_vote()).count();
-    let tolerance = match voters.survives {
-        0 if available < voters.quorum_size => {
-            format!("no quorum ({available} available, {} needed)", voters.quorum_size)
+
+    let mut rows = Vec::new();
+    for voter in &voters.voters {
+        let mut note = voter_note(voter, voters.leader_id.as_deref());
+        if witnesses.contains(&voter.node_id) {
+            note = if note.is_empty() {
+                WITNESS_NOTE.to_owned()
+            } else {
+                format!("{WITNESS_NOTE}; {note}")
+            };
         }
-        0 => "cannot survive another failure".to_owned(),
-        1 => "survives 1 more failure".to_owned(),
-        more => format!("survives {more} more failures"),
-    };
-    let rows = voters.voters.iter().map(|voter| {
-        let leader = voters.leader_id.as_ref();
-        let note = match (voter.problem.as_deref(), leader) {
-            _ if leader == Some(&voter.node_id) => LEADER_NOTE.to_owned(),
-            (Some("moved"), _) => "has moved; see below".to_owned(),
-            (Some("returning"), _) => "has moved; the leader is readmitting it".to_owned(),
-            (Some("undialled"), _) => {
-                "behind NAT without UDP: cannot vote without a gossip key".to_owned()
-            }
-            (Some("unacknowledged"), _) => {
-                "does not acknowledge the leader; see `ringrift-p2p status`".to_owned()
-            }
-            (Some(_), Some(leader)) => {
-                format!("has lost its vote store; {leader} is readmitting it")
-            }
-            (Some(_), None) => "has lost its vote store, and cannot vote".to_owned(),
-            (None, _) => match voter.last_seen_seconds.filter(|_| voter.state != "alive") {
-                Some(ago) => format!("last seen {} ago", seconds(ago)),
-                None => String::new(),
-            },
-        };
-        let note = match (witnesses.contains(&voter.node_id), note.is_empty()) {
-            (true, true) => WITNESS_NOTE.to_owned(),
-            (true, false) => format!("{WITNESS_NOTE}; {note}"),
-            (false, _) => note,
-        };
-        [voter.node_id.clone(), voter.state.clone(), voter.address.clone(), note]
-    });
+        rows.push([voter.node_id.clone(), voter.state.clone(), voter.address.clone(), note]);
+    }
     let rows = with_header(["VOTER", "STATE", "ADDRESS", "NOTE"], rows);
-    let noun = if count == 1 && of_target.is_empty() { "voter" } else { "voters" };
-    writeln!(out, "{count}{of_target} {noun}, version {}; {tolerance}", voters.version)?;
+
+    let mut out = summary_line(voters);
     table(&mut out, &rows, painter, |column, row| match column {
         1 => painter.state_style(&row[1]),
         3 if row[3] == LEADER_NOTE => Some(Style::Good),
@@ -308,9 +307,67 @@ fn render(
     Ok(out)
 }
 
+/// Says how many voters there are, and how many more may fail.
+fn summary_line(voters: &VotersResponse) -> String {
+    let count = voters.voters.len();
+    let target_size = voters.wanted;
+    let of_target = if count == target_size { String::new() } else { format!(" of {target_size}") };
+    let noun = if count == 1 && of_target.is_empty() { "voter" } else { "voters" };
+
+    let available = voters.voters.iter().filter(|voter| voter.can_vote()).count();
+    let tolerance = match voters.survives {
+        0 if available < voters.quorum_size => {
+            format!("no quorum ({available} available, {} needed)", voters.quorum_size)
+        }
+        0 => "cannot survive another failure".to_owned(),
+        1 => "survives 1 more failure".to_owned(),
+        more => format!("survives {more} more failures"),
+    };
+    format!("{count}{of_target} {noun}, version {}; {tolerance}\n", voters.version)
+}
+
+fn voter_note(voter: &VoterEntry, leader: Option<&str>) -> String {
+    if leader == Some(voter.node_id.as_str()) {
+        return LEADER_NOTE.to_owned();
+    }
+
+    match vote_problem(voter) {
+        Some(VoteProblem::Moved) => "has moved; see below".to_owned(),
+        Some(VoteProblem::Returning) => "has moved; the leader is readmitting it".to_owned(),
+        Some(VoteProblem::Undialled) => {
+            "behind NAT without UDP: cannot vote without a gossip key".to_owned()
+        }
+        Some(VoteProblem::Unacknowledged) => {
+            "does not acknowledge the leader; see `ringrift-p2p status`".to_owned()
+        }
+        Some(VoteProblem::LostStore) => match leader {
+            Some(leader) => format!("has lost its vote store; {leader} is readmitting it"),
+            None => "has lost its vote store, and cannot vote".to_owned(),
+        },
+        None if voter.state() == Some(MemberState::Alive) => String::new(),
+        None => match voter.last_seen_seconds {
+            Some(ago) => format!("last seen {} ago", seconds(ago)),
+            None => String::new(),
+        },
+    }
+}
+
+/// Returns why the voter's vote does not count. An unknown problem reads as a lost vote store.
+fn vote_problem(voter: &VoterEntry) -> Option<VoteProblem> {
+    let name = voter.problem.as_deref()?;
+    let known = [
+        VoteProblem::Moved,
+        VoteProblem::Returning,
+        VoteProblem::Undialled,
+        VoteProblem::Unacknowledged,
+    ];
+    let problem = known.into_iter().find(|problem| problem.into_str() == name);
+    Some(problem.unwrap_or(VoteProblem::LostStore))
+}
+
 fn render_notes(out: &mut String, voters: &VotersResponse) -> core::fmt::Result {
     for VoterEntry { node_id, address, .. } in
-        voters.voters.iter().filter(|voter| voter.problem.as_deref() == Some("moved"))
+        voters.voters.iter().filter(|voter| vote_problem(voter) == Some(VoteProblem::Moved))
     {
         writeln!(
             out,
@@ -318,6 +375,7 @@ fn render_notes(out: &mut String, voters: &VotersResponse) -> core::fmt::Result 
              If it has moved there, run `ringrift-p2p voters add {node_id}={address}`"
         )?;
     }
+
     if let Some(rescue) = &voters.rescue {
         let lost = voters.lost.join(", ");
         writeln!(out, "No leader can be elected. If these are permanently lost: {lost}\n{rescue}")?;
@@ -329,15 +387,19 @@ fn render_notes(out: &mut String, voters: &VotersResponse) -> core::fmt::Result 
     if let Some(replacement) = &voters.replacement {
         writeln!(out, "{replacement}")?;
     }
+
     if !voters.standbys.is_empty() {
-        let name = |standby: &StandbyEntry| match standby.state.as_str() {
-            "alive" => standby.node_id.clone(),
-            state => format!("{} ({state})", standby.node_id),
-        };
-        let names: Vec<String> = voters.standbys.iter().map(name).collect();
+        let mut names = Vec::new();
+        for standby in &voters.standbys {
+            names.push(match standby.state() {
+                Some(MemberState::Alive) => standby.node_id.clone(),
+                _ => format!("{} ({})", standby.node_id, standby.state),
+            });
+        }
         writeln!(out, "standbys: {}", names.join(", "))?;
         writeln!(out, "A standby does not vote, but can replace a voter that stays down.")?;
     }
+
     if !(voters.not_in_file.is_empty() && voters.only_in_file.is_empty()) {
         let file = voters.file.as_deref().unwrap_or("the configuration");
         writeln!(
@@ -355,6 +417,7 @@ fn to_yaml(voters: &VotersResponse) -> String {
     for voter in &voters.voters {
         let _ = writeln!(out, "  - {}", inline(&voter.node_id.as_str().into()));
     }
+
     out += "hosts:\n";
     for voter in &voters.voters {
         let (ip, port) = voter.address.rsplit_once(':').unwrap_or((&voter.address, ""));
@@ -370,6 +433,7 @@ fn to_yaml(voters: &VotersResponse) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringrift_client::api::StandbyEntry;
 
     fn voter(name: &str, state: &str) -> VoterEntry {
         let (node_id, state) = (name.to_owned(), state.to_owned());

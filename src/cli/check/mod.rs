@@ -4,7 +4,7 @@
 mod net;
 
 use clap::Args;
-use ringrift_client::api::Ineligibility;
+use ringrift_client::api::{Ineligibility, ProblemCode};
 use ringrift_proto::election::auto_lease::LeaseRange;
 use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
@@ -137,6 +137,7 @@ fn service_conflict(unit: &str) -> Option<String> {
     if unit_file::starts_program(unit, "/ringrift-p2p") {
         return None;
     }
+
     let renamed_unit = LOCAL_UNIT.replace("p2p", "python");
     Some(format!(
         "the service ringrift-p2p runs a different program on this machine. Stop and rename it: \
@@ -154,40 +155,64 @@ fn summary(
     runs_exec: bool,
 ) -> String {
     let LoadedConfig { config, unknown_keys, .. } = loaded;
-    let file = config.path.as_ref().map(|path| path.display().to_string());
-    let mut out = line("valid", file.as_deref().unwrap_or("the configuration"));
+    let mut out = match &config.path {
+        Some(path) => line("valid", &path.display().to_string()),
+        None => line("valid", "the configuration"),
+    };
     for warning in warnings(loaded, me, env, cluster, prediction) {
         out += &line("warning", &warning);
     }
-    let problems = cluster.running.iter().flat_map(|node| &node.problems);
-    for removed in problems.filter(|problem| problem.code == "removed") {
-        let fix = removed.fix.as_deref().unwrap_or_default();
-        out += &line("warning", &format!("{} {fix}", removed.text));
-    }
+
     let matches_file = cluster.has_same_voters(config);
     let voters = if matches_file { &config.voters } else { &cluster.voters };
     let config = &Config { voters: voters.clone(), hooks: cluster.hooks.clone(), ..config.clone() };
     if !matches_file {
         out += &line("voters", &describe_voters(cluster));
     }
+    out += &describe_fault_tolerance(config, runs_exec);
+    // The file does not rank voters that have joined since.
+    if matches_file {
+        out += &line("priority", &order(config).join(", "));
+    }
+
+    out += &match me {
+        Some(me) => describe_this_node(config, me, env),
+        None => line("this node", "not listed: no host has an IP address of this machine"),
+    };
+    if !unknown_keys.is_empty() {
+        let shown = unknown_keys.iter().take(10).map(String::as_str).collect::<Vec<_>>();
+        let more = if unknown_keys.len() > shown.len() { ", ..." } else { "" };
+        let keys = format!("unknown keys: {}{more}", shown.join(", "));
+        out += &line("ignored", &keys);
+    }
+    out
+}
+
+/// Returns the lines on the quorum, the lease and the failover time.
+fn describe_fault_tolerance(config: &Config, runs_exec: bool) -> String {
     let derived = config::derived_params(config, runs_exec);
-    let (quorum, total) = (derived.quorum, config.voters.len());
+    let quorum = derived.quorum;
+    let total = config.voters.len();
     let tolerated = derived.failures_tolerated;
-    out += &line("quorum", &format!("{quorum} of {total} voters; {tolerated} may be down"));
+    let mut out = line("quorum", &format!("{quorum} of {total} voters; {tolerated} may be down"));
+
     let LeaseRange { min, max } = derived.lease;
-    let (shortest, longest) = (format_duration(min), format_duration(max));
-    let lease = match derived.heartbeats_per_lease {
-        heartbeats if min == max => format!("{longest}, {heartbeats} heartbeats"),
-        _ => format!("{shortest} to {longest}, depending on network and machine latency"),
+    let shortest = format_duration(min);
+    let longest = format_duration(max);
+    let lease = if min == max {
+        format!("{longest}, {} heartbeats", derived.heartbeats_per_lease)
+    } else {
+        format!("{shortest} to {longest}, depending on network and machine latency")
     };
     out += &line("lease", &lease);
     if !config.election.lease.is_fixed() {
         let (memory, reason) = config.lease_memory(runs_exec);
         out += &line("stalls", &describe_lease_memory(memory.as_str(), reason));
     }
-    let [mean, worst_near, worst_far] =
-        [derived.mean_failover, derived.worst_failover_near, derived.worst_failover_far]
-            .map(format_duration);
+
+    let mean = format_duration(derived.mean_failover);
+    let worst_near = format_duration(derived.worst_failover_near);
+    let worst_far = format_duration(derived.worst_failover_far);
     let usual = match derived.lease_if_on_tailscale.map(format_duration) {
         Some(lease) => format!(
             "about {lease} after the leader's machine fails if the voters' names resolve to \
@@ -201,26 +226,13 @@ fn summary(
     );
     let no_failover = "none (requires at least three voters)";
     out += &line("failover", if total < 3 { no_failover } else { &failover });
+
     if config.has_short_worker_ttls(runs_exec) {
         let advice = "give services on machines without an address list `--ttl 15s`, so that they \
                       outlast a restart of Tailscale on the leader";
         out += &line("workers", advice);
     }
-    // The file does not rank voters that have joined since.
-    if matches_file {
-        let order = order(config).join(", ");
-        out += &line("priority", &order);
-    }
-    out += &match me {
-        Some(me) => describe_this_node(config, me, env),
-        None => line("this node", "not listed: no host has an IP address of this machine"),
-    };
-    if !unknown_keys.is_empty() {
-        let shown = unknown_keys.iter().take(10).map(String::as_str).collect::<Vec<_>>();
-        let more = if unknown_keys.len() > shown.len() { ", ..." } else { "" };
-        let keys = format!("unknown keys: {}{more}", shown.join(", "));
-        out += &line("ignored", &keys);
-    }
+
     out
 }
 
@@ -236,7 +248,8 @@ fn warnings(
     let config = &loaded.config;
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
     warnings.extend(config.address_list_warnings());
-    let may_vote = me.filter(|me| cluster.may_vote(config, *me));
+
+    let may_vote = me.is_some_and(|me| cluster.may_vote(config, me));
     let program_errors = match prediction {
         Some(Prediction { unchecked, label_warnings, program_errors, .. }) => {
             warnings.extend(unchecked);
@@ -248,23 +261,34 @@ fn warnings(
             let startup_errors = preflight::startup_errors(config, me, env);
             let mut program_errors = preflight::program_errors(config);
             program_errors.retain(|error| !startup_errors.contains(error));
-            let describe = |error| format!("a node would not start on this machine: {error}");
-            warnings.extend(startup_errors.into_iter().map(describe));
+            for error in startup_errors {
+                warnings.push(format!("a node would not start on this machine: {error}"));
+            }
             program_errors
         }
     };
-    if may_vote.is_some() {
-        let describe = |error| format!("this machine could not take over as leader: {error}");
-        warnings.extend(program_errors.into_iter().map(describe));
+    if may_vote {
+        for error in program_errors {
+            warnings.push(format!("this machine could not take over as leader: {error}"));
+        }
     }
+
     warnings.extend(preflight::access_warnings(config, me, env));
-    let address = config.virtual_ip.filter(|_| may_vote.is_some_and(|me| !never_leads(config, me)));
-    let problem = address.and_then(health_check::address_problem);
-    warnings.extend(
-        problem.map(|problem| {
-            format!("this machine would lead only if no healthy voter can: {problem}")
-        }),
-    );
+    if may_vote
+        && me.is_some_and(|me| !never_leads(config, me))
+        && let Some(problem) = config.virtual_ip.and_then(health_check::address_problem)
+    {
+        warnings.push(format!("this machine would lead only if no healthy voter can: {problem}"));
+    }
+
+    if let Some(node) = &cluster.running {
+        for problem in &node.problems {
+            if problem.code() == Some(ProblemCode::Removed) {
+                let fix = problem.fix.as_deref().unwrap_or_default();
+                warnings.push(format!("{} {fix}", problem.text));
+            }
+        }
+    }
     warnings
 }
 
@@ -273,34 +297,42 @@ fn order(config: &Config) -> Vec<String> {
     let ranks = config::static_ranks(config);
     let mut ranked: Vec<_> = ranks.iter().filter(|(id, _)| config.voters.contains(id)).collect();
     ranked.sort_by_key(|(id, rank)| (rank.never_leads, !rank.gpu, rank.order, **id));
-    let line = |(id, rank): (&NodeId, &ringrift_proto::election::StaticRank)| {
+
+    let mut names = Vec::new();
+    for (id, rank) in ranked {
         let gpu = config.hosts.get(id).and_then(|host| host.gpu.as_deref());
-        match (rank.never_leads, gpu) {
+        names.push(match (rank.never_leads, gpu) {
             (true, _) => format!("{id} (votes, never leads)"),
             (false, Some(gpu)) => format!("{id} ({gpu})"),
             (false, None) => id.to_string(),
-        }
-    };
-    ranked.into_iter().map(line).collect()
+        });
+    }
+    names
 }
 
 fn describe_this_node(config: &Config, me: NodeId, env: &Env) -> String {
-    let role = match config.voters.contains(&me) {
-        true if config.local.as_ref().is_some_and(|local| local.witness) => "witness",
-        true => "voter",
-        false => "observer",
+    let role = if !config.voters.contains(&me) {
+        "observer"
+    } else if config.local.as_ref().is_some_and(|local| local.witness) {
+        "witness"
+    } else {
+        "voter"
     };
-    let address = config.hosts.get(&me).map(|host| match host.port == host.http_port {
-        true => format!(", {} port {}", host.address, host.port),
-        false => {
+    let address = match config.hosts.get(&me) {
+        Some(host) if host.port == host.http_port => {
+            format!(", {} port {}", host.address, host.port)
+        }
+        Some(host) => {
             format!(", {} UDP port {} and TCP port {}", host.address, host.port, host.http_port)
         }
-    });
-    let data = config::data_dir(None, config.data_dir.as_deref(), me, env);
-    let data = data.map(|dir| dir.display().to_string());
-    let data = data.as_deref().unwrap_or("no directory: set data_dir, or pass --data-dir");
-    line("this node", &format!("{me} ({role}){}", address.unwrap_or_default()))
-        + &line("data", data)
+        None => String::new(),
+    };
+
+    let data = match config::data_dir(None, config.data_dir.as_deref(), me, env) {
+        Some(dir) => dir.display().to_string(),
+        None => "no directory: set data_dir, or pass --data-dir".to_owned(),
+    };
+    line("this node", &format!("{me} ({role}){address}")) + &line("data", &data)
 }
 
 #[cfg(test)]

@@ -219,9 +219,12 @@ impl LockArgs {
 impl JobArgs {
     /// Checks that the command exists, finds the node, and returns a plain lock's configuration.
     fn config(&self) -> Result<Config, Failure> {
-        if let Some(Err(problem)) = self.command.first().map(|program| locate(program)) {
+        if let Some(program) = self.command.first()
+            && let Err(problem) = locate(program)
+        {
             return Err(Failure::usage(format!("cannot run the command: {problem}")));
         }
+
         Ok(Config {
             admin_token: ringrift_client::token::find()?,
             node: self.target.find()?.authority(),
@@ -254,9 +257,11 @@ pub fn lock(args: LockArgs) -> Result<Exit, Failure> {
     for warning in args.service.warnings(&config.node) {
         write_before_exit(&format!("warning: {warning}\n"));
     }
+
     if args.install {
         return install::lock::run(&args.install_request());
     }
+
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let ServiceArgs { claim, notify, .. } = args.service;
     holder::run(
@@ -278,7 +283,9 @@ pub fn once(args: OnceArgs) -> Result<Exit, Failure> {
             format_duration(within)
         ));
     }
-    let (within, due) = (within.min(MAX_WINDOW), SystemClock.unix());
+
+    let within = within.min(MAX_WINDOW);
+    let due = SystemClock.unix();
     let command_digest = Some(digest(&job.command));
     let run = Job { within, due, force, no_retry, command_digest };
     let config = Config { job: Some(run), ..job.config()? };

@@ -92,6 +92,7 @@ impl ServiceArgs {
         if claim.as_deref().is_some_and(|code| code.trim().is_empty()) {
             return Err("--claim is empty: give a shell command".to_owned());
         }
+
         let needs_command = addresses.is_empty() && health.is_none() && claim.is_none();
         let misuse = match notify {
             Some(_) if !job.command.is_empty() => Some(
@@ -108,6 +109,7 @@ impl ServiceArgs {
         if needs_command && prefer.is_empty() {
             return Ok(None);
         }
+
         if addresses.len() > MAX_ADDRESSES {
             return Err(format!("a lock can hold at most {MAX_ADDRESSES} addresses"));
         }
@@ -117,7 +119,10 @@ impl ServiceArgs {
         if let Some(node) = first_duplicate(prefer) {
             return Err(format!("--prefer lists {node} twice"));
         }
-        if let Some(ttl) = job.ttl.filter(|&ttl| ttl < MIN_ADDRESS_TTL && !addresses.is_empty()) {
+        if !addresses.is_empty()
+            && let Some(ttl) = job.ttl
+            && ttl < MIN_ADDRESS_TTL
+        {
             return Err(format!(
                 "a TTL of {} is too short for --address, because the kernel counts an address's \
                  lifetime in whole seconds: omit --ttl, or use at least {}",
@@ -125,6 +130,7 @@ impl ServiceArgs {
                 format_duration(MIN_ADDRESS_TTL),
             ));
         }
+
         let has_program = !job.command.is_empty();
         if job.grace.is_some() && !has_program {
             return Err("--grace has no effect without a command".to_owned());
@@ -132,6 +138,7 @@ impl ServiceArgs {
         if job.kill_mode.is_some() && !has_program {
             return Err("--kill-mode has no effect without a command".to_owned());
         }
+
         let prefer = prefer.iter().map(ToString::to_string).collect();
         Ok(Some(Service { addresses: addresses.clone(), prefer, has_program }))
     }
@@ -151,11 +158,13 @@ impl ServiceArgs {
                  localhost instead"
             ));
         }
+
         let interval = self.health_interval.unwrap_or(DEFAULT_INTERVAL);
         if !(MIN_INTERVAL..=MAX_INTERVAL).contains(&interval) {
             let interval = format_duration(interval);
             return Err(format!("--health-interval must be between 100ms and 1h, got {interval}"));
         }
+
         // A check may restart the service. If that is the lock's command, it would outlive the lock.
         // As PID 1 of a container, this process would inherit the orphans and never reap them.
         let keeps_descendants = job.command.is_empty() && std::process::id() != 1;
@@ -181,28 +190,43 @@ impl ServiceArgs {
                     .to_owned(),
             );
         }
-        if let Some(Ok(ServiceProbe::Http(url))) = self.health.as_deref().map(parse_probe)
+
+        if let Some(health) = &self.health
+            && let Ok(ServiceProbe::Http(url)) = parse_probe(health)
             && let Some((problem, remedy)) = url.warning()
         {
             warnings.push(format!("--health: {problem}; {remedy}"));
         }
-        warnings.extend(self.unknown_nodes(node).unwrap_or_default().into_iter().map(|name| {
-            format!("--prefer lists {name}, which is not a member of the cluster at present")
-        }));
+
+        for name in self.unknown_nodes(node).unwrap_or_default() {
+            warnings.push(format!(
+                "--prefer lists {name}, which is not a member of the cluster at present"
+            ));
+        }
         warnings
     }
 
     /// Returns the preferred machines that `node` does not know, or `None` if it cannot tell.
     fn unknown_nodes(&self, node: &str) -> Option<Vec<&NodeId>> {
-        self.prefer.first()?;
+        if self.prefer.is_empty() {
+            return None;
+        }
+
         let node = NodeUrl::parse(node).ok()?;
         let status =
             block_on(get_json(MEMBERS_TIMEOUT, &node, "/status?alive_only=false")).ok()??;
-        let (me, peers) = (status.get("node_id")?, status.get("peers")?);
+
+        let me = status.get("node_id")?;
+        let peers = status.get("peers")?;
         let voters = status.get("voters")?;
-        let is_member =
-            |name: &str| me == name || peers.get(name).or_else(|| voters.get(name)).is_some();
-        Some(self.prefer.iter().filter(|name| !is_member(name.as_str())).collect())
+        let mut unknown = Vec::new();
+        for id in &self.prefer {
+            let name = id.as_str();
+            if me != name && peers.get(name).is_none() && voters.get(name).is_none() {
+                unknown.push(id);
+            }
+        }
+        Some(unknown)
     }
 }
 
@@ -215,21 +239,15 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
     if let Some(hint) = missing_scheme(text) {
         return Err(format!("a URL in --health needs its scheme: {hint}"));
     }
+
     let scheme = text.split_once("://").map(|(scheme, _)| scheme);
     match scheme.filter(|scheme| scheme.chars().all(|c| c.is_ascii_alphabetic())) {
         None if text.is_empty() => Err("--health is empty: give a URL or a command".to_owned()),
         None => Ok(ServiceProbe::Shell(text.to_owned())),
-        Some(scheme) if scheme.eq_ignore_ascii_case("http") => {
-            let invalid = |problem: &str| format!("invalid URL in --health: {problem}");
-            let url = text.parse::<HealthUrl>().map_err(|error| invalid(&error.to_string()))?;
-            url.uri
-                .host()
-                .filter(|host| !host.is_empty())
-                .ok_or_else(|| invalid("it has no host"))?;
-            check_port(text, &url.uri)
-                .map_err(|(problem, remedy)| invalid(&format!("{problem}; {remedy}")))?;
-            Ok(ServiceProbe::Http(url))
-        }
+        Some(scheme) if scheme.eq_ignore_ascii_case("http") => match parse_url(text) {
+            Ok(url) => Ok(ServiceProbe::Http(url)),
+            Err(problem) => Err(format!("invalid URL in --health: {problem}")),
+        },
         Some(scheme) => Err(format!(
             "--health supports only http:// URLs; for {scheme}://, use a command such as \
              --health 'curl -fsS URL'"
@@ -237,17 +255,27 @@ fn parse_probe(text: &str) -> Result<ServiceProbe, String> {
     }
 }
 
+fn parse_url(text: &str) -> Result<HealthUrl, String> {
+    let url = text.parse::<HealthUrl>().map_err(|error| error.to_string())?;
+    if url.uri.host().is_none_or(str::is_empty) {
+        return Err("it has no host".to_owned());
+    }
+    check_port(text, &url.uri).map_err(|(problem, remedy)| format!("{problem}; {remedy}"))?;
+    Ok(url)
+}
+
 /// Recognizes `pgrep -f` and `ps | grep`, unless the pattern avoids matching itself as `[n]ginx`
 /// does.
 fn searches_command_lines(code: &str) -> bool {
     let words: Vec<_> = code.split(|c: char| c.is_whitespace() || "|/".contains(c)).collect();
-    let is_full = |word: &&str| {
-        *word == "--full"
-            || (word.starts_with('-') && !word.starts_with("--") && word.contains('f'))
-    };
-    let mut pgrep_options = words.iter().copied().skip_while(|&word| word != "pgrep");
-    (pgrep_options.any(|word| is_full(&word)) || (words.contains(&"ps") && words.contains(&"grep")))
-        && !code.contains(['[', '^'])
+    let uses_pgrep = words.iter().copied().skip_while(|&word| word != "pgrep").any(is_full_option);
+    let uses_ps = words.contains(&"ps") && words.contains(&"grep");
+    (uses_pgrep || uses_ps) && !code.contains(['[', '^'])
+}
+
+/// Returns whether `word` makes `pgrep` match the full command line.
+fn is_full_option(word: &str) -> bool {
+    word == "--full" || (word.starts_with('-') && !word.starts_with("--") && word.contains('f'))
 }
 
 #[cfg(test)]
