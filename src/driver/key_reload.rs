@@ -94,9 +94,11 @@ impl Reloader {
                     .to_owned(),
             );
         }
+
         let config = Arc::clone(&self.info.config);
         let read = spawn_blocking(move || reload_keyring(&config)).await;
         let (gossip, keyring) = read.map_err(|error| error.to_string())??;
+
         let active = Arc::new(active_keys(&gossip, Some(&keyring)));
         self.peers.set_keys(keyring.keys(), gossip.plaintext);
         let sent = self.keyrings.send((keyring, gossip.plaintext)).await;
@@ -112,9 +114,12 @@ fn reload_keyring(config: &Config) -> Result<(GossipConfig, Arc<Keyring>), Strin
         Some(path) => config::load(path).map_err(|errors| errors.to_string())?.config.gossip,
         None => config.gossip.clone(),
     };
-    let keys = read_keyring(&gossip).map_err(|error| error.to_string())?;
-    keys.map(|(keyring, _)| (gossip, keyring)).ok_or_else(|| {
-        "the configuration no longer sets `gossip.key_file`; restart the node to disable encryption"
-            .to_owned()
-    })
+
+    match read_keyring(&gossip).map_err(|error| error.to_string())? {
+        Some((keyring, _)) => Ok((gossip, keyring)),
+        None => Err(
+            "the configuration no longer sets `gossip.key_file`; restart the node to disable encryption"
+                .to_owned(),
+        ),
+    }
 }

@@ -155,6 +155,7 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             engine.withdraw_crash_release();
             return Ok(engine.exit_code());
         }
+
         let now = clock.now();
         let status = engine.published_status();
         if let Some(report) = engine.socket().observe(now, &status) {
@@ -163,9 +164,11 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
         receiver.tick(now, &status);
         sources.service_manager.tick(now, &status);
         drop(status);
+
         let deadlines = [engine.next_deadline(), sources.service_manager.next_deadline()];
         let sleep = sleep_duration(now, deadlines.into_iter().flatten().min());
         let wakeup = wait(&timer, sleep, &receiver, &mut sources).await;
+
         // Handle deadlines that passed while the process was not running before any input that
         // arrived meanwhile.
         engine.tick();
@@ -193,18 +196,8 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             Wakeup::Runner(report) => engine.on_runner_report(report),
             Wakeup::Failed(error) => return Err(error),
         }
-        for result in take(&mut sources.writes, WRITES_PER_TURN) {
-            engine.on_written(result);
-        }
-        for (command, reply) in take(&mut sources.commands, COMMANDS_PER_TURN) {
-            engine.on_command(command, Some(reply));
-        }
-        for call in take(&mut sources.lock_calls, COMMANDS_PER_TURN) {
-            engine.on_lock_call(call);
-        }
-        for resolved in take(&mut sources.resolved, COMMANDS_PER_TURN) {
-            on_resolved(&mut engine, &mut receiver, resolved);
-        }
+        handle_queued(&mut engine, &mut receiver, &mut sources);
+
         let has_more = receiver.receive(&mut engine, clock.now(), &mut batch);
         engine.on_datagrams(&mut batch);
         if has_more || !sources.lock_calls.is_empty() {
@@ -212,6 +205,26 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             // and signals.
             tokio::task::yield_now().await;
         }
+    }
+}
+
+/// Handles one turn's share of each queue, without waiting.
+fn handle_queued<M: Protocol, C: Clock>(
+    engine: &mut Engine<M, PeerTransport, C>,
+    receiver: &mut Receiver,
+    sources: &mut Sources,
+) {
+    for result in take(&mut sources.writes, WRITES_PER_TURN) {
+        engine.on_written(result);
+    }
+    for (command, reply) in take(&mut sources.commands, COMMANDS_PER_TURN) {
+        engine.on_command(command, Some(reply));
+    }
+    for call in take(&mut sources.lock_calls, COMMANDS_PER_TURN) {
+        engine.on_lock_call(call);
+    }
+    for resolved in take(&mut sources.resolved, COMMANDS_PER_TURN) {
+        on_resolved(engine, receiver, resolved);
     }
 }
 
@@ -223,7 +236,7 @@ async fn wait(
     sources: &mut Sources,
 ) -> Wakeup {
     let Sources { stop_signals: [terminate, interrupt], supervisor, runner, .. } = sources;
-    let exited = |name: &str| Wakeup::Failed(Error::Invariant(format!("the {name} thread exited")));
+
     tokio::select! {
         biased;
         _ = terminate.recv() => Wakeup::Stop,
@@ -233,21 +246,26 @@ async fn wait(
             Ok(()) => Wakeup::Deadline,
             Err(error) => Wakeup::Failed(Error::Descriptor(error)),
         },
-        report = or_never(runner.as_mut().map(mpsc::UnboundedReceiver::recv)) => {
-            report.map_or_else(|| exited("work"), Wakeup::Runner)
-        }
-        result = sources.disk_probes.recv() => {
-            result.map_or_else(|| exited("disk probe"), Wakeup::DiskProbed)
-        }
-        result = sources.writes.recv() => {
-            result.map_or_else(|| exited("storage"), Wakeup::Written)
-        }
-        succeeded = sources.table_writes.recv() => {
-            succeeded.map_or_else(|| exited("lock table"), Wakeup::TableWritten)
-        }
-        command = sources.commands.recv() => {
-            command.map_or_else(|| exited("HTTP"), Wakeup::Command)
-        }
+        report = or_never(runner.as_mut().map(mpsc::UnboundedReceiver::recv)) => match report {
+            Some(report) => Wakeup::Runner(report),
+            None => thread_exited("work"),
+        },
+        result = sources.disk_probes.recv() => match result {
+            Some(result) => Wakeup::DiskProbed(result),
+            None => thread_exited("disk probe"),
+        },
+        result = sources.writes.recv() => match result {
+            Some(result) => Wakeup::Written(result),
+            None => thread_exited("storage"),
+        },
+        succeeded = sources.table_writes.recv() => match succeeded {
+            Some(succeeded) => Wakeup::TableWritten(succeeded),
+            None => thread_exited("lock table"),
+        },
+        command = sources.commands.recv() => match command {
+            Some(command) => Wakeup::Command(command),
+            None => thread_exited("HTTP"),
+        },
         Some(resolved) = sources.resolved.recv() => Wakeup::Resolved(resolved),
         Some(change) = sources.network_changes.recv() => Wakeup::NetworkChanged(change),
         Some(keys) = sources.keyrings.recv() => Wakeup::KeysReloaded(keys),
@@ -257,6 +275,10 @@ async fn wait(
             Err(error) => Wakeup::Failed(Error::Descriptor(error)),
         },
     }
+}
+
+fn thread_exited(name: &str) -> Wakeup {
+    Wakeup::Failed(Error::Invariant(format!("the {name} thread exited")))
 }
 
 /// Awaits `future`, or never completes if it is `None`.

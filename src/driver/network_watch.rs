@@ -48,11 +48,14 @@ fn poll(
         }
         None => {}
     }
-    let (old, new) = (info.address.ip(), tracker.advertised_ip());
+
+    let old = info.address.ip();
+    let new = tracker.advertised_ip();
     if new != old {
         info!(%old, %new, "this node's address has changed");
         info.address.set_ip(new);
     }
+
     let lan = tailscale::shared_lan(&info.config, status, tracker.current_ip());
     if lan != status.shared_lan {
         changes.push(Input::SharedLan(lan));

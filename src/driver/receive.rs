@@ -112,8 +112,10 @@ impl Receiver {
             has_more |=
                 read(engine, now, MAX_PER_PEER_SOCKET, false, batch, |buffer| peer.receive(buffer));
         }
-        let receive = |buffer: &mut Buffer| self.socket.receive(buffer);
-        has_more | read(engine, now, MAX_PER_TURN, self.drops_loopback, batch, receive)
+        has_more |= read(engine, now, MAX_PER_TURN, self.drops_loopback, batch, |buffer| {
+            self.socket.receive(buffer)
+        });
+        has_more
     }
 
     fn receive_streams<M: Protocol, C: Clock>(
@@ -130,13 +132,16 @@ impl Receiver {
             engine.socket().on_stream_opened(now, from, id, needs_proof, outbox);
             self.streams.insert(id, (from, inbox));
         }
+
         let mut has_more = false;
         self.streams.retain(|&id, (from, inbox)| {
             for _ in 0..MAX_PER_PEER_SOCKET {
                 match inbox.try_recv() {
                     Ok(mut datagram) => {
                         let decoded = engine.decode(&mut datagram, *from, Transport::Stream(id));
-                        batch.extend(decoded.ok().map(|envelope| (*from, envelope)));
+                        if let Ok(envelope) = decoded {
+                            batch.push((*from, envelope));
+                        }
                     }
                     Err(TryRecvError::Empty) => return true,
                     Err(TryRecvError::Disconnected) => {
@@ -170,10 +175,13 @@ fn read<M: Protocol, C: Clock>(
                 if engine.socket().handle_probe(now, datagram, from) {
                     continue;
                 }
+
                 // The engine counts rejected datagrams.
                 let decoded = engine.decode(datagram, from, Transport::Udp);
                 let from = engine.socket().canonical_address(from);
-                batch.extend(decoded.ok().map(|envelope| (from, envelope)));
+                if let Ok(envelope) = decoded {
+                    batch.push((from, envelope));
+                }
             }
             Err(error) if classify(&error) == ErrorClass::WouldBlock => return false,
             Err(error) => engine.on_socket_error(error, None),

@@ -39,8 +39,12 @@ impl ClockReading {
         let unix = clock.unix();
         let asleep = clock.time_suspended();
         let now = clock.now();
+        if now.since(before) >= MAX_READING_TIME {
+            return None;
+        }
+
         let wall = i128::try_from(unix.as_nanos()).unwrap_or(i128::MAX);
-        (now.since(before) < MAX_READING_TIME).then(|| Self {
+        Some(Self {
             next_due: now + READING_INTERVAL,
             wall_offset: wall.saturating_sub(i128::from(now.as_nanos())),
             asleep,
@@ -63,12 +67,14 @@ impl ClockMonitor {
         }
         let Some(reading) = ClockReading::new(clock) else { return };
         let Some(previous) = self.last.replace(reading) else { return };
+
         let step = reading.wall_offset.saturating_sub(previous.wall_offset);
         if step.unsigned_abs() >= MIN_STEP.as_nanos() {
             metrics.totals.clock_steps.add(1);
             let by_seconds = step as f64 / 1e9;
             info!(by_seconds, "wall clock stepped; leases and votes are not affected");
         }
+
         let suspended_for = reading.asleep.saturating_sub(previous.asleep);
         if suspended_for >= MIN_STEP {
             metrics.totals.suspends.add(1);

@@ -87,6 +87,7 @@ impl DiskWatchdog {
             }
             return false;
         }
+
         let previously_waited = self.waited;
         self.waited += now.since(self.last_tick).min(MAX_SLEEP);
         self.last_tick = now;

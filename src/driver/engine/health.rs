@@ -61,10 +61,12 @@ struct HoldDown {
 impl HoldDown {
     /// Starts a hold-down, which is empty unless the `previous` one ended recently.
     fn after(previous: Option<Self>, now: Instant) -> Self {
-        let previous = previous.filter(|previous| now < previous.end() + FAILURE_MEMORY);
-        let length = previous.map_or(Duration::ZERO, |previous| {
-            (previous.length * 2).clamp(MIN_HOLD_DOWN, FAILURE_MEMORY)
-        });
+        let length = match previous {
+            Some(previous) if now < previous.end() + FAILURE_MEMORY => {
+                (previous.length * 2).clamp(MIN_HOLD_DOWN, FAILURE_MEMORY)
+            }
+            _ => Duration::ZERO,
+        };
         Self { since: now, length }
     }
 
@@ -125,26 +127,26 @@ impl HealthTracker {
             }
             _ => None,
         };
+
         let current = if is_leader {
             self.problem_as_leader(now, failure, work)
         } else {
-            self.leadership = None;
-            let pending = (verdict.as_deref() == Some(&CheckStatus::Pending))
-                .then_some(Unhealthy::CheckPending);
-            let failure = failure.filter(|_| self.checks_followers());
-            if let Some((_, failing_since)) = failure {
-                self.hold_down.take_if(|hold_down| hold_down.since <= failing_since);
-            }
-            failure.map(|(why, _)| why).or(pending.filter(|_| self.checks_followers()))
+            let is_pending = verdict.as_deref() == Some(&CheckStatus::Pending);
+            self.problem_as_follower(failure, is_pending)
         };
+
         self.remembered_failure.take_if(|(_, until)| *until <= now);
         let is_passing = verdict.as_deref() == Some(&CheckStatus::Passing);
         let is_held_down = !is_leader && self.hold_down.is_some_and(|hold| now < hold.end());
-        let remembered = self.remembered_failure.as_ref().and_then(|(why, _)| match why {
-            Unhealthy::CheckFailing(_) if is_passing => is_held_down.then_some(Unhealthy::HeldDown),
+        let remembered = match &self.remembered_failure {
+            Some((Unhealthy::CheckFailing(_), _)) if is_passing => {
+                is_held_down.then_some(Unhealthy::HeldDown)
+            }
             // A passing check says nothing about leader work that kept crashing.
-            _ => Some(why.clone()),
-        });
+            Some((why, _)) => Some(why.clone()),
+            None => None,
+        };
+
         current.or(remembered).or_else(|| self.address_problem())
     }
 
@@ -177,6 +179,27 @@ impl HealthTracker {
         }
     }
 
+    /// Evaluates this node's health while it does not lead.
+    fn problem_as_follower(
+        &mut self,
+        failure: Option<(Unhealthy, Instant)>,
+        is_pending: bool,
+    ) -> Option<Unhealthy> {
+        self.leadership = None;
+        if !self.checks_followers() {
+            return None;
+        }
+
+        match failure {
+            Some((why, failing_since)) => {
+                self.hold_down.take_if(|hold_down| hold_down.since <= failing_since);
+                Some(why)
+            }
+            None if is_pending => Some(Unhealthy::CheckPending),
+            None => None,
+        }
+    }
+
     /// Evaluates this node's health as the leader. A lasting failure is stored in
     /// `remembered_failure`. Only a transient failure is returned: that of a check which has not
     /// passed since the election.
@@ -192,28 +215,37 @@ impl HealthTracker {
             first_pass: None,
             is_failing: false,
         });
-        let passed_at = check.and_then(|check| check.state.passed_at.load_full());
-        let passed_at = passed_at.map(|at| *at).filter(|at| *at >= leadership.since);
-        leadership.first_pass = leadership.first_pass.or(passed_at);
+        if let Some(check) = check
+            && let Some(passed_at) = check.state.passed_at.load_full()
+            && *passed_at >= leadership.since
+        {
+            leadership.first_pass.get_or_insert(*passed_at);
+        }
+
         let led_for = now.since(leadership.since);
         let is_passing = failure.is_none();
         let mut lasting_failure = work.describe_crash_loop(now).map(Unhealthy::CrashLoop);
         let mut current = None;
-        if let Some(((why, since), check)) = failure.zip(check) {
-            match leadership.first_pass {
+        if let Some((why, since)) = failure
+            && let Some(check) = check
+        {
+            let is_lasting = match leadership.first_pass {
                 // Ignore failures that began before the first pass, even if `rise` has not been
                 // reached yet.
-                Some(first_pass_at) => {
-                    lasting_failure = lasting_failure.or((since > first_pass_at).then_some(why));
-                }
-                None if check.only_leader => {
-                    lasting_failure =
-                        lasting_failure.or((led_for >= check.start_period).then_some(why));
-                }
-                None => current = (since >= leadership.since).then_some(why),
+                Some(first_pass_at) => since > first_pass_at,
+                None => check.only_leader && led_for >= check.start_period,
+            };
+            if is_lasting {
+                lasting_failure.get_or_insert(why);
+            } else if leadership.first_pass.is_none()
+                && !check.only_leader
+                && since >= leadership.since
+            {
+                current = Some(why);
             }
         }
         leadership.is_failing = current.is_some();
+
         if !work.is_stopping {
             if let Some(why) = lasting_failure {
                 self.remembered_failure = Some((why, now + FAILURE_MEMORY));
@@ -230,6 +262,7 @@ impl HealthTracker {
         if !matches!(event, ElectionEvent::LeadershipLost { cause: LossCause::Unhealthy, .. }) {
             return;
         }
+
         // Without this memory, a check that passes only on followers would move leadership around
         // forever.
         if self.leadership.is_some_and(|leadership| leadership.is_failing)
@@ -256,6 +289,7 @@ impl HealthTracker {
         if mem::replace(&mut self.reported_on_probation, is_on_probation) != is_on_probation {
             changes.push(Fact::SetProbation { is_on_probation });
         }
+
         let assumed = self.check.is_none().then_some(true);
         if self.reported_healthy.replace(is_healthy).or(assumed) != Some(is_healthy) {
             changes.push(Fact::SetHealth { is_healthy });

@@ -68,17 +68,21 @@ impl Leaderless {
             *self = Self::default();
             return None;
         }
+
         let delay = if status.bootstrap.is_some() { BOOTSTRAP_LOG_DELAY } else { LOG_DELAY };
         if now < *self.next_check_at.get_or_insert(now + delay) {
             return None;
         }
         self.next_check_at = Some(now + LOG_DELAY);
-        let (reason, situation) = (&status.no_leader_reason, Situation::of(status));
-        let is_repeated =
-            self.logged.as_ref().is_some_and(|logged| logged.0 == *reason || logged.1 == situation);
-        if is_repeated {
+
+        let reason = &status.no_leader_reason;
+        let situation = Situation::of(status);
+        if let Some((logged_reason, logged_situation)) = &self.logged
+            && (logged_reason == reason || *logged_situation == situation)
+        {
             return None;
         }
+
         self.logged = Some((reason.clone(), situation));
         Some(reason.clone())
     }

@@ -256,6 +256,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.handle(Input::Timeout);
             next = self.node.poll_timeout();
         }
+
         self.expected_timeout = next.map(|deadline| deadline.at.max(now));
     }
 
@@ -268,10 +269,12 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 self.handle(Input::Persisted(persisted));
             }
         }
+
         self.tick_work();
         self.tick_health();
         self.tick_disk_watchdog();
         self.clock_monitor.tick(&self.clock, &self.handles.metrics);
+
         let now = self.clock.now();
         self.socket.tick(now);
         if self.publishing.next_deadline().is_some_and(|at| at <= now) {
@@ -315,6 +318,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let is_legacy = is_from_legacy_release(datagram);
         let decoded = self.encryption.decode(datagram, self.sender.cluster_tag);
         let decoded = decoded.map_err(DecodeError::or_legacy_version);
+
         match &decoded {
             Ok(envelope) => {
                 let kind = envelope.message.kind();
@@ -383,9 +387,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             // First drop the entries of clients that have disconnected.
             self.replies.retain(|_, reply_sender| !reply_sender.is_closed());
         }
+
         if command == Command::Resume {
             self.forget_failed_work();
         }
+
         if let Some(reply) = reply {
             if self.replies.len() >= MAX_COMMANDS {
                 let _ = reply.send(Reply::Refused(Refused::TooBusy));
@@ -440,12 +446,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     /// Returns whether the shutdown has completed or timed out.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.stopping_since.is_some_and(|since| {
-            let is_writing = self.pending_writes > 0 || !self.failed_writes.is_empty();
-            let is_working = self.work.as_ref().is_some_and(Work::is_busy);
-            let is_busy = is_writing || is_working || self.node.is_leaving();
-            !is_busy || self.clock.now().since(since) >= self.stop_grace()
-        })
+        let Some(since) = self.stopping_since else { return false };
+        let is_writing = self.pending_writes > 0 || !self.failed_writes.is_empty();
+        let is_working = self.work.as_ref().is_some_and(Work::is_busy);
+        let is_busy = is_writing || is_working || self.node.is_leaving();
+        !is_busy || self.clock.now().since(since) >= self.stop_grace()
     }
 
     /// Returns the most recently published status.
@@ -490,9 +495,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         if matches!(report, RunnerReport::CommandRestarts { .. }) {
             self.handles.metrics.totals.work_restarts.add(1);
         }
+
         let now = self.clock.now();
-        let action = self.work.as_mut().and_then(|work| work.on_report(now, report));
-        self.work_actions.extend(action);
+        if let Some(work) = &mut self.work
+            && let Some(action) = work.on_report(now, report)
+        {
+            self.work_actions.push_back(action);
+        }
         self.run_work_actions();
         self.tick_work();
     }
@@ -529,18 +538,18 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.node.handle_input(now, input);
         let outputs: Vec<Output> = core::iter::from_fn(|| self.node.poll_output()).collect();
         self.publishing.is_dirty = true;
-        let is_admin_reply = |output: &Output| match output {
-            Output::Reply { number, .. } => !self.lock_replies.contains_key(number),
-            _ => false,
-        };
-        if outputs.iter().any(|output| changes_leadership(output) || is_admin_reply(output)) {
-            let is_emitted =
-                |output: &&Output| matches!(output, Output::Notify(event) if is_published(event));
-            self.publish(now, outputs.iter().filter(is_emitted).count() as u64);
+
+        if outputs.iter().any(|output| changes_leadership(output) || self.is_admin_reply(output)) {
+            let pending_events = outputs
+                .iter()
+                .filter(|output| matches!(output, Output::Notify(event) if is_published(event)))
+                .count();
+            self.publish(now, pending_events as u64);
         }
         if outputs.iter().any(may_change_crash_release) {
             self.update_crash_release();
         }
+
         for output in outputs {
             self.update_work(now, &output);
             self.execute(now, output);
@@ -548,29 +557,19 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.run_work_actions();
     }
 
+    fn is_admin_reply(&self, output: &Output) -> bool {
+        matches!(output, Output::Reply { number, .. } if !self.lock_replies.contains_key(number))
+    }
+
     fn execute(&mut self, now: Instant, output: Output) {
         match output {
-            Output::Persist { number, write } => {
-                if let (Write::Record { .. }, Some(watchdog)) = (&write, &mut self.disk_watchdog) {
-                    watchdog.probe_soon(now);
-                }
-                let version = self.node.common_version();
-                match self.handles.storage.try_send(WriteRequest { id: number, write, version }) {
-                    Ok(()) => self.pending_writes += 1,
-                    Err(error) => {
-                        if matches!(error, TrySendError::Full(_)) {
-                            warn!("vote store write failed: the disk is too slow");
-                        }
-                        self.failed_writes
-                            .push_back(Persisted { write_id: number, succeeded: false });
-                    }
-                }
-            }
+            Output::Persist { number, write } => self.persist(now, number, write),
             // The queue cannot be full, because the node waits for each write. The event loop
             // notices if the thread has exited.
             Output::StoreTable(write) => {
-                self.pending_writes +=
-                    usize::from(self.handles.table_storage.try_send(write).is_ok());
+                if self.handles.table_storage.try_send(write).is_ok() {
+                    self.pending_writes += 1;
+                }
             }
             Output::StoreRemovals(list) => self.removals.store(removals::format(&list)),
             Output::StoreLegacyVoters(list) => {
@@ -594,6 +593,26 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             }
             // Handled by `update_work`.
             Output::StopWork { .. } => {}
+        }
+    }
+
+    /// Queues a write to the vote store, or records its failure if it cannot be queued.
+    fn persist(&mut self, now: Instant, id: u64, write: Write) {
+        if matches!(write, Write::Record { .. })
+            && let Some(watchdog) = &mut self.disk_watchdog
+        {
+            watchdog.probe_soon(now);
+        }
+
+        let version = self.node.common_version();
+        match self.handles.storage.try_send(WriteRequest { id, write, version }) {
+            Ok(()) => self.pending_writes += 1,
+            Err(error) => {
+                if matches!(error, TrySendError::Full(_)) {
+                    warn!("vote store write failed: the disk is too slow");
+                }
+                self.failed_writes.push_back(Persisted { write_id: id, succeeded: false });
+            }
         }
     }
 
@@ -630,6 +649,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 return;
             }
         };
+
         let now = self.clock.now();
         match self.socket.send(now, kind, self.buffer.get(..length).unwrap_or_default(), to) {
             Ok(()) => {
@@ -652,8 +672,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         summary.mark_unacknowledged(&mut status);
         summary.mark_stranded(&mut status);
         self.leaderless.log(now, &status);
-        let lease = status.lease.map(|lease| lease.ends_at);
-        let valid_until = lease.or_else(|| status.follows.map(|leader| leader.valid_until()));
+
+        let valid_until = match status.lease {
+            Some(lease) => Some(lease.ends_at),
+            None => status.follows.map(|leader| leader.valid_until()),
+        };
         self.handles.status.store(Arc::new(status));
         self.handles.events.mark_published(included_events);
         self.publishing.on_published(now, self.clock.now(), valid_until);
@@ -661,7 +684,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
     fn tick_disk_watchdog(&mut self) {
         let now = self.clock.now();
-        if self.disk_watchdog.as_mut().is_some_and(|watchdog| watchdog.tick(now)) {
+        if let Some(watchdog) = &mut self.disk_watchdog
+            && watchdog.tick(now)
+        {
             let seconds = STORE_TIMEOUT.as_secs();
             self.report_store_problem(Some(format!(
                 "the disk has not responded for {seconds} s; check dmesg and the disk's load"
@@ -682,15 +707,19 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         if let Output::Notify(Event::Election(event)) = output {
             self.health.on_event(now, event, self.handles.info.unhealthy.load().as_deref());
         }
+
         let Some(work) = &mut self.work else {
             if let Output::StopWork { term, .. } = output {
                 self.work_actions.push_back(WorkAction::Report(Fact::WorkEnded { term: *term }));
             }
             return;
         };
+
         match output {
             Output::StopWork { term, cause, by } => {
-                self.work_actions.extend(work.stop(*term, *cause, *by));
+                if let Some(action) = work.stop(*term, *cause, *by) {
+                    self.work_actions.push_back(action);
+                }
             }
             Output::Notify(Event::Election(event)) => match event {
                 ElectionEvent::LeadershipGained { term, .. } => {
@@ -716,11 +745,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.handles.metrics.totals.lease_resignations.add(1);
             self.handles.metrics.totals.work_failures.add(1);
         }
+
         let mut status = work.status();
         status.check = self.health.work_check();
         if **self.handles.info.work.load() != status {
             self.handles.info.work.store(Arc::new(status));
         }
+
         for message in work.supervisor_messages(lease_end) {
             self.supervisor.send(&message);
         }
@@ -750,16 +781,16 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         if crash_release == self.crash_release {
             return;
         }
+
         let message = match &crash_release {
             None => SupervisorMessage::NO_CRASH_RELEASE,
             Some(CrashRelease { boot, message, to }) => {
                 let message = message.clone();
                 let envelope = Envelope { sender: self.sender.id, boot: *boot, message };
                 let buffer = &mut self.buffer;
-                let encoded = encode(&envelope, self.sender.cluster_tag, buffer);
-                match encoded
-                    .and_then(|length| self.encryption.encrypt_crash_release(buffer, length))
-                {
+                let encrypted = encode(&envelope, self.sender.cluster_tag, buffer)
+                    .and_then(|length| self.encryption.encrypt_crash_release(buffer, length));
+                match encrypted {
                     Ok(length) => {
                         let datagram = self.buffer.get(..length).unwrap_or_default().to_vec();
                         SupervisorMessage::CrashRelease { datagram, to: to.clone() }
@@ -771,6 +802,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 }
             }
         };
+
         self.supervisor.send(&message);
         self.crash_release = crash_release;
     }
@@ -781,17 +813,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let is_leader = self.node.lease_end().is_some();
         let problem = self.health.problem(now, is_leader, &self.handles.info.work.load());
         let is_healthy = problem.is_none();
+
         let previous = self.handles.info.unhealthy.load_full();
         if problem.as_ref() != previous.as_deref() {
-            // The check is briefly pending after every start, which is not worth logging.
-            let is_failure = |why: &&Unhealthy| **why != Unhealthy::CheckPending;
-            match (previous.as_deref().filter(is_failure), problem.as_ref().filter(is_failure)) {
-                (None, Some(why)) => warn!(why = why.to_string(), "this voter is unhealthy"),
-                (Some(_), None) => info!("this voter is healthy again"),
-                _ => {}
-            }
+            log_health_change(previous.as_deref(), problem.as_ref());
             self.handles.info.unhealthy.store(problem.map(Arc::new));
         }
+
         for fact in self.health.changes(is_healthy) {
             self.handle(Input::Fact(fact));
         }
@@ -803,6 +831,17 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         if let Some(work) = &mut self.work {
             work.forget_failures();
         }
+    }
+}
+
+fn log_health_change(previous: Option<&Unhealthy>, current: Option<&Unhealthy>) {
+    // The check is briefly pending after every start, which is not worth logging.
+    let was_failing = !matches!(previous, None | Some(Unhealthy::CheckPending));
+    match current {
+        None | Some(Unhealthy::CheckPending) if was_failing => info!("this voter is healthy again"),
+        None | Some(Unhealthy::CheckPending) => {}
+        Some(why) if !was_failing => warn!(why = why.to_string(), "this voter is unhealthy"),
+        Some(_) => {}
     }
 }
 

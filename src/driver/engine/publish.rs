@@ -69,6 +69,7 @@ impl PublishSchedule {
             let earliest = finished_at - PUBLISH_INTERVAL * MAX_SAVED_INTERVALS;
             self.next_due.clamp(earliest, finished_at) + PUBLISH_INTERVAL
         };
+
         self.is_dirty = false;
         for reader in self.readers.drain(..) {
             let _ = reader.send(());

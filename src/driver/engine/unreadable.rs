@@ -40,21 +40,25 @@ impl UnreadableTracker {
                 | DecodeError::Cluster
                 | DecodeError::Version(_)
         );
-        if is_mismatch && now >= self.next_update {
-            self.next_update = now + MIN_INTERVAL;
-            let mut peers = UnreadablePeers::clone(&info.unreadable.load());
-            let ip = from.ip().to_canonical();
-            let ongoing = peers.get(&ip).filter(|peer| peer.is_recent(now));
-            let first_at = ongoing.map_or(now, |peer| peer.first_at);
-            peers.insert(ip, UnreadablePeer { error, first_at, last_at: now });
-            if peers.len() > MAX_PEERS
-                && let Some(oldest) =
-                    peers.iter().min_by_key(|(_, peer)| peer.last_at).map(|(ip, _)| *ip)
-            {
-                peers.remove(&oldest);
-            }
-            info.unreadable.store(Arc::new(peers));
+        if !is_mismatch || now < self.next_update {
+            return;
         }
+        self.next_update = now + MIN_INTERVAL;
+
+        let mut peers = UnreadablePeers::clone(&info.unreadable.load());
+        let ip = from.ip().to_canonical();
+        let first_at = match peers.get(&ip) {
+            Some(peer) if peer.is_recent(now) => peer.first_at,
+            _ => now,
+        };
+        peers.insert(ip, UnreadablePeer { error, first_at, last_at: now });
+
+        if peers.len() > MAX_PEERS
+            && let Some((&oldest, _)) = peers.iter().min_by_key(|(_, peer)| peer.last_at)
+        {
+            peers.remove(&oldest);
+        }
+        info.unreadable.store(Arc::new(peers));
     }
 
     /// Forgets a version mismatch once the peer has been upgraded. Gossip is decodable across

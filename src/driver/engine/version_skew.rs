@@ -46,6 +46,7 @@ impl VersionSkew {
             }
             return is_new;
         }
+
         let is_new = version > self.highest_logged_version.unwrap_or(VERSION);
         if is_new {
             self.highest_logged_version = Some(version);

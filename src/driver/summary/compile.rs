@@ -74,8 +74,13 @@ pub(super) struct Condition(Option<Instant>);
 impl Condition {
     /// Updates the condition. Returns for how many seconds it has held, if for `threshold` or more.
     pub(super) fn update(&mut self, now: Instant, holds: bool, threshold: Duration) -> Option<f64> {
-        self.0 = holds.then(|| self.0.unwrap_or(now));
-        self.0.map(|since| now.since(since)).filter(|held| *held >= threshold).map(seconds)
+        if !holds {
+            self.0 = None;
+            return None;
+        }
+
+        let held_for = now.since(*self.0.get_or_insert(now));
+        if held_for >= threshold { Some(seconds(held_for)) } else { None }
     }
 
     /// Returns `fault` if there has been one for `threshold` or more.
@@ -114,21 +119,19 @@ impl Compiler {
         own: SummaryResponse,
         is_assigned: bool,
     ) -> Summary {
-        // Other problems cover a voter that is unreachable or cannot vote.
-        let is_present = |voter: &&VoterStatus| {
-            status.can_vote(voter) || voter.problem == Some(VoteProblem::Unacknowledged)
-        };
-        let followers = status.voters.iter().filter(|voter| !voter.is_self).filter(is_present);
+        let followers =
+            status.voters.iter().filter(|voter| !voter.is_self && is_present(status, voter));
         self.voters.retain(|id, _| followers.clone().any(|voter| voter.id == *id));
         let mut voters: BTreeMap<String, VoterSummary> = followers
             .map(|voter| (voter.id.to_string(), self.summarize_voter(now, status, voter)))
             .collect();
+
         let leader_id = status.node.to_string();
         let is_new = self.started.update(now, true, UNASSIGNED_AFTER).is_none();
         let is_pending = !is_assigned && is_new && own.faults.unhealthy.is_none();
         let leader = VoterSummary { faults: own.faults, ..VoterSummary::default() };
         voters.insert(leader_id.clone(), leader);
-        let stall = status.commit_stall.as_ref();
+
         Summary {
             term: status.leader_term_at(now).unwrap_or(status.term),
             age_seconds: 0.0,
@@ -140,12 +143,7 @@ impl Compiler {
             work: None,
             voters,
             stranded: status.paths.stranded.keys().map(ToString::to_string).collect(),
-            commit_stall: stall.filter(|stall| now.since(stall.since) >= STALL_AFTER).map(
-                |stall| CommitStall {
-                    seconds: seconds(now.since(stall.since)),
-                    voters: names(&stall.voters),
-                },
-            ),
+            commit_stall: commit_stall(now, status),
             table: status.lock_table.as_ref().map(|table| TableSummary {
                 services: self.summarize_services(now, status, table, &own.enabled_locks),
                 ..summarize_table(now, status, table)
@@ -167,6 +165,7 @@ impl Compiler {
             stopped: self.stopped.summarize(now, status, table, enabled),
             ..self.services.summarize(now, status, &table.services, self.leader)
         };
+
         for lock in table.crash_loops.iter().map(ToString::to_string) {
             if !summary.down.first.contains(&lock) {
                 super::services::add(&mut summary.crash_loops, || lock);
@@ -191,18 +190,35 @@ impl Compiler {
             // Whatever responds at its address may not be this voter.
             return VoterSummary { unacknowledged_seconds, ..VoterSummary::default() };
         }
+
         let is_lagging = status.lagging_voters.contains(&voter.id);
-        let unfetched = observed.unfetched.update(now, observed.fetch_error.is_some(), STALL_AFTER);
-        if unfetched.is_some() {
+        let is_unfetched =
+            observed.unfetched.update(now, observed.fetch_error.is_some(), STALL_AFTER).is_some();
+        if is_unfetched {
             observed.report = SummaryResponse::default();
         }
         VoterSummary {
             faults: observed.report.faults.clone(),
-            fetch_error: unfetched.and(observed.fetch_error.clone()),
+            fetch_error: if is_unfetched { observed.fetch_error.clone() } else { None },
             unacknowledged_seconds,
             lagging_seconds: observed.lagging.update(now, is_lagging, STALL_AFTER),
         }
     }
+}
+
+/// Returns whether a voter belongs in the summary. Other problems cover a voter that is unreachable
+/// or cannot vote.
+fn is_present(status: &Status, voter: &VoterStatus) -> bool {
+    status.can_vote(voter) || voter.problem == Some(VoteProblem::Unacknowledged)
+}
+
+fn commit_stall(now: Instant, status: &Status) -> Option<CommitStall> {
+    let stall = status.commit_stall.as_ref()?;
+    let length = now.since(stall.since);
+    if length < STALL_AFTER {
+        return None;
+    }
+    Some(CommitStall { seconds: seconds(length), voters: names(&stall.voters) })
 }
 
 /// Returns whether a voter has accepted this leader within half a lease, which is at least two
@@ -216,20 +232,13 @@ fn has_acknowledged(now: Instant, status: &Status, voter: &VoterStatus) -> bool 
 }
 
 fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> TableSummary {
-    // A job that a 0.2.0 client has finished keeps its lock without needing it.
-    let is_silent = |held: &LockStatus| is_holder_silent(now, status, held) && !held.job_finished;
-    let (silent, renewed): (Vec<&LockStatus>, Vec<&LockStatus>) =
-        status.locks.iter().filter(|held| now < held.expires).partition(|held| is_silent(held));
-    let held_lock = |held: &&LockStatus| HeldLock {
-        lock: held.lock.to_string(),
-        holder: held.grant.node.to_string(),
-        token: held.grant.token,
-        since_seconds: seconds(now.since(held.since)),
-        seconds_left: seconds(now.until(held.expires)),
-        silent_seconds: is_silent(held).then(|| seconds(now.since(held.renewed_at))),
-        waiter_count: held.waiting.len(),
-        waiting: names(held.waiting.iter().take(MAX_LISTED_WAITERS)),
-    };
+    let (silent, renewed): (Vec<&LockStatus>, Vec<&LockStatus>) = status
+        .locks
+        .iter()
+        .filter(|held| now < held.expires)
+        .partition(|held| is_silent(now, status, held));
+    let listed = silent.iter().chain(&renewed).take(MAX_LISTED_LOCKS);
+
     let mut failed: Vec<_> =
         table.jobs.iter().filter_map(|(key, job)| Some((key, failed_run(job)?))).collect();
     failed.sort_by_key(|(_, run)| Reverse(run.token));
@@ -240,6 +249,7 @@ fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> Ta
         outcome: run.outcome.as_str().to_owned(),
         exit_status: run.exit_status,
     });
+
     let mut stale = silent.iter().filter(|held| now.since(held.renewed_at) >= STALE_AFTER);
     let silent_lock_count = stale.clone().count();
     TableSummary {
@@ -251,11 +261,29 @@ fn summarize_table(now: Instant, status: &Status, table: &LockTableStatus) -> Ta
         silent_lock_count,
         takeover_pending: silent_lock_count > 0
             && stale.all(|held| is_takeover_pending(status, table, held)),
-        locks: silent.iter().chain(&renewed).take(MAX_LISTED_LOCKS).map(held_lock).collect(),
+        locks: listed.map(|held| describe_lock(now, status, held)).collect(),
         failed_job_count: failed.len(),
         failed_jobs: failed_jobs.collect(),
         full_history: full_history(&table.jobs),
         ..TableSummary::default()
+    }
+}
+
+fn is_silent(now: Instant, status: &Status, held: &LockStatus) -> bool {
+    // A job that a 0.2.0 client has finished keeps its lock without needing it.
+    is_holder_silent(now, status, held) && !held.job_finished
+}
+
+fn describe_lock(now: Instant, status: &Status, held: &LockStatus) -> HeldLock {
+    HeldLock {
+        lock: held.lock.to_string(),
+        holder: held.grant.node.to_string(),
+        token: held.grant.token,
+        since_seconds: seconds(now.since(held.since)),
+        seconds_left: seconds(now.until(held.expires)),
+        silent_seconds: is_silent(now, status, held).then(|| seconds(now.since(held.renewed_at))),
+        waiter_count: held.waiting.len(),
+        waiting: names(held.waiting.iter().take(MAX_LISTED_WAITERS)),
     }
 }
 
@@ -283,13 +311,28 @@ fn full_history(jobs: &Jobs) -> Option<HistoryUsage> {
     for (key, _) in jobs.iter() {
         *counts.entry(key.user).or_default() += 1;
     }
-    let total = (None, counts.values().sum(), MAX_JOBS);
-    let by_user = counts.iter().map(|(user, &count)| (Some(user), count, MAX_JOBS_PER_USER));
-    let unprivileged = (None, jobs.count_unprivileged(), MAX_UNPRIVILEGED_JOBS);
-    let mut usages = core::iter::once(total).chain(by_user).chain([unprivileged]);
-    let (user, jobs, limit) =
-        usages.find(|(_, jobs, limit)| jobs * 100 >= limit * NEARLY_FULL_PERCENT)?;
-    Some(HistoryUsage { user: user.map(ToString::to_string), jobs, limit })
+
+    let total = counts.values().sum();
+    if is_nearly_full(total, MAX_JOBS) {
+        return Some(HistoryUsage { user: None, jobs: total, limit: MAX_JOBS });
+    }
+
+    for (user, count) in counts {
+        if is_nearly_full(count, MAX_JOBS_PER_USER) {
+            let user = Some(user.to_string());
+            return Some(HistoryUsage { user, jobs: count, limit: MAX_JOBS_PER_USER });
+        }
+    }
+
+    let unprivileged = jobs.count_unprivileged();
+    if is_nearly_full(unprivileged, MAX_UNPRIVILEGED_JOBS) {
+        return Some(HistoryUsage { user: None, jobs: unprivileged, limit: MAX_UNPRIVILEGED_JOBS });
+    }
+    None
+}
+
+const fn is_nearly_full(jobs: usize, limit: usize) -> bool {
+    jobs * 100 >= limit * NEARLY_FULL_PERCENT
 }
 
 fn names<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<String> {

@@ -78,10 +78,13 @@ pub(super) fn spawn(
         let _guard = runtime.enter();
         Timer::new()?
     };
+
     let updater =
         Updater { status, info, peers, timer, ticked: Notify::new(), work: RefCell::default() };
-    let run = move || runtime.block_on(updater.run());
-    thread::Builder::new().name("summary".to_owned()).spawn(run).map(drop)
+    thread::Builder::new()
+        .name("summary".to_owned())
+        .spawn(move || runtime.block_on(updater.run()))?;
+    Ok(())
 }
 
 struct Updater {
@@ -103,30 +106,33 @@ impl Updater {
             let leader_since = leader.map(|leader| (leader, since));
             let latest = LatestSummary { leader: leader_since, ..LatestSummary::default() };
             self.info.summary.store(latest);
-            let update = async {
-                match leader {
-                    Some(leader) if leader == self.info.node => self.lead().await,
-                    Some(leader) => self.follow(leader).await,
-                    None => core::future::pending().await,
-                }
-            };
-            let leader_change = async {
-                while self.leader() == leader {
-                    let faults = self.info.local_report(&self.status.load()).version(Topic::Faults);
-                    self.info.summary.set_version(Topic::Faults, faults);
-                    if leader != Some(self.info.node) {
-                        let status = self.status.load();
-                        self.work
-                            .borrow_mut()
-                            .follow(View::new(&status, SystemClock.now()), &self.info);
-                    }
-                    self.tick().await;
-                }
-            };
+
             tokio::select! {
-                () = update => {}
-                () = leader_change => {}
+                () = self.update(leader) => {}
+                () = self.tick_until_replaced(leader) => {}
             }
+        }
+    }
+
+    /// Keeps the summary of `leader` up to date until the future is dropped.
+    async fn update(&self, leader: Option<NodeId>) {
+        match leader {
+            Some(leader) if leader == self.info.node => self.lead().await,
+            Some(leader) => self.follow(leader).await,
+            None => core::future::pending().await,
+        }
+    }
+
+    /// Runs the periodic work until the leader changes.
+    async fn tick_until_replaced(&self, leader: Option<NodeId>) {
+        while self.leader() == leader {
+            let faults = self.info.local_report(&self.status.load()).version(Topic::Faults);
+            self.info.summary.set_version(Topic::Faults, faults);
+            if leader != Some(self.info.node) {
+                let status = self.status.load();
+                self.work.borrow_mut().follow(View::new(&status, SystemClock.now()), &self.info);
+            }
+            self.tick().await;
         }
     }
 
@@ -149,14 +155,17 @@ impl Updater {
         let mut compiler = Compiler::new(LeaderSetup { virtual_ip, has_work });
         let (sender, mut fetches) = mpsc::unbounded_channel::<(NodeId, Fetched)>();
         let mut subscriptions = BTreeMap::new();
+
         loop {
-            let (status, now) = (self.status.load_full(), SystemClock.now());
+            let status = self.status.load_full();
+            let now = SystemClock.now();
             while let Ok((voter, fetched)) = fetches.try_recv() {
                 if let Ok(report) = &fetched {
                     self.work.borrow_mut().record_report(voter, report.work);
                 }
                 compiler.record_fetch(voter, fetched);
             }
+
             let voters = followers(&status, status.node);
             subscriptions.retain(|voter, _| voters.contains(voter));
             for voter in voters {
@@ -164,6 +173,7 @@ impl Updater {
                     .entry(voter)
                     .or_insert_with(|| self.follow_faults(voter, sender.clone()));
             }
+
             let is_assigned = virtual_ip.is_some_and(machine_has);
             let mut summary =
                 compiler.compile(now, &status, self.info.local_report(&status), is_assigned);
@@ -193,7 +203,9 @@ impl Updater {
         let seed = RandomState::new().hash_one(self.info.node) as u16;
         let spread = per_member(&self.status.load(), SPREAD_PER_MEMBER);
         sleep(spread.mul_f64(f64::from(seed) / f64::from(u16::MAX))).await;
-        let (mut first_relay, mut failures) = (usize::from(seed), 0);
+
+        let mut first_relay = usize::from(seed);
+        let mut failures = 0;
         let mut kept: Option<Subscription> = None;
         let mut interval = Duration::ZERO;
         loop {
@@ -207,6 +219,7 @@ impl Updater {
                     if source == leader { CONFIRM_AFTER } else { CONFIRM_RELAYED_AFTER };
                 Subscription::new(Arc::clone(&self.peers), source, Topic::Summary, confirm_after)
             });
+
             // A relay that has lost power does not end the long poll.
             let source_change = async {
                 while choose_source() == source {
@@ -220,12 +233,15 @@ impl Updater {
                     continue;
                 }
             };
-            let (status, now) = (self.status.load(), SystemClock.now());
-            let result = fetched.and_then(|response| {
-                let summary = response.summary;
-                let summary = summary.filter(|summary| is_current(summary, source, &status, now));
-                summary.ok_or_else(|| FetchError::Failed("it has no summary".to_owned()))
-            });
+
+            let status = self.status.load();
+            let now = SystemClock.now();
+            let result = match fetched.map(|response| response.summary) {
+                Ok(Some(summary)) if is_current(&summary, source, &status, now) => Ok(summary),
+                Ok(_) => Err(FetchError::Failed("it has no summary".to_owned())),
+                Err(error) => Err(error),
+            };
+
             let is_complete = result.as_ref().is_ok_and(|summary| {
                 summary.table.is_some()
                     && summary.virtual_ip.as_ref().is_none_or(|ip| !ip.is_pending)
@@ -238,15 +254,19 @@ impl Updater {
             };
             if is_complete {
                 // Keep a relay that works.
-                (first_relay, failures) = (first_relay + failures, 0);
+                first_relay += failures;
+                failures = 0;
             } else {
                 failures += 1;
             }
-            if result.is_ok() || source == leader {
-                self.publish(result.map(|summary| {
+
+            match result {
+                Ok(summary) => {
                     let confirmed_at = now - summary::duration(summary.age_seconds);
-                    (summary, confirmed_at)
-                }));
+                    self.publish(Ok((summary, confirmed_at)));
+                }
+                Err(error) if source == leader => self.publish(Err(error)),
+                Err(_) => {}
             }
         }
     }

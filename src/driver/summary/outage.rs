@@ -37,7 +37,8 @@ impl OutageClock {
 
     fn reset(&mut self, served_at: Instant) {
         self.served_at = self.served_at.max(served_at);
-        (self.stopping_for, self.is_overdue) = (Duration::ZERO, false);
+        self.stopping_for = Duration::ZERO;
+        self.is_overdue = false;
     }
 
     /// Advances the clock, and describes the outage if it has lasted for the service's allowance.
@@ -51,9 +52,12 @@ impl OutageClock {
         if let Some(held) = service.held {
             self.ttl = held.ttl;
         }
-        if let Some(at) = service.record.completed_at.filter(|at| *at > self.served_at) {
+        if let Some(at) = service.record.completed_at
+            && at > self.served_at
+        {
             self.reset(at);
         }
+
         let Verdict::Unserved(cause) = service.verdict() else {
             // A report is only as recent as the renewal that carried it.
             self.reset(service.held.map_or(now, |held| held.renewed_at));
@@ -62,8 +66,8 @@ impl OutageClock {
 
         // The next holder's start does not pay for the time that the last one took to stop.
         let mut grace = self.grace.min(self.stopping_for);
-        if let Some(evidence) =
-            service.record.candidates.first().and_then(|first| first.candidate.evidence)
+        if let Some(first) = service.record.candidates.first()
+            && let Some(evidence) = first.candidate.evidence
         {
             self.start_timeout = Duration::from_millis(evidence.start_timeout_ms.into());
             if evidence.stage == Stage::Stopping {
@@ -72,13 +76,13 @@ impl OutageClock {
                 grace = self.grace;
             }
         }
+
         let allowance = self.ttl + lease + grace + self.start_timeout.max(MIN_START_TIMEOUT);
         let length = now.since(self.served_at);
         self.is_overdue |= length >= allowance;
-        self.is_overdue.then(|| Outage {
-            lock: service.record.lock.to_string(),
-            seconds: seconds(length),
-            cause,
-        })
+        if !self.is_overdue {
+            return None;
+        }
+        Some(Outage { lock: service.record.lock.to_string(), seconds: seconds(length), cause })
     }
 }

@@ -73,6 +73,39 @@ struct Faults {
     tied_preference: Condition,
 }
 
+impl Faults {
+    /// Adds the faults that the summary describes in full, so that their service need not be listed.
+    fn report_details(
+        &mut self,
+        now: Instant,
+        service: Service<'_>,
+        summary: &mut ServicesSummary,
+    ) {
+        if let Some(claim) = self.missing_claim.filter(now, service.missing_claim(), DEGRADED_AFTER)
+        {
+            add(&mut summary.missing_claims, || claim);
+        }
+        if let Some(claim) = service.failing_claim() {
+            add(&mut summary.failing_claims, || claim);
+        }
+
+        if let Some(lapsing) = service.lapsing() {
+            add(&mut summary.lapsing, || lapsing);
+        }
+        if let Some(address) =
+            self.unreachable.filter(now, service.unreachable_address(), UNREACHABLE_AFTER)
+        {
+            add(&mut summary.unreachable, || address);
+        }
+
+        if let Some(tie) =
+            self.tied_preference.filter(now, service.tied_preference(), DEGRADED_AFTER)
+        {
+            add(&mut summary.tied_preferences, || tie);
+        }
+    }
+}
+
 impl Tracker {
     pub(super) fn summarize(
         &mut self,
@@ -82,26 +115,25 @@ impl Tracker {
         leader: LeaderSetup,
     ) -> ServicesSummary {
         self.record(now, records);
+
         let mut summary = ServicesSummary::default();
         let mut services = Vec::with_capacity(self.services.len());
         for Tracked { record, outage, faults, .. } in self.services.values_mut() {
-            let Faults {
-                down,
-                no_failover,
-                addresses_differ,
-                missing_claim,
-                unreachable,
-                tied_preference,
-            } = faults;
             let service = Service::new(now, status, record);
             let outage = outage.update(now, status.election.lease_length, service);
             // Without a healthy machine, there is no reason to wait for the whole allowance.
             let is_unhealthy = service.has_no_healthy_machine() && !is_proven(now, service);
             let is_down = is_unhealthy || outage.is_some();
             let has_lasted =
-                down.update(now, is_unhealthy, DOWN_AFTER).is_some() || outage.is_some();
-            let mut is_named = has_lasted && add(&mut summary.down, || record.lock.to_string());
-            summary.outages.extend(outage.filter(|_| is_named));
+                faults.down.update(now, is_unhealthy, DOWN_AFTER).is_some() || outage.is_some();
+
+            let mut is_named = false;
+            if has_lasted {
+                is_named = add(&mut summary.down, || record.lock.to_string());
+            }
+            if is_named && let Some(outage) = outage {
+                summary.outages.push(outage);
+            }
             if record.candidates.is_empty() {
                 continue;
             }
@@ -111,37 +143,18 @@ impl Tracker {
 
             let is_alone = !is_down && service.has_live_holder() && service.successor().is_err();
             let differs = service.first_disagreement().is_some();
-            for (lasted, affected) in [
-                (no_failover.update(now, is_alone, DEGRADED_AFTER), &mut summary.no_failover),
-                (
-                    addresses_differ.update(now, differs, DEGRADED_AFTER),
-                    &mut summary.addresses_differ,
-                ),
-            ] {
-                is_named |= lasted.is_some() && add(affected, || record.lock.to_string());
+            if faults.no_failover.update(now, is_alone, DEGRADED_AFTER).is_some() {
+                is_named |= add(&mut summary.no_failover, || record.lock.to_string());
             }
-            if let Some(claim) = missing_claim.filter(now, service.missing_claim(), DEGRADED_AFTER)
-            {
-                add(&mut summary.missing_claims, || claim);
+            if faults.addresses_differ.update(now, differs, DEGRADED_AFTER).is_some() {
+                is_named |= add(&mut summary.addresses_differ, || record.lock.to_string());
             }
-            if let Some(claim) = service.failing_claim() {
-                add(&mut summary.failing_claims, || claim);
-            }
-            if let Some(lapsing) = service.lapsing() {
-                add(&mut summary.lapsing, || lapsing);
-            }
-            if let Some(address) =
-                unreachable.filter(now, service.unreachable_address(), UNREACHABLE_AFTER)
-            {
-                add(&mut summary.unreachable, || address);
-            }
-            if let Some(tie) =
-                tied_preference.filter(now, service.tied_preference(), DEGRADED_AFTER)
-            {
-                add(&mut summary.tied_preferences, || tie);
-            }
-            services.push(((!is_named, !is_down, !is_alone && !differs), service));
+            faults.report_details(now, service, &mut summary);
+
+            let rank = (!is_named, !is_down, !is_alone && !differs);
+            services.push((rank, service));
         }
+
         summary.count = services.len();
         services.sort_by_key(|(rank, _)| *rank);
         let services = services.iter().map(|(_, service)| *service);
@@ -163,9 +176,11 @@ impl Tracker {
             let has_lost_waiter = record.holder == tracked.record.holder
                 && record.candidates.len() < tracked.record.candidates.len();
             if !has_lost_waiter || now.since(tracked.recorded_at) >= POLL_GAP {
-                (tracked.record, tracked.recorded_at) = (record.clone(), now);
+                tracked.record = record.clone();
+                tracked.recorded_at = now;
             }
         }
+
         self.services.retain(|_, tracked| now.since(tracked.recorded_at) < STOPPED_AFTER);
         // Only the clock outlives the candidates, so that a restart of the unit does not reset it.
         for tracked in self.services.values_mut() {
@@ -188,7 +203,9 @@ fn is_proven(now: Instant, service: Service<'_>) -> bool {
 pub(super) fn add<T>(affected: &mut Affected<T>, item: impl FnOnce() -> T) -> bool {
     affected.count += 1;
     let has_room = affected.first.len() < MAX_NAMED;
-    affected.first.extend(has_room.then(item));
+    if has_room {
+        affected.first.push(item());
+    }
     has_room
 }
 
@@ -196,9 +213,11 @@ pub(super) fn add<T>(affected: &mut Affected<T>, item: impl FnOnce() -> T) -> bo
 fn describe_briefly(service: Service<'_>) -> ServiceInfo {
     let mut info = service.describe();
     let named = [service.first_disagreement(), service.next_in_queue()];
-    let candidates = info.candidates.into_iter().enumerate();
-    let is_listed = |index: usize| index < MAX_LISTED_CANDIDATES || named.contains(&Some(index));
-    info.candidates = candidates.filter(|(index, _)| is_listed(*index)).map(|(_, c)| c).collect();
+    for (index, candidate) in core::mem::take(&mut info.candidates).into_iter().enumerate() {
+        if index < MAX_LISTED_CANDIDATES || named.contains(&Some(index)) {
+            info.candidates.push(candidate);
+        }
+    }
     info
 }
 
@@ -217,6 +236,7 @@ fn find_shared<'a>(
     }
     claims.retain(|&address, locks| locks.len() > 1 || leader.virtual_ip == Some(address));
     conditions.retain(|address, _| claims.contains_key(address));
+
     let mut shared = Affected::default();
     for (address, mut locks) in claims {
         if conditions.entry(address).or_default().update(now, true, DEGRADED_AFTER).is_none() {
@@ -243,6 +263,7 @@ fn explain_ttl<'a>(
 ) -> Option<String> {
     let extended = records.filter_map(|record| Some((record.lock, record.ttl?, record.ttl_cause?)));
     let (lock, ttl, cause) = extended.min_by_key(|(_, ttl, _)| Reverse(*ttl))?;
+
     let cause = match cause {
         // Any shorter lease would expire during Tailscale's routine outages.
         TtlCause::Lease(lease) if status.election.is_over_tailscale => {
@@ -262,6 +283,7 @@ fn explain_ttl<'a>(
         ),
         TtlCause::ClockDrift => "it must allow for `election.clock_drift`".to_owned(),
     };
+
     let ttl = format_duration(ttl);
     Some(format!("The TTL of {lock} is {ttl}, which is above the minimum because {cause}."))
 }
@@ -277,6 +299,7 @@ fn lease_advice(lease: Duration, round_trip: Duration, leader: LeaderSetup) -> S
     let floor = if has_address { SHORT_LEASE_WITH_ADDRESS } else { SHORT_LEASE };
     let suggested_ms =
         floor.max(round_trip.saturating_mul(LEASE_ROUND_TRIPS)).as_millis().next_multiple_of(100);
+
     if suggested_ms < lease.as_millis() {
         let caveat = if leader.has_work {
             ". Any outage that outlasts that lease then restarts the leader's work"

@@ -38,6 +38,7 @@ impl StoppedTracker {
         for lock in held.chain(table.services.iter().map(|service| service.lock)) {
             unused.remove(&lock);
         }
+
         // The status omits the waiters of a plain lock that has no holder. They have to wait only
         // while no lock is granted, which is reported as a problem of its own.
         let is_blocked = table.quarantined_until.is_some_and(|until| now < until)
@@ -48,6 +49,7 @@ impl StoppedTracker {
         if is_blocked {
             unused.clear();
         }
+
         self.0.retain(|lock, _| unused.contains_key(lock));
         let mut stopped = Affected::default();
         for (lock, mut voters) in unused {

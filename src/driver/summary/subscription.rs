@@ -57,15 +57,23 @@ impl Subscription {
         let now = SystemClock.now();
         let confirm_at = self.copy.as_ref().map(|copy| copy.confirmed_at + self.confirm_after);
         if let Some(previous) = self.requested_at {
-            let latest = confirm_at.map(|at| previous.until(at).max(MIN_INTERVAL));
-            sleep(now.until(previous + latest.map_or(interval, |latest| latest.min(interval))))
-                .await;
+            let delay = match confirm_at {
+                Some(at) => previous.until(at).max(MIN_INTERVAL).min(interval),
+                None => interval,
+            };
+            sleep(now.until(previous + delay)).await;
         }
-        let (previous, now) = (self.copy.take(), SystemClock.now());
+
+        let previous = self.copy.take();
+        let now = SystemClock.now();
         self.requested_at = Some(now);
         let version = previous.as_ref().and_then(|copy| copy.response.version);
-        let poll = version.zip(confirm_at).map(|(version, at)| (version, now.until(at)));
+        let poll = match (version, confirm_at) {
+            (Some(version), Some(at)) => Some((version, now.until(at))),
+            _ => None,
+        };
         let response = self.fetch(poll).await?;
+
         let now = SystemClock.now();
         let copy = match (response, previous) {
             (PollResponse::Changed(response), _) => {
@@ -94,6 +102,7 @@ impl Subscription {
             query.push(format!("wait={}ms&after={version}", wait.as_millis()));
         }
         let path = format!("{PATH}?{}", query.join("&"));
+
         let limit = FETCH_TIMEOUT + poll.map_or(Duration::ZERO, |(_, wait)| wait);
         let problem = match timeout(limit, self.reader.get(&path, MAX_RESPONSE_BYTES)).await {
             Ok(Ok((StatusCode::OK, body))) => match serde_json::from_slice(&body) {
