@@ -46,6 +46,7 @@ impl HookRunner {
             warn!(hook = name, term, "no time left to run the hook");
             return HookResult::Failed(format!("there was no time left to run the {name} hook"));
         }
+
         let mut running = match self.starter.start(job) {
             Ok(running) => running,
             Err(error) => {
@@ -55,6 +56,7 @@ impl HookRunner {
                 ));
             }
         };
+
         loop {
             let remaining = SystemClock.now().until(kill_time);
             tokio::select! {
@@ -99,6 +101,7 @@ impl HookRunner {
         kill_time_for: impl Fn(Instant, Instant) -> Instant,
     ) {
         running.terminate();
+
         let mut kill_time = kill_time_for(SystemClock.now(), self.end_by());
         loop {
             let remaining = SystemClock.now().until(kill_time);
@@ -114,6 +117,7 @@ impl HookRunner {
                 }
             }
         }
+
         running.kill().await;
     }
 
@@ -135,6 +139,7 @@ impl HookRunner {
                 ));
             }
         };
+
         let expiry = tokio::time::sleep(deadline);
         tokio::pin!(expiry);
         loop {
@@ -143,6 +148,7 @@ impl HookRunner {
                 info!(hook = name, "hook interrupted");
                 return HookResult::Interrupted;
             }
+
             tokio::select! {
                 biased;
                 code = running.exit_code() => {

@@ -213,11 +213,12 @@ impl Work {
     /// Returns the state of the work for `/status`. The caller fills in `check`.
     #[must_use]
     pub fn status(&self) -> WorkStatus {
-        let (term, is_ready, ending) = match self.stage {
+        let (term, is_ready, is_stopping) = match self.stage {
             Stage::Idle => (None, false, false),
             Stage::Running { term, is_prepared } => (Some(term), is_prepared, false),
             Stage::Stopping { term, .. } => (Some(term), false, true),
         };
+
         let argv = self.config.command.as_ref().map(|command| &command.argv);
         WorkStatus {
             configured: self.config.has_work(),
@@ -225,7 +226,7 @@ impl Work {
             command_line: argv.map(|argv| argv.join(" ")),
             term,
             is_ready,
-            is_stopping: ending,
+            is_stopping,
             failure: self.failure.clone(),
             hook_failures: self.hook_failures.values().cloned().collect(),
             exits: self.exits,
@@ -248,9 +249,11 @@ impl Work {
             self.next_term = Some(term);
             return;
         }
+
         self.stage = Stage::Running { term, is_prepared: false };
         self.exits.begin_term();
         self.update_kill_time(lease_end.or(Some(Instant::ZERO)));
+
         let previous = self.recent_leaders.iter().flatten().find(|&&id| id != self.me).copied();
         let hook = self.config.hooks.on_gain.clone();
         let hook =
@@ -270,6 +273,7 @@ impl Work {
         if self.next_term.take_if(|next| *next == term).is_some() {
             return Some(WorkAction::Report(Fact::WorkEnded { term }));
         }
+
         match &mut self.stage {
             Stage::Idle => return Some(WorkAction::Report(Fact::WorkEnded { term })),
             Stage::Running { term: running_term, .. } => {
@@ -309,6 +313,7 @@ impl Work {
         }
         *current = leader;
         let previous = *previous;
+
         let cause = if leader.is_some() { "elected" } else { "vacant" };
         if let Some(argv) = self.config.hooks.on_leader_change.clone() {
             let job = self.job("on_leader_change", argv, term, leader, previous, cause);
@@ -321,8 +326,10 @@ impl Work {
     /// Returns when the work must begin stopping unless the lease is renewed.
     #[must_use]
     pub fn next_deadline(&self, lease_end: Option<Instant>) -> Option<Instant> {
-        let is_running = matches!(self.stage, Stage::Running { .. });
-        lease_end.filter(|_| is_running).map(|end| end - self.config.grace())
+        match self.stage {
+            Stage::Running { .. } => Some(lease_end? - self.config.grace()),
+            Stage::Idle | Stage::Stopping { .. } => None,
+        }
     }
 
     /// Updates the time at which the reapers kill the work if this process cannot.
@@ -341,10 +348,13 @@ impl Work {
     /// Starts the work of a deferred term, and stops the work if the lease is about to expire.
     /// Returns whether it has just done the latter.
     pub fn tick(&mut self, now: Instant, lease_end: Option<Instant>) -> bool {
-        if let Some(next) = self.next_term.take_if(|_| self.stage == Stage::Idle) {
+        if self.stage == Stage::Idle
+            && let Some(next) = self.next_term.take()
+        {
             self.on_gained(next, lease_end);
         }
         self.update_kill_time(lease_end);
+
         let Stage::Running { term, .. } = self.stage else { return false };
         if let Some(end) = lease_end
             && self.next_deadline(lease_end).is_some_and(|at| at <= now)
@@ -407,34 +417,37 @@ impl Work {
 
     /// Returns the messages that bring the supervisor up to date on the work.
     pub fn supervisor_messages(&mut self, lease_end: Option<Instant>) -> Vec<SupervisorMessage> {
-        let address = self.config.address;
-        let working =
-            |act_at, end_at| SupervisorMessage::Working(WorkDeadline { act_at, end_at, address });
         let grace = self.config.grace();
         let message = match (self.stage, lease_end) {
             (Stage::Idle, _) => SupervisorMessage::Idle,
-            (Stage::Running { .. }, Some(end)) => working(end - grace / 2, end),
+            (Stage::Running { .. }, Some(end)) => self.working_message(end - grace / 2, end),
             // Leadership is lost, and the work is about to be stopped.
             (Stage::Running { .. }, None) => return Vec::new(),
             // A healthy node has killed everything by the stop deadline. A hung node does not
             // release the voters, so the supervisor can wait until the lease is about to expire.
             (Stage::Stopping { by, act_at, .. }, lease_end) => match lease_end {
-                Some(end) => working(end - grace / 20, end),
-                None => working(act_at.max(by - grace / 20), by),
+                Some(end) => self.working_message(end - grace / 20, end),
+                None => self.working_message(act_at.max(by - grace / 20), by),
             },
         };
+
         if self.reported.as_ref() == Some(&message)
             || (self.reported.is_none() && message == SupervisorMessage::Idle)
         {
             return Vec::new();
         }
+
         let is_first_report = !matches!(self.reported, Some(SupervisorMessage::Working(_)));
         self.reported = Some(message.clone());
         let mut messages = vec![message];
-        if let (true, Stage::Running { term, .. }) = (is_first_report, self.stage) {
+        if is_first_report && let Stage::Running { term, .. } = self.stage {
             messages.push(SupervisorMessage::LoseHook(self.lose_job(term, "node_died")));
         }
         messages
+    }
+
+    fn working_message(&self, act_at: Instant, end_at: Instant) -> SupervisorMessage {
+        SupervisorMessage::Working(WorkDeadline { act_at, end_at, address: self.config.address })
     }
 
     /// Tells the runner to stop the work of `term`.
@@ -464,13 +477,12 @@ impl Work {
         previous: Option<NodeId>,
         cause: &str,
     ) -> Job {
-        let name = |id: Option<NodeId>| id.map(|id| id.to_string()).unwrap_or_default();
         let environment = [
             ("RINGRIFT_HOOK", hook.to_owned()),
             ("RINGRIFT_NODE_ID", self.me.to_string()),
             ("RINGRIFT_TERM", term.to_string()),
-            ("RINGRIFT_LEADER", name(leader)),
-            ("RINGRIFT_PREVIOUS_LEADER", name(previous)),
+            ("RINGRIFT_LEADER", leader.map(|id| id.to_string()).unwrap_or_default()),
+            ("RINGRIFT_PREVIOUS_LEADER", previous.map(|id| id.to_string()).unwrap_or_default()),
             ("RINGRIFT_CAUSE", cause.to_owned()),
         ];
         let environment = environment.map(|(key, value)| (key.to_owned(), value)).to_vec();

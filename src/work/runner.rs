@@ -15,6 +15,7 @@
 //! 5. If less than the grace period is available, `on_lose` gets its share of the remaining time.
 
 use core::net::IpAddr;
+use core::ops::ControlFlow;
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::io;
@@ -134,6 +135,7 @@ pub fn spawn(
     let (end_by, end_by_receiver) = watch::channel(None);
     let (kill_at, kill_at_receiver) = watch::channel(Instant::NEVER);
     let (report_sender, reports) = mpsc::unbounded_channel();
+
     let starter = Starter { program, kill_at: kill_at_receiver };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let runner = Runner {
@@ -143,8 +145,9 @@ pub fn spawn(
         command: None,
         term: None,
     };
-    let run = move || runtime.block_on(runner.run(request_receiver));
-    thread::Builder::new().name("work".into()).spawn(run)?;
+    thread::Builder::new()
+        .name("work".into())
+        .spawn(move || runtime.block_on(runner.run(request_receiver)))?;
     Ok((RunnerHandle { requests, stop_deadline: end_by, kill_at }, reports))
 }
 
@@ -175,80 +178,91 @@ impl Runner {
                 queue.push_back(request);
             }
             keep_newest_changes(&mut queue);
-            // An `Stop` takes priority over queued leader changes. A `Gain` is sent only when no
-            // `Stop` is pending.
-            let end =
-                queue.iter().position(|request| matches!(request, RunnerCommand::Stop { .. }));
-            let gain_index =
-                queue.iter().position(|request| matches!(request, RunnerCommand::Gain(_)));
-            let next = match (end, gain_index) {
-                (Some(end), None) => queue.remove(end),
-                // Work is being stopped, so a hook would be interrupted immediately.
-                _ if self.hooks.stop_deadline.borrow_and_update().is_some()
-                    && gain_index.is_none() =>
-                {
-                    None
-                }
-                (_, Some(gain_index)) => {
-                    let mut after = queue.split_off(gain_index);
-                    queue.retain(|request| {
-                        !matches!(request, RunnerCommand::LeaderChange { leads: false, .. })
-                    });
-                    let gain = after.pop_front();
-                    queue.append(&mut after);
-                    gain
-                }
-                _ => queue.pop_front(),
-            };
-            match next {
+
+            match self.next_request(&mut queue) {
                 Some(RunnerCommand::LeaderChange { job, deadline, leads }) => {
-                    let Self { hooks, command, reports, .. } = &mut self;
-                    let starter = hooks.starter.clone();
-                    let is_stale = Notify::new();
-                    let hook = hooks.run(&job, deadline, &is_stale);
-                    tokio::pin!(hook);
-                    // The command keeps running meanwhile, until it is told to stop.
-                    let mut is_stopping = false;
-                    loop {
-                        tokio::select! {
-                            biased;
-                            // An interrupted hook is not rerun, because another leader change
-                            // always follows.
-                            result = &mut hook => break report_hook(reports, "on_leader_change", result),
-                            request = requests.recv() => match request {
-                                Some(request) => {
-                                    if !leads && matches!(request, RunnerCommand::Gain(_)) {
-                                        is_stale.notify_one();
-                                    }
-                                    is_stopping |= matches!(request, RunnerCommand::Stop { .. });
-                                    queue.push_back(request);
-                                }
-                                None => return,
-                            },
-                            () = run_command(command, &starter, reports), if !is_stopping => {}
-                        }
+                    let flow = self
+                        .run_change_hook(&job, deadline, leads, &mut requests, &mut queue)
+                        .await;
+                    if flow.is_break() {
+                        return;
                     }
-                    continue;
                 }
-                Some(RunnerCommand::Gain(gain)) => {
-                    self.start_work(gain).await;
-                    continue;
-                }
+                Some(RunnerCommand::Gain(gain)) => self.start_work(gain).await,
                 Some(RunnerCommand::Stop { term, lose, grace }) => {
                     self.stop_work(term, lose, grace).await;
                     let _ = self.reports.send(RunnerReport::Stopped { term });
-                    continue;
                 }
-                None => {}
+                None => tokio::select! {
+                    biased;
+                    request = requests.recv() => match request {
+                        Some(request) => queue.push_back(request),
+                        None => return,
+                    },
+                    changed = self.hooks.stop_deadline.changed() => if changed.is_err() { return },
+                    () = run_command(&mut self.command, &self.hooks.starter, &self.reports) => {}
+                },
             }
+        }
+    }
+
+    /// Takes the most urgent request that can be handled now.
+    fn next_request(&mut self, queue: &mut VecDeque<RunnerCommand>) -> Option<RunnerCommand> {
+        // A `Stop` takes priority over queued leader changes. A `Gain` is sent only when no `Stop`
+        // is pending.
+        let stop_index =
+            queue.iter().position(|request| matches!(request, RunnerCommand::Stop { .. }));
+        let gain_index = queue.iter().position(|request| matches!(request, RunnerCommand::Gain(_)));
+        if gain_index.is_none()
+            && let Some(index) = stop_index
+        {
+            return queue.remove(index);
+        }
+
+        let is_stopping = self.hooks.stop_deadline.borrow_and_update().is_some();
+        match gain_index {
+            Some(index) => take_gain(queue, index),
+            // Work is being stopped, so a hook would be interrupted immediately.
+            None if is_stopping => None,
+            None => queue.pop_front(),
+        }
+    }
+
+    /// Runs `on_leader_change`, and queues the requests that arrive meanwhile. Breaks if the event
+    /// loop has exited.
+    async fn run_change_hook(
+        &mut self,
+        job: &Job,
+        deadline: Duration,
+        leads: bool,
+        requests: &mut mpsc::UnboundedReceiver<RunnerCommand>,
+        queue: &mut VecDeque<RunnerCommand>,
+    ) -> ControlFlow<()> {
+        let Self { hooks, command, reports, .. } = self;
+        let starter = hooks.starter.clone();
+        let is_stale = Notify::new();
+        let hook = hooks.run(job, deadline, &is_stale);
+        tokio::pin!(hook);
+
+        // The command keeps running meanwhile, until it is told to stop.
+        let mut is_stopping = false;
+        loop {
             tokio::select! {
                 biased;
-                request = requests.recv() => match request {
-                    Some(request) => queue.push_back(request),
-                    None => return,
-                },
-                changed = self.hooks.stop_deadline.changed() => if changed.is_err() { return },
-                () = run_command(&mut self.command, &self.hooks.starter, &self.reports) => {}
+                // An interrupted hook is not rerun, because another leader change always follows.
+                result = &mut hook => {
+                    report_hook(reports, "on_leader_change", result);
+                    return ControlFlow::Continue(());
+                }
+                request = requests.recv() => {
+                    let Some(request) = request else { return ControlFlow::Break(()) };
+                    if !leads && matches!(request, RunnerCommand::Gain(_)) {
+                        is_stale.notify_one();
+                    }
+                    is_stopping |= matches!(request, RunnerCommand::Stop { .. });
+                    queue.push_back(request);
+                }
+                () = run_command(command, &starter, reports), if !is_stopping => {}
             }
         }
     }
@@ -262,6 +276,7 @@ impl Runner {
             return;
         }
         self.term = Some(term);
+
         let until = &hooks.starter.kill_at;
         self.address = address.map(|ip| HeldAddress::hold(ip, until.clone()));
         if let Some(address) = &mut self.address {
@@ -270,6 +285,7 @@ impl Runner {
                 _ = hooks.stop_deadline.changed() => {}
             }
         }
+
         if let Some(job) = hook {
             match hooks.run(&job, deadline, &Notify::new()).await {
                 HookResult::Succeeded => {}
@@ -280,6 +296,7 @@ impl Runner {
                 }
             }
         }
+
         let _ = self.reports.send(RunnerReport::Prepared { term });
         self.command = command.map(|(job, restart)| {
             let started = SystemClock.now();
@@ -292,10 +309,13 @@ impl Runner {
     async fn stop_work(&mut self, term: u64, lose: Option<Job>, grace: Duration) {
         let address_gone = self.address.take().map(HeldAddress::release);
         let has_started = self.term.take() == Some(term);
-        let lose = lose.filter(|_| has_started);
+        let lose = if has_started { lose } else { None };
         if lose.is_none() {
-            self.hooks.leftovers.iter().for_each(RunningProgram::terminate);
+            for running in &self.hooks.leftovers {
+                running.terminate();
+            }
         }
+
         if let Some(running) = self.command.take().and_then(|command| command.running) {
             let time_shares = if lose.is_some() { 2 } else { 1 };
             // Leave half of the time to `on_lose`, if there is one. The time is measured up to the
@@ -305,10 +325,12 @@ impl Runner {
             };
             self.hooks.stop(running, share).await;
         }
+
         if let Some(job) = lose {
             let result = self.hooks.run_lose_hook(term, &job, grace).await;
             report_hook(&self.reports, "on_lose", result);
         }
+
         for running in core::mem::take(&mut self.hooks.leftovers) {
             self.hooks.stop(running, |now, stop_deadline| kill_at(now, stop_deadline, grace)).await;
         }
@@ -362,8 +384,11 @@ async fn run_command(
             code
         }
     };
-    let ran =
-        state.running.take().map_or(Duration::ZERO, |_| SystemClock.now().since(state.started));
+
+    let ran = match state.running.take() {
+        Some(_) => SystemClock.now().since(state.started),
+        None => Duration::ZERO,
+    };
     let should_restart = match state.restart {
         RestartPolicy::Always => true,
         RestartPolicy::OnFailure => code != 0,
@@ -375,23 +400,38 @@ async fn run_command(
         *command = None;
         return;
     }
+
     state.pause = if ran >= MAX_BACKOFF { INITIAL_BACKOFF } else { state.pause * 2 };
     state.pause = state.pause.clamp(INITIAL_BACKOFF, MAX_BACKOFF);
-    let (term, pause) = (state.term, state.pause);
+    let CommandState { term, pause, .. } = *state;
     warn!(term, code, pause_ms = pause.as_millis(), "command exited; restarting it");
     let _ = reports.send(RunnerReport::CommandRestarts { term, code, ran, pause });
 }
 
+/// Takes the `Gain` at `index`, and drops the earlier leader changes that it makes obsolete.
+fn take_gain(queue: &mut VecDeque<RunnerCommand>, index: usize) -> Option<RunnerCommand> {
+    let mut after = queue.split_off(index);
+    queue.retain(|request| !matches!(request, RunnerCommand::LeaderChange { leads: false, .. }));
+    let gain = after.pop_front();
+    queue.append(&mut after);
+    gain
+}
+
 /// Drops the oldest queued leader changes beyond [`MAX_CHANGES`].
 fn keep_newest_changes(queue: &mut VecDeque<RunnerCommand>) {
-    let is_change = |request: &RunnerCommand| matches!(request, RunnerCommand::LeaderChange { .. });
     let changes = queue.iter().filter(|request| is_change(request)).count();
     let mut excess = changes.saturating_sub(MAX_CHANGES);
     queue.retain(|request| {
-        let drop = excess > 0 && is_change(request);
-        excess -= usize::from(drop);
-        !drop
+        if excess > 0 && is_change(request) {
+            excess -= 1;
+            return false;
+        }
+        true
     });
+}
+
+const fn is_change(request: &RunnerCommand) -> bool {
+    matches!(request, RunnerCommand::LeaderChange { .. })
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ impl Starter {
         let (reaper, stream) = reaper::start(&self.program, job, *kill_at.borrow_and_update())?;
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
+
         let (terminate, requests) = mpsc::channel(1);
         let (set_code, code) = watch::channel(None);
         let reaper = tokio::spawn(relay(reaper, stream, kill_at.clone(), requests, set_code));
@@ -87,8 +88,9 @@ impl RunningProgram {
         self.terminate = None;
         let started = SystemClock.now();
         loop {
-            let lease = Some(*self.kill_at.borrow()).filter(|&at| at != Instant::NEVER);
-            let give_up_at = lease.map_or(started, |at| at.max(started)) + KILL_TIMEOUT;
+            let kill_at = *self.kill_at.borrow();
+            let wait_from = if kill_at == Instant::NEVER { started } else { kill_at.max(started) };
+            let give_up_at = wait_from + KILL_TIMEOUT;
             let remaining = SystemClock.now().until(give_up_at);
             tokio::select! {
                 () = self.wait() => return,
@@ -129,6 +131,7 @@ async fn relay(
                 Some(ReaperCommand::KillAt(*kill_at.borrow_and_update()))
             }
         };
+
         match command {
             // A failed write is harmless: a reaper that does not read is frozen, and finds that its
             // kill time has passed when it resumes. Write directly, because `try_write` would write
@@ -140,11 +143,15 @@ async fn relay(
                 let _ = stream.shutdown().await;
             }
         }
+
         // Resume the reaper in case it was stopped (SIGSTOP). It has not been reaped, so the PID is
         // still its own.
         let _ = kill_process(Pid::from_child(&reaper), Signal::CONT);
     }
-    if let Some(error) = reply.get(1..).filter(|error| !error.is_empty()) {
+
+    if let Some(error) = reply.get(1..)
+        && !error.is_empty()
+    {
         warn!(error = %String::from_utf8_lossy(error), "cannot start a hook or command");
     }
     // The stream has closed, so the process is about to exit.

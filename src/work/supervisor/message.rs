@@ -67,7 +67,10 @@ impl ReportedState {
             }
             SupervisorMessage::Working(deadline) => self.working = Some(deadline),
             SupervisorMessage::LoseHook(job) => self.lose_hook = job,
-            SupervisorMessage::Idle => (self.working, self.lose_hook) = (None, None),
+            SupervisorMessage::Idle => {
+                self.working = None;
+                self.lose_hook = None;
+            }
         }
     }
 }

@@ -49,6 +49,7 @@ pub fn supervise(program: PathBuf, arguments: Vec<OsString>) -> io::Result<u8> {
         let (pid, stream) = start(program, arguments)?;
         let stream = tokio::net::UnixStream::from_std(stream)?;
         debug!(pid = pid.as_raw_nonzero().get(), "node started");
+
         let mut child = Child {
             pid,
             stream,
@@ -124,6 +125,7 @@ impl Child {
                 self.read_messages();
                 return Ok(status);
             }
+
             let now = SystemClock.now();
             self.enforce_deadline(now);
             let sleep = sleep_duration(now, self.state.working.map(|working| working.act_at));
@@ -135,10 +137,9 @@ impl Child {
                 _ = signals.terminate.recv() => self.signal(Signal::TERM),
                 _ = signals.interrupt.recv() => self.signal(Signal::INT),
                 // Stop if the terminal was closed, since a command that writes to it would fail.
-                _ = signals.hang_up.recv() => self.signal(match self.has_lost_terminal() {
-                    true => Signal::TERM,
-                    false => Signal::HUP,
-                }),
+                _ = signals.hang_up.recv() => {
+                    self.signal(if self.has_lost_terminal() { Signal::TERM } else { Signal::HUP });
+                }
                 _ = signals.abort.recv() => {
                     error!("service manager watchdog expired; killing the node");
                     self.signal(Signal::KILL);
@@ -160,7 +161,9 @@ impl Child {
     fn read_messages(&mut self) -> bool {
         let (messages, is_open) = self.lines.receive(&self.stream);
         self.had_suspend_grace &= messages.is_empty();
-        messages.into_iter().for_each(|message| self.state.update(message));
+        for message in messages {
+            self.state.update(message);
+        }
         is_open
     }
 
@@ -176,6 +179,7 @@ impl Child {
             working.act_at = now + GRACE_AFTER_SUSPEND;
             return;
         }
+
         working.act_at = Instant::NEVER;
         error!("node did not stop its leader work in time; killing it");
         self.signal(Signal::KILL);
@@ -192,13 +196,16 @@ impl Child {
             None => debug!(code = status.exit_status(), "node exited"),
             Some(signal) => warn!(signal, "node killed"),
         }
+
         if !descendants::kill_all(KILL_TIMEOUT).await {
             warn!(
                 "cannot kill the node's child processes; voters must wait for the lease to expire"
             );
             return;
         }
-        if let (Some(job), Some(working)) = (self.state.lose_hook.take(), self.state.working)
+
+        if let Some(job) = self.state.lose_hook.take()
+            && let Some(working) = self.state.working
             && !run_hook_until(&job, working.end_at).await
         {
             warn!("cannot kill the hook; voters must wait for the lease to expire");
@@ -207,6 +214,7 @@ impl Child {
         if let Some(working) = self.state.working {
             wait_removed(working.address, working.end_at).await;
         }
+
         let voters = send_crash_release(&self.state).await;
         if voters > 0 {
             info!(voters, "voters released from their promises to the dead node");
@@ -223,6 +231,7 @@ async fn run_hook_until(hook: &Job, end_at: Instant) -> bool {
         warn!(hook = name, "no time left to run the hook");
         return true;
     }
+
     // The reaper kills the hook when this stream is closed.
     let stream = match reaper::start(Path::new(SELF_EXE), hook, kill_at) {
         Ok((_, stream)) => stream,
@@ -231,10 +240,12 @@ async fn run_hook_until(hook: &Job, end_at: Instant) -> bool {
             return true;
         }
     };
+
     while descendants::reap(|_, _| {}) && SystemClock.now() < end_at {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     drop(stream);
+
     if SystemClock.now() >= kill_at {
         warn!(hook = name, "hook killed at its deadline");
     }

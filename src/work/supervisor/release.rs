@@ -26,6 +26,7 @@ pub(super) async fn send_crash_release(state: &ReportedState) -> usize {
     let (Some((ip, port)), Some((datagram, to))) = (state.bound, &state.crash_release) else {
         return 0;
     };
+
     let mut attempt = 1;
     let socket = loop {
         match ports::bind_udp(ip, port) {
@@ -38,13 +39,19 @@ pub(super) async fn send_crash_release(state: &ReportedState) -> usize {
         }
         tokio::time::sleep(BIND_RETRY_DELAY).await;
     };
+
     let mut sent = 0;
     for delay in SEND_DELAYS {
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        let reached = to.iter().filter(|&&to| send_to(&socket, datagram, to).is_ok());
-        sent = sent.max(reached.count());
+        let mut reached = 0;
+        for &voter in to {
+            if send_to(&socket, datagram, voter).is_ok() {
+                reached += 1;
+            }
+        }
+        sent = sent.max(reached);
     }
     sent
 }
