@@ -36,6 +36,7 @@ impl Forwarder {
             self.shared.metrics.totals.forward_failures.add(1);
             return reset_on_drop(&client);
         };
+
         loop {
             let why = match self.locate(service).await {
                 Err(why) => why,
@@ -47,6 +48,7 @@ impl Forwarder {
                     },
                 },
             };
+
             if Instant::now() >= deadline {
                 info!(%service, why, "cannot forward connection; closing it");
                 self.shared.metrics.totals.forward_failures.add(1);
@@ -84,6 +86,7 @@ impl Forwarder {
             }
             Ok(self.connect_local_service(service.port).await?.into())
         };
+
         tokio::select! {
             biased;
             result = timeout(CONNECT_TIMEOUT, connect) => result?,
@@ -123,12 +126,12 @@ impl Forwarder {
     /// only if that reset cannot arrive. The absence of a known leader is not enough, because a
     /// brief outage of this machine looks the same.
     async fn has_moved(&self, service: Service, node: NodeId) -> bool {
-        self.is_lost(node)
-            || match service.lock {
-                None => self.leader().is_some_and(|leader| leader != node),
-                Some(lock) => {
-                    !self.is_reachable(node) && self.shared.holder_of(lock).await != Ok(node)
-                }
-            }
+        if self.is_lost(node) {
+            return true;
+        }
+        match service.lock {
+            None => self.leader().is_some_and(|leader| leader != node),
+            Some(lock) => !self.is_reachable(node) && self.shared.holder_of(lock).await != Ok(node),
+        }
     }
 }

@@ -83,7 +83,8 @@ const LOCALHOST: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6
 /// machine.
 pub fn bind(config: &Forward, own_ip: IpAddr) -> (Vec<Bound>, Vec<BindError>) {
     let ips = if own_ip.is_loopback() { &[own_ip][..] } else { &LOCALHOST };
-    let (mut bound, mut errors) = (Vec::new(), Vec::new());
+    let mut bound = Vec::new();
+    let mut errors = Vec::new();
     for (&local_port, &service) in &config.ports {
         for &ip in ips {
             match ports::bind_tcp(Some(ip), local_port) {
@@ -140,8 +141,10 @@ pub fn spawn(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (placement, changes) = watch::channel(Placement::default());
     let limit = connection_limit(open_files);
-    let (connections, queue) = (Semaphore::new(limit), Semaphore::new(limit / 2));
+    let connections = Semaphore::new(limit);
+    let queue = Semaphore::new(limit / 2);
     let forwarder = Arc::new(Forwarder { config, shared, changes, limit, connections, queue });
+
     std::thread::Builder::new().name("forward".to_owned()).spawn(move || {
         runtime.block_on(async {
             for (listener, service) in bound {
@@ -150,6 +153,7 @@ pub fn spawn(
                 }
             }
             tokio::spawn(Arc::clone(&forwarder).watch_placement(placement));
+
             while let Some(incoming) = incoming.recv().await {
                 let forwarder = Arc::clone(&forwarder);
                 tokio::spawn(async move {
@@ -178,6 +182,7 @@ impl Forwarder {
             ticks.tick().await;
             let open_connections = self.limit - self.connections.available_permits();
             self.shared.metrics.totals.forward_connections.set(open_connections as u64);
+
             let current = self.placement();
             placement.send_if_modified(|previous| {
                 let is_new = *previous != current;
@@ -236,11 +241,13 @@ impl Forwarder {
         if let Some(lock) = service.lock {
             return self.shared.token_of(lock).map(Tenure::Holds);
         }
-        let (status, now) = (self.shared.status.load(), (self.shared.now)());
-        status
-            .lease
-            .filter(|lease| now < lease.ends_at)
-            .map(|lease| Tenure::LeadsSince(lease.since))
+
+        let status = self.shared.status.load();
+        let now = (self.shared.now)();
+        match status.lease {
+            Some(lease) if now < lease.ends_at => Some(Tenure::LeadsSince(lease.since)),
+            _ => None,
+        }
     }
 
     /// Returns whether the local service may receive new connections: `on_gain` has prepared it,

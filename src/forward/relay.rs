@@ -35,7 +35,9 @@ pub(super) async fn relay(
     for channel in [&client, &service] {
         configure(channel.socket());
     }
-    let (client_key, service_key) = (client.revocation(), service.revocation());
+
+    let client_key = client.revocation();
+    let service_key = service.revocation();
     let closed_cleanly = {
         let (mut from_client, mut to_client) = split(&mut client);
         let (mut from_service, mut to_service) = split(&mut service);
@@ -54,6 +56,7 @@ pub(super) async fn relay(
             copied = copy_both_ways => copied.is_ok(),
         }
     };
+
     if closed_cleanly {
         for channel in [&client, &service] {
             let _ = SockRef::from(channel.socket()).set_linger(None);
@@ -102,6 +105,7 @@ async fn copy(
             buffer.resize(MAX_WRITE.min(4 * buffer.len()), 0);
         }
     }
+
     // Do not mistake a reset for an orderly close. A socket reports a reset only once, in this case
     // to the failed write, and then reads as if it had been closed.
     if is_broken.load(Ordering::Relaxed) {
@@ -117,9 +121,11 @@ async fn write(
 ) -> io::Result<()> {
     while !bytes.is_empty() {
         // The write may block for a long time, so the check is repeated on every poll.
-        let written = poll_fn(|cx| match may_relay() {
-            true => Pin::new(&mut *to).poll_write(cx, bytes),
-            false => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+        let written = poll_fn(|cx| {
+            if !may_relay() {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+            }
+            Pin::new(&mut *to).poll_write(cx, bytes)
         });
         bytes = &bytes[written.await?..];
     }

@@ -31,24 +31,27 @@ impl Forwarder {
                     return Err(io::Error::other(refusal));
                 }
             };
+
         let may_relay = || self.tenure(service) == Some(tenure);
-        let is_over = || !may_relay() || client_node.is_some_and(|node| self.is_lost(node));
-        let cancel = self.wait_until(|| async { is_over() });
+        let cancel = self.wait_until(|| async {
+            !may_relay() || client_node.is_some_and(|node| self.is_lost(node))
+        });
         relay(incoming.accept().await?, stream.into(), may_relay, cancel).await;
         Ok(())
     }
 
     async fn admit(&self, purpose: &Purpose) -> Result<ServiceConnection<'_>, Refusal> {
-        let is_requested = |service: &Service| matches!(purpose, Purpose::Forward { service: name } if *name == service.to_string());
-        let service = self.config.ports.values().copied().find(is_requested);
-        let service = service.ok_or(Refusal::NOT_FORWARDED)?;
-        let tenure = self.tenure(service).ok_or(match service.lock {
-            Some(_) => Refusal::new(503, "it does not hold the lock"),
-            None => Refusal::new(503, "it is not the leader"),
-        })?;
+        let service = self.requested_service(purpose).ok_or(Refusal::NOT_FORWARDED)?;
+        let Some(tenure) = self.tenure(service) else {
+            return Err(match service.lock {
+                Some(_) => Refusal::new(503, "it does not hold the lock"),
+                None => Refusal::new(503, "it is not the leader"),
+            });
+        };
         if !self.is_ready(service) {
             return Err(Refusal::new(503, "the leader's work is starting or stopping"));
         }
+
         let Ok(_permit) = self.connections.try_acquire() else {
             self.report_limit();
             return Err(Refusal::new(503, "it has reached its limit of forwarded connections"));
@@ -59,11 +62,18 @@ impl Forwarder {
         }
     }
 
+    /// Returns the service that a peer requests, if this node forwards it too.
+    fn requested_service(&self, purpose: &Purpose) -> Option<Service> {
+        let Purpose::Forward { service: name } = purpose else { return None };
+        self.config.ports.values().copied().find(|service| *name == service.to_string())
+    }
+
     /// Connects to a service on this machine, through localhost if it listens there, so that it
     /// sees a local client.
     pub(super) async fn connect_local_service(&self, port: u16) -> io::Result<TcpStream> {
         let own_ip = self.shared.info.address.ip();
         let localhost = LOCALHOST.map(|ip| SocketAddr::new(ip, port));
+
         // Nodes that share a machine each have their own loopback address, with their own service
         // on it.
         if own_ip.is_loopback() {
@@ -72,6 +82,7 @@ impl Forwarder {
                 Err(_) => TcpStream::connect(&localhost[..]).await,
             };
         }
+
         match TcpStream::connect(localhost[0]).await {
             Ok(stream) => Ok(stream),
             Err(first_error) => match TcpStream::connect(localhost[1]).await {
