@@ -49,15 +49,17 @@ impl HostMetrics {
         let latest = Arc::new(ArcSwap::from_pointee(HostUsage::default()));
         let (stop, stopped) = channel();
         let published = Arc::clone(&latest);
+
         thread::Builder::new().name("machine".to_owned()).spawn(move || {
             // Any other node on this machine may belong to another cluster than the units.
             let is_service = systemd::is_system_service();
             let mut previous = Ticks::now();
             loop {
                 let ticks = Ticks::now();
-                let cpu = previous
-                    .zip(ticks)
-                    .and_then(|(previous, current)| current.busy_since(previous));
+                let cpu = match (previous, ticks) {
+                    (Some(previous), Some(current)) => current.busy_since(previous),
+                    _ => None,
+                };
                 let file = match file.poll(info.keys.load().public.plaintext.as_deref()) {
                     FileState::Unchanged | FileState::Changed
                         if has_unusable_keys(file.gossip()) =>
@@ -68,12 +70,17 @@ impl HostMetrics {
                 };
                 let disk = disk_usage(&info.data_dir);
                 published.store(Arc::new(HostUsage { disk, memory: memory_usage(), cpu, file }));
+
                 info.broken_programs.store(Arc::new(broken_programs(&info)));
                 if is_service {
-                    let locks = lock_unit::enabled_locks().into_iter().take(MAX_ENABLED_LOCKS);
-                    let locks = locks.map(|lock| lock.to_string()).collect();
+                    let locks = lock_unit::enabled_locks()
+                        .into_iter()
+                        .take(MAX_ENABLED_LOCKS)
+                        .map(|lock| lock.to_string())
+                        .collect();
                     info.summary.enabled_locks.store(Arc::new(locks));
                 }
+
                 previous = ticks;
                 if stopped.recv_timeout(SAMPLE_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
@@ -93,11 +100,14 @@ fn broken_programs(info: &NodeInfo) -> Vec<String> {
     let work = info.work.load();
     let configured = info.config.programs().filter(|(key, _)| *key != "hooks.on_leader_change");
     let command = work.command.as_deref().map(|program| ("the command of `exec`", program));
-    let describe = |(name, program): (&str, &str)| {
-        let reason = why_not_executable(program).or_else(|| why_denied(program))?;
-        Some(format!("cannot run {name}: {reason}"))
-    };
-    configured.chain(command).filter_map(describe).collect()
+
+    let mut broken = Vec::new();
+    for (name, program) in configured.chain(command) {
+        if let Some(reason) = why_not_executable(program).or_else(|| why_denied(program)) {
+            broken.push(format!("cannot run {name}: {reason}"));
+        }
+    }
+    broken
 }
 
 fn has_unusable_keys(gossip: &GossipConfig) -> bool {
@@ -116,12 +126,14 @@ fn memory_usage() -> Option<f64> {
 }
 
 fn parse_meminfo(text: &str) -> Option<f64> {
-    let field = |name| -> Option<u64> {
-        let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_whitespace().next()?.parse().ok()
-    };
-    let total = field("MemTotal:")?;
-    percent(total.saturating_sub(field("MemAvailable:")?), total)
+    let total = meminfo_field(text, "MemTotal:")?;
+    let available = meminfo_field(text, "MemAvailable:")?;
+    percent(total.saturating_sub(available), total)
+}
+
+fn meminfo_field(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
 }
 
 /// CPU time since boot, in clock ticks.
@@ -153,7 +165,10 @@ impl Ticks {
 
 /// Returns a percentage rounded to one decimal place.
 fn percent(part: u64, whole: u64) -> Option<f64> {
-    (whole > 0).then(|| (part as f64 / whole as f64 * 1e3).round() / 10.0)
+    if whole == 0 {
+        return None;
+    }
+    Some((part as f64 / whole as f64 * 1e3).round() / 10.0)
 }
 
 #[cfg(test)]

@@ -38,9 +38,10 @@ fn start_command_without_service(config: Option<&Path>) -> String {
     if config.is_none() && !SEARCH_PATHS.iter().any(|default| Path::new(default).exists()) {
         return "sudo ringrift-p2p setup".to_owned();
     }
-    let custom_path =
-        config.filter(|path| !SEARCH_PATHS.iter().any(|default| path.ends_with(default)));
-    let option =
-        custom_path.map(|path| format!(" --config {}", path.display())).unwrap_or_default();
-    format!("ringrift-p2p run{option}")
+    if let Some(path) = config
+        && !SEARCH_PATHS.iter().any(|default| path.ends_with(default))
+    {
+        return format!("ringrift-p2p run --config {}", path.display());
+    }
+    "ringrift-p2p run".to_owned()
 }

@@ -55,9 +55,13 @@ pub struct LabelSelector {
 
 impl LabelSelector {
     fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        let is_met = |requirement: &Requirement| requirement.matches(labels);
-        self.literal.as_ref().is_some_and(is_met)
-            || self.list.as_ref().is_some_and(|list| list.iter().all(is_met))
+        if let Some(literal) = &self.literal
+            && literal.matches(labels)
+        {
+            return true;
+        }
+        let Some(list) = &self.list else { return false };
+        list.iter().all(|requirement| requirement.matches(labels))
     }
 }
 
@@ -111,7 +115,10 @@ impl StateSelector {
     pub(crate) const ALIVE: Self = Self(Health::Alive);
 
     pub(crate) fn matches(self, state: &str) -> bool {
-        state == self.0.into_str() || (self == Self::ALIVE && state == Health::Suspect.into_str())
+        match parse_state(state) {
+            Some(Health::Suspect) if self == Self::ALIVE => true,
+            state => state == Some(self.0),
+        }
     }
 }
 
@@ -119,12 +126,16 @@ impl FromStr for StateSelector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let states = [Health::Alive, Health::Suspect, Health::Dead, Health::Left, Health::Unknown];
-        let state = states.into_iter().find(|state| state.into_str() == text);
-        state.map(Self).ok_or_else(|| {
+        parse_state(text).map(Self).ok_or_else(|| {
             format!("invalid state {text:?}: expected alive, suspect, dead, left or unknown")
         })
     }
+}
+
+fn parse_state(name: &str) -> Option<Health> {
+    [Health::Alive, Health::Suspect, Health::Dead, Health::Left, Health::Unknown]
+        .into_iter()
+        .find(|state| state.into_str() == name)
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use crate::compat::state::Shadow;
 use crate::config::local_addrs::OwnAddress;
 use crate::config::token::Token;
 use crate::config::{Address, Config, HostPriority};
+use crate::net::encryption::PlaintextPolicy;
 use crate::net::encryption::keyring::Keyring;
 use crate::telemetry::tailscale::TailscaleHealth;
 use crate::telemetry::work::{Unhealthy, WorkStatus};
@@ -126,7 +127,10 @@ impl UnreadablePeer {
 /// Returns a warning if the node still accepts plaintext gossip.
 #[must_use]
 pub fn plaintext_warning(keys: &GossipKeys) -> Option<String> {
-    let mode = keys.plaintext.as_ref().filter(|mode| *mode != "deny")?;
+    let mode = keys.plaintext.as_deref()?;
+    if mode == PlaintextPolicy::Deny.as_str() {
+        return None;
+    }
     Some(format!(
         "gossip.plaintext is `{mode}`: anyone who can reach the port can forge messages until it is set to `deny`"
     ))
@@ -187,8 +191,10 @@ impl NodeInfo {
     /// Returns the address of a node's HTTP server as `host:port`.
     pub(crate) fn http_address(&self, id: NodeId, gossip_address: SocketAddr) -> String {
         let port = self.http_port_of(id, gossip_address);
-        let configured = self.configured_address(id).map(|address| address.with_port(port));
-        configured.unwrap_or_else(|| SocketAddr::new(gossip_address.ip(), port).to_string())
+        match self.configured_address(id) {
+            Some(address) => address.with_port(port),
+            None => SocketAddr::new(gossip_address.ip(), port).to_string(),
+        }
     }
 
     /// Returns whether `address` is this node's advertised or configured address.

@@ -83,6 +83,7 @@ impl<'a> Service<'a> {
         let Some(evidence) = sources.iter().find_map(|entry| entry.candidate.evidence) else {
             return Verdict::Unknown;
         };
+
         if self.record.holder.is_none() {
             return Verdict::Unserved(Unserved::NoHolder);
         }
@@ -96,6 +97,7 @@ impl<'a> Service<'a> {
             // The holder has none of the options of a service, or has yet to renew with this leader.
             return Verdict::Unknown;
         }
+
         let is_healthy = first.candidate.health.is_healthy() || evidence.is_penalized;
         Verdict::Unserved(match evidence.stage {
             _ if !is_healthy => Unserved::Unhealthy,
@@ -122,22 +124,15 @@ impl<'a> Service<'a> {
 
     /// Returns whether no healthy machine has the service, or is about to get it.
     pub(crate) fn has_no_healthy_machine(self) -> bool {
-        // A program that fails everywhere keeps moving, and is unchecked whenever it starts.
-        let is_promising = |entry: &CandidateStatus| {
-            entry.candidate.health.is_healthy() && !entry.candidate.failed_recently
-        };
         if self.record.holder.is_some() && self.holder.is_none() {
             // It has yet to renew with this leader, or else it is reported as a silent holder.
             return false;
         }
+
         // Drain outranks health, so a drained machine does not relieve an unhealthy one.
-        let has_undrained = self
-            .record
-            .candidates
-            .iter()
-            .any(|entry| !entry.is_drained && entry.candidate.health != Health::Unable);
-        let mut eligible = self.record.candidates.iter();
-        !eligible.any(|entry| is_promising(entry) && !(entry.is_drained && has_undrained))
+        let candidates = &self.record.candidates;
+        let has_undrained = candidates.iter().any(|entry| !entry.is_drained && has_link(entry));
+        !candidates.iter().any(|entry| is_promising(entry) && !(entry.is_drained && has_undrained))
     }
 
     /// Returns whether the service has a holder that has reported recently.
@@ -152,14 +147,15 @@ impl<'a> Service<'a> {
         if !next.candidate.health.is_healthy() {
             return Err(Obstacle::Unhealthy);
         }
-        let voters = self.status.voters.iter();
-        let mut survivors =
-            voters.filter(|voter| Some(voter.id) != holder && self.status.can_vote(voter));
+
+        let mut survivors = self
+            .status
+            .voters
+            .iter()
+            .filter(|voter| Some(voter.id) != holder && self.status.can_vote(voter));
         if survivors.clone().count() < self.status.quorum {
             return Err(Obstacle::NoQuorum);
         }
-        let may_lead =
-            |eligibility| !matches!(eligibility, Eligibility::NeverLeads | Eligibility::Drained);
         if holder == Some(self.status.node)
             && !survivors.any(|voter| may_lead(voter.priority.eligibility))
         {
@@ -216,40 +212,58 @@ impl<'a> Service<'a> {
 
     /// Returns the first address of a working holder for which a waiter gets no reply.
     pub(crate) fn unreachable_address(self) -> Option<UnreachableAddress> {
+        let holder = self.holder?;
         // A machine without a link is reported as such.
-        let has_link = |entry: &&CandidateStatus| entry.candidate.health != Health::Unable;
-        let holder = self.holder.filter(has_link)?;
+        if !has_link(holder) {
+            return None;
+        }
         // The network is not to blame for an address that the holder does not have.
         if holder.candidate.addresses.are_lapsing() {
             return None;
         }
+
         let mut held = addresses(holder);
         // A holder whose command is stopping marks the addresses that it has removed.
         held.retain(|ip| holder.candidate.addresses.unreachable().all(|removed| removed != *ip));
-        let waiters = self.record.candidates.iter().filter(|entry| entry.node != holder.node);
-        waiters.filter(has_link).find_map(|waiter| {
-            let address = waiter.candidate.addresses.unreachable().find(|ip| held.contains(ip))?;
-            Some(UnreachableAddress {
-                lock: self.record.lock.to_string(),
-                address: address.to_string(),
-                holder: holder.node.to_string(),
-                waiter: waiter.node.to_string(),
-            })
-        })
+
+        for waiter in &self.record.candidates {
+            if waiter.node == holder.node || !has_link(waiter) {
+                continue;
+            }
+            if let Some(address) =
+                waiter.candidate.addresses.unreachable().find(|ip| held.contains(ip))
+            {
+                return Some(UnreachableAddress {
+                    lock: self.record.lock.to_string(),
+                    address: address.to_string(),
+                    holder: holder.node.to_string(),
+                    waiter: waiter.node.to_string(),
+                });
+            }
+        }
+        None
     }
 
     /// Returns the first two machines that have the same position in their `--prefer` lists.
     pub(crate) fn tied_preference(self) -> Option<TiedPreference> {
         let mut claims = BTreeMap::new();
-        self.record.candidates.iter().find_map(|entry| {
-            let position = entry.candidate.preference.filter(|position| *position < UNLISTED)?;
+        for entry in &self.record.candidates {
+            let Some(position) = entry.candidate.preference else { continue };
+            if position >= UNLISTED {
+                continue;
+            }
+
             let other = *claims.entry(position).or_insert(entry.node);
-            (other != entry.node).then(|| TiedPreference {
-                lock: self.record.lock.to_string(),
-                nodes: [other.min(entry.node), other.max(entry.node)].map(|node| node.to_string()),
-                position,
-            })
-        })
+            if other != entry.node {
+                let nodes = [other.min(entry.node), other.max(entry.node)];
+                return Some(TiedPreference {
+                    lock: self.record.lock.to_string(),
+                    nodes: nodes.map(|node| node.to_string()),
+                    position,
+                });
+            }
+        }
+        None
     }
 
     /// Returns the addresses that any candidate claims.
@@ -259,15 +273,20 @@ impl<'a> Service<'a> {
 
     pub(crate) fn describe(self) -> ServiceInfo {
         let ServiceStatus { lock, holder, candidates, .. } = self.record;
-        let successor = self.successor();
+
         let mut info = ServiceInfo::default();
         info.lock = lock.to_string();
         info.holder = holder.map(|holder| holder.to_string());
         info.health = self.holder.map(|holder| holder.candidate.health.as_str().to_owned());
-        info.successor = successor.ok().map(|node| node.to_string());
-        info.failover_ms =
-            successor.ok().and_then(|_| self.failover_time()).map(|time| time.as_millis() as u64);
-        info.no_failover_reason = successor.err().map(|obstacle| obstacle.as_str().to_owned());
+
+        match self.successor() {
+            Ok(node) => {
+                info.successor = Some(node.to_string());
+                info.failover_ms = self.failover_time().map(|time| time.as_millis() as u64);
+            }
+            Err(obstacle) => info.no_failover_reason = Some(obstacle.as_str().to_owned()),
+        }
+
         info.candidates = candidates.iter().map(describe_candidate).collect();
         info.candidate_count = candidates.len();
         info.addresses =
@@ -296,6 +315,19 @@ impl Obstacle {
     }
 }
 
+fn is_promising(entry: &CandidateStatus) -> bool {
+    // A program that fails everywhere keeps moving, and is unchecked whenever it starts.
+    entry.candidate.health.is_healthy() && !entry.candidate.failed_recently
+}
+
+const fn may_lead(eligibility: Eligibility) -> bool {
+    !matches!(eligibility, Eligibility::NeverLeads | Eligibility::Drained)
+}
+
+fn has_link(entry: &CandidateStatus) -> bool {
+    entry.candidate.health != Health::Unable
+}
+
 fn has_address(entry: &CandidateStatus) -> bool {
     !entry.candidate.addresses.is_empty()
 }
@@ -321,7 +353,10 @@ fn describe_candidate(entry: &CandidateStatus) -> CandidateInfo {
     let mut info = CandidateInfo::default();
     info.node = entry.node.to_string();
     report.health.as_str().clone_into(&mut info.health);
-    info.reason = Some(report.reason.as_str().to_owned()).filter(|reason| !reason.is_empty());
+    let reason = report.reason.as_str();
+    if !reason.is_empty() {
+        info.reason = Some(reason.to_owned());
+    }
     info.failed_recently = report.failed_recently;
     info.drained = entry.is_drained;
     info.preference = report.preference;
@@ -330,24 +365,32 @@ fn describe_candidate(entry: &CandidateStatus) -> CandidateInfo {
     info
 }
 
+/// Parses a candidate's health. A later release may send a name that this one does not know.
+fn parse_health(name: &str) -> Option<Health> {
+    [Health::Unchecked, Health::Passing, Health::Failing, Health::Unable]
+        .into_iter()
+        .find(|health| health.as_str() == name)
+}
+
 /// Returns whether a candidate passes its check, or has none.
 pub(crate) fn is_healthy_name(health: &str) -> bool {
-    health == Health::Passing.as_str() || health == Health::Unchecked.as_str()
+    parse_health(health).is_some_and(Health::is_healthy)
 }
 
 /// Describes what is wrong with a candidate as a clause, for example `b is drained`.
 pub(crate) fn candidate_fault(candidate: &CandidateInfo) -> Option<String> {
     let CandidateInfo { node, health, reason, .. } = candidate;
-    let state = if health == Health::Unable.as_str() {
-        "cannot hold it"
-    } else if !is_healthy_name(health) {
-        "is unhealthy"
-    } else if candidate.failed_recently {
-        "failed recently"
-    } else {
-        return candidate.drained.then(|| format!("{node} is drained"));
+    let state = match parse_health(health) {
+        Some(Health::Unable) => "cannot hold it",
+        Some(Health::Failing) | None => "is unhealthy",
+        _ if candidate.failed_recently => "failed recently",
+        _ if candidate.drained => return Some(format!("{node} is drained")),
+        Some(Health::Passing | Health::Unchecked) => return None,
     };
-    // Backticks mark commands in our own text, and the reason is a peer's.
-    let reason = reason.as_ref().map(|reason| format!(" ({})", reason.replace('`', "'")));
-    Some(format!("{node} {state}{}", reason.unwrap_or_default()))
+
+    Some(match reason {
+        // Backticks mark commands in our own text, and the reason is a peer's.
+        Some(reason) => format!("{node} {state} ({})", reason.replace('`', "'")),
+        None => format!("{node} {state}"),
+    })
 }

@@ -167,22 +167,24 @@ impl Summary {
     }
 
     fn update_durations(&mut self, update: impl Fn(&mut f64, Trend)) {
-        let rise = |seconds: &mut f64| update(seconds, Trend::Rising);
         for voter in self.voters.values_mut() {
-            voter
-                .unacknowledged_seconds
-                .iter_mut()
-                .chain(&mut voter.lagging_seconds)
-                .for_each(rise);
+            if let Some(seconds) = &mut voter.unacknowledged_seconds {
+                update(seconds, Trend::Rising);
+            }
+            if let Some(seconds) = &mut voter.lagging_seconds {
+                update(seconds, Trend::Rising);
+            }
         }
         if let Some(stall) = &mut self.commit_stall {
-            rise(&mut stall.seconds);
+            update(&mut stall.seconds, Trend::Rising);
         }
+
         if let Some(work) = &mut self.work {
-            for seconds in
-                [&mut work.running_seconds, &mut work.unserved_seconds].into_iter().flatten()
-            {
-                rise(seconds);
+            if let Some(seconds) = &mut work.running_seconds {
+                update(seconds, Trend::Rising);
+            }
+            if let Some(seconds) = &mut work.unserved_seconds {
+                update(seconds, Trend::Rising);
             }
         }
 
@@ -191,13 +193,16 @@ impl Summary {
             update(&mut quarantine.seconds_left, Trend::Falling);
         }
         for outage in &mut table.services.outages {
-            rise(&mut outage.seconds);
+            update(&mut outage.seconds, Trend::Rising);
         }
         for held in &mut table.locks {
-            rise(&mut held.since_seconds);
-            held.silent_seconds.iter_mut().for_each(rise);
-            let trend = if held.silent_seconds.is_some() { Trend::Falling } else { Trend::Renewed };
-            update(&mut held.seconds_left, trend);
+            update(&mut held.since_seconds, Trend::Rising);
+            if let Some(seconds) = &mut held.silent_seconds {
+                update(seconds, Trend::Rising);
+                update(&mut held.seconds_left, Trend::Falling);
+            } else {
+                update(&mut held.seconds_left, Trend::Renewed);
+            }
         }
     }
 }

@@ -123,8 +123,8 @@ fn find_end(leadership: &mut Period, accounts: &[Account<'_>], next_since: Optio
         let is_premature =
             is_followed || period.until_unix_ms.saturating_add(MAX_LAG_MS) < last_seen;
         if is_leaders_own || !is_premature {
-            endings
-                .push(((is_leaders_own, ending.cause != OBSERVED, period.until_unix_ms), period));
+            let rank = (is_leaders_own, ending.cause != OBSERVED, period.until_unix_ms);
+            endings.push((rank, period));
         }
     }
 

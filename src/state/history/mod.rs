@@ -192,14 +192,17 @@ fn leadership(won: &PastElection, clock: WallClock) -> Period {
         voters: won.votes.len(),
         duration_seconds: won.took.as_secs_f64(),
     };
+    let until = match won.ended {
+        Some((at, _)) => won.lapsed_at.unwrap_or(at),
+        None => clock.now,
+    };
 
     Period {
         state: PeriodState::Led,
         leader_id: won.winner.map(|winner| winner.to_string()),
         term: Some(won.term),
         since_unix_ms: clock.unix_ms(won.started_at + won.took),
-        until_unix_ms: clock
-            .unix_ms(won.ended.map_or(clock.now, |(at, _)| won.lapsed_at.unwrap_or(at))),
+        until_unix_ms: clock.unix_ms(until),
         is_current: won.ended.is_none(),
         election: (won.cause.code != OBSERVED).then_some(election),
         ended: won.ended.map(|(_, reason)| Ending {
