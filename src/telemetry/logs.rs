@@ -53,12 +53,14 @@ pub enum Error {
 /// up.
 pub fn init(format: Format) -> Result<FlushGuard, Error> {
     use tracing_subscriber::util::SubscriberInitExt;
+
     let filter = std::env::var_os(FILTER_VARIABLE).unwrap_or_default();
     let filter = filter.to_string_lossy();
     let queue = LogQueue::spawn(io::stderr()).map_err(Error::Thread)?;
     subscriber(format, &filter, Arc::clone(&queue))?
         .try_init()
         .map_err(Error::AlreadyInitialized)?;
+
     // The default hook writes directly to standard error, where a stuck reader would block the
     // panicking thread.
     std::panic::set_hook(Box::new(|panic| {
@@ -91,12 +93,14 @@ fn parse_filter(text: &str) -> Result<Targets, String> {
         };
         parts.push((module, level));
     }
+
     let default = parts.iter().rfind(|(module, _)| module.is_none()).map(|(_, level)| *level);
-    let default = default.or(parts.is_empty().then_some(LevelFilter::INFO));
+    let is_empty = parts.is_empty();
     let modules = parts.into_iter().filter_map(|(module, level)| Some((module?, level)));
     let filter = Targets::new().with_targets(modules);
     Ok(match default {
         Some(level) => filter.with_default(level),
+        None if is_empty => filter.with_default(LevelFilter::INFO),
         None => filter,
     })
 }
@@ -119,9 +123,13 @@ fn subscriber(format: Format, filter: &str, queue: Arc<LogQueue>) -> Result<Subs
 /// explicit directives override them.
 fn with_protocol_directives(filter: &str) -> String {
     let (binary_target, protocol_target) = LOG_TARGET;
-    let suffixes =
-        filter.split(',').filter_map(|directive| directive.trim().strip_prefix(binary_target));
-    suffixes.map(|rest| format!("{protocol_target}{rest},")).collect::<String>() + filter
+    let mut copies = String::new();
+    for directive in filter.split(',') {
+        if let Some(rest) = directive.trim().strip_prefix(binary_target) {
+            copies += &format!("{protocol_target}{rest},");
+        }
+    }
+    copies + filter
 }
 
 #[cfg(test)]

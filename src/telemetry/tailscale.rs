@@ -24,8 +24,9 @@ impl TailscaleHealth {
     /// Returns the expiry time of the node key if that is within the next two weeks.
     #[must_use]
     pub fn expires_soon(&self, now: SystemTime) -> Option<SystemTime> {
-        let is_soon = |left| left <= EXPIRY_NOTICE;
-        self.key_expires.filter(|expiry| expiry.duration_since(now).is_ok_and(is_soon))
+        let expiry = self.key_expires?;
+        let left = expiry.duration_since(now).ok()?;
+        (left <= EXPIRY_NOTICE).then_some(expiry)
     }
 }
 

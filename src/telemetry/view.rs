@@ -100,7 +100,7 @@ impl<'a> View<'a> {
     /// Returns the lock table if this node leads and has recovered it.
     #[must_use]
     pub fn lock_table(&self) -> Option<&'a LockTableStatus> {
-        self.status.lock_table.as_ref().filter(|_| self.is_leader)
+        if self.is_leader { self.status.lock_table.as_ref() } else { None }
     }
 
     /// Returns the highest cluster term known to this node.
@@ -197,9 +197,14 @@ impl<'a> View<'a> {
         for leader in self.status.voters.iter().filter_map(|voter| self.leader_reported_by(voter)) {
             *counts.entry(leader).or_default() += 1;
         }
-        counts.into_iter().fold(Agreement::default(), |best, (leader, voters)| {
-            if voters > best.voters { Agreement { leader: Some(leader), voters } } else { best }
-        })
+
+        let mut best = Agreement::default();
+        for (leader, voters) in counts {
+            if voters > best.voters {
+                best = Agreement { leader: Some(leader), voters };
+            }
+        }
+        best
     }
 
     /// Returns the node on which to run `voters rescue`, the command that recovers from permanent
@@ -208,28 +213,39 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn rescue(&self) -> Option<(NodeId, Vec<NodeId>)> {
         let status = self.status;
-        let survives = |voter: &&VoterStatus| {
-            (voter.is_self || self.is_reachable(voter.id))
-                && voter.problem != Some(VoteProblem::LostStore)
-        };
-        let survivors: Vec<&VoterStatus> = status.voters.iter().filter(survives).collect();
+        let (survivors, lost_voters): (Vec<&VoterStatus>, Vec<&VoterStatus>) =
+            status.voters.iter().partition(|voter| self.has_survived(voter));
         if self.leader.is_some() || survivors.len() >= status.quorum {
             return None;
         }
+
         let best_voter =
             survivors.iter().max_by_key(|voter| (!self.is_witness(voter.id), voter.is_self))?.id;
-        let non_voter = || {
-            let others = status.members.iter().map(|member| member.id);
-            let mut nodes = status.standbys.iter().copied().chain([status.node]).chain(others);
-            nodes.find(|&id| self.voter(id).is_none() && self.health_of(id).is_reachable())
+        let run_on = if self.is_witness(best_voter) {
+            self.reachable_non_voter().unwrap_or(best_voter)
+        } else {
+            best_voter
         };
-        let run_on = self.is_witness(best_voter).then(non_voter).flatten().unwrap_or(best_voter);
+
         // An unreachable observer may have become a voter without this node's knowledge.
         let members =
             status.members.iter().map(|member| member.id).filter(|&id| !self.is_reachable(id));
-        let voters = status.voters.iter().filter(|voter| !survives(voter)).map(|voter| voter.id);
+        let voters = lost_voters.iter().map(|voter| voter.id);
         let lost: BTreeSet<NodeId> = voters.chain(members).collect();
         Some((run_on, lost.into_iter().collect()))
+    }
+
+    fn has_survived(&self, voter: &VoterStatus) -> bool {
+        (voter.is_self || self.is_reachable(voter.id))
+            && voter.problem != Some(VoteProblem::LostStore)
+    }
+
+    /// Returns a reachable node that is not a voter, preferring a standby and then this node.
+    fn reachable_non_voter(&self) -> Option<NodeId> {
+        let status = self.status;
+        let others = status.members.iter().map(|member| member.id);
+        let mut nodes = status.standbys.iter().copied().chain([status.node]).chain(others);
+        nodes.find(|&id| self.voter(id).is_none() && self.health_of(id).is_reachable())
     }
 
     /// Returns whether `id` is a voter that is configured never to lead.
@@ -270,17 +286,19 @@ impl<'a> View<'a> {
     /// Returns the leader if it is suspected but its lease has not expired yet.
     #[must_use]
     pub fn lost_leader(&self) -> Option<LeaderHint> {
-        let is_lost =
-            |leader: &LeaderHint| self.status.leader_suspected && self.leader == Some(leader.id);
-        self.status.follows.filter(is_lost)
+        if !self.status.leader_suspected {
+            return None;
+        }
+        self.status.follows.filter(|leader| self.leader == Some(leader.id))
     }
 
     /// Returns the highest-ranked eligible voter other than `id`.
     #[must_use]
     pub fn top_voter_except(&self, id: NodeId) -> Option<NodeId> {
-        let others = self.status.voters.iter().filter(|voter| voter.id != id);
-        others
-            .filter(|voter| self.may_lead(voter.id))
+        self.status
+            .voters
+            .iter()
+            .filter(|voter| voter.id != id && self.may_lead(voter.id))
             .min_by_key(|voter| voter.rank)
             .map(|voter| voter.id)
     }
@@ -288,8 +306,8 @@ impl<'a> View<'a> {
     /// Returns whether a node is a reachable voter that is eligible to lead.
     #[must_use]
     pub fn may_lead(&self, id: NodeId) -> bool {
-        let is_eligible = |voter: &VoterStatus| !voter.priority.eligibility.is_excluded();
-        self.voter(id).is_some_and(is_eligible) && self.is_reachable(id)
+        let Some(voter) = self.voter(id) else { return false };
+        !voter.priority.eligibility.is_excluded() && self.is_reachable(id)
     }
 
     /// Returns a node's role as seen from this node.

@@ -5,13 +5,13 @@
 //! decision.
 
 use ringrift_client::api::Reasons;
-use ringrift_wire::{Eligibility, Priority};
+use ringrift_wire::{Eligibility, NodeId};
 
 use super::view::View;
 use ringrift_proto::election::LossCause;
 use ringrift_proto::node::status::{Preemption, PreemptionBlock, VoterStatus};
 use ringrift_proto::node::why_ineligible;
-use ringrift_proto::time::{Instant, format_duration};
+use ringrift_proto::time::format_duration;
 
 impl View<'_> {
     /// Returns the three explanations, with `None` for those that do not apply. Only the leader can
@@ -26,7 +26,7 @@ impl View<'_> {
     }
 
     fn why_not_leading(&self) -> String {
-        let (status, now) = (self.status, self.now);
+        let Self { status, now, .. } = *self;
         if status.removed {
             return format!(
                 "an operator removed {0} from the voters; `ringrift-p2p voters add {0}` adds it back",
@@ -41,40 +41,53 @@ impl View<'_> {
                     the voters and their standbys"
                 .to_owned();
         };
+
         let id = local_voter.id;
-        let time_until = |until: Instant| format_duration(now.until(until));
         let store_problem = status.election.store_problem.as_deref();
-        let ineligible = status.election.ineligible;
-        let reason =
-            ineligible.and_then(|why| why_ineligible(why, id.as_str(), now, store_problem));
-        if let Some(reason) = reason {
+        if let Some(why) = status.election.ineligible
+            && let Some(reason) = why_ineligible(why, id.as_str(), now, store_problem)
+        {
             return reason;
         }
+
         let Some(leader) = self.leader else {
-            // `status --why` matches this prefix.
+            // `status --why` omits this answer, because it quotes the previous one.
             return format!("there is no leader: {}", status.no_leader_reason);
         };
+        self.why_following(leader, local_voter)
+    }
+
+    /// Explains why an eligible voter does not take over from `leader`.
+    fn why_following(&self, leader: NodeId, local_voter: &VoterStatus) -> String {
+        let Self { status, now, .. } = *self;
+        let id = local_voter.id;
         let leader_clause = format!("{leader} is the leader in term {}", self.term());
         if self.lost_leader().is_some() {
             return format!(
                 "{leader_clause}, but is not responding; no other voter can take over until its lease has expired"
             );
         }
-        if let Some(next) = status.election.next_leader.filter(|next| next.id == id) {
-            let when = match next.at.filter(|at| now < *at) {
-                Some(at) => format!("takes over in {}", time_until(at)),
-                None => "is about to take over".to_owned(),
+
+        if let Some(next) = status.election.next_leader
+            && next.id == id
+        {
+            let when = match next.at {
+                Some(at) if now < at => format!("takes over in {}", format_duration(now.until(at))),
+                _ => "is about to take over".to_owned(),
             };
             return format!("{leader_clause}; {id} has a higher priority and {when}");
         }
-        if let Some(until) = status.election.blocked_until.filter(|until| now < *until) {
-            let left = time_until(until);
+        if let Some(until) = status.election.blocked_until
+            && now < until
+        {
+            let left = format_duration(now.until(until));
             let cause = self.cooldown_cause().map(|cause| format!(" because {cause}"));
             return format!(
                 "{leader_clause}; {id} ranks last for another {left}. It stepped down{}",
                 cause.unwrap_or_default()
             );
         }
+
         let leader_voter = self.voter(leader);
         // Such a leader hands over regardless of `election.failback`.
         let handover_cause = match leader_voter.map(|voter| voter.priority.eligibility) {
@@ -87,6 +100,7 @@ impl View<'_> {
                 "{leader_clause}; it is {cause}, and transfers leadership as soon as another voter is ready"
             );
         }
+
         match leader_voter.filter(|voter| voter.rank < local_voter.rank) {
             Some(leader_voter) => format!(
                 "{leader_clause} and has a higher priority: rank {} of {}, while {id} has rank {} ({})",
@@ -111,16 +125,22 @@ impl View<'_> {
 
     /// Returns the cause of the step-down for which this voter ranks last.
     fn cooldown_cause(&self) -> Option<LossCause> {
-        let history = self.status.election.history.iter();
-        history.filter(|past| past.winner == Some(self.status.node)).find_map(|past| {
-            let (_, reason) = past.ended?;
-            let mut causes = LossCause::ALL.into_iter();
-            causes.find(|cause| cause.reason() == reason && cause.consequences().ranks_last)
-        })
+        for past in &self.status.election.history {
+            if past.winner != Some(self.status.node) {
+                continue;
+            }
+            let Some((_, reason)) = past.ended else { continue };
+            for cause in LossCause::ALL {
+                if cause.reason() == reason && cause.consequences().ranks_last {
+                    return Some(cause);
+                }
+            }
+        }
+        None
     }
 
     fn why_no_preemption(&self) -> String {
-        let (status, now) = (self.status, self.now);
+        let Self { status, now, .. } = *self;
         if status.drained {
             return format!(
                 "{} is drained, but remains the leader until another voter is ready",
@@ -133,22 +153,38 @@ impl View<'_> {
                 status.node
             );
         }
+
         if self.voter(status.node).is_some_and(|voter| !is_healthy(voter)) {
-            let is_successor = |voter: &VoterStatus| self.may_lead(voter.id) && is_healthy(voter);
-            let outlook = if status.voters.iter().any(is_successor) {
+            let has_successor =
+                status.voters.iter().any(|voter| self.may_lead(voter.id) && is_healthy(voter));
+            let outlook = if has_successor {
                 "and transfers leadership as soon as a healthy voter is ready"
             } else {
                 "but remains the leader because no reachable voter is both healthy and eligible to lead"
             };
             return format!("{} is unhealthy, {outlook}", status.node);
         }
+
         if !status.election.failback {
             return "`election.failback` is off, so a healthy leader is never preempted".to_owned();
         }
         let Some(Preemption { candidate, blocked_by, until }) = status.election.preemption else {
             return format!("no reachable voter has a higher priority than {}", status.node);
         };
-        let obstacle = match blocked_by {
+
+        let obstacle = self.describe_obstacle(candidate, blocked_by);
+        let outlook = match until {
+            Some(until) if now < until => {
+                format!("; it takes over in {}", format_duration(now.until(until)))
+            }
+            _ => String::new(),
+        };
+        format!("{candidate} has a higher priority, {obstacle}{outlook}")
+    }
+
+    /// Describes what keeps `candidate` from preempting this leader, as a clause.
+    fn describe_obstacle(&self, candidate: NodeId, blocked_by: PreemptionBlock) -> String {
+        match blocked_by {
             PreemptionBlock::Unreachable => "but is not responding".to_owned(),
             PreemptionBlock::Heartbeats(missing) => {
                 format!("but must first acknowledge {missing} more consecutive heartbeats")
@@ -158,7 +194,7 @@ impl View<'_> {
             }
             PreemptionBlock::LeaderTooNew => format!(
                 "but {} has not been the leader for long enough (election.preempt_delay)",
-                status.node
+                self.status.node
             ),
             PreemptionBlock::RateLimited => {
                 "but the last preemption was too recent (election.preempt_min_interval, extended \
@@ -175,10 +211,7 @@ impl View<'_> {
                 "but started or stepped down less than ten minutes ago".to_owned()
             }
             PreemptionBlock::InProgress => "and the leadership transfer is in progress".to_owned(),
-        };
-        let left = until.map(|until| now.until(until)).filter(|left| !left.is_zero());
-        let left = left.map(|left| format!("; it takes over in {}", format_duration(left)));
-        format!("{candidate} has a higher priority, {obstacle}{}", left.unwrap_or_default())
+        }
     }
 }
 
@@ -188,7 +221,9 @@ fn is_healthy(voter: &VoterStatus) -> bool {
 
 /// Explains why `lower` ranks below `higher`, by the first criterion of the ranking that differs.
 fn explain_rank(higher: &VoterStatus, lower: &VoterStatus) -> String {
-    let (higher_priority, lower_priority): (Priority, Priority) = (higher.priority, lower.priority);
+    let higher_priority = higher.priority;
+    let lower_priority = lower.priority;
+
     if higher_priority.eligibility.is_excluded() != lower_priority.eligibility.is_excluded() {
         match lower_priority.eligibility {
             Eligibility::Drained => "it is drained",
@@ -218,6 +253,7 @@ mod tests {
     use super::super::fixtures::{self, NOW, VOTERS, id};
     use super::*;
     use ringrift_proto::node::Status;
+    use ringrift_wire::Priority;
 
     fn priority<'a>(status: &'a mut Status, name: &str) -> &'a mut Priority {
         &mut status.voters.iter_mut().find(|voter| voter.id == id(name)).unwrap().priority

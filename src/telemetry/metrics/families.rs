@@ -7,6 +7,7 @@ use core::time::Duration;
 use prometheus::proto::MetricType;
 use ringrift_client::api::ServiceInfo;
 use ringrift_wire::NodeId;
+use std::collections::BTreeSet;
 
 use super::instruments::{AtomicValue, IntoSamples, Sample, SampleValue, samples_by_label};
 use super::{Metrics, jobs, process, services};
@@ -79,14 +80,18 @@ pub(crate) struct Scrape<'a> {
 impl Scrape<'_> {
     /// Returns the leader's 1-based index among the voters, or 0 if there is no leader.
     fn leader_index(&self) -> usize {
-        let is_leader = |id| self.view.leader == Some(id);
-        self.status.voters.iter().position(|voter| is_leader(voter.id)).map_or(0, |index| index + 1)
+        match self.status.voters.iter().position(|voter| self.view.leader == Some(voter.id)) {
+            Some(index) => index + 1,
+            None => 0,
+        }
     }
 
     fn elections(&self) -> Vec<Sample> {
-        let elections = self.metrics.elections.iter();
-        elections
-            .map(|(outcome, histogram)| histogram.sample(&[self.status.node.as_str(), outcome]))
+        let node = self.status.node.as_str();
+        self.metrics
+            .elections
+            .iter()
+            .map(|(outcome, histogram)| histogram.sample(&[node, outcome.as_str()]))
             .collect()
     }
 
@@ -96,20 +101,25 @@ impl Scrape<'_> {
     }
 
     fn hosts(&self) -> Vec<Sample> {
-        let view = self.view;
-        let host = |&id: &NodeId| {
-            let labels = [id.as_str(), view.role_of(id).into_str()];
-            Sample::new(&labels, view.is_reachable(id))
-        };
-        self.labelled_nodes().iter().map(host).collect()
+        let mut samples = Vec::new();
+        for id in self.labelled_nodes() {
+            let labels = [id.as_str(), self.view.role_of(id).into_str()];
+            samples.push(Sample::new(&labels, self.view.is_reachable(id)));
+        }
+        samples
     }
 
     /// Returns the nodes that get their own series: the voters, and the configured hosts that have
     /// not been removed.
-    fn labelled_nodes(&self) -> std::collections::BTreeSet<NodeId> {
+    fn labelled_nodes(&self) -> BTreeSet<NodeId> {
         let status = self.status;
-        let is_member = |id: &NodeId| *id == status.node || status.member(*id).is_some();
-        self.metrics.hosts.iter().copied().filter(is_member).chain(status.voter_set.ids()).collect()
+        let mut nodes = BTreeSet::from_iter(status.voter_set.ids());
+        for &id in &self.metrics.hosts {
+            if id == status.node || status.member(id).is_some() {
+                nodes.insert(id);
+            }
+        }
+        nodes
     }
 
     /// Returns a sample for each labelled peer. A peer that has never been seen gets 0.
@@ -118,13 +128,15 @@ impl Scrape<'_> {
         extra_labels: &[&str],
         value: impl Fn(&MemberStatus) -> N,
     ) -> Vec<Sample> {
-        let nodes = self.labelled_nodes();
-        let others = nodes.iter().filter(|&&id| id != self.status.node);
-        let sample = |id: &NodeId| {
-            let value = self.status.member(*id).map(&value).unwrap_or_default();
-            Sample::new(&[&[id.as_str()], extra_labels].concat(), value)
-        };
-        others.map(sample).collect()
+        let mut samples = Vec::new();
+        for id in self.labelled_nodes() {
+            if id == self.status.node {
+                continue;
+            }
+            let value = self.status.member(id).map(&value).unwrap_or_default();
+            samples.push(Sample::new(&[&[id.as_str()], extra_labels].concat(), value));
+        }
+        samples
     }
 
     /// Like [`Self::peers`], with the `transport` label added.

@@ -63,23 +63,26 @@ impl Histogram {
 
     pub fn observe(&self, duration: Duration) {
         let seconds = duration.as_secs_f64();
-        self.buckets
-            .iter()
-            .filter(|(bound, _)| seconds <= *bound)
-            .for_each(|(_, count)| count.add(1));
+        for (bound, count) in &self.buckets {
+            if seconds <= *bound {
+                count.add(1);
+            }
+        }
         self.total.add(1);
         self.sum_nanos.add(nanos_u64(duration));
     }
 
     pub(crate) fn sample(&self, labels: &[&str]) -> Sample {
-        let mut metric = proto::Histogram::default();
-        let bucket = |(bound, count): &(f64, AtomicValue)| {
+        let mut buckets = Vec::with_capacity(self.buckets.len());
+        for (bound, count) in &self.buckets {
             let mut bucket = proto::Bucket::default();
             bucket.set_upper_bound(*bound);
             bucket.set_cumulative_count(count.get());
-            bucket
-        };
-        metric.set_bucket(self.buckets.iter().map(bucket).collect());
+            buckets.push(bucket);
+        }
+
+        let mut metric = proto::Histogram::default();
+        metric.set_bucket(buckets);
         metric.set_sample_count(self.total.get());
         metric.set_sample_sum(self.sum_nanos.get() as f64 / 1e9);
         Sample { histogram: Some(metric), ..Sample::new(labels, 0.0) }
@@ -175,7 +178,10 @@ impl<N: SampleValue> IntoSamples for N {
 /// `None` yields no sample.
 impl IntoSamples for Option<f64> {
     fn samples(self) -> Vec<Sample> {
-        self.into_iter().flat_map(IntoSamples::samples).collect()
+        match self {
+            Some(value) => value.samples(),
+            None => Vec::new(),
+        }
     }
 }
 

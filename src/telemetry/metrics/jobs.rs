@@ -11,20 +11,26 @@ pub(super) fn samples<N: SampleValue>(
     view: &View<'_>,
     value: impl Fn(&Job) -> Option<N>,
 ) -> Vec<Sample> {
-    let jobs = view.lock_table().into_iter().flat_map(|table| table.jobs.iter());
-    jobs.filter_map(|(key, job)| {
-        Some(Sample::new(&[key.lock.as_str(), key.user.as_str()], value(job)?))
-    })
-    .collect()
+    let Some(table) = view.lock_table() else { return Vec::new() };
+    let mut samples = Vec::new();
+    for (key, job) in table.jobs.iter() {
+        if let Some(value) = value(job) {
+            samples.push(Sample::new(&[key.lock.as_str(), key.user.as_str()], value));
+        }
+    }
+    samples
 }
 
 pub(super) fn outcomes(view: &View<'_>) -> Vec<Sample> {
-    let jobs = view.lock_table().into_iter().flat_map(|table| table.jobs.iter());
-    jobs.filter_map(|(key, job)| {
-        let outcome = job.runs.last()?.outcome.as_str();
-        Some(Sample::new(&[key.lock.as_str(), key.user.as_str(), outcome], true))
-    })
-    .collect()
+    let Some(table) = view.lock_table() else { return Vec::new() };
+    let mut samples = Vec::new();
+    for (key, job) in table.jobs.iter() {
+        if let Some(run) = job.runs.last() {
+            let labels = [key.lock.as_str(), key.user.as_str(), run.outcome.as_str()];
+            samples.push(Sample::new(&labels, true));
+        }
+    }
+    samples
 }
 
 /// Returns the latest run whose command exited on its own.

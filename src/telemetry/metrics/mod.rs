@@ -20,7 +20,7 @@ use core::sync::atomic::Ordering::Relaxed;
 use core::time::Duration;
 use prometheus::TextEncoder;
 pub use prometheus::proto::MetricType;
-use prometheus::proto::{LabelPair, MetricFamily};
+use prometheus::proto::{LabelPair, Metric, MetricFamily};
 use ringrift_client::api::ServiceInfo;
 use ringrift_wire::{DecodeError, Kind, NodeId};
 use std::sync::Arc;
@@ -57,11 +57,31 @@ pub struct Metrics {
     hosts: Vec<NodeId>,
     log: Option<Arc<LogQueue>>,
     /// The durations of this node's own campaigns, by outcome.
-    elections: [(&'static str, Histogram); 3],
+    elections: [(CampaignOutcome, Histogram); 3],
     /// When the current campaign began, in nanoseconds of the boot clock; 0 if there is none.
     campaigning_since: AtomicU64,
     votes_refused: CounterVec<1>,
     transfers: CounterVec<2>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CampaignOutcome {
+    Won,
+    Lost,
+    /// Another node became leader during the campaign.
+    Adopted,
+}
+
+impl CampaignOutcome {
+    const ALL: [Self; 3] = [Self::Won, Self::Lost, Self::Adopted];
+
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Won => "won",
+            Self::Lost => "lost",
+            Self::Adopted => "adopted",
+        }
+    }
 }
 
 /// Datagram and byte counts, by kind.
@@ -73,8 +93,8 @@ pub struct Traffic {
 
 impl Traffic {
     fn new() -> Self {
-        let zeroed = || CounterVec::new(Kind::ALL.map(|kind| [kind.as_str()]));
-        Self { datagrams: zeroed(), bytes: zeroed() }
+        let labels = Kind::ALL.map(|kind| [kind.as_str()]);
+        Self { datagrams: CounterVec::new(labels), bytes: CounterVec::new(labels) }
     }
 
     pub fn count(&self, kind: Kind, bytes: usize) {
@@ -112,6 +132,7 @@ impl Metrics {
             .flat_map(|cause| outcomes.map(|outcome| [cause.as_str(), outcome]));
         let rejections =
             DecodeError::ALL.map(|error| error.as_str()).into_iter().chain([Self::NETWORK_CHECK]);
+
         Self {
             totals: Totals::default(),
             sent: Traffic::new(),
@@ -122,8 +143,7 @@ impl Metrics {
             node,
             hosts: config.hosts.keys().copied().collect(),
             log,
-            // "adopted" means that another node became leader during the campaign.
-            elections: ["won", "lost", "adopted"]
+            elections: CampaignOutcome::ALL
                 .map(|outcome| (outcome, Histogram::new(ELECTION_BUCKETS))),
             campaigning_since: AtomicU64::new(0),
             votes_refused: CounterVec::new(REFUSALS.map(|reason| [reason])),
@@ -141,6 +161,7 @@ impl Metrics {
             }
             _ => return,
         };
+
         match event {
             Event::CampaignStarted { .. } => {
                 // A pre-vote that follows a failed one continues the same campaign.
@@ -149,11 +170,11 @@ impl Metrics {
             }
             Event::LeadershipGained { took, .. } => {
                 self.campaigning_since.store(0, Relaxed);
-                self.election_ended("won", *took);
+                self.election_ended(CampaignOutcome::Won, *took);
             }
-            Event::ElectionLost { .. } => self.campaign_ended(now, "lost"),
+            Event::ElectionLost { .. } => self.campaign_ended(now, CampaignOutcome::Lost),
             Event::LeaderChanged { leader: Some(leader), .. } if *leader != self.node => {
-                self.campaign_ended(now, "adopted");
+                self.campaign_ended(now, CampaignOutcome::Adopted);
             }
             Event::VoteGranted { .. } => self.totals.votes_granted.add(1),
             Event::VoteRefused { why, .. } => {
@@ -166,14 +187,14 @@ impl Metrics {
         }
     }
 
-    fn campaign_ended(&self, now: Instant, outcome: &str) {
+    fn campaign_ended(&self, now: Instant, outcome: CampaignOutcome) {
         let since = self.campaigning_since.swap(0, Relaxed);
         if since > 0 {
             self.election_ended(outcome, now.since(Instant::from_nanos(since)));
         }
     }
 
-    fn election_ended(&self, outcome: &str, took: Duration) {
+    fn election_ended(&self, outcome: CampaignOutcome, took: Duration) {
         if let Some((_, histogram)) = self.elections.iter().find(|(label, _)| *label == outcome) {
             histogram.observe(took);
         }
@@ -199,6 +220,7 @@ impl Metrics {
             is_takeover_pending,
             process: process::ProcStatus::now(),
         };
+
         let current = FAMILIES.iter().map(|family| {
             build_family(
                 family.name,
@@ -210,6 +232,7 @@ impl Metrics {
         });
         let mut families: Vec<MetricFamily> =
             current.chain(compat::telemetry::families(&scrape)).collect();
+
         // The encoder rejects empty families, which occur when the kernel does not provide a value.
         families.retain(|family| !family.get_metric().is_empty());
         TextEncoder::new().encode_to_string(&families).unwrap_or_else(|error| {
@@ -226,25 +249,28 @@ pub(crate) fn build_family(
     labels: &[&str],
     samples: Vec<Sample>,
 ) -> MetricFamily {
-    let metric = |sample: Sample| {
-        let values = sample.labels.iter().map(String::as_str);
-        let mut pairs: Vec<(&str, &str)> = labels.iter().copied().zip(values).collect();
-        compat::telemetry::add_labels(name, &mut pairs);
-        let pairs = pairs.into_iter().map(|(label, value)| {
-            let mut pair = LabelPair::default();
-            pair.set_name(label.to_owned());
-            pair.set_value(value.to_owned());
-            pair
-        });
-        let pairs = pairs.collect();
-        sample.metric(kind, pairs)
-    };
+    let metrics = samples.into_iter().map(|sample| build_metric(name, kind, labels, sample));
     let mut family = MetricFamily::default();
     family.set_name(name.to_owned());
     family.set_help(help.to_owned());
     family.set_field_type(kind);
-    family.set_metric(samples.into_iter().map(metric).collect());
+    family.set_metric(metrics.collect());
     family
+}
+
+fn build_metric(name: &str, kind: MetricType, labels: &[&str], sample: Sample) -> Metric {
+    let values = sample.labels.iter().map(String::as_str);
+    let mut labels: Vec<(&str, &str)> = labels.iter().copied().zip(values).collect();
+    compat::telemetry::add_labels(name, &mut labels);
+
+    let mut pairs = Vec::with_capacity(labels.len());
+    for (label, value) in labels {
+        let mut pair = LabelPair::default();
+        pair.set_name(label.to_owned());
+        pair.set_value(value.to_owned());
+        pairs.push(pair);
+    }
+    sample.metric(kind, pairs)
 }
 
 #[cfg(test)]

@@ -14,9 +14,12 @@ fn named(services: &[ServiceInfo]) -> impl Iterator<Item = (LockName, &ServiceIn
 }
 
 pub(super) fn healthy(services: &[ServiceInfo]) -> Vec<Sample> {
-    let healthy = [Health::Passing, Health::Unchecked].map(|health| Some(health.as_str()));
-    let is_healthy = |service: &ServiceInfo| healthy.contains(&service.health.as_deref());
     samples_by_label(named(services).map(|(lock, service)| (lock, is_healthy(service))))
+}
+
+fn is_healthy(service: &ServiceInfo) -> bool {
+    let Some(health) = &service.health else { return false };
+    health == Health::Passing.as_str() || health == Health::Unchecked.as_str()
 }
 
 pub(super) fn can_fail_over(services: &[ServiceInfo]) -> Vec<Sample> {
@@ -24,11 +27,15 @@ pub(super) fn can_fail_over(services: &[ServiceInfo]) -> Vec<Sample> {
 }
 
 pub(super) fn holders(services: &[ServiceInfo]) -> Vec<Sample> {
-    let sample = |(lock, service): (LockName, &ServiceInfo)| {
-        let holder: NodeId = service.holder.as_ref()?.parse().ok()?;
-        Some(Sample::new(&[lock.as_str(), holder.as_str()], true))
-    };
-    named(services).filter_map(sample).collect()
+    let mut samples = Vec::new();
+    for (lock, service) in named(services) {
+        if let Some(holder) = &service.holder
+            && let Ok(holder) = holder.parse::<NodeId>()
+        {
+            samples.push(Sample::new(&[lock.as_str(), holder.as_str()], true));
+        }
+    }
+    samples
 }
 
 pub(super) fn addresses(services: &[ServiceInfo]) -> Vec<Sample> {
