@@ -22,19 +22,21 @@ struct Window {
 
 impl JoinLimiter {
     pub(super) fn is_blocked(&self, minute: u64, source: IpAddr) -> bool {
-        *self.window(minute).failures.entry(source).or_default() >= MAX_FAILURES
+        let window = self.window();
+        window.minute == minute
+            && window.failures.get(&source).is_some_and(|&count| count >= MAX_FAILURES)
     }
 
     pub(super) fn record_failure(&self, minute: u64, source: IpAddr) {
-        *self.window(minute).failures.entry(source).or_default() += 1;
-    }
-
-    fn window(&self, minute: u64) -> MutexGuard<'_, Window> {
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.window();
         if window.minute != minute || window.failures.len() >= MAX_ADDRESSES {
             *window = Window { minute, failures: BTreeMap::new() };
         }
-        window
+        *window.failures.entry(source).or_default() += 1;
+    }
+
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
