@@ -68,6 +68,7 @@ impl Server {
         };
         let lock = parse_name(Some(job))?;
         let user = request.user.as_deref().map(recorded_user);
+
         match self.admin_command(lock, LockOp::ForgetJob { user }).await? {
             (_, Some(LockResult::Held { by, .. })) => {
                 Err(conflict(&Refused::JobRunning { lock, by }))

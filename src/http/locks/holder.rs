@@ -5,6 +5,7 @@ use core::time::Duration;
 use hyper::{StatusCode, Uri};
 use ringrift_client::api::LeaderResponse;
 use ringrift_wire::LockName;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::request::{PATH_PREFIX, parse_name};
@@ -12,7 +13,7 @@ use super::watch::token;
 use crate::http::access::{Access, Caller};
 use crate::http::client::Client;
 use crate::http::context::{RequestContext, seconds};
-use crate::http::known_locks::{Holder, HolderResult};
+use crate::http::known_locks::{Holder, HolderResult, LatestHolder};
 use crate::http::leader_wait::LongPoll;
 use crate::http::probes;
 use crate::http::response::HttpResponse;
@@ -38,44 +39,50 @@ impl Server {
             let is_held = self.shared.locks.local_grant((self.shared.now)(), lock).is_some();
             return Ok(probes::public_leader(is_held));
         }
+
         let wait = LongPoll::read(uri)?;
         let mut holder = self.current_holder(lock).await;
-        if let Some(LongPoll { duration, after }) = wait {
-            client.extend_timeout(duration);
+        if let Some(wait) = wait {
+            client.extend_timeout(wait.duration);
             // Any reader can start a long poll, so let these connections be evicted when slots run
             // out.
             client.set_idle();
-            let (known_token, deadline) =
-                (after.unwrap_or(token(&holder)), Instant::now() + duration);
-            let mut changes = None;
-            while token(&holder) == known_token && Instant::now() < deadline {
-                changes = changes.or_else(|| {
-                    let mut changes = self.shared.watch_holder(lock)?;
-                    // The holder may have changed since this request last checked.
-                    changes.mark_changed();
-                    Some(changes)
-                });
-                // A local grant can expire without notice from the leader.
-                let local_grant = self.shared.locks.local_grant((self.shared.now)(), lock);
-                let until =
-                    local_grant.map_or(deadline, |(_, left)| deadline.min(Instant::now() + left));
-                let changed = async {
-                    let Some(changes) = &mut changes else {
-                        return sleep(OVERFLOW_POLL_INTERVAL).await;
-                    };
-                    while changes.changed().await.is_ok()
-                        && changes
-                            .borrow()
-                            .as_ref()
-                            .is_none_or(|latest| token(latest) == known_token)
-                    {}
-                };
-                let _ = timeout_at(until, changed).await;
-                // The shared watch may lag behind what this request has seen.
-                holder = self.current_holder(lock).await;
-            }
+            holder = self.wait_for_holder(lock, holder, wait).await;
         }
         Ok(self.with_context(|context| response(context, lock, holder)))
+    }
+
+    /// Waits until the lock's token changes or the wait times out, and returns the latest holder.
+    async fn wait_for_holder(
+        &self,
+        lock: LockName,
+        mut holder: HolderResult,
+        wait: LongPoll,
+    ) -> HolderResult {
+        let known_token = wait.after.unwrap_or(token(&holder));
+        let deadline = Instant::now() + wait.duration;
+        let mut changes = None;
+
+        while token(&holder) == known_token && Instant::now() < deadline {
+            if changes.is_none()
+                && let Some(mut receiver) = self.shared.watch_holder(lock)
+            {
+                // The holder may have changed since this request last checked.
+                receiver.mark_changed();
+                changes = Some(receiver);
+            }
+
+            // A local grant can expire without notice from the leader.
+            let until = match self.shared.locks.local_grant((self.shared.now)(), lock) {
+                Some((_, left)) => deadline.min(Instant::now() + left),
+                None => deadline,
+            };
+            let _ = timeout_at(until, wait_for_change(changes.as_mut(), known_token)).await;
+
+            // The shared watch may lag behind what this request has seen.
+            holder = self.current_holder(lock).await;
+        }
+        holder
     }
 
     /// Returns the lock's holder. The holder's own node answers from local state, without the
@@ -86,6 +93,20 @@ impl Server {
                 Ok(Holder { node: self.shared.info.node, token, remaining: left })
             }
             None => self.shared.poll_holder(lock).await,
+        }
+    }
+}
+
+/// Waits until the watch reports another token or, without a watch, until the next poll is due.
+async fn wait_for_change(changes: Option<&mut watch::Receiver<LatestHolder>>, known_token: u64) {
+    let Some(changes) = changes else {
+        return sleep(OVERFLOW_POLL_INTERVAL).await;
+    };
+    while changes.changed().await.is_ok() {
+        if let Some(latest) = &*changes.borrow()
+            && token(latest) != known_token
+        {
+            return;
         }
     }
 }
@@ -105,6 +126,8 @@ fn response(context: &RequestContext<'_>, lock: LockName, holder: HolderResult) 
         }
         Err(unavailable) => (unavailable.code, unavailable.reason),
     };
-    (body.error_code, body.error) = (Some(code.to_owned()), Some(message));
+
+    body.error_code = Some(code.to_owned());
+    body.error = Some(message);
     probes::with_headers(StatusCode::SERVICE_UNAVAILABLE, &body)
 }

@@ -57,17 +57,17 @@ impl Server {
         let LockRequestBody { request, late, evidence, .. } = operator::parse(body)?;
         let attempt = match request.base.attempt {
             Some(attempt) => attempt,
-            None => (shared.random)().map(|random| random % MAX_ATTEMPT).map_err(|error| {
-                let message = format!("cannot generate an attempt ID: {error}");
-                HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", message)
-            })?,
+            None => self.new_attempt_id()?,
         };
+
         // Take the time before any await, because the client's deadline started even earlier.
         let term = self.with_context(|context| context.view.leader_term);
         let arrival = Arrival { at: (shared.now)(), term };
-        let caller = match request::concerns_job(&request) {
-            true => Some(self.job_caller(parts, client).await),
-            false => None,
+
+        let caller = if request::concerns_job(&request) {
+            Some(self.job_caller(parts, client).await)
+        } else {
+            None
         };
         let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
         let command = LockCommand { is_late: late, ..command };
@@ -75,11 +75,15 @@ impl Server {
         if matches!(command.op, LockOp::Move { .. }) {
             self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
         }
+
         let wait = request::max_wait(&command);
         client.extend_timeout(wait + command.timeout);
+
         // Dropped only after the grant is recorded, so that a concurrent withdrawal sees either.
-        let is_acquire = matches!(command.op, LockOp::Acquire { .. });
-        let acquiring = is_acquire.then(|| shared.locks.acquiring(lock, attempt));
+        let acquiring = match command.op {
+            LockOp::Acquire { .. } => Some(shared.locks.acquiring(lock, attempt)),
+            _ => None,
+        };
         let reply = match command.op {
             LockOp::Move { .. } => self.move_lock(command).await,
             LockOp::Release { .. } => {
@@ -112,31 +116,46 @@ impl Server {
             }
             _ => shared.lock_command(command).await,
         };
+
         let (term, result) = reply.map_err(unavailable)?;
-        match (&result, command.op) {
-            (&Some(LockResult::Granted { token, valid_ms, .. }), _) => {
-                let valid_for = Duration::from_millis(valid_ms.into());
-                shared.locks.record_grant((shared.now)(), arrival.at, &command, token, valid_for);
-            }
-            (Some(_), LockOp::Renew { .. }) => shared.locks.record_release(lock, attempt),
-            _ => {}
+        if let Some(result) = &result {
+            self.record_result(&command, result, arrival);
         }
         Ok(response::from_result(&command, term, result))
     }
 
+    fn new_attempt_id(&self) -> Result<u64, HttpResponse> {
+        let random = (self.shared.random)().map_err(|error| {
+            let message = format!("cannot generate an attempt ID: {error}");
+            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", message)
+        })?;
+        Ok(random % MAX_ATTEMPT)
+    }
+
+    /// Updates this node's view of a lock before the client learns the result.
+    fn record_result(&self, command: &LockCommand, result: &LockResult, arrival: Arrival) {
+        let shared = &self.shared;
+        if let LockResult::Granted { token, valid_ms, .. } = *result {
+            let valid_for = Duration::from_millis(valid_ms.into());
+            shared.locks.record_grant((shared.now)(), arrival.at, command, token, valid_for);
+        } else if matches!(command.op, LockOp::Renew { .. }) {
+            shared.locks.record_release(command.lock, command.attempt);
+        }
+    }
+
     /// Identifies the user who invokes a job or reports its outcome.
     async fn job_caller(&self, parts: &Parts, client: &Client) -> Caller {
-        let unidentified = |user| Caller { user, uid: None };
         match client.peer {
             Peer::Unix(user) if identifies_user(user.uid) => {
                 Caller { user: self.logins.name(user.uid).await, uid: Some(user.uid) }
             }
-            Peer::Unix(_) => unidentified(UserName::ANONYMOUS),
+            Peer::Unix(_) => Caller { user: UserName::ANONYMOUS, uid: None },
             // A run by root makes every user skip the same job, so only admins count as root.
             Peer::Tcp(_) => {
                 let caller = self.identify(parts, client, Access::Admin).await;
                 let is_admin = self.require(caller, Access::Admin).is_ok();
-                unidentified(if is_admin { UserName::ROOT } else { UserName::ANONYMOUS })
+                let user = if is_admin { UserName::ROOT } else { UserName::ANONYMOUS };
+                Caller { user, uid: None }
             }
         }
     }
@@ -151,6 +170,7 @@ impl Server {
         let Some((key, invocation)) = series else {
             return Some(shared.lock_command(command).await);
         };
+
         let submit = async {
             let now = (shared.now)();
             let reconnected_at = shared.status.load().started_at + RECONNECT_PERIOD;
@@ -159,6 +179,7 @@ impl Server {
             }
             shared.lock_command(command).await
         };
+
         tokio::select! {
             biased;
             () = self.invocations.register(key, invocation).superseded() => None,

@@ -19,6 +19,8 @@ pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_millis(900);
 /// The longest wait of a request without `timeout_seconds`, as in 0.2.0.
 const LEGACY_MAX_WAIT: Duration = Duration::from_secs(10);
 
+/// A shorter timeout could expire before the node has sent the request.
+const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Parses the lock name from a request path.
@@ -42,30 +44,21 @@ pub(super) fn command(
     caller: Option<Caller>,
     now: SystemTime,
 ) -> Result<LockCommand, HttpResponse> {
-    let translate = || {
-        if attempt >= MAX_ATTEMPT {
-            return Err("`attempt` must be below 2^53".to_owned());
-        }
-        let timeout = parse_seconds("timeout_seconds", request.timeout_seconds)?;
-        let timeout = timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.min(MAX_TIMEOUT));
-        let user = caller.map_or(UserName::ANONYMOUS, |caller| caller.user);
-        let op = operation(request, user, now)?;
-        let term = request.base.term.filter(|_| matches!(op, LockOp::Renew { .. }));
-        // Allow at least 50 ms: a shorter timeout could expire before the node has sent the
-        // request.
-        let timeout = timeout.max(Duration::from_millis(50));
-        Ok(LockCommand {
-            lock,
-            attempt,
-            term,
-            op,
-            timeout,
-            caller,
-            candidate: None,
-            is_late: false,
-        })
+    if attempt >= MAX_ATTEMPT {
+        return Err(HttpResponse::bad_request("`attempt` must be below 2^53"));
+    }
+    let timeout = parse_seconds("timeout_seconds", request.timeout_seconds)
+        .map_err(HttpResponse::bad_request)?
+        .unwrap_or(DEFAULT_TIMEOUT)
+        .clamp(MIN_TIMEOUT, MAX_TIMEOUT);
+
+    let user = caller.map_or(UserName::ANONYMOUS, |caller| caller.user);
+    let op = operation(request, user, now).map_err(HttpResponse::bad_request)?;
+    let term = match op {
+        LockOp::Renew { .. } => request.base.term,
+        _ => None,
     };
-    translate().map_err(HttpResponse::bad_request)
+    Ok(LockCommand { lock, attempt, term, op, timeout, caller, candidate: None, is_late: false })
 }
 
 /// Returns the series and the invocation of an acquisition that arrived at `now`, if it takes part
@@ -85,8 +78,12 @@ pub(super) fn series(
     let command_digest = u64::from_str_radix(digest, 16).map_err(|_| {
         HttpResponse::bad_request("`command_digest` must be 1 to 16 hexadecimal digits")
     })?;
+
     // Prefer the UID, which does not depend on a lookup.
-    let user = command.caller.and_then(|caller| caller.uid).map_or(job.user, UserName::from_uid);
+    let user = match command.caller {
+        Some(Caller { uid: Some(uid), .. }) => UserName::from_uid(uid),
+        _ => job.user,
+    };
     let invocation = invocations::Invocation {
         invoked_at: now - Duration::from_millis(waited_ms),
         due: Duration::from_millis(job.due_ms),
@@ -115,19 +112,27 @@ fn operation(
     if base.ended {
         return Ok(LockOp::Release { report: report(request)? });
     }
+
     if let Some(token) = base.token {
         if base.term.is_none() {
             return Err("`token` requires the `term` of the previous response".to_owned());
         }
-        let (ttl, worked_ms, report) = (ttl(request)?, worked_ms(request)?, report(request)?);
-        return Ok(LockOp::Renew { token, ttl, worked_ms, yields: false, report });
+        return Ok(LockOp::Renew {
+            token,
+            ttl: ttl(request)?,
+            worked_ms: worked_ms(request)?,
+            yields: false,
+            report: report(request)?,
+        });
     }
+
     if request.outcome.is_some() || request.exit_status.is_some() {
         return Err("`outcome` and `exit_status` require `token` or `ended`".to_owned());
     }
     if let Some(to) = &base.move_to {
         return Ok(LockOp::Move { to: to.parse().map_err(|error| format!("`move_to`: {error}"))? });
     }
+
     let wait_limit = if request.timeout_seconds.is_some() { MAX_WAIT } else { LEGACY_MAX_WAIT };
     let wait =
         parse_seconds("wait_seconds", base.wait_seconds)?.unwrap_or_default().min(wait_limit);
@@ -143,10 +148,14 @@ fn operation(
 }
 
 fn ttl(request: &ExtendedLockRequest) -> Result<Option<Ttl>, String> {
-    let (min, max) = (MIN_TTL.as_secs_f64(), MAX_TTL.as_secs_f64());
-    if let Some(seconds) = request.ttl_seconds.filter(|seconds| !(min..=max).contains(seconds)) {
+    let min = MIN_TTL.as_secs_f64();
+    let max = MAX_TTL.as_secs_f64();
+    if let Some(seconds) = request.ttl_seconds
+        && !(min..=max).contains(&seconds)
+    {
         return Err(format!("`ttl_seconds` must be between {min} and {max}, got {seconds}"));
     }
+
     let ttl = parse_seconds("ttl_seconds", request.ttl_seconds)?;
     match (ttl, parse_seconds("grace_seconds", request.grace_seconds)?) {
         (Some(ttl), Some(grace)) if grace >= ttl => {
@@ -178,6 +187,7 @@ fn invocation(
         }
         return Ok(None);
     };
+
     Ok(Some(Invocation {
         user,
         due_ms: millis_u64(due.unwrap_or(invoked_at)),
@@ -207,8 +217,11 @@ fn worked_ms(request: &ExtendedLockRequest) -> Result<u64, String> {
 }
 
 pub(super) fn parse_seconds(field: &str, seconds: Option<f64>) -> Result<Option<Duration>, String> {
-    let invalid = |_| format!("`{field}` must be a number of seconds from 0 to 2^64");
-    seconds.map(Duration::try_from_secs_f64).transpose().map_err(invalid)
+    let Some(seconds) = seconds else { return Ok(None) };
+    match Duration::try_from_secs_f64(seconds) {
+        Ok(duration) => Ok(Some(duration)),
+        Err(_) => Err(format!("`{field}` must be a number of seconds from 0 to 2^64")),
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use hyper::StatusCode;
 use ringrift_client::api::{ErrorCode, ExtendedLockResponse, JobRun, LockResponse, LockState};
 use ringrift_proto::locks::LockCommand;
 use ringrift_proto::node::Refused;
-use ringrift_wire::{Limit, LockOp, LockResult, Run};
+use ringrift_wire::{Limit, LockName, LockOp, LockResult, NodeId, Run};
 
 use crate::http::known_locks::Unavailable;
 use crate::http::operator;
@@ -21,84 +21,105 @@ pub(super) fn from_result(
     let mut body = ExtendedLockResponse::default();
     body.base = LockResponse { lock: lock.to_string(), attempt, term, ..LockResponse::default() };
     body.is_service = command.candidate.is_some();
+
     if let LockOp::Move { to } = op {
-        let refusal = match result {
-            Some(LockResult::Held { by, .. }) if by != to => Refused::NotWaiting { lock, by, to },
-            Some(LockResult::Free) => Refused::NotHeld { lock },
-            Some(LockResult::Drained) => Refused::MoveToDrained { lock, to },
-            Some(LockResult::CommitsStalled) => Refused::MoveWhileStalled { lock },
-            Some(LockResult::Unsettled { for_ms }) => {
-                Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }
-            }
-            Some(LockResult::Quarantined { for_ms }) => {
-                Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }
-            }
-            _ => return HttpResponse::json(StatusCode::OK, &body),
+        return match move_refusal(lock, to, result) {
+            Some(refusal) => conflict(&refusal),
+            None => HttpResponse::json(StatusCode::OK, &body),
         };
-        return conflict(&refusal);
     }
-    let (state, error) = match result {
-        None => (LockState::NewLeader, None),
-        Some(LockResult::Granted { token, valid_ms, ttl_ms, yields, limited_by }) => {
+
+    let Some(result) = result else {
+        LockState::NewLeader.as_str().clone_into(&mut body.base.state);
+        return HttpResponse::json(StatusCode::OK, &body);
+    };
+
+    let (state, refusal) = classify(lock, &result);
+    state.as_str().clone_into(&mut body.base.state);
+    add_details(&mut body, result);
+    if let Some(refusal) = &refusal {
+        body.base.error_code = Some(refusal.code().to_owned());
+        body.base.error = Some(refusal.to_string());
+    }
+
+    let is_conflict = refusal.is_some() && state != LockState::Done;
+    HttpResponse::json(if is_conflict { StatusCode::CONFLICT } else { StatusCode::OK }, &body)
+}
+
+/// Returns why the leader did not move `lock` to the node `to`, if it refused.
+fn move_refusal(lock: LockName, to: NodeId, result: Option<LockResult>) -> Option<Refused> {
+    match result? {
+        LockResult::Held { by, .. } if by != to => Some(Refused::NotWaiting { lock, by, to }),
+        LockResult::Free => Some(Refused::NotHeld { lock }),
+        LockResult::Drained => Some(Refused::MoveToDrained { lock, to }),
+        LockResult::CommitsStalled => Some(Refused::MoveWhileStalled { lock }),
+        LockResult::Unsettled { for_ms } => Some(unsettled(lock, for_ms)),
+        LockResult::Quarantined { for_ms } => Some(quarantined(lock, for_ms)),
+        _ => None,
+    }
+}
+
+/// Returns the state that a result stands for, and the error that accompanies it.
+fn classify(lock: LockName, result: &LockResult) -> (LockState, Option<Refused>) {
+    match *result {
+        LockResult::Granted { .. } => (LockState::Yours, None),
+        LockResult::Held { by, .. } => (LockState::Held, Some(Refused::Held { lock, by })),
+        LockResult::Unsettled { for_ms } => (LockState::Unsettled, Some(unsettled(lock, for_ms))),
+        LockResult::Quarantined { for_ms } => {
+            (LockState::Unsettled, Some(quarantined(lock, for_ms)))
+        }
+        LockResult::Done { .. } => (LockState::Done, None),
+        LockResult::TooOld => (LockState::Done, Some(Refused::TooOld { lock })),
+        // The node never returns `Queued`, and the others answer only admin commands.
+        LockResult::Free
+        | LockResult::Queued
+        | LockResult::Moving
+        | LockResult::CommitsStalled
+        | LockResult::Drained
+        | LockResult::Broken
+        | LockResult::HolderAlive { .. }
+        | LockResult::RecentlyRenewed { .. } => (LockState::Free, None),
+        LockResult::TooMany(Limit::Locks) => (LockState::Refused, Some(Refused::TooManyLocks)),
+        LockResult::TooMany(Limit::Waiters) => (LockState::Refused, Some(Refused::TooManyWaiters)),
+        LockResult::TooMany(Limit::Jobs) => (LockState::Refused, Some(Refused::TooManyJobs)),
+        LockResult::LegacyVoter(voter) => {
+            (LockState::Refused, Some(Refused::LegacyVoter { voter }))
+        }
+    }
+}
+
+/// Fills in the fields that only some results have.
+fn add_details(body: &mut ExtendedLockResponse, result: LockResult) {
+    match result {
+        LockResult::Granted { token, valid_ms, ttl_ms, yields, limited_by } => {
             body.base.token = Some(token);
             body.base.seconds_left = Some(seconds(valid_ms.into()));
             body.base.yields = yields;
             body.ttl_seconds = Some(seconds(ttl_ms.into()));
             body.limited_by = limited_by.map(|voter| voter.to_string());
-            (LockState::Yours, None)
         }
-        Some(LockResult::Held { by, token, since_ms, .. }) => {
+        LockResult::Held { by, token, since_ms, .. } => {
             body.base.token = Some(token);
             body.base.holder = Some(by.to_string());
             body.base.since_seconds = Some(seconds(since_ms));
-            (LockState::Held, Some(Refused::Held { lock, by }))
         }
-        Some(LockResult::Unsettled { for_ms }) => {
+        LockResult::Unsettled { for_ms } | LockResult::Quarantined { for_ms } => {
             body.base.seconds_left = Some(seconds(for_ms.into()));
-            (
-                LockState::Unsettled,
-                Some(Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }),
-            )
         }
-        Some(LockResult::Quarantined { for_ms }) => {
-            body.base.seconds_left = Some(seconds(for_ms.into()));
-            (
-                LockState::Unsettled,
-                Some(Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }),
-            )
+        LockResult::Done { run, repeated } => {
+            body.run = run.as_deref().map(job_run);
+            body.repeated = repeated;
         }
-        Some(LockResult::Done { run, repeated }) => {
-            (body.run, body.repeated) = (run.as_deref().map(job_run), repeated);
-            (LockState::Done, None)
-        }
-        Some(LockResult::TooOld) => (LockState::Done, Some(Refused::TooOld { lock })),
-        // The node never returns `Queued`, and the others answer only admin commands.
-        Some(
-            LockResult::Free
-            | LockResult::Queued
-            | LockResult::Moving
-            | LockResult::CommitsStalled
-            | LockResult::Drained
-            | LockResult::Broken
-            | LockResult::HolderAlive { .. }
-            | LockResult::RecentlyRenewed { .. },
-        ) => (LockState::Free, None),
-        Some(LockResult::TooMany(Limit::Locks)) => {
-            (LockState::Refused, Some(Refused::TooManyLocks))
-        }
-        Some(LockResult::TooMany(Limit::Waiters)) => {
-            (LockState::Refused, Some(Refused::TooManyWaiters))
-        }
-        Some(LockResult::TooMany(Limit::Jobs)) => (LockState::Refused, Some(Refused::TooManyJobs)),
-        Some(LockResult::LegacyVoter(voter)) => {
-            (LockState::Refused, Some(Refused::LegacyVoter { voter }))
-        }
-    };
-    let is_conflict = error.is_some() && state != LockState::Done;
-    state.as_str().clone_into(&mut body.base.state);
-    (body.base.error_code, body.base.error) =
-        error.map(|refusal| (refusal.code().to_owned(), refusal.to_string())).unzip();
-    HttpResponse::json(if is_conflict { StatusCode::CONFLICT } else { StatusCode::OK }, &body)
+        _ => {}
+    }
+}
+
+pub(super) fn unsettled(lock: LockName, for_ms: u32) -> Refused {
+    Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }
+}
+
+pub(super) fn quarantined(lock: LockName, for_ms: u32) -> Refused {
+    Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }
 }
 
 /// Returns the response to an invocation that a later one has superseded.

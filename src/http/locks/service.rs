@@ -28,10 +28,11 @@ pub(super) fn describe(
     if request.base.rank != 0 && !service.prefer.is_empty() {
         return Err(HttpResponse::bad_request("`service.prefer` cannot be combined with `rank`"));
     }
+
     let candidate = candidate(service, evidence, me).map_err(HttpResponse::bad_request)?;
     // A leader of an earlier release sees only the rank.
-    if let (LockOp::Acquire { rank, .. }, Some(preference)) =
-        (&mut command.op, candidate.preference)
+    if let LockOp::Acquire { rank, .. } = &mut command.op
+        && let Some(preference) = candidate.preference
     {
         *rank = preference;
     }
@@ -50,7 +51,7 @@ pub fn candidate(
     let addresses = Addresses::new(&service.addresses)
         .ok_or_else(|| format!("`service.addresses` can have at most {MAX_ADDRESSES} entries"))?;
     let healthy_for = parse_seconds("service.healthy_seconds", Some(service.healthy_seconds))?;
-    let position = (0..UNLISTED).zip(&service.prefer).find(|(_, name)| *name == me.as_str());
+
     Ok(Candidate {
         health: match service.health {
             api::Health::Unchecked => Health::Unchecked,
@@ -61,13 +62,25 @@ pub fn candidate(
         reason: Reason::new(service.reason.as_deref().unwrap_or_default()),
         healthy_ms: healthy_for.map_or(0, millis_u32),
         failed_recently: false,
-        preference: (!service.prefer.is_empty())
-            .then(|| position.map_or(UNLISTED, |(position, _)| position)),
+        preference: preference(&service.prefer, me),
         has_program: service.has_program,
         marks: Marks { short_ttl: service.short_ttl, claim_failing: service.claim_failing },
         addresses: addresses.with_unreachable(&service.unreachable),
         evidence: evidence.map(translate_evidence),
     })
+}
+
+/// Returns the position of `me` among the preferred nodes, or `None` if the service has none.
+fn preference(preferred: &[String], me: NodeId) -> Option<u8> {
+    if preferred.is_empty() {
+        return None;
+    }
+    for (position, name) in (0..UNLISTED).zip(preferred) {
+        if name == me.as_str() {
+            return Some(position);
+        }
+    }
+    Some(UNLISTED)
 }
 
 const fn translate_evidence(evidence: api::Evidence) -> Evidence {

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
 use ringrift_client::api::{
-    ExtendedLockInfo, ExtendedLocksResponse, JobInfo, JobsResponse, LockInfo,
+    ExtendedLockInfo, ExtendedLocksResponse, JobInfo, JobRun, JobsResponse, LockInfo, MemberState,
 };
 use ringrift_proto::locks::{Job, LockCommand};
 use ringrift_proto::node::Refused;
@@ -48,10 +48,14 @@ impl Server {
 
     /// Serves `GET /jobs` and `GET /jobs/NAME`.
     pub(in crate::http) async fn jobs(&self, uri: &Uri) -> Result<HttpResponse, HttpResponse> {
-        let name = uri.path().strip_prefix("/jobs/").map(Some).map(parse_name).transpose()?;
+        let name = match uri.path().strip_prefix("/jobs/") {
+            Some(name) => Some(parse_name(Some(name))?),
+            None => None,
+        };
         let is_forwarded = uri.query() == Some(FORWARDED_QUERY);
-        let view = |context: &RequestContext<'_>| jobs_view(context, name);
-        Ok(respond(self.shared.leader_view(uri.path(), is_forwarded, view).await))
+        let view =
+            self.shared.leader_view(uri.path(), is_forwarded, |context| jobs_view(context, name));
+        Ok(respond(view.await))
     }
 }
 
@@ -88,16 +92,23 @@ impl Shared {
                         .to_owned(),
             });
         }
-        let leader = self.with_context(|context| {
-            context.view.leader.filter(|_| !is_forwarded).ok_or_else(|| {
-                let changed = || "the leader has just changed".to_owned();
-                let reason = context.no_leader_reason().unwrap_or_else(changed);
-                Unavailable { code: "NO_LEADER", reason }
-            })
+
+        let leader = self.with_context(|context| match context.view.leader {
+            Some(leader) if !is_forwarded => Ok(leader),
+            _ => Err(no_leader(context)),
         })?;
+        self.fetch_view(leader, path).await
+    }
+
+    async fn fetch_view<T: DeserializeOwned>(
+        &self,
+        leader: NodeId,
+        path: &str,
+    ) -> Result<T, Unavailable> {
         let path = format!("{path}?{FORWARDED_QUERY}");
         let mut reader = Reader::new(Arc::clone(&self.peers), leader);
         let fetch = reader.get(&path, MAX_VIEW_BYTES);
+
         let problem = match timeout(FETCH_TIMEOUT, fetch).await {
             Ok(Ok((StatusCode::OK, body))) => match serde_json::from_slice(&body) {
                 Ok(view) => return Ok(view),
@@ -119,12 +130,11 @@ impl Shared {
         if self.status.load().lock_table.is_none() {
             // The leader responds to a watch only once it has recovered the table, so use one to
             // wait for that.
-            let (lock, op) = (LockName::ANY, LockOp::Watch { token: 0, wait_ms: 0 });
             let command = LockCommand {
-                lock,
+                lock: LockName::ANY,
                 attempt: 0,
                 term: None,
-                op,
+                op: LockOp::Watch { token: 0, wait_ms: 0 },
                 caller: None,
                 candidate: None,
                 is_late: false,
@@ -132,6 +142,7 @@ impl Shared {
             };
             let _ = self.lock_command(command).await;
         }
+
         let (refresh_done, refreshed) = oneshot::channel();
         let refresh = async {
             let _ = self.lock_calls.send(LockCall::Refresh(refresh_done)).await;
@@ -139,6 +150,12 @@ impl Shared {
         };
         let _ = timeout(REFRESH_TIMEOUT, refresh).await;
     }
+}
+
+fn no_leader(context: &RequestContext<'_>) -> Unavailable {
+    let reason =
+        context.no_leader_reason().unwrap_or_else(|| "the leader has just changed".to_owned());
+    Unavailable { code: "NO_LEADER", reason }
 }
 
 /// Returns the locks that are held, if this node leads.
@@ -167,10 +184,14 @@ fn lock_info(context: &RequestContext<'_>, held: &LockStatus) -> LockInfo {
 
 fn node_state(context: &RequestContext<'_>, node: NodeId) -> &'static str {
     let status = context.view.status;
+    if node == status.node {
+        return Health::Alive.into_str();
+    }
     match status.member(node) {
-        _ if node == status.node => Health::Alive.into_str(),
         // With few survivors, as after a rescue, a node is declared dead only much later.
-        Some(member) if member.health.is_reachable() && member.is_unresponsive => "unresponsive",
+        Some(member) if member.health.is_reachable() && member.is_unresponsive => {
+            MemberState::Unresponsive.as_str()
+        }
         Some(member) => member.health.into_str(),
         None => Health::Unknown.into_str(),
     }
@@ -179,51 +200,63 @@ fn node_state(context: &RequestContext<'_>, node: NodeId) -> &'static str {
 fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
     let table = context.view.lock_table()?;
     let LockTableStatus { settling_until, quarantined_until, legacy_voter, .. } = *table;
-    let info = |held: &LockStatus| {
-        let mut info = ExtendedLockInfo::from(lock_info(context, held));
-        // Omit the TTL of a short grant, which follows the leader's lease.
-        info.ttl_seconds = (!held.grant.is_short).then_some(held.ttl.as_secs_f64());
-        info.renewed_seconds = Some(context.seconds_since(held.renewed_at));
-        info.holder_state = Some(node_state(context, held.grant.node).to_owned());
-        info.holder_removed = held.holder_removed;
-        info
-    };
-    let long_grants = unexpired_locks(context).filter(|held| !held.grant.is_short);
-    let seconds_until = |until| context.seconds_until(until);
+    let last_long_expiry =
+        unexpired_locks(context).filter(|held| !held.grant.is_short).map(|held| held.expires).max();
+
     let mut view = ExtendedLocksResponse::default();
-    (view.leader_id, view.term) = (context.node_id(), context.view.leader_term?);
-    view.locks = unexpired_locks(context).map(info).collect();
-    view.settling_seconds = settling_until.map(seconds_until);
-    view.quarantine_seconds = quarantined_until.map(seconds_until);
+    view.leader_id = context.node_id();
+    view.term = context.view.leader_term?;
+    view.locks = unexpired_locks(context).map(|held| extended_lock_info(context, held)).collect();
+    view.settling_seconds = settling_until.map(|until| context.seconds_until(until));
+    view.quarantine_seconds = quarantined_until.map(|until| context.seconds_until(until));
     view.quarantine_cause = table.quarantine_cause.as_ref().map(ToString::to_string);
     view.limited_by = legacy_voter.map(|voter| voter.to_string());
-    view.long_grants_seconds = long_grants.map(|held| held.expires).max().map(seconds_until);
+    view.long_grants_seconds = last_long_expiry.map(|until| context.seconds_until(until));
     view.services = services::describe_all(&context.view)?;
     Some(view)
 }
 
+fn extended_lock_info(context: &RequestContext<'_>, held: &LockStatus) -> ExtendedLockInfo {
+    let mut info = ExtendedLockInfo::from(lock_info(context, held));
+    // Omit the TTL of a short grant, which follows the leader's lease.
+    if !held.grant.is_short {
+        info.ttl_seconds = Some(held.ttl.as_secs_f64());
+    }
+    info.renewed_seconds = Some(context.seconds_since(held.renewed_at));
+    info.holder_state = Some(node_state(context, held.grant.node).to_owned());
+    info.holder_removed = held.holder_removed;
+    info
+}
+
 fn jobs_view(context: &RequestContext<'_>, name: Option<LockName>) -> Option<JobsResponse> {
-    let held_locks = &context.view.status.locks;
-    let run_info = |lock: LockName, run: &Run| {
-        let mut info = job_run(run);
-        if run.outcome == Outcome::Running
-            && let Ok(index) = held_locks.binary_search_by_key(&lock, |held| held.lock)
-        {
-            info.duration_seconds = Some(context.seconds_since(held_locks[index].since));
-        }
-        info
-    };
-    let job_info = |(key, job): (JobKey, &Job)| {
-        let mut info = JobInfo::default();
-        (info.job, info.user) = (key.lock.to_string(), key.user.to_string());
-        info.last_success_unix = job.last_success_ms.map(seconds);
-        info.runs = job.runs.iter().rev().map(|run| run_info(key.lock, run)).collect();
-        info
-    };
-    let jobs = context.view.lock_table()?.jobs.iter();
+    let table = context.view.lock_table()?;
     let mut view = JobsResponse::default();
-    (view.leader_id, view.term) = (context.node_id(), context.view.leader_term?);
-    view.jobs =
-        jobs.filter(|(key, _)| name.is_none_or(|name| key.lock == name)).map(job_info).collect();
+    view.leader_id = context.node_id();
+    view.term = context.view.leader_term?;
+    for (key, job) in table.jobs.iter() {
+        if name.is_none_or(|name| key.lock == name) {
+            view.jobs.push(job_info(context, key, job));
+        }
+    }
     Some(view)
+}
+
+fn job_info(context: &RequestContext<'_>, key: JobKey, job: &Job) -> JobInfo {
+    let mut info = JobInfo::default();
+    info.job = key.lock.to_string();
+    info.user = key.user.to_string();
+    info.last_success_unix = job.last_success_ms.map(seconds);
+    info.runs = job.runs.iter().rev().map(|run| run_info(context, key.lock, run)).collect();
+    info
+}
+
+fn run_info(context: &RequestContext<'_>, lock: LockName, run: &Run) -> JobRun {
+    let held_locks = &context.view.status.locks;
+    let mut info = job_run(run);
+    if run.outcome == Outcome::Running
+        && let Ok(index) = held_locks.binary_search_by_key(&lock, |held| held.lock)
+    {
+        info.duration_seconds = Some(context.seconds_since(held_locks[index].since));
+    }
+    info
 }

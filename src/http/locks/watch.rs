@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::request::DEFAULT_TIMEOUT;
+use super::response::{quarantined, unsettled};
 use crate::http::known_locks::{Holder, HolderResult, LatestHolder, Unavailable};
 use crate::http::shared::Shared;
 
@@ -37,14 +38,18 @@ impl Shared {
         if self.token_of(lock).is_some() {
             return Ok(self.info.node);
         }
+
         // No limit is needed here, because only locks named in the `forward` configuration are
         // watched this way.
         let mut changes = self.subscribe(lock, usize::MAX).ok_or("too many locks are watched")?;
         let _ = timeout(DEFAULT_TIMEOUT, changes.wait_for(Option::is_some)).await;
         let latest = changes.borrow().clone();
+
         let last_holders = &mut self.locks.watches.state().forwarded;
         match latest {
-            Some(Ok(Holder { node, .. })) => drop(last_holders.insert(lock, node)),
+            Some(Ok(Holder { node, .. })) => {
+                last_holders.insert(lock, node);
+            }
             Some(Err(error)) if ErrorCode::from_name(error.code) == Some(ErrorCode::NoHolder) => {
                 last_holders.remove(&lock);
                 return Err(error.reason);
@@ -79,8 +84,9 @@ impl Shared {
                 Some(result) => (result, true),
                 None => (self.poll_holder(lock).await, false),
             };
+
             let is_first = sender.borrow().is_none();
-            known_token = is_watching.then(|| token(&result));
+            known_token = if is_watching { Some(token(&result)) } else { None };
             sender.send_if_modified(|latest| {
                 let previous = latest.replace(result.clone());
                 previous.is_none_or(|previous| token(&previous) != token(&result))
@@ -88,6 +94,7 @@ impl Shared {
             if !is_watching {
                 sleep(POLL_INTERVAL).await;
             }
+
             let active = &mut self.locks.watches.state().active;
             // `forward` unsubscribes as soon as it has a result. Poll once more after the first, so
             // that connections that follow find a current result.
@@ -103,16 +110,18 @@ impl Shared {
         if let Some(result) = self.request_holder(lock, None).await {
             return result;
         }
+
         // Fall back to reading the lock table. A 0.2.0 leader does not support watches, and any
         // leader ignores lock requests from a host that it does not trust.
         let table = self.lock_table(false).await?;
-        let info =
-            table.locks.iter().map(|info| &info.base).find(|info| info.lock == lock.as_str());
-        let holder = info.and_then(|info| {
-            let left = Duration::try_from_secs_f64(info.seconds_left).unwrap_or_default();
-            Some(Holder { node: info.holder.parse().ok()?, token: info.token, remaining: left })
-        });
-        holder.ok_or_else(|| no_holder(lock))
+        let Some(info) = table.locks.iter().find(|info| info.base.lock == lock.as_str()) else {
+            return Err(no_holder(lock));
+        };
+        Ok(Holder {
+            node: info.base.holder.parse().map_err(|_| no_holder(lock))?,
+            token: info.base.token,
+            remaining: Duration::try_from_secs_f64(info.base.seconds_left).unwrap_or_default(),
+        })
     }
 
     /// Requests the holder from the leader, either immediately or once its token differs from
@@ -122,10 +131,11 @@ impl Shared {
         lock: LockName,
         known_token: Option<u64>,
     ) -> Option<HolderResult> {
-        let wait = match known_token {
-            Some(_) => MAX_WAIT,
-            None => self.with_context(|context| context.view.leader.map(|_| Duration::ZERO))?,
-        };
+        if known_token.is_none() && self.with_context(|context| context.view.leader.is_none()) {
+            return None;
+        }
+
+        let wait = if known_token.is_some() { MAX_WAIT } else { Duration::ZERO };
         let op = LockOp::Watch { token: known_token.unwrap_or(0), wait_ms: millis_u32(wait) };
         let command = LockCommand {
             lock,
@@ -137,17 +147,15 @@ impl Shared {
             is_late: false,
             timeout: DEFAULT_TIMEOUT,
         };
-        Some(match self.lock_command(command).await.ok()?.1? {
+
+        let (_, result) = self.lock_command(command).await.ok()?;
+        Some(match result? {
             LockResult::Held { by: node, token, left_ms, .. } => {
                 Ok(Holder { node, token, remaining: Duration::from_millis(left_ms.into()) })
             }
             LockResult::Free => Err(no_holder(lock)),
-            LockResult::Unsettled { for_ms } => {
-                Err(Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }.into())
-            }
-            LockResult::Quarantined { for_ms } => {
-                Err(Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }.into())
-            }
+            LockResult::Unsettled { for_ms } => Err(unsettled(lock, for_ms).into()),
+            LockResult::Quarantined { for_ms } => Err(quarantined(lock, for_ms).into()),
             _ => return None,
         })
     }

@@ -26,26 +26,31 @@ pub(super) struct Arrival {
 impl Shared {
     /// Withdraws an abandoned `acquire`, and releases the lock if it was granted in the meantime.
     pub(super) async fn withdraw(self, acquire: LockCommand, arrival: Arrival) {
-        let command = |op| LockCommand {
-            op,
+        let withdraw = LockCommand {
+            op: LockOp::Withdraw,
             timeout: WITHDRAW_TIMEOUT,
             caller: None,
             candidate: None,
             ..acquire
         };
-        if !self.submit_if_abandoned(command(LockOp::Withdraw), None).await {
+        if !self.submit_if_abandoned(withdraw, None).await {
             return;
         }
-        let holder = self.lock_command(command(LockOp::Watch { token: 0, wait_ms: 0 })).await;
+
+        let watch = LockCommand { op: LockOp::Watch { token: 0, wait_ms: 0 }, ..withdraw };
+        let holder = self.lock_command(watch).await;
+
         // Release only a grant made after this request arrived, because an older one may have
         // reached the client before this node restarted. The term must be unchanged too, because
         // only the leader that made a grant knows its age.
         if let Ok((term, Some(LockResult::Held { by, token, since_ms, .. }))) = holder
-            && (by, Some(term)) == (self.info.node, arrival.term)
+            && by == self.info.node
+            && Some(term) == arrival.term
             && Duration::from_millis(since_ms) <= (self.now)().since(arrival.at)
         {
             // This has no effect if another attempt on this node is the holder.
-            self.submit_if_abandoned(command(LockOp::Release { report: None }), Some(token)).await;
+            let release = LockCommand { op: LockOp::Release { report: None }, ..withdraw };
+            self.submit_if_abandoned(release, Some(token)).await;
         }
     }
 
@@ -54,8 +59,9 @@ impl Shared {
     async fn submit_if_abandoned(&self, command: LockCommand, grant_token: Option<u64>) -> bool {
         let Ok(permit) = self.lock_calls.reserve().await else { return false };
         let (reply, reply_receiver) = oneshot::channel();
-        let send = || permit.send(LockCall::Command(Box::new(command), reply));
-        self.locks.if_abandoned(command.lock, command.attempt, grant_token, send);
+        self.locks.if_abandoned(command.lock, command.attempt, grant_token, || {
+            permit.send(LockCall::Command(Box::new(command), reply));
+        });
         lock_reply(reply_receiver.await.ok()).is_ok()
     }
 }
