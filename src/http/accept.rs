@@ -11,6 +11,7 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 use hyper::StatusCode;
+use std::io;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::runtime::Handle;
@@ -44,22 +45,23 @@ impl Acceptor {
     /// Accepts connections until the runtime shuts down.
     pub(super) async fn run(self, listener: TcpListener) {
         loop {
-            match listener.accept().await {
-                Ok((stream, peer)) => {
-                    match self.server.connections.admit(Peer::Tcp(peer).into()).await {
-                        Some(slot) => {
-                            let id = slot.id();
-                            let task = tokio::spawn(self.clone().dispatch(stream, peer, slot));
-                            self.server.connections.set_task(id, task.abort_handle());
-                        }
-                        None => refuse(&self.server, &Socket::Tcp(Arc::new(stream))),
-                    }
-                }
+            let (stream, peer) = match listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     debug!(%error, "cannot accept a connection");
                     sleep(ACCEPT_BACKOFF).await;
+                    continue;
                 }
-            }
+            };
+
+            let Some(slot) = self.server.connections.admit(Peer::Tcp(peer).into()).await else {
+                refuse(&self.server, &Socket::Tcp(Arc::new(stream)));
+                continue;
+            };
+
+            let id = slot.id();
+            let task = tokio::spawn(self.clone().dispatch(stream, peer, slot));
+            self.server.connections.set_task(id, task.abort_handle());
         }
     }
 
@@ -69,6 +71,7 @@ impl Acceptor {
         let mut first_bytes = [0; PEEK_LEN];
         let peeked = timeout(self.server.limits.head, stream.peek(&mut first_bytes)).await;
         let Ok(Ok(length)) = peeked else { return };
+
         if is_peer_request(&first_bytes) {
             return self.dispatch_peer(stream, peer, slot).await;
         }
@@ -76,8 +79,10 @@ impl Acceptor {
             return serve(Socket::Tcp(Arc::new(stream)), Peer::Tcp(peer), slot, self.server, true)
                 .await;
         }
+
         let Ok(stream) = stream.into_std() else { return };
-        let (id, server) = (slot.id(), Arc::clone(&self.server));
+        let id = slot.id();
+        let server = Arc::clone(&self.server);
         let task = self.worker.spawn(async move {
             if let Ok(stream) = TcpStream::from_std(stream) {
                 serve(Socket::Tcp(Arc::new(stream)), Peer::Tcp(peer), slot, server, false).await;
@@ -96,6 +101,7 @@ impl Acceptor {
             Ok(Err(error)) => return debug!(%peer, %error, "node connection refused"),
             Err(_) => return,
         };
+
         match (&incoming.request.purpose, &shared.forward_connections) {
             (Purpose::Gossip { .. } | Purpose::ConfirmStream { .. }, _) => {
                 let _dropped_if_full = shared.gossip_streams.try_send(incoming);
@@ -106,7 +112,8 @@ impl Acceptor {
             (Purpose::Forward { .. }, None) => incoming.refuse(Refusal::NOT_FORWARDED).await,
             (Purpose::Read | Purpose::Command, _) => {
                 slot.set_busy();
-                let (id, server) = (slot.id(), Arc::clone(&self.server));
+                let id = slot.id();
+                let server = Arc::clone(&self.server);
                 let task = self.worker.spawn(async move {
                     if let Err(error) = server.serve_node(incoming, slot).await {
                         debug!(%peer, %error, "node connection ended");
@@ -126,25 +133,31 @@ pub(super) async fn accept_unix(
     server: Arc<Server>,
 ) {
     loop {
-        let accepted = listener.accept().await;
-        match accepted.and_then(|(stream, _)| Ok((stream.peer_cred()?, stream))) {
-            Ok((credentials, stream)) => {
-                let user = LocalUser { uid: credentials.uid(), gid: credentials.gid() };
-                let (socket, peer) = (Socket::Unix(Arc::new(stream)), Peer::Unix(user));
-                let Some(slot) = slots.admit(peer.into()).await else {
-                    refuse(&server, &socket);
-                    continue;
-                };
-                let id = slot.id();
-                let task = tokio::spawn(serve(socket, peer, slot, Arc::clone(&server), false));
-                slots.set_task(id, task.abort_handle());
-            }
+        let (socket, peer) = match accept_local_user(&listener).await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 debug!(%error, "cannot accept a connection");
                 sleep(ACCEPT_BACKOFF).await;
+                continue;
             }
-        }
+        };
+
+        let Some(slot) = slots.admit(peer.into()).await else {
+            refuse(&server, &socket);
+            continue;
+        };
+
+        let id = slot.id();
+        let task = tokio::spawn(serve(socket, peer, slot, Arc::clone(&server), false));
+        slots.set_task(id, task.abort_handle());
     }
+}
+
+async fn accept_local_user(listener: &UnixListener) -> io::Result<(Socket, Peer)> {
+    let (stream, _) = listener.accept().await?;
+    let credentials = stream.peer_cred()?;
+    let user = LocalUser { uid: credentials.uid(), gid: credentials.gid() };
+    Ok((Socket::Unix(Arc::new(stream)), Peer::Unix(user)))
 }
 
 /// Sends 503 to a connection over the limit, if that is possible without blocking.

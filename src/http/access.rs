@@ -67,13 +67,14 @@ pub(super) struct Caller {
 impl Caller {
     /// Creates a caller from the request alone, with the least privilege that it may have.
     pub(super) fn new(peer: Peer, headers: &HeaderMap, info: &NodeInfo) -> Self {
-        let was_sent =
-            |token: &Option<Token>| token.as_ref().is_some_and(|token| has_token(headers, token));
-        let token = match (was_sent(&info.token), was_sent(&info.read_token)) {
-            (true, _) => Access::Admin,
-            (false, true) => Access::Read,
-            (false, false) => Access::Public,
+        let token = if has_token(headers, info.token.as_ref()) {
+            Access::Admin
+        } else if has_token(headers, info.read_token.as_ref()) {
+            Access::Read
+        } else {
+            Access::Public
         };
+
         Self {
             peer,
             is_proxied: is_proxied(headers),
@@ -97,6 +98,7 @@ impl Caller {
             has_empty_token: shared.has_empty_token,
             ..Self::new(client.peer, headers, info)
         };
+
         let group = info.config.http.admin_group.as_deref();
         if let Peer::Unix(user) = client.peer
             && (group.is_some() || caller.has_empty_token)
@@ -110,33 +112,50 @@ impl Caller {
 
     /// Returns the caller's level.
     pub(super) fn granted(&self, info: &NodeInfo, status: &Status) -> Access {
-        let http = &info.config.http;
-        let local_level = match &http.admin_group {
-            _ if info.token.is_some() || self.has_empty_token => Access::Read,
-            Some(_) => Access::Local,
-            None => Access::Admin,
-        };
-        let read_if = |allowed: &dyn Fn(&Readers) -> bool| {
-            let readers = http.readers.as_ref().filter(|readers| !readers.is_all());
-            if readers.is_none_or(allowed) { Access::Read } else { Access::Public }
-        };
-        let connection_level = match self.peer {
-            Peer::Unix(_) if self.is_proxied => read_if(&|_| false),
-            Peer::Unix(_) if self.privilege == Some(Privilege::Admin) => Access::Admin,
-            Peer::Unix(_) => local_level,
-            Peer::Tcp(address) if self.is_proxied => {
-                read_if(&|readers| readers.lists(address.ip()))
-            }
-            Peer::Tcp(_) if self.is_loopback() && !self.shares_localhost => local_level,
-            Peer::Tcp(address) if self.is_loopback() => {
-                read_if(&|readers| readers.includes(address.ip()))
-            }
+        self.connection_level(info, status).max(self.token)
+    }
+
+    /// Returns the level that the connection grants, regardless of tokens.
+    fn connection_level(&self, info: &NodeInfo, status: &Status) -> Access {
+        if self.is_local_user() && self.privilege == Some(Privilege::Admin) {
+            return Access::Admin;
+        }
+        if self.is_local() && !self.is_proxied {
+            return self.local_level(info);
+        }
+
+        match &info.config.http.readers {
+            Some(readers) if !self.is_reader(readers, info, status) => Access::Public,
+            _ => Access::Read,
+        }
+    }
+
+    /// Returns the level of a process on this machine that is not known to be an admin's.
+    fn local_level(&self, info: &NodeInfo) -> Access {
+        if info.token.is_some() || self.has_empty_token {
+            Access::Read
+        } else if info.config.http.admin_group.is_some() {
+            Access::Local
+        } else {
+            Access::Admin
+        }
+    }
+
+    /// Returns whether a caller that may be on another machine is allowed to read.
+    fn is_reader(&self, readers: &Readers, info: &NodeInfo, status: &Status) -> bool {
+        if readers.is_all() {
+            return true;
+        }
+
+        match self.peer {
+            Peer::Unix(_) => false,
+            Peer::Tcp(address) if self.is_proxied => readers.lists(address.ip()),
+            Peer::Tcp(address) if self.is_loopback() => readers.includes(address.ip()),
             Peer::Tcp(address) => {
                 let ip = address.ip().to_canonical();
-                read_if(&|readers| readers.includes(ip) || is_member(ip, info, status))
+                readers.includes(ip) || is_member(ip, info, status)
             }
-        };
-        connection_level.max(self.token)
+        }
     }
 
     /// Checks that the caller has the level `required`.
@@ -152,39 +171,56 @@ impl Caller {
         if self.granted(info, status) >= required {
             return Ok(());
         }
-        let is_local = self.is_local_user() || (self.is_loopback() && !self.shares_localhost);
-        Err(match &info.config.http.admin_group {
-            _ if required == Access::Read => self.read_refusal(),
-            _ if is_local && self.has_empty_token => unauthorized(
-                "UNAUTHORIZED",
-                format!(
-                    "the node's admin token is empty, so only admins on the Unix socket may send commands. Set \
-                     {VARIABLE} or {VARIABLE}_FILE in its environment, or remove the empty variable"
-                ),
-            ),
-            Some(group) if required == Access::Admin && is_local => self.admin_refusal(group),
-            _ if self.is_loopback() && self.shares_localhost && info.token.is_none() => {
-                let cause = match info.config.http.trust_localhost {
-                    Some(false) => "`http.trust_localhost` is false",
-                    _ => "Tailscale has no network interface here, as in userspace mode",
-                };
-                unauthorized(
-                    "UNAUTHORIZED",
-                    format!(
-                        "{cause}, so TCP connections from localhost do not count as local. Use the `ringrift-p2p` \
-                         commands, which connect through the node's Unix socket, or start the node with {VARIABLE} \
-                         and send that token"
-                    ),
-                )
-            }
-            _ => unauthorized("UNAUTHORIZED", NO_EXPLANATION),
-        })
+
+        Err(self.refusal(required, info))
+    }
+
+    fn refusal(&self, required: Access, info: &NodeInfo) -> HttpResponse {
+        if required == Access::Read {
+            return self.read_refusal();
+        }
+
+        if self.is_local() && self.has_empty_token {
+            let error = format!(
+                "the node's admin token is empty, so only admins on the Unix socket may send \
+                 commands. Set {VARIABLE} or {VARIABLE}_FILE in its environment, or remove the \
+                 empty variable"
+            );
+            return unauthorized("UNAUTHORIZED", error);
+        }
+
+        if required == Access::Admin
+            && self.is_local()
+            && let Some(group) = &info.config.http.admin_group
+        {
+            return self.admin_refusal(group);
+        }
+
+        if self.is_loopback() && self.shares_localhost && info.token.is_none() {
+            let cause = match info.config.http.trust_localhost {
+                Some(false) => "`http.trust_localhost` is false",
+                _ => "Tailscale has no network interface here, as in userspace mode",
+            };
+            let error = format!(
+                "{cause}, so TCP connections from localhost do not count as local. Use the \
+                 `ringrift-p2p` commands, which connect through the node's Unix socket, or start \
+                 the node with {VARIABLE} and send that token"
+            );
+            return unauthorized("UNAUTHORIZED", error);
+        }
+
+        unauthorized("UNAUTHORIZED", NO_EXPLANATION)
     }
 
     /// Returns whether the response is certain to stay on this machine. TCP from localhost may be a
     /// tunnel.
     pub(super) const fn is_local_user(&self) -> bool {
         matches!(self.peer, Peer::Unix(_)) && !self.is_proxied
+    }
+
+    /// Returns whether the caller is a local user, or connects from a trusted localhost.
+    fn is_local(&self) -> bool {
+        self.is_local_user() || (self.is_loopback() && !self.shares_localhost)
     }
 
     fn is_loopback(&self) -> bool {
@@ -218,6 +254,7 @@ impl Caller {
                     .to_owned(),
             ),
         };
+
         let error =
             format!("admin commands need root, the node's own user or the group {group}. {remedy}");
         HttpResponse::error(StatusCode::FORBIDDEN, code.as_str(), error)
@@ -227,31 +264,42 @@ impl Caller {
 /// Returns whether `ip` belongs to this node, a configured host, a voter, or a member that has not
 /// left.
 fn is_member(ip: IpAddr, info: &NodeInfo, status: &Status) -> bool {
-    let configured = info.config.hosts.values();
-    let configured = configured
-        .flat_map(|host| host.address.ip().into_iter().chain(host.more_addresses.iter().copied()));
-    let voters = status.voter_set.voters().iter().map(|voter| voter.address);
-    let members = status.members.iter().filter(|member| member.health != Health::Left);
-    let addresses =
-        members.filter_map(|member| member.address).chain(voters).chain([info.address.get()]);
-    addresses
-        .map(|address| address.ip())
-        .chain(configured)
-        .any(|known_ip| known_ip.to_canonical() == ip)
+    let matches = |known_ip: IpAddr| known_ip.to_canonical() == ip;
+
+    for member in &status.members {
+        if member.health != Health::Left
+            && let Some(address) = member.address
+            && matches(address.ip())
+        {
+            return true;
+        }
+    }
+    if status.voter_set.voters().iter().any(|voter| matches(voter.address.ip())) {
+        return true;
+    }
+    if matches(info.address.get().ip()) {
+        return true;
+    }
+
+    info.config.hosts.values().any(|host| {
+        host.address.ip().is_some_and(matches) || host.more_addresses.iter().copied().any(matches)
+    })
 }
 
 /// Returns whether the request carries `token`, as `Authorization: Bearer T` or
 /// `X-RingRift-Auth: T`.
-fn has_token(headers: &HeaderMap, token: &Token) -> bool {
-    const BEARER: &[u8] = b"Bearer ";
-    let is_bearer = |value: &HeaderValue| {
-        let parts = value.as_bytes().split_at_checked(BEARER.len());
-        parts.is_some_and(|(scheme, sent_token)| {
-            scheme.eq_ignore_ascii_case(BEARER) && token.matches(sent_token)
-        })
-    };
+fn has_token(headers: &HeaderMap, token: Option<&Token>) -> bool {
+    let Some(token) = token else { return false };
     headers.get_all("x-ringrift-auth").iter().any(|value| token.matches(value.as_bytes()))
-        || headers.get_all(header::AUTHORIZATION).iter().any(is_bearer)
+        || headers.get_all(header::AUTHORIZATION).iter().any(|value| is_bearer(value, token))
+}
+
+fn is_bearer(value: &HeaderValue, token: &Token) -> bool {
+    const BEARER: &[u8] = b"Bearer ";
+    let Some((scheme, sent_token)) = value.as_bytes().split_at_checked(BEARER.len()) else {
+        return false;
+    };
+    scheme.eq_ignore_ascii_case(BEARER) && token.matches(sent_token)
 }
 
 fn unauthorized(code: &str, error: impl Into<String>) -> HttpResponse {

@@ -35,11 +35,13 @@ pub(super) async fn group_id(name: &str) -> Option<u32> {
 
 /// Returns whether the user database lists a user as a member of a group.
 pub(super) async fn is_listed_in(uid: u32, gid: u32) -> bool {
-    let groups = move || {
-        let user = User::from_uid(Uid::from_raw(uid)).ok()??;
-        getgrouplist(&CString::new(user.name).ok()?, user.gid).ok()
-    };
-    matches!(spawn_blocking(groups).await, Ok(Some(groups)) if groups.contains(&Gid::from_raw(gid)))
+    let groups = spawn_blocking(move || groups_of(uid)).await;
+    matches!(groups, Ok(Some(groups)) if groups.contains(&Gid::from_raw(gid)))
+}
+
+fn groups_of(uid: u32) -> Option<Vec<Gid>> {
+    let user = User::from_uid(Uid::from_raw(uid)).ok()??;
+    getgrouplist(&CString::new(user.name).ok()?, user.gid).ok()
 }
 
 /// Returns one field of the entry for `key`.
@@ -48,6 +50,10 @@ async fn getent(database: &str, key: &str, field: usize) -> Option<String> {
     let mut command = tokio::process::Command::new("getent");
     command.args([database, key]).stdin(Stdio::null()).kill_on_drop(true);
     crate::system::remove_private_variables(command.as_std_mut());
-    let output = command.output().await.ok().filter(|output| output.status.success())?;
+
+    let output = command.output().await.ok()?;
+    if !output.status.success() {
+        return None;
+    }
     String::from_utf8_lossy(&output.stdout).split(':').nth(field).map(ToOwned::to_owned)
 }

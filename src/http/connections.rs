@@ -113,6 +113,7 @@ impl Connections {
         if let Some(slot) = self.take_free_slot(client) {
             return Some(slot);
         }
+
         let batch = (self.capacity / EVICTION_BATCH_DIVISOR).max(1);
         loop {
             // Let pending requests be read and aborted tasks finish.
@@ -120,6 +121,7 @@ impl Connections {
             if let Some(slot) = self.take_free_slot(client) {
                 return Some(slot);
             }
+
             let eviction = {
                 let mut table = self.table();
                 let only_client = table.has_used_share(client, self.capacity).then_some(client);
@@ -130,6 +132,7 @@ impl Connections {
                 Eviction::NotBefore(wait) => wait,
                 Eviction::NoneIdle => return None,
             };
+
             // Retry when a slot is freed or the grace period ends.
             let _ = timeout(wait, self.freed.notified()).await;
         }
@@ -157,6 +160,7 @@ impl Connections {
         if table.open.len() >= self.capacity || table.has_used_share(client, self.capacity) {
             return None;
         }
+
         let id = table.next_id;
         table.next_id += 1;
         let idle_since = Some(Instant::now());
@@ -197,17 +201,17 @@ impl Table {
         batch: usize,
         only_client: Option<ClientId>,
     ) -> Eviction {
-        let open = self
-            .open
-            .iter()
-            .filter(|(_, open)| only_client.is_none_or(|only_client| open.client == only_client));
-        let idle = open.filter_map(|(id, open)| {
+        let mut idle = Vec::new();
+        for (&id, open) in &self.open {
+            if open.task.is_none() || only_client.is_some_and(|client| open.client != client) {
+                continue;
+            }
+            let Some(idle_since) = open.idle_since else { continue };
+            let idle_for = now.saturating_duration_since(idle_since);
             let count = self.count_by_client.get(&open.client).copied().unwrap_or(0);
-            let idle = now.saturating_duration_since(open.idle_since?);
-            open.task.as_ref()?;
-            Some((idle >= GRACE, count, idle, *id))
-        });
-        let mut idle: Vec<_> = idle.collect();
+            idle.push((idle_for >= GRACE, count, idle_for, id));
+        }
+
         // The best candidate sorts last.
         idle.sort_unstable();
         let Some(&(is_evictable, max_count, longest_idle, _)) = idle.last() else {
@@ -216,12 +220,14 @@ impl Table {
         if !is_evictable {
             return Eviction::NotBefore(GRACE.saturating_sub(longest_idle));
         }
-        let victims = idle
-            .iter()
-            .rev()
-            .take_while(|&&(is_evictable, count, ..)| is_evictable && count == max_count);
-        for &(.., id) in victims.take(batch) {
-            if let Some(task) = self.remove(id).and_then(|connection| connection.task) {
+
+        for &(is_evictable, count, _, id) in idle.iter().rev().take(batch) {
+            if !is_evictable || count != max_count {
+                break;
+            }
+            if let Some(connection) = self.remove(id)
+                && let Some(task) = connection.task
+            {
                 task.abort();
             }
         }

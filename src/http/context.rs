@@ -41,7 +41,8 @@ impl<'a> RequestContext<'a> {
 
     /// Returns all voters: the configured ones in file order, then the rest.
     pub(crate) fn voters(&self) -> impl Iterator<Item = &'a VoterStatus> + use<'a> {
-        let (view, config) = (self.view, &self.info.config);
+        let view = self.view;
+        let config = &self.info.config;
         let configured = config.voters.iter().filter_map(move |&id| view.voter(id));
         let others = view.status.voters.iter().filter(|voter| !config.voters.contains(&voter.id));
         configured.chain(others)
@@ -54,16 +55,25 @@ impl<'a> RequestContext<'a> {
         let Address::Ip(configured) = host.address else { return None };
         let current = self.view.status.voter_set.get(id)?.address.ip();
         let responds = self.gossip_address(id).is_some_and(|address| address.ip() == current);
-        (responds && current != configured && !host.more_addresses.contains(&current))
-            .then_some(current)
+        if !responds || current == configured || host.more_addresses.contains(&current) {
+            return None;
+        }
+        Some(current)
     }
 
     /// Returns a node's configured IP address or host name, falling back to its gossip address and
     /// then to the empty string.
     pub(crate) fn host_of(&self, id: NodeId) -> String {
-        let moved_ip = self.moved_to(id).map(|ip| ip.to_string());
-        let observed = || self.gossip_address(id).map(|address| address.ip().to_string());
-        moved_ip.or_else(|| self.info.host(id)).or_else(observed).unwrap_or_default()
+        if let Some(ip) = self.moved_to(id) {
+            return ip.to_string();
+        }
+        if let Some(host) = self.info.host(id) {
+            return host;
+        }
+        match self.gossip_address(id) {
+            Some(address) => address.ip().to_string(),
+            None => String::new(),
+        }
     }
 
     /// Returns the port of a node's HTTP server.

@@ -32,11 +32,13 @@ fn scraped_nodes(context: &RequestContext<'_>) -> Vec<NodeId> {
         .iter()
         .filter(|member| member.address.is_some() && !has_left_for_good(context, member))
         .collect();
+
     // A recycled address belongs to the member that used it last. Scraping it under its former
     // names too would count one leader twice.
     members.sort_by_key(|member| Reverse((member.health.is_reachable(), member.last_heard)));
     let mut addresses = BTreeSet::from([context.http_address(status.node)]);
     members.retain(|member| addresses.insert(context.http_address(member.id)));
+
     members.sort_by_key(|member| member.id);
     core::iter::once(status.node).chain(members.iter().map(|member| member.id)).collect()
 }

@@ -29,7 +29,7 @@ use super::leader_wait::LongPoll;
 use super::operator;
 use super::peer::Peer;
 use super::response::{HttpResponse, Payload, Stream};
-use super::route::{self, Action, PageRequest, Route};
+use super::route::{self, Action, Page, PageRequest, Route};
 use super::socket::Socket;
 use super::state::Server;
 use crate::compat::http::fields;
@@ -57,21 +57,24 @@ pub(super) async fn serve(
     let mut addrs = ConnAddrs { peer: loopback, local: loopback };
     if let (Socket::Tcp(stream), Peer::Tcp(address)) = (&socket, peer) {
         let Ok(local) = stream.local_addr() else { return };
-        (addrs.peer, addrs.local) = (address, local);
+        addrs = ConnAddrs { peer: address, local };
         // A failure only adds a little latency.
         let _ = stream.set_nodelay(true);
     }
     // A failure only lets a client that does not read use more memory.
     let _ = socket.options().set_send_buffer_size(SEND_BUFFER);
+
     let limits = server.limits;
     let (progress, mut progress_updates) = watch::channel(Duration::ZERO);
     let client =
         Arc::new(Client { peer, addrs, socket: socket.clone(), slot, progress, on_accept_thread });
     let service = service_fn(move |request| {
         client.made_progress();
-        let (server, client) = (Arc::clone(&server), Arc::clone(&client));
+        let server = Arc::clone(&server);
+        let client = Arc::clone(&client);
         async move { Ok::<_, Infallible>(server.respond(request, client).await) }
     });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         // A client may half-close after its request and still receive the response.
@@ -80,6 +83,7 @@ pub(super) async fn serve(
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEAD)
         .serve_connection(TokioIo::new(socket), service);
+
     let mut connection = pin!(connection);
     loop {
         let limit = limits.exchange + *progress_updates.borrow_and_update();
@@ -109,10 +113,10 @@ impl Server {
         client.slot.set_busy();
         // Yield, so that a client that pipelines requests cannot starve the others.
         yield_now().await;
+
         let (parts, body) = request.into_parts();
-        let addrs = client.addrs;
-        let leader_wait = LongPoll::read(&parts.uri).ok().flatten();
         let route = self.authorize(&parts, &client).await;
+
         let response = match route {
             Ok((Route::Events, _)) if parts.method == Method::HEAD => {
                 client.slot.set_idle();
@@ -131,24 +135,7 @@ impl Server {
                 client.slot.set_idle();
                 self.election_status_with_timeline(scope).await.closing()
             }
-            Ok((Route::Get(page), caller)) => {
-                if let Some(wait) = leader_wait {
-                    // A long poll may be evicted, unlike a request that is being served.
-                    client.slot.set_idle();
-                    self.wait_for_leader(wait, &client).await;
-                    client.slot.set_busy();
-                }
-                let response = self.with_context(|context| {
-                    let metrics = &*self.shared.metrics;
-                    (page.respond)(&PageRequest { context, metrics, parts: &parts, addrs, caller })
-                });
-                // Only probes belong on the accept thread. Closing lets the client's next
-                // connection go to the worker thread.
-                let keep_alive = !page.is_expensive
-                    || !client.on_accept_thread
-                    || self.connections.is_lightly_loaded();
-                if keep_alive { response } else { response.closing() }
-            }
+            Ok((Route::Get(page), caller)) => self.get(page, &parts, &client, caller).await,
             Ok((Route::Locks, _)) => self.locks(&parts.uri).await,
             Ok((Route::LockHolder, caller)) => {
                 self.holder(&parts.uri, &client, caller).await.unwrap_or_else(|error| error)
@@ -162,6 +149,7 @@ impl Server {
             }
             Err(response) => response,
         };
+
         client.slot.set_idle();
         if client.slot.pool().is_nearly_full() {
             response.closing().into()
@@ -180,6 +168,7 @@ impl Server {
         let (access, route) = route::resolve(parts, client.addrs, &self.shared.info)?;
         // A long poll occupies a subscriber slot, and reveals when leadership changes.
         let required = if is_long_poll { access.max(Access::Read) } else { access };
+
         // Identify the caller beyond the required level, because probes show more detail to
         // readers, and the web page shows buttons to admins.
         let desired_level =
@@ -187,6 +176,33 @@ impl Server {
         let caller = self.identify(parts, client, desired_level).await;
         self.require(caller, required)?;
         Ok((route, caller))
+    }
+
+    /// Renders a page, after waiting for a change of leader if the request is a long poll.
+    async fn get(
+        self: &Arc<Self>,
+        page: Page,
+        parts: &Parts,
+        client: &Client,
+        caller: Caller,
+    ) -> HttpResponse {
+        if let Ok(Some(wait)) = LongPoll::read(&parts.uri) {
+            // A long poll may be evicted, unlike a request that is being served.
+            client.slot.set_idle();
+            self.wait_for_leader(wait, client).await;
+            client.slot.set_busy();
+        }
+
+        let response = self.with_context(|context| {
+            let metrics = &*self.shared.metrics;
+            (page.respond)(&PageRequest { context, metrics, parts, addrs: client.addrs, caller })
+        });
+
+        // Only probes belong on the accept thread. Closing lets the client's next
+        // connection go to the worker thread.
+        let keep_alive =
+            !page.is_expensive || !client.on_accept_thread || self.connections.is_lightly_loaded();
+        if keep_alive { response } else { response.closing() }
     }
 
     /// Serves a POST request, forwarding it if another node has to execute it.
@@ -200,7 +216,8 @@ impl Server {
         client.slot.set_idle();
         let body = self.read(body).await;
         client.slot.set_busy();
-        let (path, body) = (parts.uri.path(), body?);
+        let body = body?;
+
         match action {
             Action::Lock => return self.lock(parts, &body, client).await,
             Action::Forwarded => return self.legacy_command(&body).await,
@@ -211,10 +228,14 @@ impl Server {
             | Action::ChangeLocks
             | Action::ForgetJob => {}
         }
-        let target_node = route::target_node(parts)?;
-        if let Some(node) = target_node.filter(|node| *node != self.shared.info.node) {
+
+        let path = parts.uri.path();
+        if let Some(node) = route::target_node(parts)?
+            && node != self.shared.info.node
+        {
             return self.forward_command(node, path, &body).await;
         }
+
         let (response, forward_to) = self.execute_locally(action, &body).await?;
         let Some(node) = forward_to else { return Ok(response) };
         // If forwarding fails, for example without a shared secret, the response names the node to
@@ -241,6 +262,7 @@ impl Server {
                 return Err(HttpResponse::bad_request("this request cannot be forwarded"));
             }
         };
+
         let moves_leadership = matches!(command, Command::StepDown | Command::Transfer { .. });
         let reply = self.command(command).await?;
         let forward_to = match &reply {
@@ -259,15 +281,10 @@ impl Server {
     async fn trigger(&self, body: &[u8]) -> Result<(HttpResponse, Option<NodeId>), HttpResponse> {
         let reason = operator::reason(body)?;
         let reply = self.command(Command::Trigger).await?;
-        let pick_voter = |context: &RequestContext<'_>| {
-            let mut voters = context.voters().map(|voter| voter.id);
-            context
-                .view
-                .effective_leader
-                .or_else(|| voters.find(|&id| context.view.is_reachable(id)))
+        let forward_to = match reply {
+            Reply::Refused(Refused::Observer) => self.with_context(trigger_target),
+            _ => None,
         };
-        let is_observer = matches!(reply, Reply::Refused(Refused::Observer));
-        let forward_to = is_observer.then(|| self.with_context(pick_voter)).flatten();
         Ok((operator::trigger_response(&reply, &reason, self.shared.info.node), forward_to))
     }
 
@@ -277,6 +294,7 @@ impl Server {
             Ok(()) => timeout(self.limits.command, reply_receiver).await.ok().and_then(Result::ok),
             Err(_) => None,
         };
+
         match outcome {
             Some(Ok(keys)) => fields::gossip_keys(&keys),
             Some(Err(message)) => {
@@ -288,4 +306,12 @@ impl Server {
             }
         }
     }
+}
+
+/// Returns the voter to which an observer forwards a trigger, preferring the leader.
+fn trigger_target(context: &RequestContext<'_>) -> Option<NodeId> {
+    if let Some(leader) = context.view.effective_leader {
+        return Some(leader);
+    }
+    context.voters().map(|voter| voter.id).find(|&id| context.view.is_reachable(id))
 }

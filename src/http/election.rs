@@ -9,11 +9,15 @@ use ringrift_client::api::{
 use super::context::{RequestContext, name, names, seconds};
 use ringrift_proto::node::status::{PastElection, VoteOutcome, VoterStatus};
 
+/// The cause of an election in which another node was the candidate.
+const OBSERVED: &str = "observed";
+
 pub(crate) fn response(context: &RequestContext<'_>) -> ElectionStatusResponse {
     let view = &context.view;
     let status = view.status;
     let cooldown =
         status.election.trigger_blocked_until.map_or(0.0, |until| context.seconds_until(until));
+
     ElectionStatusResponse {
         node_id: context.node_id(),
         role: view.role.into_str().to_owned(),
@@ -47,9 +51,12 @@ fn lease(context: &RequestContext<'_>) -> LeaseInfo {
     let view = &context.view;
     let renewed_at = if view.is_leader {
         view.status.lease.map(|lease| lease.renewed_at)
+    } else if view.leader.is_some() {
+        view.status.follows.map(|leader| leader.heard_at)
     } else {
-        view.leader.and(view.status.follows).map(|leader| leader.heard_at)
+        None
     };
+
     LeaseInfo {
         holder: name(view.leader),
         ttl_seconds: seconds(view.lease_left),
@@ -58,17 +65,23 @@ fn lease(context: &RequestContext<'_>) -> LeaseInfo {
 }
 
 fn promise(context: &RequestContext<'_>) -> PromiseInfo {
-    let promise = context.view.status.promise.filter(|promise| context.view.now < promise.until);
-    PromiseInfo {
-        to: name(promise.map(|promise| promise.to)),
-        expires_in_seconds: promise.map_or(0.0, |promise| context.seconds_until(promise.until)),
+    match context.view.status.promise {
+        Some(promise) if context.view.now < promise.until => PromiseInfo {
+            to: Some(promise.to.to_string()),
+            expires_in_seconds: context.seconds_until(promise.until),
+        },
+        _ => PromiseInfo { to: None, expires_in_seconds: 0.0 },
     }
 }
 
 fn priority(context: &RequestContext<'_>) -> Vec<RankedVoter> {
     let mut voters: Vec<&VoterStatus> = context.view.status.voters.iter().collect();
     voters.sort_by_key(|voter| (voter.rank, voter.id));
-    let ranked_voter = |voter: &VoterStatus| RankedVoter {
+    voters.into_iter().map(|voter| ranked_voter(context, voter)).collect()
+}
+
+fn ranked_voter(context: &RequestContext<'_>, voter: &VoterStatus) -> RankedVoter {
+    RankedVoter {
         node_id: voter.id.to_string(),
         rank: voter.rank,
         stability: voter.priority.stability,
@@ -83,12 +96,14 @@ fn priority(context: &RequestContext<'_>) -> Vec<RankedVoter> {
             text: response.to_string(),
             seconds_ago: context.seconds_since(at),
         }),
-    };
-    voters.into_iter().map(ranked_voter).collect()
+    }
 }
 
 fn preemption(context: &RequestContext<'_>) -> Option<PreemptionInfo> {
-    let preemption = context.view.status.election.preemption.filter(|_| context.view.is_leader)?;
+    if !context.view.is_leader {
+        return None;
+    }
+    let preemption = context.view.status.election.preemption?;
     Some(PreemptionInfo {
         candidate: preemption.candidate.to_string(),
         blocked_by: preemption.blocked_by.as_str().to_owned(),
@@ -105,12 +120,15 @@ fn election_record(context: &RequestContext<'_>, election: &PastElection) -> Ele
         };
         (voter.to_string(), outcome.to_owned())
     });
+
     ElectionRecord {
         term: election.term,
         cause: election.cause.code.to_owned(),
-        why: match election.winner.filter(|_| election.cause.code == "observed") {
-            Some(winner) => format!("{}: see `ringrift-p2p history {winner}`", election.cause.text),
-            None => election.cause.text.to_owned(),
+        why: match election.winner {
+            Some(winner) if election.cause.code == OBSERVED => {
+                format!("{}: see `ringrift-p2p history {winner}`", election.cause.text)
+            }
+            _ => election.cause.text.to_owned(),
         },
         winner: name(election.winner),
         started_at: context.timestamp_of(election.started_at),

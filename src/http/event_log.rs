@@ -65,6 +65,7 @@ impl EventLog {
     pub(super) fn read_from(&self, sequence: u64) -> Result<(Vec<Bytes>, u64), Lagged> {
         let skip = sequence.checked_sub(self.first).ok_or(Lagged)?;
         let skip = usize::try_from(skip).unwrap_or(usize::MAX);
+
         let mut chunk = Vec::new();
         let mut length = 0;
         for text in self.events.iter().skip(skip) {
@@ -74,6 +75,7 @@ impl EventLog {
             length += text.len();
             chunk.push(text.clone());
         }
+
         let next_sequence = sequence.saturating_add(chunk.len() as u64);
         Ok((chunk, next_sequence))
     }
@@ -90,6 +92,7 @@ pub(super) fn resume(id: &[u8], boot_nonce: u64, sent_count: u64) -> Option<u64>
     let text = core::str::from_utf8(id).ok()?;
     let (nonce_text, sequence) = text.split_once('-')?;
     let sequence: u64 = sequence.parse().ok()?;
+
     // Compare the strings, to reject other spellings of the number such as a sign or leading zeros.
     let was_issued =
         nonce_text.len() == 16 && self::id(boot_nonce, sequence) == text && sequence <= sent_count;

@@ -107,10 +107,28 @@ impl Hub {
 /// The next item to send to a subscriber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cursor {
-    /// The current state, as an event with this name.
-    State(&'static str),
+    /// The current state.
+    State(StateKind),
     /// The event with this sequence number.
     At(u64),
+}
+
+/// Why a subscriber is sent the current state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StateKind {
+    /// It has just subscribed.
+    Initial,
+    /// It has missed events.
+    Reset,
+}
+
+impl StateKind {
+    const fn event_name(self) -> &'static str {
+        match self {
+            Self::Initial => "state",
+            Self::Reset => "reset",
+        }
+    }
 }
 
 impl Server {
@@ -123,6 +141,7 @@ impl Server {
             let dropped_count = event.sequence.saturating_sub(log.next());
             log.push(event.sequence, text);
             drop(log);
+
             if dropped_count > 0 {
                 self.shared.metrics.totals.events_dropped.add(dropped_count);
             }
@@ -153,6 +172,7 @@ impl Server {
         if hub.log().first() > included.saturating_add(1) {
             return None;
         }
+
         let data = serde_json::to_string(&self.with_context(state_event)).unwrap_or_default();
         Some((self.format_message(included, name, &data), included))
     }
@@ -177,19 +197,17 @@ impl Server {
             let response = HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, "BUSY", why);
             return Err(response.with_header(header::RETRY_AFTER, RETRY_AFTER));
         };
+
         let start = match last_event_id {
-            None => Cursor::State("state"),
-            Some(last_event_id) => {
-                match event_log::resume(
-                    last_event_id,
-                    self.hub.boot_nonce,
-                    self.hub.progress.sent(),
-                ) {
+            None => Cursor::State(StateKind::Initial),
+            Some(id) => {
+                match event_log::resume(id, self.hub.boot_nonce, self.hub.progress.sent()) {
                     Some(sequence) => Cursor::At(sequence),
-                    None => Cursor::State("reset"),
+                    None => Cursor::State(StateKind::Reset),
                 }
             }
         };
+
         let (chunks, stream) = mpsc::channel(1);
         tokio::spawn(self.send_events(start, chunks, Arc::clone(client), permit));
         Ok(Stream(stream))
@@ -208,6 +226,7 @@ impl Server {
         if chunks.send(Bytes::from_static(RETRY_DIRECTIVE.as_bytes())).await.is_err() {
             return;
         }
+
         // Reserving applies backpressure, and fails once the subscriber has disconnected.
         while let Ok(permit) = chunks.reserve().await {
             client.made_progress();
@@ -216,6 +235,7 @@ impl Server {
                 if let Some(chunk) = self.next_chunk(&mut cursor) {
                     break chunk;
                 }
+
                 let delay = match cursor {
                     Cursor::State(_) => STATUS_POLL_INTERVAL,
                     Cursor::At(_) => self.limits.keep_alive,
@@ -241,14 +261,18 @@ impl Server {
             match read {
                 Ok((events, next)) => {
                     *cursor = Cursor::At(next);
-                    return (!events.is_empty()).then(|| Bytes::from(events.concat()));
+                    if events.is_empty() {
+                        return None;
+                    }
+                    return Some(Bytes::from(events.concat()));
                 }
-                Err(Lagged) => *cursor = Cursor::State("reset"),
+                Err(Lagged) => *cursor = Cursor::State(StateKind::Reset),
             }
         }
-        let Cursor::State(name) = *cursor else { return None };
-        let (state, included) = self.encode_state(name)?;
-        if name == "reset" {
+
+        let Cursor::State(kind) = *cursor else { return None };
+        let (state, included) = self.encode_state(kind.event_name())?;
+        if kind == StateKind::Reset {
             self.shared.metrics.totals.event_resets.add(1);
         }
         *cursor = Cursor::At(included.saturating_add(1));
@@ -263,6 +287,7 @@ fn state_event(context: &RequestContext<'_>) -> StateEvent {
         let state = view.health_of(voter.id).into_str();
         (voter.id.to_string(), state.to_owned())
     });
+
     StateEvent {
         at: context.timestamp(),
         node_id: context.node_id(),

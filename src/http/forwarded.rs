@@ -39,6 +39,7 @@ impl Server {
                 .forward_command(node, path, decode_strict(body)?.into_owned(), self.limits.command)
                 .await
         };
+
         let (status, body) = forward.await.map_err(|reason| {
             let error = format!("cannot forward the command to {node}: {reason}");
             let address = Some(Some(self.with_context(|context| context.http_address(node))));
@@ -64,11 +65,13 @@ impl Server {
             slot.set_idle();
             Ok::<Response<Payload>, Infallible>(response.unwrap_or_else(|error| error).into())
         });
+
         let channel = TokioIo::new(incoming.accept().await?);
         let connection =
             http1::Builder::new().keep_alive(!is_command).serve_connection(channel, service);
         let stalled =
             async { while timeout(self.limits.exchange, progress.notified()).await.is_ok() {} };
+
         tokio::select! {
             biased;
             // A command is still answered, because it may itself have removed the key.
@@ -91,6 +94,7 @@ impl Server {
             let message = "the gossip key of this connection has been removed";
             return Err(super::admission::unauthorized("UNAUTHORIZED", message));
         }
+
         match (parts.method, parts.uri.path()) {
             (Method::POST, path) if is_command => Ok(self.execute_forwarded(path, &body).await),
             (Method::GET, "/status") => {
@@ -121,6 +125,7 @@ impl Server {
                     HttpResponse::error(StatusCode::UPGRADE_REQUIRED, "OTHER_RELEASE", message)
                 }
             })?;
+
         let response = self.execute_forwarded(&command.path, command.body.as_bytes()).await;
         let sealed = command.seal_response(response.status, response.body).map_err(|error| {
             HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", error.to_string())
@@ -131,8 +136,8 @@ impl Server {
     /// Executes a forwarded command locally. It is never forwarded again.
     async fn execute_forwarded(&self, path: &str, body: &[u8]) -> HttpResponse {
         let Some(action) = route::action_at(path) else { return route::not_found() };
-        self.execute_locally(action, body)
-            .await
-            .map_or_else(|refusal| refusal, |(response, _)| response)
+        match self.execute_locally(action, body).await {
+            Ok((response, _)) | Err(response) => response,
+        }
     }
 }

@@ -106,14 +106,15 @@ pub(super) fn admit_post(
     if !names_this_node(parts, addrs, info) {
         return Err(forbidden("the Host header does not name this node"));
     }
+
     let hosts = hosts(parts);
     let host = hosts.first().and_then(Option::as_ref);
-    let is_allowed_site = |site: &HeaderValue| matches!(site.as_bytes(), b"same-origin" | b"none");
     if !headers.get_all(header::ORIGIN).iter().all(|origin| is_same_origin(origin, host))
         || !headers.get_all("sec-fetch-site").iter().all(is_allowed_site)
     {
         return Err(forbidden("cross-origin requests are not allowed"));
     }
+
     if addrs.is_local() && is_proxied(headers) {
         return Err(forbidden("commands are not accepted through a local proxy"));
     }
@@ -125,20 +126,29 @@ pub(super) fn admit_post(
 /// # Errors
 /// Returns a 403 response with the reason.
 pub(super) fn admit_get(parts: &Parts, info: &NodeInfo) -> Result<(), HttpResponse> {
-    let is_trusted = |host: &Option<Authority>| {
-        host.as_ref().is_some_and(|host| match parse_ip_literal(host) {
-            Ok(_) => true,
-            // A name without a dot is local to the network, so no Internet site can have it.
-            Err(name) => !name.contains('.') || info.is_configured_name(name),
-        })
-    };
-    if is_browser(&parts.headers) && !hosts(parts).iter().all(is_trusted) {
+    if is_browser(&parts.headers)
+        && !hosts(parts).iter().all(|host| is_trusted_host(host.as_ref(), info))
+    {
         return Err(forbidden(
             "browsers must address this node by IP address or by a configured host name; \
              a proxy must set the Host header accordingly",
         ));
     }
     Ok(())
+}
+
+/// Returns whether no third party can own `host`, which is `None` if it is malformed.
+fn is_trusted_host(host: Option<&Authority>, info: &NodeInfo) -> bool {
+    let Some(host) = host else { return false };
+    match parse_ip_literal(host) {
+        Ok(_) => true,
+        // A name without a dot is local to the network, so no Internet site can have it.
+        Err(name) => !name.contains('.') || info.is_configured_name(name),
+    }
+}
+
+fn is_allowed_site(site: &HeaderValue) -> bool {
+    matches!(site.as_bytes(), b"same-origin" | b"none")
 }
 
 fn is_browser(headers: &HeaderMap) -> bool {
@@ -150,14 +160,19 @@ fn is_browser(headers: &HeaderMap) -> bool {
 
 /// Returns every host in the request's headers and URI, with `None` for a malformed one.
 fn hosts(parts: &Parts) -> Vec<Option<Authority>> {
-    let hosts = parts.headers.get_all(header::HOST).iter().map(parse_authority);
-    hosts.chain(parts.uri.authority().cloned().map(Some)).collect()
+    let mut hosts: Vec<_> =
+        parts.headers.get_all(header::HOST).iter().map(parse_authority).collect();
+    if let Some(authority) = parts.uri.authority() {
+        hosts.push(Some(authority.clone()));
+    }
+    hosts
 }
 
 /// Returns whether every host in the request refers to this node.
 fn names_this_node(parts: &Parts, addrs: ConnAddrs, info: &NodeInfo) -> bool {
-    let is_own_host = |host: &Authority| is_own_host(host, addrs.local, info);
-    hosts(parts).iter().all(|host| host.as_ref().is_some_and(is_own_host))
+    hosts(parts)
+        .iter()
+        .all(|host| matches!(host, Some(host) if is_own_host(host, addrs.local, info)))
 }
 
 pub(super) fn is_proxied(headers: &HeaderMap) -> bool {
@@ -195,8 +210,9 @@ fn parse_ip_literal(host: &Authority) -> Result<IpAddr, &str> {
 }
 
 fn is_same_origin(origin: &HeaderValue, host: Option<&Authority>) -> bool {
-    let origin = origin.to_str().ok().and_then(|origin| origin.strip_prefix("http://"));
-    origin.zip(host).is_some_and(|(origin, host)| origin.eq_ignore_ascii_case(host.as_str()))
+    let Some(host) = host else { return false };
+    let Ok(origin) = origin.to_str() else { return false };
+    origin.strip_prefix("http://").is_some_and(|origin| origin.eq_ignore_ascii_case(host.as_str()))
 }
 
 #[cfg(test)]

@@ -85,10 +85,13 @@ impl Invocations {
         if state.series.len() >= MAX_SERIES && !state.series.contains_key(&key) {
             state.series.retain(|_, series| !series.waiting.is_empty());
         }
+
         state.next_request_id += 1;
         let position = (invocation.window_end(), state.next_request_id);
-        let new_series = || Series { latest: invocation, waiting: BTreeMap::new() };
-        let series = state.series.entry(key).or_insert_with(new_series);
+        let series = state
+            .series
+            .entry(key)
+            .or_insert_with(|| Series { latest: invocation, waiting: BTreeMap::new() });
 
         // Dropping a sender notifies its request.
         let (sender, superseded) = oneshot::channel();
@@ -98,6 +101,7 @@ impl Invocations {
                 earlier.is_superseded_by(&invocation)
             })
             .for_each(drop);
+
         if !invocation.is_superseded_by(&series.latest) {
             series.waiting.insert(position, (invocation, sender));
         }

@@ -43,12 +43,14 @@ impl Reservations {
         let Applicant { name, address, is_name_explicit, .. } = *applicant;
         let mut reserved = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         reserved.retain(|_, (_, reserved_at)| now.since(*reserved_at) < RESERVATION_TTL);
+
         if let Some((holder, _)) = reserved.get(&name)
             && *holder != address.ip()
             && !is_name_explicit
         {
             return Err(name_taken(name, *holder, ""));
         }
+
         if !is_dry_run && reserved.len() < MAX_RESERVATIONS {
             reserved.insert(name, (address.ip(), now));
         }
@@ -62,40 +64,70 @@ pub(super) fn check(
     status: &Status,
     own_address: SocketAddr,
 ) -> Result<(), HttpResponse> {
+    check_name(applicant, status, own_address)?;
+    check_address(applicant, status)?;
+    check_replaced(applicant, status)
+}
+
+fn check_name(
+    applicant: &Applicant,
+    status: &Status,
+    own_address: SocketAddr,
+) -> Result<(), HttpResponse> {
     let Applicant { name, address, is_name_explicit, replaces } = *applicant;
     // The address of the node that already has this name, and whether it is reachable.
-    let existing = match status.member(name) {
-        _ if name == status.node => Some((own_address, true)),
-        member => member.and_then(|member| Some((member.address?, member.is_reachable()))),
-    };
-    match existing.filter(|(existing_address, _)| existing_address.ip() != address.ip()) {
-        // Voters are identified by name, so the old machine could take the vote back if it
-        // returned.
-        Some((existing_address, _)) if replaces == Some(name) => {
-            let hint = ". A replacement needs a name of its own, so that the old machine stays out if it returns";
-            return Err(name_taken(name, existing_address.ip(), hint));
-        }
-        Some((existing_address, true)) => return Err(name_taken(name, existing_address.ip(), "")),
-        Some((existing_address, false)) if status.voter_set.contains(name) && !is_name_explicit => {
-            let hint =
-                format!(". That machine is down; to replace it, also add `--replace {name}`");
-            return Err(name_taken(name, existing_address.ip(), &hint));
-        }
-        _ => {}
-    }
-    let mut voters = status.voter_set.voters().iter();
-    let holder = voters.find(|voter| voter.address == address && voter.id != name);
-    if let Some(replaced) =
-        holder.map(|voter| voter.id).filter(|replaced| replaces != Some(*replaced))
+    let (holder, is_reachable) = if name == status.node {
+        (own_address.ip(), true)
+    } else if let Some(member) = status.member(name)
+        && let Some(member_address) = member.address
     {
+        (member_address.ip(), member.is_reachable())
+    } else {
+        return Ok(());
+    };
+    if holder == address.ip() {
+        return Ok(());
+    }
+
+    // Voters are identified by name, so the old machine could take the vote back if it returned.
+    if replaces == Some(name) {
+        let hint = ". A replacement needs a name of its own, so that the old machine stays out if \
+                    it returns";
+        return Err(name_taken(name, holder, hint));
+    }
+    if is_reachable {
+        return Err(name_taken(name, holder, ""));
+    }
+    if status.voter_set.contains(name) && !is_name_explicit {
+        let hint = format!(". That machine is down; to replace it, also add `--replace {name}`");
+        return Err(name_taken(name, holder, &hint));
+    }
+    Ok(())
+}
+
+fn check_address(applicant: &Applicant, status: &Status) -> Result<(), HttpResponse> {
+    let Applicant { name, address, replaces, .. } = *applicant;
+    let voters = status.voter_set.voters();
+    if let Some(holder) = voters.iter().find(|voter| voter.address == address && voter.id != name)
+        && replaces != Some(holder.id)
+    {
+        let replaced = holder.id;
         let message = format!(
             "{} is the address of voter {replaced}; to replace it, add `--replace {replaced}`",
             address.ip()
         );
         return Err(HttpResponse::error(StatusCode::CONFLICT, "ADDRESS_TAKEN", message));
     }
-    let is_known = |id| id == name || id == status.node || status.member(id).is_some();
-    if let Some(replaced) = replaces.filter(|replaced| !is_known(*replaced)) {
+    Ok(())
+}
+
+/// Checks that the node to be replaced exists.
+fn check_replaced(applicant: &Applicant, status: &Status) -> Result<(), HttpResponse> {
+    if let Some(replaced) = applicant.replaces
+        && replaced != applicant.name
+        && replaced != status.node
+        && status.member(replaced).is_none()
+    {
         let voters: Vec<String> = status.voter_set.ids().map(|id| id.to_string()).collect();
         let message = format!(
             "--replace: there is no member named {replaced}; the voters are {}",

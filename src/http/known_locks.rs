@@ -47,13 +47,15 @@ impl KnownLocks {
         if grants.len() >= 2 * MAX_LOCKS && !grants.contains_key(&command.lock) {
             grants.retain(|_, (_, attempt)| attempt.held(boot_time(now)).is_some());
         }
-        let grant = (token, Attempt::new(command.attempt));
-        let latest = grants.entry(command.lock).or_insert(grant);
-        if latest.0 < token {
-            *latest = grant;
+
+        let first_grant = (token, Attempt::new(command.attempt));
+        let (latest_token, attempt) = grants.entry(command.lock).or_insert(first_grant);
+        if *latest_token < token {
+            *latest_token = token;
+            *attempt = Attempt::new(command.attempt);
         }
-        if latest.0 == token {
-            latest.1.grant(boot_time(now), boot_time(received_at), token, valid_for);
+        if *latest_token == token {
+            attempt.grant(boot_time(now), boot_time(received_at), token, valid_for);
         }
     }
 

@@ -34,7 +34,10 @@ pub(super) struct LongPoll {
 impl LongPoll {
     /// Like [`Self::parse`], but only for the routes that end in `/leader`.
     pub(super) fn read(uri: &Uri) -> Result<Option<Self>, HttpResponse> {
-        Self::parse(uri.query().filter(|_| uri.path().ends_with("/leader")))
+        if !uri.path().ends_with("/leader") {
+            return Ok(None);
+        }
+        Self::parse(uri.query())
     }
 
     /// Parses the query. Returns `None` if the request is not a long poll.
@@ -42,22 +45,39 @@ impl LongPoll {
     /// # Errors
     /// Returns a 400 response if `wait` or `after` is malformed.
     pub(super) fn parse(query: Option<&str>) -> Result<Option<Self>, HttpResponse> {
-        let value = |name: &str| {
-            let mut pairs = query.into_iter().flat_map(|query| query.split('&'));
-            pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+        let Some(query) = query else { return Ok(None) };
+        let Ok(after) = parameter(query, "after").map(str::parse).transpose() else {
+            return Err(HttpResponse::bad_request("`after` must be a number, such as after=7"));
         };
-        let invalid = |message: &str| HttpResponse::bad_request(message);
-        let after = value("after").map(str::parse).transpose();
-        let after = after.map_err(|_| invalid("`after` must be a number, such as after=7"))?;
-        let Some(text) = value("wait") else { return Ok(None) };
-        // Clients also send their remaining timeout as a raw float, such as 2.9999999999 or 5e-05.
-        let seconds =
-            text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        let duration = seconds.or_else(|| parse_duration(text).ok());
-        let duration =
-            duration.ok_or_else(|| invalid("`wait` must be a duration, such as wait=30s"))?;
+
+        let Some(wait) = parameter(query, "wait") else { return Ok(None) };
+        let Some(duration) = parse_wait(wait) else {
+            return Err(HttpResponse::bad_request("`wait` must be a duration, such as wait=30s"));
+        };
         Ok(Some(Self { duration: duration.min(MAX_WAIT), after }))
     }
+}
+
+fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+    query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+fn parse_wait(text: &str) -> Option<Duration> {
+    // Clients also send their remaining timeout as a raw float, such as 2.9999999999 or 5e-05.
+    if let Ok(seconds) = text.parse()
+        && let Ok(duration) = Duration::try_from_secs_f64(seconds)
+    {
+        return Some(duration);
+    }
+    parse_duration(text).ok()
+}
+
+/// The state that a long poll watches.
+struct Leadership {
+    /// The leader's term, or 0 if there is no leader.
+    term: u64,
+    is_leader: bool,
+    lease_left: Duration,
 }
 
 impl Server {
@@ -68,26 +88,20 @@ impl Server {
             // waits.
             return sleep(wait.duration.min(OVERFLOW_DELAY)).await;
         };
+
         let deadline = Instant::now() + wait.duration;
         let mut new_events = self.hub.newest();
-        let leader = || {
-            self.with_context(|context| {
-                (
-                    context.view.leader_term.unwrap_or(0),
-                    context.view.is_leader,
-                    context.view.lease_left,
-                )
-            })
-        };
-        let (term, was_leader, _) = leader();
-        let known_term = wait.after.unwrap_or(term);
+        let initial = self.leadership();
+        let known_term = wait.after.unwrap_or(initial.term);
+
         loop {
             new_events.borrow_and_update();
-            let (term, is_leader, lease_left) = leader();
+            let Leadership { term, is_leader, lease_left } = self.leadership();
             let time_left = deadline.saturating_duration_since(Instant::now());
-            if term != known_term || is_leader != was_leader || time_left.is_zero() {
+            if term != known_term || is_leader != initial.is_leader || time_left.is_zero() {
                 return;
             }
+
             client.made_progress();
             // A lease can expire without an event.
             let lease_left = if is_leader { lease_left } else { Duration::MAX };
@@ -97,6 +111,14 @@ impl Server {
                 () = sleep(delay) => {}
             }
         }
+    }
+
+    fn leadership(&self) -> Leadership {
+        self.with_context(|context| Leadership {
+            term: context.view.leader_term.unwrap_or(0),
+            is_leader: context.view.is_leader,
+            lease_left: context.view.lease_left,
+        })
     }
 }
 

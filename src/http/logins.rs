@@ -43,13 +43,16 @@ impl Logins {
         if uid == 0 {
             return UserName::ROOT;
         }
+
         let entry = self.entry(uid);
         let mut entry = entry.lock().await;
         if entry.checked_at.is_none_or(|checked_at| checked_at.elapsed() >= CACHE_TTL) {
             let login = timeout(LOOKUP_TIMEOUT, lookup).await.ok().flatten();
             // An unreachable directory often reports that the user does not exist, so keep the
             // previous name in that case too.
-            entry.name = login.as_deref().map(recorded_name).or(entry.name);
+            if let Some(login) = login {
+                entry.name = Some(recorded_name(&login));
+            }
             entry.checked_at = Some(Instant::now());
         }
         entry.name.unwrap_or_else(|| UserName::from_uid(uid))
@@ -82,6 +85,7 @@ fn recorded_name(login: &str) -> UserName {
     if !is_reserved && let Ok(name) = login.parse() {
         return name;
     }
+
     let mut name = ESCAPE_PREFIX.to_owned();
     for byte in login.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-') {
@@ -90,13 +94,16 @@ fn recorded_name(login: &str) -> UserName {
             name += &format!("_{byte:02x}");
         }
     }
-    name.parse().unwrap_or_else(|_too_long| {
-        // No escaped login contains `_-`, so this cannot collide with a shorter one.
-        name.truncate(TRUNCATED_LENGTH);
-        name += "_-";
-        name.extend(Sha256::digest(login).iter().take(16).map(|byte| format!("{byte:02x}")));
-        name.parse().expect("the name has 63 valid bytes")
-    })
+    if let Ok(name) = name.parse() {
+        return name;
+    }
+
+    // The name is too long. No escaped login contains `_-`, so the result cannot collide with a
+    // shorter one.
+    name.truncate(TRUNCATED_LENGTH);
+    name += "_-";
+    name.extend(Sha256::digest(login).iter().take(16).map(|byte| format!("{byte:02x}")));
+    name.parse().expect("the name has 63 valid bytes")
 }
 
 #[cfg(test)]

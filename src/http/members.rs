@@ -29,14 +29,14 @@ pub(super) fn response(
         ..MemberInfo::default()
     };
     let others = status.members.iter().map(|member| (member.id, member_info(context, member)));
-    let rows = status
-        .reachability
-        .iter()
-        .map(|row| (row.reporter.to_string(), reachability(context, row)));
+
     let mut response = ExtendedMembersResponse::default();
     response.node_id = context.node_id();
     response.local_health = status.local_health;
-    response.voter_reachability = rows.collect();
+    for row in &status.reachability {
+        response.voter_reachability.insert(row.reporter.to_string(), reachability(context, row));
+    }
+
     for (id, info) in core::iter::once((status.node, local_member)).chain(others) {
         let labels = status.labels_of(id);
         if filter.matches(&info.state, labels) {
@@ -100,16 +100,19 @@ fn suspicion(context: &RequestContext<'_>, member: &MemberStatus) -> Option<Susp
 }
 
 fn reachability(context: &RequestContext<'_>, row: &ReachabilityRow) -> VoterReachability {
-    let link = |quality: LinkQuality| LinkInfo {
-        rtt_ms_below: millis(quality.round_trip),
-        packet_loss_rate_up_to: f64::from(quality.loss) / 1e3,
-    };
     VoterReachability {
         told_seconds_ago: context.seconds_since(row.received_at),
         hears: row
             .links
             .iter()
-            .map(|(peer, quality)| (peer.to_string(), quality.map(link)))
+            .map(|(peer, quality)| (peer.to_string(), quality.map(link_info)))
             .collect(),
+    }
+}
+
+fn link_info(quality: LinkQuality) -> LinkInfo {
+    LinkInfo {
+        rtt_ms_below: millis(quality.round_trip),
+        packet_loss_rate_up_to: f64::from(quality.loss) / 1e3,
     }
 }

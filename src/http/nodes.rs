@@ -31,6 +31,12 @@ fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
     let configured = context.info.config.hosts.get(&id);
     let gpu_label = view.status.labels_of(id).get("gpu").filter(|name| names_a_gpu(name));
     let gpu = configured.and_then(|host| host.gpu.as_ref()).or(gpu_label).cloned();
+    let is_alive = view.is_reachable(id)
+        || view
+            .status
+            .member(id)
+            .is_some_and(|member| is_alive_on_tailscale(member, &view.status.shared_lan));
+
     NodeSummary {
         node_id: id.to_string(),
         host: context.host_of(id),
@@ -41,13 +47,7 @@ fn summary(context: &RequestContext<'_>, id: NodeId) -> NodeSummary {
         gpu_name: gpu.unwrap_or_default(),
         tailscale_ip: configured.and_then(|host| host.tailscale_ip.clone()),
         is_voter: view.voter(id).is_some(),
-        status: alive_or_dead(
-            view.is_reachable(id)
-                || view
-                    .status
-                    .member(id)
-                    .is_some_and(|member| is_alive_on_tailscale(member, &view.status.shared_lan)),
-        ),
+        status: alive_or_dead(is_alive),
         old: orchestrator::node_fields(context, id),
         ..NodeSummary::default()
     }
@@ -65,15 +65,20 @@ fn alive_or_dead(reachable: bool) -> String {
 
 /// Builds the `peers` object, optionally restricted to reachable peers.
 pub(super) fn peers(context: &RequestContext<'_>, alive_only: bool) -> ByName<PeerInfo> {
-    let members = context.view.status.members.iter();
-    let listed = members.filter(|member| !alive_only || member.health.is_reachable());
-    listed.map(|member| (member.id.to_string(), peer(context, member))).collect()
+    let mut peers = ByName::new();
+    for member in &context.view.status.members {
+        if !alive_only || member.health.is_reachable() {
+            peers.insert(member.id.to_string(), peer(context, member));
+        }
+    }
+    peers
 }
 
 fn peer(context: &RequestContext<'_>, member: &MemberStatus) -> PeerInfo {
     let view = &context.view;
     let reachable = member.health.is_reachable();
     let voter = view.voter(member.id);
+
     PeerInfo {
         node: NodeSummary {
             last_heartbeat: last_heartbeat(context, member),
@@ -99,7 +104,12 @@ fn last_heartbeat(context: &RequestContext<'_>, member: &MemberStatus) -> f64 {
 
 /// Builds the `all_peers` object.
 pub(super) fn all_peers(context: &RequestContext<'_>) -> ByName<KnownPeer> {
-    let peer = |member: &MemberStatus| KnownPeer {
+    let members = &context.view.status.members;
+    members.iter().map(|member| (member.id.to_string(), known_peer(context, member))).collect()
+}
+
+fn known_peer(context: &RequestContext<'_>, member: &MemberStatus) -> KnownPeer {
+    KnownPeer {
         node_id: member.id.to_string(),
         host: context.host_of(member.id),
         port: context.http_port_of(member.id),
@@ -111,18 +121,21 @@ pub(super) fn all_peers(context: &RequestContext<'_>) -> ByName<KnownPeer> {
         last_seen_seconds: member.last_heard.map(|heard_at| context.seconds_since(heard_at)),
         capabilities: Vec::new(),
         load_score: 0,
-    };
-    let members = context.view.status.members.iter();
-    members.map(|member| (member.id.to_string(), peer(member))).collect()
+    }
 }
 
-/// Builds an entry of `voters`.
-pub(super) fn voter(context: &RequestContext<'_>, voter: &VoterStatus) -> VoterInfo {
+/// Builds the `voters` object.
+pub(super) fn voters(context: &RequestContext<'_>) -> ByName<VoterInfo> {
+    context.voters().map(|voter| (voter.id.to_string(), voter_info(context, voter))).collect()
+}
+
+fn voter_info(context: &RequestContext<'_>, voter: &VoterStatus) -> VoterInfo {
     let view = &context.view;
     let member = view.status.member(voter.id);
     let last_heard = member.and_then(|member| member.last_heard);
     let last_seen = last_heard.map(|heard_at| context.seconds_since(heard_at));
     let address = context.gossip_address(voter.id).map(|address| address.to_string());
+
     VoterInfo {
         alive: view.is_reachable(voter.id),
         is_self: voter.is_self,
@@ -150,6 +163,7 @@ fn reachability(context: &RequestContext<'_>, voter: &VoterStatus) -> &'static s
     if !member.health.is_reachable() && !context.view.is_reachable(voter.id) {
         return "unreachable";
     }
+
     let timeout = context.info.config.election.peer_timeout;
     let was_heard_recently =
         member.last_heard.is_some_and(|heard_at| context.view.now.since(heard_at) <= timeout);
@@ -164,6 +178,7 @@ pub(super) fn voter_health(context: &RequestContext<'_>) -> VoterHealth {
         let detail = reachability(context, voter).to_owned();
         (voter.id.to_string(), VoterReach { alive: view.is_reachable(voter.id), detail })
     });
+
     VoterHealth {
         voters_total: view.status.voters.len(),
         voters_alive: view.voters_alive,

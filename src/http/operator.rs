@@ -34,8 +34,10 @@ pub(super) fn resume(body: &[u8]) -> Result<Command, HttpResponse> {
 
 pub(super) fn transfer(body: &[u8]) -> Result<Command, HttpResponse> {
     let TransferTarget { to } = parse(body)?;
-    let invalid = |error| HttpResponse::bad_request(format!("`to` must name a voter: {error}"));
-    Ok(Command::Transfer { to: to.parse().map_err(invalid)? })
+    match to.parse() {
+        Ok(to) => Ok(Command::Transfer { to }),
+        Err(error) => Err(HttpResponse::bad_request(format!("`to` must name a voter: {error}"))),
+    }
 }
 
 /// Parses the reason of a trigger, which the response echoes.
@@ -63,13 +65,14 @@ pub(super) fn parse<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, Htt
     if body.trim().is_empty() {
         return Ok(T::default());
     }
+
     // Accept only an object or `null`. Serde would also accept an array, as the field values in
     // order.
     if !body.trim_start().starts_with(['{', 'n']) {
         return Err(HttpResponse::bad_request("the request body must be a JSON object"));
     }
-    let invalid = |error| HttpResponse::bad_request(format!("invalid request body: {error}"));
-    serde_json::from_str(&body).map_err(invalid)
+    serde_json::from_str(&body)
+        .map_err(|error| HttpResponse::bad_request(format!("invalid request body: {error}")))
 }
 
 /// Translates the node's reply to any command other than a trigger.
@@ -105,8 +108,10 @@ pub(super) fn response(reply: &Reply, context: &RequestContext<'_>) -> HttpRespo
         }
         Reply::NotBootstrapNode { bootstrap_node } => {
             let address = bootstrap_node.map(|bootstrap_node| context.http_address(bootstrap_node));
-            let bootstrap_node =
-                bootstrap_node.map_or_else(|| "another voter".to_owned(), |id| id.to_string());
+            let bootstrap_node = match bootstrap_node {
+                Some(id) => id.to_string(),
+                None => "another voter".to_owned(),
+            };
             let error = format!("{bootstrap_node} bootstraps the cluster; send the command there");
             let body = RefusalResponse { address: Some(address), ..refusal("NOT_FOUNDER", error) };
             HttpResponse::json(StatusCode::CONFLICT, &body)
@@ -131,6 +136,7 @@ pub(super) fn trigger_response(reply: &Reply, reason: &str, node: NodeId) -> Htt
         node_id: node.to_string(),
         ..TriggerResponse::default()
     };
+
     let accepted = match reply {
         Reply::Started { term } => TriggerResponse { term: Some(*term), ..accepted },
         Reply::AlreadyInProgress => {

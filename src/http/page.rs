@@ -39,6 +39,14 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::try_from(policy).unwrap_or(HeaderValue::from_static("default-src 'none'"))
 });
 
+/// The security headers besides [`POLICY`].
+const SECURITY_HEADERS: [(&str, &str); 4] = [
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "no-referrer"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+];
+
 /// Renders the page for a browser whose POST requests are subject to `post_policy`.
 pub(super) fn response(context: &RequestContext<'_>, post_policy: PostPolicy) -> HttpResponse {
     let body = PAGE
@@ -47,18 +55,13 @@ pub(super) fn response(context: &RequestContext<'_>, post_policy: PostPolicy) ->
         .replace("{usual_loss}", &(NORMAL_LOSS / 10).to_string())
         .replace("{cluster}", &escape_html(&context.info.config.cluster))
         .replace("{node}", &escape_html(&context.node_id()));
-    let static_header = |name: &'static str, value: &'static str| {
-        (HeaderName::from_static(name), HeaderValue::from_static(value))
-    };
-    let headers = [
-        (header::CONTENT_SECURITY_POLICY, POLICY.clone()),
-        static_header("x-content-type-options", "nosniff"),
-        static_header("referrer-policy", "no-referrer"),
-        static_header("cross-origin-opener-policy", "same-origin"),
-        static_header("cross-origin-resource-policy", "same-origin"),
-    ];
-    let response = HttpResponse::text(StatusCode::OK, "text/html; charset=utf-8", body);
-    headers.into_iter().fold(response, |response, (name, value)| response.with_header(name, value))
+
+    let mut response = HttpResponse::text(StatusCode::OK, "text/html; charset=utf-8", body)
+        .with_header(header::CONTENT_SECURITY_POLICY, POLICY.clone());
+    for (name, value) in SECURITY_HEADERS {
+        response.headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
+    }
+    response
 }
 
 /// Returns the CSP hash source that allows exactly `text`.

@@ -49,6 +49,7 @@ impl LocalUser {
             return Privilege::Admin;
         }
         let Some(group) = group else { return Privilege::Ordinary };
+
         let lookup = async {
             let Some(gid) = accounts::group_id(group).await else { return Privilege::NoSuchGroup };
             // Unmapped groups share the overflow ID, just as unmapped users do.

@@ -12,7 +12,8 @@ use super::response::HttpResponse;
 
 /// Serves `GET /health`, which succeeds whenever the process is responsive.
 pub(super) fn health(context: &RequestContext<'_>) -> HealthResponse {
-    let (view, usage) = (&context.view, context.usage);
+    let view = &context.view;
+    let usage = context.usage;
     HealthResponse {
         status: "healthy".to_owned(),
         healthy: true,
@@ -69,37 +70,41 @@ pub(super) fn ready(context: &RequestContext<'_>) -> HttpResponse {
 /// `X-Leader-Address` are sent whenever a leader is known.
 pub(super) fn leader(context: &RequestContext<'_>) -> HttpResponse {
     let view = &context.view;
-    let lease = view.status.lease.filter(|_| view.is_leader);
-    let (error, error_code) = match (lease, context.no_leader_reason()) {
-        (Some(_), _) => (None, None),
-        (None, None) => {
-            (Some("this node is not the leader".to_owned()), Some("NOT_LEADER".to_owned()))
-        }
-        (None, Some(reason)) => (Some(reason), Some("NO_LEADER".to_owned())),
-    };
-    let status = if error.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let body = LeaderResponse {
+    let mut body = LeaderResponse {
         leader_id: name(view.leader),
         address: context.leader_address(),
         term: view.leader_term.unwrap_or(view.status.term),
         lease_ttl: seconds(view.lease_left),
-        error,
-        error_code,
+        error: None,
+        error_code: None,
     };
-    with_headers(status, &body)
+    if view.is_leader && view.status.lease.is_some() {
+        return with_headers(StatusCode::OK, &body);
+    }
+
+    let (code, message) = match context.no_leader_reason() {
+        Some(reason) => ("NO_LEADER", reason),
+        None => ("NOT_LEADER", "this node is not the leader".to_owned()),
+    };
+    body.error_code = Some(code.to_owned());
+    body.error = Some(message);
+    with_headers(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
 /// Builds a response that repeats the body's fields as headers, for clients that do not parse JSON.
 pub(super) fn with_headers(status: StatusCode, body: &LeaderResponse) -> HttpResponse {
     let mut response = HttpResponse::json(status, body);
     for (name, value) in [("x-leader-id", &body.leader_id), ("x-leader-address", &body.address)] {
-        if let Some(value) = value.as_ref().and_then(|value| HeaderValue::try_from(value).ok()) {
+        if let Some(value) = value
+            && let Ok(value) = HeaderValue::try_from(value)
+        {
             response = response.with_header(HeaderName::from_static(name), value);
         }
     }
     if status != StatusCode::OK {
         return response;
     }
+
     let remaining = millis_u64(Duration::try_from_secs_f64(body.lease_ttl).unwrap_or_default());
     response
         .with_header(HeaderName::from_static("x-leader-term"), HeaderValue::from(body.term))

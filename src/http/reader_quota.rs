@@ -9,7 +9,7 @@
 //! 2. An eighth of the slots is reserved for local clients, which may take any free slot.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::connections::ClientId;
 
@@ -32,36 +32,37 @@ impl ReaderQuota {
     /// Takes a slot for `client` and returns the total in use, or `None` if the client is over its
     /// quota.
     pub(super) fn take(&self, client: ClientId) -> Option<usize> {
-        self.with_slots(|slots_by_client| {
-            let total: usize = slots_by_client.values().sum();
-            let free = self.capacity.saturating_sub(total);
-            let held = slots_by_client.get(&client).copied().unwrap_or(0);
-            let is_allowed = if client.is_local() {
-                free > 0
-            } else {
-                free.saturating_sub(self.capacity / LOCAL_RESERVE_DIVISOR) > held
-            };
-            is_allowed.then(|| {
-                slots_by_client.insert(client, held + 1);
-                total + 1
-            })
-        })
+        let mut slots_by_client = self.slots();
+        let total: usize = slots_by_client.values().sum();
+        let free = self.capacity.saturating_sub(total);
+        let held = slots_by_client.get(&client).copied().unwrap_or(0);
+
+        let is_allowed = if client.is_local() {
+            free > 0
+        } else {
+            free.saturating_sub(self.capacity / LOCAL_RESERVE_DIVISOR) > held
+        };
+        if !is_allowed {
+            return None;
+        }
+
+        slots_by_client.insert(client, held + 1);
+        Some(total + 1)
     }
 
     /// Frees one of the client's slots and returns the total still in use.
     pub(super) fn free(&self, client: ClientId) -> usize {
-        self.with_slots(|slots_by_client| {
-            if let Some(held) = slots_by_client.get_mut(&client) {
-                *held -= 1;
-            }
-            slots_by_client.retain(|_, held| *held > 0);
-            slots_by_client.values().sum()
-        })
+        let mut slots_by_client = self.slots();
+        if let Some(held) = slots_by_client.get_mut(&client) {
+            *held -= 1;
+        }
+        slots_by_client.retain(|_, held| *held > 0);
+        slots_by_client.values().sum()
     }
 
-    /// Runs `update` under the lock. Only the HTTP threads take it, and never across an await.
-    fn with_slots<T>(&self, update: impl FnOnce(&mut BTreeMap<ClientId, usize>) -> T) -> T {
-        update(&mut self.slots_by_client.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Locks the slots. Only the HTTP threads do so, and never across an await.
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<ClientId, usize>> {
+        self.slots_by_client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -175,16 +175,17 @@ pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Returns whether the first bytes of a connection are a request for a probe.
 pub(super) fn starts_with_probe(first_bytes: &[u8]) -> bool {
-    let methods = [&b"GET "[..], b"HEAD ", b"OPTIONS "];
-    let target = methods.iter().find_map(|method| first_bytes.strip_prefix(*method));
-    let Some(path) = target.and_then(|rest| {
-        let end = rest.iter().position(|byte| matches!(byte, b' ' | b'?'))?;
-        rest.get(..end)
-    }) else {
-        return false;
-    };
+    let Some(path) = probe_path(first_bytes) else { return false };
     let entry = ROUTES.iter().find(|(route_path, ..)| route_path.as_bytes() == path);
     matches!(entry, Some((_, _, Route::Get(page))) if !page.is_expensive)
+}
+
+/// Returns the path in the start of a request, if it is complete and probes accept the method.
+fn probe_path(first_bytes: &[u8]) -> Option<&[u8]> {
+    let methods = [&b"GET "[..], b"HEAD ", b"OPTIONS "];
+    let target = methods.iter().find_map(|method| first_bytes.strip_prefix(*method))?;
+    let end = target.iter().position(|byte| matches!(byte, b' ' | b'?'))?;
+    target.get(..end)
 }
 
 /// Returns the route of a request and the access level that it requires, based on its head alone.
@@ -196,16 +197,8 @@ pub(super) fn resolve(
     addrs: ConnAddrs,
     info: &NodeInfo,
 ) -> Result<(Access, Route), HttpResponse> {
-    let path = parts.uri.path();
-    let accepts = |route: &Route| route.methods().contains(&parts.method.as_str());
-    let rows = ROUTES.iter().filter(|(route_path, ..)| matches_path(route_path, path));
-    let Some(&(_, access, route)) = rows.clone().find(|(.., route)| accepts(route)) else {
-        if let Some(response) = orchestrator::gone(path) {
-            return Err(response);
-        }
-        let allowed: Vec<&str> = rows.flat_map(|(.., route)| route.methods()).copied().collect();
-        return Err(if allowed.is_empty() { not_found() } else { method_not_allowed(&allowed) });
-    };
+    let (access, route) = find_route(parts.method.as_str(), parts.uri.path())?;
+
     match route {
         // These requests carry their credentials in the body.
         Route::Post(Action::Forwarded | Action::Join) => {}
@@ -220,6 +213,24 @@ pub(super) fn resolve(
         }
     }
     Ok((access, route))
+}
+
+fn find_route(method: &str, path: &str) -> Result<(Access, Route), HttpResponse> {
+    let mut allowed = Vec::new();
+    for &(route_path, access, route) in &ROUTES {
+        if !matches_path(route_path, path) {
+            continue;
+        }
+        if route.methods().contains(&method) {
+            return Ok((access, route));
+        }
+        allowed.extend_from_slice(route.methods());
+    }
+
+    if let Some(response) = orchestrator::gone(path) {
+        return Err(response);
+    }
+    Err(if allowed.is_empty() { not_found() } else { method_not_allowed(&allowed) })
 }
 
 pub(super) fn not_found() -> HttpResponse {
@@ -240,11 +251,16 @@ pub(super) fn action_at(path: &str) -> Option<Action> {
 /// Returns a 400 response if the name is invalid, so that the command is not run on this node by
 /// mistake.
 pub(super) fn target_node(parts: &Parts) -> Result<Option<NodeId>, HttpResponse> {
-    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-    let name = pairs.find_map(|pair| pair.strip_prefix("node="));
-    name.map(str::parse)
-        .transpose()
-        .map_err(|error| HttpResponse::bad_request(format!("`node` must be a node name: {error}")))
+    let query = parts.uri.query().unwrap_or_default();
+    let Some(name) = query.split('&').find_map(|pair| pair.strip_prefix("node=")) else {
+        return Ok(None);
+    };
+    match name.parse() {
+        Ok(node) => Ok(Some(node)),
+        Err(error) => {
+            Err(HttpResponse::bad_request(format!("`node` must be a node name: {error}")))
+        }
+    }
 }
 
 /// Returns whether `path` matches `route`, in which `NAME` stands for one path segment.

@@ -71,13 +71,12 @@ pub fn spawn(
     limits: Limits,
 ) -> io::Result<Handle> {
     let Listeners { tcp: listeners, unix } = listeners.into();
-    // With `global_queue_interval(1)`, an event from the protocol loop is seen before a request
-    // that arrived after it.
-    let runtime = || Builder::new_current_thread().enable_all().global_queue_interval(1).build();
-    let (accept_runtime, worker) = (runtime()?, runtime()?);
+    let accept_runtime = new_runtime()?;
+    let worker = new_runtime()?;
     let addresses = listeners.iter().map(net::TcpListener::local_addr).collect::<Result<_, _>>()?;
     let server = Arc::new(Server::new(shared, &events, limits)?);
     worker.spawn(Arc::clone(&server).log_events(events));
+
     let enter_guard = accept_runtime.enter();
     for listener in listeners {
         listener.set_nonblocking(true)?;
@@ -86,6 +85,7 @@ pub fn spawn(
         accept_runtime.spawn(acceptor.run(listener));
     }
     drop(enter_guard);
+
     let enter_guard = worker.enter();
     let unix_slots = Arc::new(Connections::new(limits.unix_connections));
     for listener in unix {
@@ -94,12 +94,19 @@ pub fn spawn(
         worker.spawn(accept_unix(listener, Arc::clone(&unix_slots), Arc::clone(&server)));
     }
     drop(enter_guard);
+
     // The accept thread stops first.
     let threads = vec![
         RuntimeThread::start("http-accept", accept_runtime)?,
         RuntimeThread::start("http", worker)?,
     ];
     Ok(Handle { addresses, _threads: threads })
+}
+
+fn new_runtime() -> io::Result<Runtime> {
+    // With `global_queue_interval(1)`, an event from the protocol loop is seen before a request
+    // that arrived after it.
+    Builder::new_current_thread().enable_all().global_queue_interval(1).build()
 }
 
 #[cfg(test)]

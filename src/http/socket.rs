@@ -51,8 +51,10 @@ fn unix_name(address: SocketAddr) -> Option<String> {
         IpAddr::V4(ip) if ip.is_loopback() && ip != Ipv4Addr::LOCALHOST => {
             Some(format!("ringrift-p2p/{address}"))
         }
-        ip => (ip.is_loopback() || ip.is_unspecified())
-            .then(|| format!("ringrift-p2p/{}", address.port())),
+        ip if ip.is_loopback() || ip.is_unspecified() => {
+            Some(format!("ringrift-p2p/{}", address.port()))
+        }
+        _ => None,
     }
 }
 

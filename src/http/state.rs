@@ -80,14 +80,10 @@ impl Server {
 
     /// Reads a request body, subject to the size limit and the timeout.
     pub(super) async fn read(&self, body: Incoming) -> Result<Bytes, HttpResponse> {
-        let too_large = || {
-            let status = StatusCode::PAYLOAD_TOO_LARGE;
-            HttpResponse::error(status, "BODY_TOO_LARGE", "the body is larger than 64 KiB")
-                .closing()
-        };
         if body.size_hint().lower() > MAX_BODY as u64 {
             return Err(too_large());
         }
+
         match timeout(self.limits.body, Limited::new(body, MAX_BODY).collect()).await {
             Ok(Ok(body)) => Ok(body.to_bytes()),
             Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
@@ -107,9 +103,6 @@ impl Server {
     /// # Errors
     /// Returns a 503 response if the queue is full, the node is stopping or the command times out.
     pub(super) async fn command(&self, command: Command) -> Result<Reply, HttpResponse> {
-        let unavailable =
-            |code, message: &str| operator::refused(StatusCode::SERVICE_UNAVAILABLE, code, message);
-        let stopping = || unavailable("STOPPING", "the node is stopping");
         let (reply, reply_receiver) = oneshot::channel();
         match self.shared.commands.try_send((command, reply)) {
             Ok(()) => {}
@@ -118,6 +111,7 @@ impl Server {
             }
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopping()),
         }
+
         match timeout(self.limits.command, reply_receiver).await {
             Ok(reply) => reply.map_err(|_| stopping()),
             Err(_) => {
@@ -127,4 +121,17 @@ impl Server {
             }
         }
     }
+}
+
+fn too_large() -> HttpResponse {
+    let status = StatusCode::PAYLOAD_TOO_LARGE;
+    HttpResponse::error(status, "BODY_TOO_LARGE", "the body is larger than 64 KiB").closing()
+}
+
+fn unavailable(code: &str, message: &str) -> HttpResponse {
+    operator::refused(StatusCode::SERVICE_UNAVAILABLE, code, message)
+}
+
+fn stopping() -> HttpResponse {
+    unavailable("STOPPING", "the node is stopping")
 }

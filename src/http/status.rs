@@ -16,7 +16,7 @@ use crate::diagnosis;
 use crate::state::summary::Summary;
 use ringrift_proto::election::auto_lease::LeaseCause;
 use ringrift_proto::election::names_hash;
-use ringrift_proto::node::status::{Health, PastElection};
+use ringrift_proto::node::status::Health;
 
 /// The body of `/status`. New fields go here, because the released [`StatusResponse`] cannot gain
 /// any.
@@ -44,9 +44,10 @@ pub(crate) fn page(
 ) -> HttpResponse {
     let info = context.info;
     let mut status = response(context, alive_only);
-    if let Some(work) = status.work.as_mut().filter(|_| is_local_user) {
+    if is_local_user && let Some(work) = &mut status.work {
         work.command.clone_from(&info.work.load().command_line);
     }
+
     let (lease_memory, lease_memory_reason) = info.config.lease_memory(info.work.load().configured);
     let body = StatusBody {
         lease_memory: lease_memory.as_str(),
@@ -65,19 +66,9 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
     let info = context.info;
     let status = view.status;
     let reported_leaders = view.leaders_reported();
-    let agreement = view.agreement();
     let mismatches = context.voters().filter(|voter| voter.set_mismatch);
     let uptime = context.seconds_since(status.started_at);
-    let is_current = |election: &&PastElection| {
-        election.winner == view.leader && Some(election.term) == view.leader_term
-    };
-    let current_election =
-        status.election.history.iter().find(is_current).filter(|_| view.leader.is_some());
-    let leader_since = status.election.leader_since.filter(|_| view.leader.is_some());
-    // Filter by reachability, because a leader that runs 0.2.0 may announce a successor that is
-    // down.
-    let next_leader = status.election.next_leader.filter(|next| view.is_reachable(next.id));
-    let no_leader_since = status.election.leaderless_since.filter(|_| view.leader.is_none());
+
     StatusResponse {
         node_id: context.node_id(),
         role: view.role.into_str().to_owned(),
@@ -87,50 +78,28 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         term: view.term(),
         lease_ttl: seconds(view.lease_left),
         no_leader_reason: context.no_leader_reason(),
-        leader_for_seconds: leader_since.map(|at| context.seconds_since(at)),
-        leader_election_seconds: current_election
-            .map(|election| election.took)
-            .filter(|took| !took.is_zero())
-            .map(seconds),
-        no_leader_seconds: no_leader_since.map(|at| context.seconds_since(at)),
-        next_leader: next_leader.filter(|_| view.leader.is_some()).map(|next| NextLeader {
-            node_id: next.id.to_string(),
-            in_seconds: next.at.map(|at| context.seconds_until(at)),
-        }),
+        leader_for_seconds: leader_for_seconds(context),
+        leader_election_seconds: leader_election_seconds(context),
+        no_leader_seconds: no_leader_seconds(context),
+        next_leader: next_leader(context),
         leader_last_seen_seconds: view.leader_silence().map(seconds),
         alive_peers: view.peers.reachable(),
         total_peers: view.peers.total(),
         suspect_peers: view.peers.in_state(Health::Suspect),
         dead_peers: view.peers.in_state(Health::Dead),
-        voters: context
-            .voters()
-            .map(|voter| (voter.id.to_string(), nodes::voter(context, voter)))
-            .collect(),
+        voters: nodes::voters(context),
         voter_node_ids: names(context.voters().map(|voter| voter.id)),
         voter_quorum_size: status.quorum,
         voters_alive: view.voters_alive,
         voter_quorum_ok: view.quorum_ok,
         voter_config_version: status.voter_set.id.version,
-        voter_config_hash: if status.voter_set.is_empty() {
-            info.config.voters_hash()
-        } else {
-            format!("{:016x}", names_hash(status.voter_set.ids()))
-        },
+        voter_config_hash: voter_config_hash(context),
         voter_config_mismatch: names(mismatches.map(|voter| voter.id)),
         voter_health: nodes::voter_health(context),
         leaders_reported: names(reported_leaders.iter().copied()),
         leaders_eligible: names(reported_leaders.iter().copied().filter(|&id| view.may_lead(id))),
-        leader_consensus: LeaderConsensus {
-            consensus_leader: name(agreement.leader),
-            leader_agreement: agreement.voters,
-            total_voters: status.voters.len(),
-        },
-        leadership_consistency: LeadershipConsistency {
-            role: view.role.into_str().to_owned(),
-            leader_id: name(view.leader),
-            node_id: context.node_id(),
-            is_consistent: (view.leader == Some(status.node)) == view.is_leader,
-        },
+        leader_consensus: leader_consensus(context),
+        leadership_consistency: leadership_consistency(context),
         this: nodes::self_summary(context),
         peers: nodes::peers(context, alive_only),
         all_peers: nodes::all_peers(context),
@@ -153,22 +122,10 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         lease_mode: if status.election.worst_gap.is_some() { "auto" } else { "fixed" }.to_owned(),
         lease_reason: lease_reason(context),
         leader_lost: leader_lost(context),
-        config_version: ConfigVersion {
-            hash: info.config.hash.clone(),
-            path: info.config.path.as_ref().map(|path| path.display().to_string()),
-        },
-        network: AdvertisedAddress {
-            advertise_host: context.host_of(status.node),
-            advertise_port: info.address.port(),
-        },
-        partition: PartitionInfo {
-            partition_status: view.partition().as_str().to_owned(),
-            health_ratio: view.health_ratio(),
-        },
-        vote_store: VoteStoreInfo {
-            works: status.election.store_works,
-            problem: status.election.store_problem.clone(),
-        },
+        config_version: config_version(context),
+        network: advertised_address(context),
+        partition: partition(context),
+        vote_store: vote_store(context),
         gossip: info.keys.load().public.clone(),
         admits_others: info.config.membership.open || info.config.gossip.key_file.is_some(),
         shadow: info
@@ -181,11 +138,105 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
     }
 }
 
+fn leader_for_seconds(context: &RequestContext<'_>) -> Option<f64> {
+    match context.view.status.election.leader_since {
+        Some(since) if context.view.leader.is_some() => Some(context.seconds_since(since)),
+        _ => None,
+    }
+}
+
+fn no_leader_seconds(context: &RequestContext<'_>) -> Option<f64> {
+    match context.view.status.election.leaderless_since {
+        Some(since) if context.view.leader.is_none() => Some(context.seconds_since(since)),
+        _ => None,
+    }
+}
+
+/// Returns how long the current leader's election took, if this node knows.
+fn leader_election_seconds(context: &RequestContext<'_>) -> Option<f64> {
+    let leader = context.view.leader?;
+    let term = context.view.leader_term?;
+    let history = &context.view.status.election.history;
+    let election = history.iter().find(|past| past.winner == Some(leader) && past.term == term)?;
+    if election.took.is_zero() {
+        return None;
+    }
+    Some(seconds(election.took))
+}
+
+fn next_leader(context: &RequestContext<'_>) -> Option<NextLeader> {
+    let view = &context.view;
+    let next = view.status.election.next_leader?;
+    // A leader that runs 0.2.0 may announce a successor that is down.
+    if view.leader.is_none() || !view.is_reachable(next.id) {
+        return None;
+    }
+    Some(NextLeader {
+        node_id: next.id.to_string(),
+        in_seconds: next.at.map(|at| context.seconds_until(at)),
+    })
+}
+
+fn voter_config_hash(context: &RequestContext<'_>) -> String {
+    let voter_set = &context.view.status.voter_set;
+    if voter_set.is_empty() {
+        return context.info.config.voters_hash();
+    }
+    format!("{:016x}", names_hash(voter_set.ids()))
+}
+
+fn leader_consensus(context: &RequestContext<'_>) -> LeaderConsensus {
+    let agreement = context.view.agreement();
+    LeaderConsensus {
+        consensus_leader: name(agreement.leader),
+        leader_agreement: agreement.voters,
+        total_voters: context.view.status.voters.len(),
+    }
+}
+
+fn leadership_consistency(context: &RequestContext<'_>) -> LeadershipConsistency {
+    let view = &context.view;
+    LeadershipConsistency {
+        role: view.role.into_str().to_owned(),
+        leader_id: name(view.leader),
+        node_id: context.node_id(),
+        is_consistent: (view.leader == Some(view.status.node)) == view.is_leader,
+    }
+}
+
+fn config_version(context: &RequestContext<'_>) -> ConfigVersion {
+    let config = &context.info.config;
+    ConfigVersion {
+        hash: config.hash.clone(),
+        path: config.path.as_ref().map(|path| path.display().to_string()),
+    }
+}
+
+fn advertised_address(context: &RequestContext<'_>) -> AdvertisedAddress {
+    AdvertisedAddress {
+        advertise_host: context.host_of(context.view.status.node),
+        advertise_port: context.info.address.port(),
+    }
+}
+
+fn partition(context: &RequestContext<'_>) -> PartitionInfo {
+    PartitionInfo {
+        partition_status: context.view.partition().as_str().to_owned(),
+        health_ratio: context.view.health_ratio(),
+    }
+}
+
+fn vote_store(context: &RequestContext<'_>) -> VoteStoreInfo {
+    let election = &context.view.status.election;
+    VoteStoreInfo { works: election.store_works, problem: election.store_problem.clone() }
+}
+
 /// Returns why an automatic lease is longer than the minimum.
 fn lease_reason(context: &RequestContext<'_>) -> Option<String> {
     Some(match context.view.status.election.lease_cause? {
         LeaseCause::Gap(gap) => {
-            let (length, at) = (gap.length.as_secs_f64(), context.timestamp_of(gap.at));
+            let length = gap.length.as_secs_f64();
+            let at = context.timestamp_of(gap.at);
             format!("a pause of {length:.1} s at {at}")
         }
         LeaseCause::RoundTrips => "the round-trip times to the other voters".to_owned(),

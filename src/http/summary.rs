@@ -35,14 +35,19 @@ impl Server {
         let topic = if only_faults { Topic::Faults } else { Topic::Summary };
         let poll = LongPoll::parse(uri.query())?;
         let known = poll.and_then(|poll| poll.after);
+
         let feed = &self.shared.info.summary;
         let may_wait = feed.waiters(topic) < MAX_WAITERS;
-        if let Some((poll, known)) = poll.zip(known).filter(|_| may_wait) {
+        if may_wait
+            && let Some(poll) = poll
+            && let Some(known) = known
+        {
             // A long poll may be evicted, unlike a request that is being served.
             slot.set_idle();
             let _ = timeout(poll.duration.min(MAX_WAIT), feed.changed(topic, known)).await;
             slot.set_busy();
         }
+
         let body = self.with_context(|context| response(context, topic, known));
         let response = HttpResponse::json(StatusCode::OK, &body);
         Ok(if may_wait { response } else { response.closing() })
@@ -59,6 +64,7 @@ fn response(context: &RequestContext<'_>, topic: Topic, known: Option<u64>) -> P
         },
         Topic::Faults => context.info.local_report(context.view.status),
     };
+
     let version = Some(response.version(topic));
     if version == known {
         let age_seconds = response.summary.map_or(0.0, |summary| summary.age_seconds);

@@ -7,6 +7,10 @@ use crate::telemetry::work::WorkStatus;
 
 /// Builds the object, or returns `None` if no leader work is configured.
 pub(super) fn info(work: &WorkStatus, context: &RequestContext<'_>) -> Option<WorkInfo> {
+    if !work.configured {
+        return None;
+    }
+
     let now = context.view.now;
     let is_backing_off = work.exits.is_backing_off(now);
     let state = match (work.term, work.is_stopping) {
@@ -15,7 +19,8 @@ pub(super) fn info(work: &WorkStatus, context: &RequestContext<'_>) -> Option<Wo
         (Some(_), false) => "running",
         (Some(_), true) => "ending",
     };
-    work.configured.then(|| WorkInfo {
+
+    Some(WorkInfo {
         state: state.to_owned(),
         command: work.command.clone(),
         restarts: work.exits.restarts,

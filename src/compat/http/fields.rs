@@ -40,9 +40,13 @@ pub(crate) struct LegacyStatusFields<'a> {
 
 impl<'a> LegacyStatusFields<'a> {
     pub(crate) fn new(status: &'a StatusResponse) -> Self {
-        let peers = status.peers.iter();
+        let mut peers = ByName::new();
+        for (id, peer) in &status.peers {
+            peers.insert(id.clone(), orchestrator::peer_fields(peer));
+        }
+
         Self {
-            peers: peers.map(|(id, peer)| (id.clone(), orchestrator::peer_fields(peer))).collect(),
+            peers,
             gossip: LegacyGossipKeys::new(&status.gossip),
             warnings: status.problems.iter().map(|problem| problem.text.as_str()).collect(),
             guardian_pid: status.supervisor_pid,
@@ -123,6 +127,7 @@ pub(crate) fn election_status(
         .iter()
         .map(|voter| LegacyRankedVoter { current: voter, drained: voter.ineligible.is_some() });
     let no_takeover = current.why.no_preemption.as_deref();
+
     let body = LegacyElectionStatus {
         current,
         priority: priority.collect(),

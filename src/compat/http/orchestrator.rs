@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::http::context::RequestContext;
 use crate::http::response::HttpResponse;
+use crate::state::HostUsage;
 
 /// Removed routes, each with the command that replaces it.
 pub(crate) const GONE: [(&str, &str); 2] = [
@@ -23,17 +24,19 @@ pub(crate) fn gone(path: &str) -> Option<HttpResponse> {
 
 /// Returns the orchestrator's extra fields for a node.
 pub(crate) fn node_fields(context: &RequestContext<'_>, id: NodeId) -> OldNodeFields {
-    let usage = Some(context.usage).filter(|_| id == context.view.status.node);
+    let is_self = id == context.view.status.node;
+    let usage = if is_self { context.usage } else { HostUsage::default() };
     let addresses: Vec<String> = match context.info.config.hosts.get(&id) {
         Some(host) => core::iter::once(host.address.to_string())
             .chain(host.more_addresses.iter().map(ToString::to_string))
             .collect(),
         None => vec![context.host_of(id)],
     };
+
     OldNodeFields {
-        cpu_percent: usage.and_then(|usage| usage.cpu).unwrap_or(0.0),
-        memory_percent: usage.and_then(|usage| usage.memory).unwrap_or(0.0),
-        disk_percent: usage.and_then(|usage| usage.disk).unwrap_or(0.0),
+        cpu_percent: usage.cpu.unwrap_or(0.0),
+        memory_percent: usage.memory.unwrap_or(0.0),
+        disk_percent: usage.disk.unwrap_or(0.0),
         alternate_ips: addresses.iter().skip(1).cloned().collect(),
         addresses,
         ..OldNodeFields::default()
@@ -71,6 +74,7 @@ pub(crate) fn cluster_status(status: StatusResponse) -> OldClusterStatus {
             last_seen: peer.last_heartbeat,
         })
         .collect();
+
     OldClusterStatus {
         success: true,
         node_id: status.node_id,
