@@ -12,3 +12,5 @@ pub const TIMED_COMMAND: &str = "ringrift_p2p::work::timed_command";
 pub const VIRTUAL_IP: &str = "ringrift_p2p::work::virtual_ip";
 pub const LAPSES: &str = "ringrift_p2p::work::virtual_ip::lapses";
 pub const RUN: &str = "ringrift_p2p::cli::run";
+pub const HTTP_ACCEPT: &str = "ringrift_p2p::http::accept";
+pub const HTTP_DISPATCH: &str = "ringrift_p2p::http::dispatch";

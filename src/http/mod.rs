@@ -32,16 +32,13 @@
 //! time, using the types of [`ringrift_client::api`]. A POST becomes a command that reaches the
 //! node through a bounded queue.
 //!
-//! A request passes through these layers, each of which imports only from those below it:
-//!
-//! | Layer | Modules |
+//! | Module | Contents |
 //! |---|---|
-//! | threads and listeners | `server`, `accept` |
-//! | dispatch and routing | `dispatch`, `forwarded`, `route` |
-//! | handlers | `status`, `summary`, `nodes`, `work`, `election`, `members`, `voters`, `probes`, `discovery`, `page`, `operator`, `locks`, `admission`, `leader_wait`, `events` |
-//! | server state | `state`, `client`, `access`, `guard`, `context`, `connections`, `event_log`, `reader_quota`, `join_conflicts`, `join_limiter` |
-//! | shared with the driver | `shared`, `known_locks`, `feed`, `limits` |
-//! | basic types | `socket`, `accounts`, `peer`, `response` |
+//! | `server` | threads, listeners, connections and dispatch |
+//! | `access` | who a caller is, and what it may do |
+//! | `routes` | the route table and the handlers |
+//! | `context`, `response` | the input and output of a handler |
+//! | `shared`, `feed`, `known_locks` | the state and queues shared with the driver |
 //!
 //! Invariants:
 //! 1. The server runs on its own two threads and can never block the protocol loop: it loads
@@ -53,56 +50,25 @@
 //!    protocol loop is unaffected.
 //! 5. A cross-origin POST never reaches the node, and a cross-origin page cannot read a response.
 
-mod accept;
 mod access;
-mod accounts;
-mod admission;
-mod client;
-mod connections;
 pub(crate) mod context;
-mod discovery;
-mod dispatch;
-pub(crate) mod election;
-mod event_log;
-mod events;
 mod feed;
 #[cfg(test)]
 pub(crate) mod fixtures;
-mod forwarded;
-mod guard;
-mod history;
-mod invocations;
-mod join_conflicts;
-mod join_limiter;
 mod known_locks;
-mod leader_wait;
-mod limits;
-mod locks;
-mod logins;
-mod members;
-mod nodes;
-mod operator;
-mod page;
-mod peer;
-mod probes;
-mod reader_quota;
 pub(crate) mod response;
-mod route;
+mod routes;
 mod server;
 mod shared;
-mod socket;
-mod state;
-pub(crate) mod status;
-mod summary;
-mod voters;
-mod work;
 
 pub use access::NO_EXPLANATION;
+pub use access::logins::recorded_user;
 pub use feed::{Feed, feed};
-pub use limits::{Limits, MAX_CONNECTIONS, MAX_UNIX_CONNECTIONS};
-pub use locks::candidate as candidate_from_report;
-pub use logins::recorded_user;
-pub use route::routes;
+pub use routes::locks::candidate as candidate_from_report;
+pub use routes::routes;
+#[cfg(test)]
+pub(crate) use routes::{election, status};
+pub use server::limits::{Limits, MAX_CONNECTIONS, MAX_UNIX_CONNECTIONS};
+pub use server::socket::Listeners;
 pub use server::{Handle, spawn};
 pub use shared::{LockCall, ReloadRequest, Request, Shared};
-pub use socket::Listeners;

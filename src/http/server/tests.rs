@@ -4,8 +4,8 @@ mod events;
 
 use super::*;
 use crate::http::fixtures::{info, wall};
-use crate::http::limits::MAX_BODY;
-use crate::http::route;
+use crate::http::routes;
+use crate::http::server::limits::MAX_BODY;
 use crate::http::shared::{ReloadRequest, Request};
 use crate::http::{Feed, LockCall, feed};
 use crate::peer::Peers;
@@ -403,7 +403,7 @@ fn probes_are_routed_to_accept_thread() {
     ];
     for (first_bytes, is_probe) in cases {
         assert_eq!(
-            route::starts_with_probe(first_bytes),
+            routes::starts_with_probe(first_bytes),
             is_probe,
             "{}",
             String::from_utf8_lossy(first_bytes)
@@ -498,7 +498,7 @@ fn summary_long_poll_confirms_a_version_or_waits_for_another() {
 fn summary_falls_back_to_polling_if_too_many_clients_wait() {
     let server = start(unlimited());
     let wait = |_| Box::pin(server.info.summary.changed(Topic::Summary, 0));
-    let mut waiters: Vec<_> = (0..crate::http::summary::MAX_WAITERS).map(wait).collect();
+    let mut waiters: Vec<_> = (0..routes::summary::MAX_WAITERS).map(wait).collect();
     let mut context = core::task::Context::from_waker(core::task::Waker::noop());
     assert!(waiters.iter_mut().all(|waiter| waiter.as_mut().poll(&mut context).is_pending()));
     let (head, _) = Client::new(&server).get("/summary?wait=20s&after=0");

@@ -121,7 +121,7 @@ fn stale_or_invalid_id_causes_reset() {
     let server = start(Limits { keep_alive: Duration::from_millis(1), readers: 16, ..unlimited() });
     let mut watcher = Subscriber::new(&server, "");
     let (expired_id, ..) = watcher.expect("state", 0);
-    let event_count = crate::http::event_log::CAPACITY as u64 + 1;
+    let event_count = routes::events::event_log::CAPACITY as u64 + 1;
     for sequence in 1..=event_count {
         server.feed.send(NOW, term_raised(sequence));
         watcher.expect("term_raised", sequence);

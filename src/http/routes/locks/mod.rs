@@ -1,0 +1,205 @@
+//! The routes for locks and jobs.
+//!
+//! Each request is independent of the others, so the node can restart while its clients hold locks.
+
+mod admin;
+mod holder;
+pub(in crate::http) mod invocations;
+mod request;
+mod response;
+mod service;
+mod submit;
+mod table;
+mod watch;
+mod withdraw;
+
+use core::time::Duration;
+use hyper::StatusCode;
+use hyper::http::request::Parts;
+use ringrift_client::api::LockRequestBody;
+use ringrift_client::user_namespace::identifies_user;
+use ringrift_proto::locks::{LockCommand, MAX_ATTEMPT};
+use ringrift_wire::{Caller, LockOp, LockResult, UserName};
+use tokio::time::{Instant, sleep};
+
+use super::operator;
+use crate::http::access::Access;
+use crate::http::access::peer::Peer;
+use crate::http::response::HttpResponse;
+use crate::http::server::client::Client;
+use crate::http::server::state::Server;
+use invocations::{Invocation, SeriesKey};
+use request::{PATH_PREFIX, parse_name};
+use response::unavailable;
+pub use service::candidate;
+use submit::LockReply;
+pub(super) use table::held_locks;
+use withdraw::Arrival;
+
+/// How long after the node's start an overdue invocation is held back. Its successors need this
+/// time to reconnect and supersede it.
+const RECONNECT_PERIOD: Duration = Duration::from_millis(500);
+
+/// How long a move is retried. The leader has no record of a waiter between two of its long polls,
+/// so the first attempt can miss the target.
+const MOVE_RETRY_PERIOD: Duration = Duration::from_secs(1);
+const MOVE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Server {
+    /// Serves `POST /locks/NAME`.
+    pub(in crate::http) async fn lock(
+        &self,
+        parts: &Parts,
+        body: &[u8],
+        client: &Client,
+    ) -> Result<HttpResponse, HttpResponse> {
+        let shared = &self.shared;
+        let lock = parse_name(parts.uri.path().strip_prefix(PATH_PREFIX))?;
+        let LockRequestBody { request, late, evidence, .. } = operator::parse(body)?;
+        let attempt = match request.base.attempt {
+            Some(attempt) => attempt,
+            None => self.new_attempt_id()?,
+        };
+
+        // Take the time before any await, because the client's deadline started even earlier.
+        let term = self.with_context(|context| context.view.leader_term);
+        let arrival = Arrival { at: (shared.now)(), term };
+
+        let caller = if request::concerns_job(&request) {
+            Some(self.job_caller(parts, client).await)
+        } else {
+            None
+        };
+        let command = request::command(lock, attempt, &request, caller, (shared.wall_clock)())?;
+        let command = LockCommand { is_late: late, ..command };
+        let command = service::describe(command, &request, evidence, shared.info.node)?;
+        if matches!(command.op, LockOp::Move { .. }) {
+            self.require(self.identify(parts, client, Access::Admin).await, Access::Admin)?;
+        }
+
+        let wait = request::max_wait(&command);
+        client.extend_timeout(wait + command.timeout);
+
+        // Dropped only after the grant is recorded, so that a concurrent withdrawal sees either.
+        let acquiring = match command.op {
+            LockOp::Acquire { .. } => Some(shared.locks.acquiring(lock, attempt)),
+            _ => None,
+        };
+        let reply = match command.op {
+            LockOp::Move { .. } => self.move_lock(command).await,
+            LockOp::Release { .. } => {
+                shared.locks.record_release(lock, attempt);
+                shared.lock_command(command).await
+            }
+            LockOp::Acquire { .. } => {
+                let series = request::series(&command, &request, arrival.at)?;
+                // Treat a closed connection as a withdrawal only if the request has a timeout. One
+                // without may come from a 0.2.0 client, which is allowed to half-close.
+                let can_withdraw = !wait.is_zero() && request.timeout_seconds.is_some();
+                let reply = tokio::select! {
+                    biased;
+                    () = client.closed(), if can_withdraw => {
+                        let message = "the request was withdrawn because its connection was closed";
+                        Err(HttpResponse::bad_request(message).closing())
+                    }
+                    reply = self.acquire_unless_superseded(command, series) => {
+                        reply.ok_or_else(|| response::superseded(&command, term))
+                    }
+                };
+                match reply {
+                    Ok(reply) => reply,
+                    Err(response) => {
+                        drop(acquiring);
+                        tokio::spawn(shared.clone().withdraw(command, arrival));
+                        return Err(response);
+                    }
+                }
+            }
+            _ => shared.lock_command(command).await,
+        };
+
+        let (term, result) = reply.map_err(unavailable)?;
+        if let Some(result) = &result {
+            self.record_result(&command, result, arrival);
+        }
+        Ok(response::from_result(&command, term, result))
+    }
+
+    fn new_attempt_id(&self) -> Result<u64, HttpResponse> {
+        let random = (self.shared.random)().map_err(|error| {
+            let message = format!("cannot generate an attempt ID: {error}");
+            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", message)
+        })?;
+        Ok(random % MAX_ATTEMPT)
+    }
+
+    /// Updates this node's view of a lock before the client learns the result.
+    fn record_result(&self, command: &LockCommand, result: &LockResult, arrival: Arrival) {
+        let shared = &self.shared;
+        if let LockResult::Granted { token, valid_ms, .. } = *result {
+            let valid_for = Duration::from_millis(valid_ms.into());
+            shared.locks.record_grant((shared.now)(), arrival.at, command, token, valid_for);
+        } else if matches!(command.op, LockOp::Renew { .. }) {
+            shared.locks.record_release(command.lock, command.attempt);
+        }
+    }
+
+    /// Identifies the user who invokes a job or reports its outcome.
+    async fn job_caller(&self, parts: &Parts, client: &Client) -> Caller {
+        match client.peer {
+            Peer::Unix(user) if identifies_user(user.uid) => {
+                Caller { user: self.logins.name(user.uid).await, uid: Some(user.uid) }
+            }
+            Peer::Unix(_) => Caller { user: UserName::ANONYMOUS, uid: None },
+            // A run by root makes every user skip the same job, so only admins count as root.
+            Peer::Tcp(_) => {
+                let caller = self.identify(parts, client, Access::Admin).await;
+                let is_admin = self.require(caller, Access::Admin).is_ok();
+                let user = if is_admin { UserName::ROOT } else { UserName::ANONYMOUS };
+                Caller { user, uid: None }
+            }
+        }
+    }
+
+    /// Submits an acquisition. Returns `None` if a later invocation of its series supersedes it.
+    async fn acquire_unless_superseded(
+        &self,
+        command: LockCommand,
+        series: Option<(SeriesKey, Invocation)>,
+    ) -> Option<LockReply> {
+        let shared = &self.shared;
+        let Some((key, invocation)) = series else {
+            return Some(shared.lock_command(command).await);
+        };
+
+        let submit = async {
+            let now = (shared.now)();
+            let reconnected_at = shared.status.load().started_at + RECONNECT_PERIOD;
+            if invocation.window_end() < now && now < reconnected_at {
+                sleep(now.until(reconnected_at)).await;
+            }
+            shared.lock_command(command).await
+        };
+
+        tokio::select! {
+            biased;
+            () = self.invocations.register(key, invocation).superseded() => None,
+            reply = submit => Some(reply),
+        }
+    }
+
+    async fn move_lock(&self, command: LockCommand) -> LockReply {
+        let deadline = Instant::now() + MOVE_RETRY_PERIOD;
+        loop {
+            let reply = self.shared.lock_command(command).await?;
+            let target_is_not_waiting = matches!(
+                (&reply.1, command.op),
+                (Some(LockResult::Held { by, .. }), LockOp::Move { to }) if *by != to
+            );
+            if !target_is_not_waiting || Instant::now() >= deadline {
+                return Ok(reply);
+            }
+            sleep(MOVE_RETRY_INTERVAL).await;
+        }
+    }
+}

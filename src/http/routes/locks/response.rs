@@ -1,0 +1,189 @@
+//! Translates the leader's result into the response to `POST /locks/NAME`.
+
+use hyper::StatusCode;
+use ringrift_client::api::{ErrorCode, ExtendedLockResponse, JobRun, LockResponse, LockState};
+use ringrift_proto::locks::LockCommand;
+use ringrift_proto::node::Refused;
+use ringrift_wire::{Limit, LockName, LockOp, LockResult, NodeId, Run};
+
+use crate::http::known_locks::Unavailable;
+use crate::http::response::HttpResponse;
+use crate::http::routes::operator;
+
+/// Returns the response to `command`. `result` is `None` if the command named a term other than the
+/// leader's `term`.
+pub(super) fn from_result(
+    command: &LockCommand,
+    term: u64,
+    result: Option<LockResult>,
+) -> HttpResponse {
+    let LockCommand { lock, attempt, op, .. } = *command;
+    let mut body = ExtendedLockResponse::default();
+    body.base = LockResponse { lock: lock.to_string(), attempt, term, ..LockResponse::default() };
+    body.is_service = command.candidate.is_some();
+
+    if let LockOp::Move { to } = op {
+        return match move_refusal(lock, to, result) {
+            Some(refusal) => conflict(&refusal),
+            None => HttpResponse::json(StatusCode::OK, &body),
+        };
+    }
+
+    let Some(result) = result else {
+        LockState::NewLeader.as_str().clone_into(&mut body.base.state);
+        return HttpResponse::json(StatusCode::OK, &body);
+    };
+
+    let (state, refusal) = classify(lock, &result);
+    state.as_str().clone_into(&mut body.base.state);
+    add_details(&mut body, result);
+    if let Some(refusal) = &refusal {
+        body.base.error_code = Some(refusal.code().to_owned());
+        body.base.error = Some(refusal.to_string());
+    }
+
+    let is_conflict = refusal.is_some() && state != LockState::Done;
+    HttpResponse::json(if is_conflict { StatusCode::CONFLICT } else { StatusCode::OK }, &body)
+}
+
+/// Returns why the leader did not move `lock` to the node `to`, if it refused.
+fn move_refusal(lock: LockName, to: NodeId, result: Option<LockResult>) -> Option<Refused> {
+    match result? {
+        LockResult::Held { by, .. } if by != to => Some(Refused::NotWaiting { lock, by, to }),
+        LockResult::Free => Some(Refused::NotHeld { lock }),
+        LockResult::Drained => Some(Refused::MoveToDrained { lock, to }),
+        LockResult::CommitsStalled => Some(Refused::MoveWhileStalled { lock }),
+        LockResult::Unsettled { for_ms } => Some(unsettled(lock, for_ms)),
+        LockResult::Quarantined { for_ms } => Some(quarantined(lock, for_ms)),
+        _ => None,
+    }
+}
+
+/// Returns the state that a result stands for, and the error that accompanies it.
+fn classify(lock: LockName, result: &LockResult) -> (LockState, Option<Refused>) {
+    match *result {
+        LockResult::Granted { .. } => (LockState::Yours, None),
+        LockResult::Held { by, .. } => (LockState::Held, Some(Refused::Held { lock, by })),
+        LockResult::Unsettled { for_ms } => (LockState::Unsettled, Some(unsettled(lock, for_ms))),
+        LockResult::Quarantined { for_ms } => {
+            (LockState::Unsettled, Some(quarantined(lock, for_ms)))
+        }
+        LockResult::Done { .. } => (LockState::Done, None),
+        LockResult::TooOld => (LockState::Done, Some(Refused::TooOld { lock })),
+        // The node never returns `Queued`, and the others answer only admin commands.
+        LockResult::Free
+        | LockResult::Queued
+        | LockResult::Moving
+        | LockResult::CommitsStalled
+        | LockResult::Drained
+        | LockResult::Broken
+        | LockResult::HolderAlive { .. }
+        | LockResult::RecentlyRenewed { .. } => (LockState::Free, None),
+        LockResult::TooMany(Limit::Locks) => (LockState::Refused, Some(Refused::TooManyLocks)),
+        LockResult::TooMany(Limit::Waiters) => (LockState::Refused, Some(Refused::TooManyWaiters)),
+        LockResult::TooMany(Limit::Jobs) => (LockState::Refused, Some(Refused::TooManyJobs)),
+        LockResult::LegacyVoter(voter) => {
+            (LockState::Refused, Some(Refused::LegacyVoter { voter }))
+        }
+    }
+}
+
+/// Fills in the fields that only some results have.
+fn add_details(body: &mut ExtendedLockResponse, result: LockResult) {
+    match result {
+        LockResult::Granted { token, valid_ms, ttl_ms, yields, limited_by } => {
+            body.base.token = Some(token);
+            body.base.seconds_left = Some(seconds(valid_ms.into()));
+            body.base.yields = yields;
+            body.ttl_seconds = Some(seconds(ttl_ms.into()));
+            body.limited_by = limited_by.map(|voter| voter.to_string());
+        }
+        LockResult::Held { by, token, since_ms, .. } => {
+            body.base.token = Some(token);
+            body.base.holder = Some(by.to_string());
+            body.base.since_seconds = Some(seconds(since_ms));
+        }
+        LockResult::Unsettled { for_ms } | LockResult::Quarantined { for_ms } => {
+            body.base.seconds_left = Some(seconds(for_ms.into()));
+        }
+        LockResult::Done { run, repeated } => {
+            body.run = run.as_deref().map(job_run);
+            body.repeated = repeated;
+        }
+        _ => {}
+    }
+}
+
+pub(super) fn unsettled(lock: LockName, for_ms: u32) -> Refused {
+    Refused::Unsettled { lock, seconds: for_ms.div_ceil(1_000) }
+}
+
+pub(super) fn quarantined(lock: LockName, for_ms: u32) -> Refused {
+    Refused::Quarantined { lock, minutes: for_ms.div_ceil(60_000) }
+}
+
+/// Returns the response to an invocation that a later one has superseded.
+pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpResponse {
+    let LockCommand { lock, attempt, .. } = *command;
+    let body = LockResponse {
+        lock: lock.to_string(),
+        state: LockState::Done.as_str().to_owned(),
+        attempt,
+        term: term.unwrap_or_default(),
+        error_code: Some(ErrorCode::Superseded.as_str().to_owned()),
+        error: Some(format!("a later invocation of {lock} has superseded this one")),
+        ..LockResponse::default()
+    };
+    HttpResponse::json(StatusCode::OK, &body)
+}
+
+/// Returns the response for a command that the leader has refused.
+pub(super) fn conflict(refusal: &Refused) -> HttpResponse {
+    operator::refused(StatusCode::CONFLICT, refusal.code(), refusal.to_string())
+}
+
+/// Returns the response for a command that no leader has answered.
+pub(super) fn unavailable(error: Unavailable) -> HttpResponse {
+    operator::refused(StatusCode::SERVICE_UNAVAILABLE, error.code, error.reason)
+}
+
+pub(super) fn job_run(run: &Run) -> JobRun {
+    let mut info = JobRun::default();
+    info.node = run.node.to_string();
+    info.user = run.invocation.user.to_string();
+    info.token = run.token;
+    info.due_unix = seconds(run.invocation.due_ms);
+    info.started_unix = seconds(run.started_ms);
+    info.duration_seconds = run.duration_ms.map(seconds);
+    info.outcome = run.outcome.as_str().to_owned();
+    info.exit_status = run.exit_status;
+    info
+}
+
+pub(super) fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1e3
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The protocol and the client do not depend on each other, so each spells these codes itself.
+    #[test]
+    fn client_recognizes_lock_refusals() {
+        let (lock, node) = ("web".parse().unwrap(), "a".parse().unwrap());
+        for (refusal, code) in [
+            (Refused::Held { lock, by: node }, ErrorCode::Held),
+            (Refused::NotHeld { lock }, ErrorCode::NotHeld),
+            (Refused::NotWaiting { lock, by: node, to: node }, ErrorCode::NotWaiting),
+            (Refused::LegacyLeader { leader: node }, ErrorCode::OldLeader),
+            (Refused::LegacyVoter { voter: node }, ErrorCode::OldVoter),
+            (Refused::Quarantined { lock, minutes: 1 }, ErrorCode::Quarantined),
+            (Refused::TooManyLocks, ErrorCode::TooMany),
+            (Refused::TooOld { lock }, ErrorCode::TooOld),
+            (Refused::Unsettled { lock, seconds: 1 }, ErrorCode::Unsettled),
+        ] {
+            assert_eq!(ErrorCode::from_name(refusal.code()), Some(code));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! `GET /health`, `/ready` and `/leader`: the probes that load balancers and supervisors poll.
+
+use core::time::Duration;
+use hyper::StatusCode;
+use hyper::header::{HeaderName, HeaderValue};
+use ringrift_client::api::{HealthResponse, LeaderResponse, OldHealthFields, ReadyResponse};
+use ringrift_proto::time::millis_u64;
+use serde_json::json;
+
+use crate::http::context::{RequestContext, name, seconds};
+use crate::http::response::HttpResponse;
+
+/// Serves `GET /health`, which succeeds whenever the process is responsive.
+pub(super) fn health(context: &RequestContext<'_>) -> HealthResponse {
+    let view = &context.view;
+    let usage = context.usage;
+    HealthResponse {
+        status: "healthy".to_owned(),
+        healthy: true,
+        node_id: context.node_id(),
+        role: view.role.into_str().to_owned(),
+        leader_id: name(view.leader),
+        leader_last_seen_seconds: view.leader_silence().map(seconds),
+        active_peers: view.peers.reachable(),
+        total_peers: view.peers.total(),
+        uptime_seconds: context.seconds_since(view.status.started_at),
+        timestamp: context.timestamp(),
+        disk_percent: usage.disk,
+        memory_percent: usage.memory,
+        cpu_percent: usage.cpu,
+        old: OldHealthFields::default(),
+    }
+}
+
+/// Serves `GET /health` to a caller without read access.
+pub(super) fn public_health() -> HttpResponse {
+    HttpResponse::json(StatusCode::OK, &json!({ "status": "healthy", "healthy": true }))
+}
+
+/// Serves `GET /leader` or `GET /locks/NAME/leader` to a caller without read access, revealing only
+/// the status code.
+pub(super) fn public_leader(is_leader: bool) -> HttpResponse {
+    if is_leader {
+        return HttpResponse::json(StatusCode::OK, &json!({}));
+    }
+    HttpResponse::error(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "NOT_LEADER",
+        "this node is not the leader",
+    )
+}
+
+/// Serves `GET /ready`, which succeeds while a leader is known.
+pub(super) fn ready(context: &RequestContext<'_>) -> HttpResponse {
+    let error = context.no_leader_reason();
+    let status = if error.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let body = ReadyResponse {
+        ready: error.is_none(),
+        node_id: context.node_id(),
+        leader_id: name(context.view.leader),
+        error_code: error.as_ref().map(|_| "NO_LEADER".to_owned()),
+        error,
+    };
+    HttpResponse::json(status, &body)
+}
+
+/// Serves `GET /leader`, which succeeds only on the current leader.
+///
+/// `X-Leader-Term` and `X-Lease-Remaining-Ms` are sent only with a 200. `X-Leader-Id` and
+/// `X-Leader-Address` are sent whenever a leader is known.
+pub(super) fn leader(context: &RequestContext<'_>) -> HttpResponse {
+    let view = &context.view;
+    let mut body = LeaderResponse {
+        leader_id: name(view.leader),
+        address: context.leader_address(),
+        term: view.leader_term.unwrap_or(view.status.term),
+        lease_ttl: seconds(view.lease_left),
+        error: None,
+        error_code: None,
+    };
+    if view.is_leader && view.status.lease.is_some() {
+        return with_headers(StatusCode::OK, &body);
+    }
+
+    let (code, message) = match context.no_leader_reason() {
+        Some(reason) => ("NO_LEADER", reason),
+        None => ("NOT_LEADER", "this node is not the leader".to_owned()),
+    };
+    body.error_code = Some(code.to_owned());
+    body.error = Some(message);
+    with_headers(StatusCode::SERVICE_UNAVAILABLE, &body)
+}
+
+/// Builds a response that repeats the body's fields as headers, for clients that do not parse JSON.
+pub(super) fn with_headers(status: StatusCode, body: &LeaderResponse) -> HttpResponse {
+    let mut response = HttpResponse::json(status, body);
+    for (name, value) in [("x-leader-id", &body.leader_id), ("x-leader-address", &body.address)] {
+        if let Some(value) = value
+            && let Ok(value) = HeaderValue::try_from(value)
+        {
+            response = response.with_header(HeaderName::from_static(name), value);
+        }
+    }
+    if status != StatusCode::OK {
+        return response;
+    }
+
+    let remaining = millis_u64(Duration::try_from_secs_f64(body.lease_ttl).unwrap_or_default());
+    response
+        .with_header(HeaderName::from_static("x-leader-term"), HeaderValue::from(body.term))
+        .with_header(HeaderName::from_static("x-lease-remaining-ms"), HeaderValue::from(remaining))
+}

@@ -1,0 +1,143 @@
+//! Commands and reads that nodes forward to each other. [`crate::peer`] carries and authenticates
+//! them.
+
+use core::convert::Infallible;
+use hyper::body::Incoming as Body;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use ringrift_client::api::RefusalResponse;
+use ringrift_wire::NodeId;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::connections::ConnectionSlot;
+use super::state::Server;
+use crate::config::text::decode_strict;
+use crate::http::response::{HttpResponse, Payload};
+use crate::http::routes::{self, admission, history, operator, status};
+use crate::peer::{CommandError, Incoming, Purpose, Revocation};
+use crate::state::summary::PATH as SUMMARY_PATH;
+
+impl Server {
+    /// Forwards a command to another node and returns its response.
+    ///
+    /// # Errors
+    /// Returns a 409 response with the reason and that node's address.
+    pub(super) async fn forward_command(
+        &self,
+        node: NodeId,
+        path: &str,
+        body: &[u8],
+    ) -> Result<HttpResponse, HttpResponse> {
+        let forward = async {
+            let peers = &self.shared.peers;
+            peers
+                .forward_command(node, path, decode_strict(body)?.into_owned(), self.limits.command)
+                .await
+        };
+
+        let (status, body) = forward.await.map_err(|reason| {
+            let error = format!("cannot forward the command to {node}: {reason}");
+            let address = Some(Some(self.with_context(|context| context.http_address(node))));
+            let body = RefusalResponse { address, ..operator::refusal("NOT_PASSED_ON", error) };
+            HttpResponse::json(StatusCode::CONFLICT, &body)
+        })?;
+        Ok(HttpResponse::text(status, "application/json", String::from_utf8_lossy(&body).into()))
+    }
+
+    /// Serves an encrypted connection, which carries one command or any number of reads.
+    pub(super) async fn serve_node(
+        self: Arc<Self>,
+        incoming: Incoming,
+        slot: ConnectionSlot,
+    ) -> io::Result<()> {
+        let is_command = incoming.request.purpose == Purpose::Command;
+        let revocation = incoming.request.revocation.clone();
+        let progress = Notify::new();
+        let service = service_fn(|request| async {
+            progress.notify_one();
+            slot.set_busy();
+            let response = self.respond_to_node(is_command, &revocation, &slot, request).await;
+            slot.set_idle();
+            Ok::<Response<Payload>, Infallible>(response.unwrap_or_else(|error| error).into())
+        });
+
+        let channel = TokioIo::new(incoming.accept().await?);
+        let connection =
+            http1::Builder::new().keep_alive(!is_command).serve_connection(channel, service);
+        let stalled =
+            async { while timeout(self.limits.exchange, progress.notified()).await.is_ok() {} };
+
+        tokio::select! {
+            biased;
+            // A command is still answered, because it may itself have removed the key.
+            () = revocation.revoked(), if !is_command => Ok(()),
+            result = connection => result.map_err(io::Error::other),
+            () = stalled => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+
+    async fn respond_to_node(
+        &self,
+        is_command: bool,
+        revocation: &Revocation,
+        slot: &ConnectionSlot,
+        request: Request<Body>,
+    ) -> Result<HttpResponse, HttpResponse> {
+        let (parts, body) = request.into_parts();
+        let body = self.read(body).await?;
+        if revocation.is_revoked() {
+            let message = "the gossip key of this connection has been removed";
+            return Err(admission::unauthorized("UNAUTHORIZED", message));
+        }
+
+        match (parts.method, parts.uri.path()) {
+            (Method::POST, path) if is_command => Ok(self.execute_forwarded(path, &body).await),
+            (Method::GET, "/status") => {
+                Ok(self.with_context(|context| status::page(context, true, false)))
+            }
+            (Method::GET, _) if let Some(scope) = history::requested_scope(&parts.uri) => {
+                Ok(self.election_status_with_timeline(scope).await)
+            }
+            (Method::GET, SUMMARY_PATH) => self.summary(&parts.uri, slot).await,
+            (Method::GET, "/locks") => Ok(self.locks(&parts.uri).await),
+            (Method::GET, path) if path == "/jobs" || path.starts_with("/jobs/") => {
+                self.jobs(&parts.uri).await
+            }
+            _ => Err(routes::not_found()),
+        }
+    }
+
+    /// Serves `POST /command`, which is used by earlier releases and by nodes without a gossip key.
+    pub(super) async fn legacy_command(&self, sealed: &[u8]) -> Result<HttpResponse, HttpResponse> {
+        let command =
+            self.shared.peers.open_legacy_command(sealed).map_err(|error| match error {
+                CommandError::Unauthorized => admission::unauthorized(
+                    "UNAUTHORIZED",
+                    "this endpoint is only for nodes that share a gossip key or an admin token",
+                ),
+                CommandError::Unsupported => {
+                    let message = "the command was sent by a newer release; upgrade this node";
+                    HttpResponse::error(StatusCode::UPGRADE_REQUIRED, "OTHER_RELEASE", message)
+                }
+            })?;
+
+        let response = self.execute_forwarded(&command.path, command.body.as_bytes()).await;
+        let sealed = command.seal_response(response.status, response.body).map_err(|error| {
+            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", error.to_string())
+        })?;
+        Ok(HttpResponse::text(StatusCode::OK, "text/plain", sealed))
+    }
+
+    /// Executes a forwarded command locally. It is never forwarded again.
+    async fn execute_forwarded(&self, path: &str, body: &[u8]) -> HttpResponse {
+        let Some(action) = routes::action_at(path) else { return routes::not_found() };
+        match self.execute_locally(action, body).await {
+            Ok((response, _)) | Err(response) => response,
+        }
+    }
+}

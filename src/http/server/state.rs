@@ -1,0 +1,148 @@
+//! The state that request handlers share, and the operations that several of them need.
+//!
+//! Each handler module adds its routes to [`Server`] as methods.
+
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::StatusCode;
+use hyper::body::{Body, Bytes, Incoming};
+use hyper::http::request::Parts;
+use ringrift_proto::node::{Command, Reply};
+use std::io;
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::client::Client;
+use super::connections::Connections;
+use super::limits::{Limits, MAX_BODY};
+use crate::http::access::logins::Logins;
+use crate::http::access::{Access, Caller};
+use crate::http::context::RequestContext;
+use crate::http::feed::EventReceiver;
+use crate::http::response::HttpResponse;
+use crate::http::routes::admission::join_conflicts::Reservations;
+use crate::http::routes::admission::join_limiter::JoinLimiter;
+use crate::http::routes::events::Hub;
+use crate::http::routes::locks::invocations::Invocations;
+use crate::http::routes::operator;
+use crate::http::shared::Shared;
+use crate::state::HostMetrics;
+
+/// The state that all request handlers share.
+#[derive(Debug)]
+pub(in crate::http) struct Server {
+    pub(in crate::http) shared: Shared,
+    pub(in crate::http) limits: Limits,
+    host_metrics: HostMetrics,
+    pub(in crate::http) connections: Arc<Connections>,
+    pub(in crate::http) hub: Hub,
+    pub(in crate::http) logins: Logins,
+    pub(in crate::http) invocations: Invocations,
+    pub(in crate::http) reservations: Reservations,
+    pub(in crate::http) join_limiter: JoinLimiter,
+}
+
+impl Server {
+    /// Creates the state, and starts the thread that samples the host's resource usage.
+    pub(in crate::http) fn new(
+        shared: Shared,
+        events: &EventReceiver,
+        limits: Limits,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            host_metrics: HostMetrics::watch(Arc::clone(&shared.info))?,
+            connections: Arc::new(Connections::new(limits.connections)),
+            hub: Hub::new(&shared, events, limits),
+            logins: Logins::default(),
+            invocations: Invocations::default(),
+            reservations: Reservations::default(),
+            join_limiter: JoinLimiter::default(),
+            shared,
+            limits,
+        })
+    }
+
+    /// Identifies the caller as far as is needed to decide whether it has the level
+    /// `desired_level`.
+    pub(in crate::http) async fn identify(
+        &self,
+        parts: &Parts,
+        client: &Client,
+        desired_level: Access,
+    ) -> Caller {
+        Caller::identify(&self.shared, client, &parts.headers, desired_level).await
+    }
+
+    pub(in crate::http) fn require(
+        &self,
+        caller: Caller,
+        level: Access,
+    ) -> Result<(), HttpResponse> {
+        caller.require(level, &self.shared.info, &self.shared.status.load())
+    }
+
+    /// Calls `build` with the current context.
+    pub(in crate::http) fn with_context<T>(
+        &self,
+        build: impl FnOnce(&RequestContext<'_>) -> T,
+    ) -> T {
+        self.shared.with_usage(self.host_metrics.usage(), build)
+    }
+
+    /// Reads a request body, subject to the size limit and the timeout.
+    pub(in crate::http) async fn read(&self, body: Incoming) -> Result<Bytes, HttpResponse> {
+        if body.size_hint().lower() > MAX_BODY as u64 {
+            return Err(too_large());
+        }
+
+        match timeout(self.limits.body, Limited::new(body, MAX_BODY).collect()).await {
+            Ok(Ok(body)) => Ok(body.to_bytes()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+            Ok(Err(error)) => {
+                let message = format!("cannot read the request body: {error}");
+                Err(HttpResponse::bad_request(message).closing())
+            }
+            Err(_) => {
+                let message = "timed out reading the request body";
+                Err(HttpResponse::error(StatusCode::REQUEST_TIMEOUT, "TIMEOUT", message).closing())
+            }
+        }
+    }
+
+    /// Sends a command to the node and waits for its reply.
+    ///
+    /// # Errors
+    /// Returns a 503 response if the queue is full, the node is stopping or the command times out.
+    pub(in crate::http) async fn command(&self, command: Command) -> Result<Reply, HttpResponse> {
+        let (reply, reply_receiver) = oneshot::channel();
+        match self.shared.commands.try_send((command, reply)) {
+            Ok(()) => {}
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                return Err(unavailable("BUSY", "too many commands are queued"));
+            }
+            Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopping()),
+        }
+
+        match timeout(self.limits.command, reply_receiver).await {
+            Ok(reply) => reply.map_err(|_| stopping()),
+            Err(_) => {
+                let message =
+                    "timed out waiting for the node; check /election/status for the outcome";
+                Err(unavailable("TIMEOUT", message))
+            }
+        }
+    }
+}
+
+fn too_large() -> HttpResponse {
+    let status = StatusCode::PAYLOAD_TOO_LARGE;
+    HttpResponse::error(status, "BODY_TOO_LARGE", "the body is larger than 64 KiB").closing()
+}
+
+fn unavailable(code: &str, message: &str) -> HttpResponse {
+    operator::refused(StatusCode::SERVICE_UNAVAILABLE, code, message)
+}
+
+fn stopping() -> HttpResponse {
+    unavailable("STOPPING", "the node is stopping")
+}
