@@ -23,8 +23,12 @@ use crate::http::response::HttpResponse;
 use crate::telemetry::events::kinds;
 use ringrift_proto::node::status::NORMAL_LOSS;
 
-/// The HTML template, with `{placeholders}` for per-node values.
-const PAGE: &str = include_str!("page.html");
+/// The markup with its style and script inlined, and `{placeholders}` for per-node values.
+static PAGE: LazyLock<String> = LazyLock::new(|| {
+    let style = include_str!("page.css");
+    let script = include_str!("page.js");
+    include_str!("page.html").replacen("{style}", style, 1).replacen("{script}", script, 1)
+});
 
 /// The `Content-Security-Policy` header.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
@@ -32,8 +36,8 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
         "default-src 'none'; script-src {}; style-src {}; connect-src 'self'; img-src data:; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
          require-trusted-types-for 'script'",
-        csp_hash(between(PAGE, "<script>", "</script>")),
-        csp_hash(between(PAGE, "<style>", "</style>")),
+        csp_hash(between(&PAGE, "<script>", "</script>")),
+        csp_hash(between(&PAGE, "<style>", "</style>")),
     );
     // Fail closed if the policy is not a valid header value.
     HeaderValue::try_from(policy).unwrap_or(HeaderValue::from_static("default-src 'none'"))
