@@ -27,7 +27,8 @@ use ringrift_proto::node::status::NORMAL_LOSS;
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let style = include_str!("page.css");
     let script = include_str!("page.js");
-    include_str!("page.html").replacen("{style}", style, 1).replacen("{script}", script, 1)
+    let markup = include_str!("page.html");
+    compact(&markup.replacen("{style}", style, 1).replacen("{script}", script, 1))
 });
 
 /// The `Content-Security-Policy` header.
@@ -66,6 +67,19 @@ pub(super) fn response(context: &RequestContext<'_>, post_policy: PostPolicy) ->
         response.headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
     response
+}
+
+/// Removes indentation, blank lines and comment lines, which keeps the response below 64 KiB. The
+/// sources must therefore contain no multi-line strings or preformatted text.
+fn compact(source: &str) -> String {
+    let mut compacted = String::with_capacity(source.len());
+    for line in source.lines().map(str::trim_start) {
+        if !line.is_empty() && !line.starts_with("//") {
+            compacted.push_str(line);
+            compacted.push('\n');
+        }
+    }
+    compacted
 }
 
 /// Returns the CSP hash source that allows exactly `text`.
