@@ -8,7 +8,7 @@ use ringrift_wire::{Labels, NodeId};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::command_line;
 use super::setup::environment_file;
@@ -43,20 +43,27 @@ impl Service {
         if !command.contains("ringrift-p2p ") {
             return None;
         }
+
         let defaults = fs::read_to_string(environment_file::PATH);
         let is_denied =
             defaults.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
-        let (defaults, environment) = (defaults.unwrap_or_default(), property("Environment"));
+        let defaults = defaults.unwrap_or_default();
+        let environment = property("Environment");
         let unit_variables = command_line::split(&environment);
         let assignments = unit_variables.iter().map(String::as_str).chain(defaults.lines());
-        let variables = (!is_denied).then(|| environment_file::parse(assignments));
+        let variables = if is_denied { None } else { Some(environment_file::parse(assignments)) };
+
         let arguments = command_line::expand(&command, &variables.clone().unwrap_or_default());
         let label_flags = command_line::values_of("--label", &arguments);
+
         let defaults: Vec<&str> = defaults.lines().filter(|line| !line.starts_with('#')).collect();
         let text = format!("{environment} {} {command}", defaults.join(" "));
         let words = text.split([' ', '=', '"', '\'']).filter(|word| !word.is_empty());
-        let user =
-            Some(property("User")).filter(|user| !["", "root", "0"].contains(&user.as_str()));
+
+        let user = match property("User").as_str() {
+            "" | "root" | "0" => None,
+            user => Some(user.to_owned()),
+        };
         Some(Self { user, words: words.map(str::to_owned).collect(), variables, label_flags })
     }
 
@@ -93,47 +100,59 @@ impl Service {
 
     /// Returns the setting that makes the service start with other labels than the `saved` ones.
     pub fn label_override(&self, saved: &Labels) -> Option<&'static str> {
-        let given = labels::given(&self.label_flags, &self.env(&Env::default()));
-        if given.is_ok_and(|given| given.is_none_or(|labels| labels == *saved)) {
-            return None;
+        match labels::given(&self.label_flags, &self.env(&Env::default())) {
+            Ok(None) => None,
+            Ok(Some(labels)) if labels == *saved => None,
+            _ if self.label_flags.is_empty() => Some("RINGRIFT_LABELS"),
+            _ => Some("--label"),
         }
-        Some(if self.label_flags.is_empty() { "RINGRIFT_LABELS" } else { "--label" })
     }
 
     /// Reports `path` if the unit's sandbox hides it.
     fn hidden_path(path: &Path) -> Option<String> {
-        let is_below = |dirs: [&str; 2]| dirs.iter().any(|dir| path.starts_with(dir));
         let settings = [("ProtectHome", ["/home", "/root"]), ("PrivateTmp", ["/tmp", "/var/tmp"])];
-        let is_hidden = |(key, dirs): &(&str, _)| is_below(*dirs) && property(key) == "yes";
-        let (key, _) = settings.into_iter().find(is_hidden)?;
-        Some(format!("the service cannot see {} because of `{key}=`: move it", path.display()))
+        for (key, dirs) in settings {
+            if dirs.iter().any(|dir| path.starts_with(dir)) && property(key) == "yes" {
+                return Some(format!(
+                    "the service cannot see {} because of `{key}=`: move it",
+                    path.display()
+                ));
+            }
+        }
+        None
     }
 
     /// Reports the hooks and the health check that the unit's sandbox hides.
     fn hidden_programs(config: &Config) -> Vec<String> {
         let hooks = &config.hooks;
-        let check = config.health.as_ref().and_then(|health| match &health.probe {
-            Probe::Command(words) => Some(words),
-            Probe::Http(_) => None,
-        });
-        let hooks = [&hooks.on_gain, &hooks.on_lose, &hooks.on_leader_change].map(Option::as_ref);
-        let programs = hooks.into_iter().chain([check]).flatten().filter_map(|words| words.first());
-        programs.filter_map(|program| Self::hidden_path(Path::new(program))).collect()
+        let mut commands: Vec<&Vec<String>> = Vec::new();
+        commands.extend(&hooks.on_gain);
+        commands.extend(&hooks.on_lose);
+        commands.extend(&hooks.on_leader_change);
+        if let Some(health) = &config.health
+            && let Probe::Command(words) = &health.probe
+        {
+            commands.push(words);
+        }
+
+        let mut errors = Vec::new();
+        for words in commands {
+            if let Some(program) = words.first() {
+                errors.extend(Self::hidden_path(Path::new(program)));
+            }
+        }
+        errors
     }
 
     /// Reports the key file and the data directory if the unit's sandbox hides or protects them.
     fn sandbox_errors(config: &Config) -> Vec<String> {
-        let mut errors =
-            Vec::from_iter(config.gossip.key_file.as_deref().and_then(Self::hidden_path));
-        let is_writable = |dir: &Path| {
-            let writable_paths = property("ReadWritePaths");
-            let mut writable_paths =
-                writable_paths.split_whitespace().map(|path| path.trim_start_matches(['-', '+']));
-            dir.starts_with("/var/lib/ringrift-p2p")
-                || property("ProtectSystem") != "strict"
-                || writable_paths.any(|path| dir.starts_with(path))
-        };
-        if let Some(dir) = config.data_dir.as_deref().filter(|dir| !is_writable(dir)) {
+        let mut errors = Vec::new();
+        if let Some(key_file) = &config.gossip.key_file {
+            errors.extend(Self::hidden_path(key_file));
+        }
+        if let Some(dir) = &config.data_dir
+            && !Self::can_write(dir)
+        {
             errors.push(format!(
                 "the service cannot write to {0}: add `ReadWritePaths={0}` with `systemctl edit \
                  ringrift-p2p`",
@@ -141,6 +160,15 @@ impl Service {
             ));
         }
         errors
+    }
+
+    fn can_write(dir: &Path) -> bool {
+        let writable_paths = property("ReadWritePaths");
+        dir.starts_with("/var/lib/ringrift-p2p")
+            || property("ProtectSystem") != "strict"
+            || writable_paths
+                .split_whitespace()
+                .any(|path| dir.starts_with(path.trim_start_matches(['-', '+'])))
     }
 }
 
@@ -166,47 +194,44 @@ pub fn predict(
     service: Option<&Service>,
     is_deployed: bool,
 ) -> Prediction {
-    let mut prediction = Prediction::default();
-    let mut config = config.clone();
-    let is_denied = |file: &mut PathBuf| {
-        fs::File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
-    };
     let is_other_user = !env.is_root
         && (service.is_some() || config.path.as_ref().is_some_and(|path| path.starts_with("/etc")));
-    // Another user's node does not look for tokens in this user's home.
-    let mut env = Env { home: env.home.clone().filter(|_| !is_other_user), ..env.clone() };
-    let secrets = [&mut config.gossip.key_file, &mut env.token_file];
-    let denied = secrets.map(|file| file.take_if(|file| is_other_user && is_denied(file)));
-    let denied_variables = service.filter(|service| service.variables.is_none());
-    let denied =
-        denied.into_iter().flatten().chain(denied_variables.map(|_| environment_file::PATH.into()));
-    let describe =
-        |file: PathBuf| format!("{} was not checked: run this command with sudo", file.display());
-    prediction.unchecked = denied.map(describe).collect();
-    let env = &env;
-    let preflight = || {
-        let mut errors = preflight::startup_errors(&config, Some(me), env);
-        let installed = config.path.as_deref().filter(|path| path.starts_with("/etc"));
-        if let Some((path, Err(error))) = installed.map(|path| (path, fs::File::open(path))) {
-            errors.push(format!("the service cannot read {}: {error}", path.display()));
+    let mut config = config.clone();
+    let mut env = env.clone();
+    let mut unchecked = Vec::new();
+    if is_other_user {
+        // Another user's node does not look for tokens in this user's home.
+        env.home = None;
+        for secret in [&mut config.gossip.key_file, &mut env.token_file] {
+            if let Some(file) = secret.take_if(|file| is_denied(file)) {
+                unchecked.push(unchecked_note(&file));
+            }
         }
-        let data_dir = config::data_dir(None, config.data_dir.as_deref(), me, env);
-        match data_dir.map(|dir| store::stored_voters(&dir, me)) {
-            // I/O errors are ignored, because systemd gives the service's user ownership of the
-            // state directory at each start.
-            None | Some(Ok(_) | Err(StoreError::Io { .. })) => {}
-            Some(Err(error)) => errors.push(error.to_string()),
-        }
-        (errors, preflight::program_errors(&config), preflight::permission_errors(&config))
+    }
+    if service.is_some_and(|service| service.variables.is_none()) {
+        unchecked.push(unchecked_note(Path::new(environment_file::PATH)));
+    }
+
+    let errors = if env.is_root
+        && let Some(service) = service
+        && let Some(user) = &service.user
+        && let Some(errors) = as_user(user, || run_preflight(&config, me, &env))
+    {
+        errors
+    } else {
+        run_preflight(&config, me, &env)
     };
-    let user = service.and_then(|service| service.user.as_deref()).filter(|_| env.is_root);
-    let permission_errors;
-    (prediction.startup_errors, prediction.program_errors, permission_errors) =
-        user.and_then(|user| as_user(user, preflight)).unwrap_or_else(preflight);
+    let mut prediction = Prediction {
+        startup_errors: errors.startup,
+        program_errors: errors.programs,
+        unchecked,
+        label_warnings: Vec::new(),
+    };
     if service.is_some() {
         prediction.startup_errors.extend(Service::sandbox_errors(&config));
         prediction.program_errors.extend(Service::hidden_programs(&config));
     }
+
     if preflight::needs_programs_to_start(&config, me) {
         let mut errors = core::mem::take(&mut prediction.program_errors);
         errors.retain(|error| !prediction.startup_errors.contains(error));
@@ -214,12 +239,14 @@ pub fn predict(
     }
     // The permissions of the user who runs `check` say nothing about another user's node.
     if !is_other_user {
-        prediction.program_errors.extend(permission_errors);
+        prediction.program_errors.extend(errors.permissions);
     }
-    match startup_labels(&config, env, service) {
+
+    match startup_labels(&config, &env, service) {
         Ok(labels) => prediction.label_warnings = labels::warnings(&labels),
         Err(failure) => prediction.startup_errors.push(failure.message),
     }
+
     match bind_addr::resolve(&config, me) {
         Err(error) => prediction.startup_errors.push(error.to_string()),
         Ok(bind) if is_deployed => {
@@ -228,6 +255,46 @@ pub fn predict(
         Ok(_) => {}
     }
     prediction
+}
+
+fn is_denied(file: &Path) -> bool {
+    fs::File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
+fn unchecked_note(file: &Path) -> String {
+    format!("{} was not checked: run this command with sudo", file.display())
+}
+
+struct PreflightErrors {
+    startup: Vec<String>,
+    programs: Vec<String>,
+    permissions: Vec<String>,
+}
+
+/// Runs the checks whose results depend on the credentials of the current thread.
+fn run_preflight(config: &Config, me: NodeId, env: &Env) -> PreflightErrors {
+    let mut startup = preflight::startup_errors(config, Some(me), env);
+    if let Some(path) = &config.path
+        && path.starts_with("/etc")
+        && let Err(error) = fs::File::open(path)
+    {
+        startup.push(format!("the service cannot read {}: {error}", path.display()));
+    }
+
+    if let Some(dir) = config::data_dir(None, config.data_dir.as_deref(), me, env) {
+        match store::stored_voters(&dir, me) {
+            // I/O errors are ignored, because systemd gives the service's user ownership of the
+            // state directory at each start.
+            Ok(_) | Err(StoreError::Io { .. }) => {}
+            Err(error) => startup.push(error.to_string()),
+        }
+    }
+
+    PreflightErrors {
+        startup,
+        programs: preflight::program_errors(config),
+        permissions: preflight::permission_errors(config),
+    }
 }
 
 /// Returns the labels with which the node would start.
@@ -251,15 +318,19 @@ fn ports_in_use(config: &Config, me: NodeId, bind: bind_addr::BindAddrs) -> Vec<
     let unspecified = Ipv6Addr::UNSPECIFIED.into();
     let required_ports =
         [(Transport::Udp, bind.gossip, host.port), (Transport::Tcp, bind.http, host.http_port)];
-    let taken = required_ports.into_iter().filter_map(|(transport, ip, port)| {
+
+    let mut errors = Vec::new();
+    for (transport, ip, port) in required_ports {
         let ip = ports::address_to_bind(host.address.ip().unwrap_or(unspecified), ip)
             .unwrap_or(unspecified);
-        let holder = ports::holder(transport, SocketAddr::new(ip, port))?;
-        let arguments = fs::read(format!("/proc/{}/cmdline", holder.pid)).ok()?;
+        let Some(holder) = ports::holder(transport, SocketAddr::new(ip, port)) else { continue };
+        let Ok(arguments) = fs::read(format!("/proc/{}/cmdline", holder.pid)) else { continue };
         let is_node = arguments.split(|byte| *byte == 0).any(|word| word == b"--supervised");
-        (!is_node).then(|| format!("{transport} port {port} is taken by {holder}"))
-    });
-    taken.collect()
+        if !is_node {
+            errors.push(format!("{transport} port {port} is taken by {holder}"));
+        }
+    }
+    errors
 }
 
 /// Runs `check` on a thread with the credentials of `user`; Linux keeps them per thread.
@@ -270,6 +341,7 @@ fn as_user<T: Send>(user: &str, check: impl FnOnce() -> T + Send) -> Option<T> {
     let (uid, gid) = config::uid_and_gid(user).ok()?;
     let groups = nix::unistd::getgrouplist(&std::ffi::CString::new(user).ok()?, gid.into()).ok()?;
     let groups: Vec<Gid> = groups.into_iter().map(|group| Gid::from_raw(group.as_raw())).collect();
+
     let run = move || {
         set_thread_groups(&groups).ok()?;
         set_thread_gid(Gid::from_raw(gid)).ok()?;

@@ -50,11 +50,9 @@ impl DropIn {
              NotifyAccess=main\n",
             exec_start(&self.command_line)
         );
+
         if let Some(Directory { path, is_required }) = &self.directory {
-            // This setting supports neither quotes nor escapes.
-            let is_literal =
-                |path: &&str| !path.contains(char::is_control) && !path.ends_with([' ', '\\']);
-            let path = as_text(path.as_os_str()).filter(is_literal).ok_or_else(|| {
+            let path = as_literal(path.as_os_str()).ok_or_else(|| {
                 Failure::usage(
                     "systemd does not accept the name of the current directory: run this from \
                      another one. Nothing has changed",
@@ -63,12 +61,14 @@ impl DropIn {
             let prefix = if *is_required { "" } else { "-" };
             text += &format!("WorkingDirectory={prefix}{}\n", path.replace('%', "%%"));
         }
+
         if let Some(search_path) = &self.search_path {
             let search_path = as_text(search_path).ok_or_else(|| {
                 Failure::usage("systemd requires PATH to be valid UTF-8. Nothing has changed")
             })?;
             text += &format!("Environment={}\n", quote(&format!("PATH={search_path}")));
         }
+
         if let Some(grace) = self.grace {
             // Processes that the command leaves behind get a second grace period.
             text += &format!("TimeoutStopSec={}\n", (grace * 2 + STOP_TIMEOUT).as_secs());
@@ -79,43 +79,59 @@ impl DropIn {
 
 /// Formats the value of `ExecStart=`.
 fn exec_start(command_line: &[OsString]) -> String {
-    let as_is = command_line.iter().map(|word| as_text(word).map(str::to_owned));
-    let words = as_is.collect::<Option<Vec<_>>>().unwrap_or_else(|| {
+    let mut words: Vec<String> =
+        command_line.iter().filter_map(|word| as_text(word)).map(str::to_owned).collect();
+    if words.len() < command_line.len() {
         // systemd would pass on `\xff` as a byte, but `systemctl status` would then fail, because
         // D-Bus carries only text.
-        let shell = ["/bin/sh", "-c", UNESCAPE, "sh"].map(str::to_owned);
-        shell.into_iter().chain(command_line.iter().map(|word| escape_for_printf(word))).collect()
-    });
-    let words: Vec<_> = words.iter().map(|word| quote(&word.replace('$', "$$"))).collect();
-    words.join(" ")
+        words = Vec::from(["/bin/sh", "-c", UNESCAPE, "sh"].map(str::to_owned));
+        words.extend(command_line.iter().map(|word| escape_for_printf(word)));
+    }
+
+    let quoted: Vec<_> = words.iter().map(|word| quote(&word.replace('$', "$$"))).collect();
+    quoted.join(" ")
 }
 
 /// Returns `word` if systemd considers it valid UTF-8, which excludes Unicode's noncharacters.
 fn as_text(word: &OsStr) -> Option<&str> {
-    let is_noncharacter =
-        |c: char| matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe;
     word.to_str().filter(|text| !text.contains(is_noncharacter))
 }
 
+fn is_noncharacter(c: char) -> bool {
+    matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
+}
+
+/// Returns `path` if it suits `WorkingDirectory=`, which supports neither quotes nor escapes.
+fn as_literal(path: &OsStr) -> Option<&str> {
+    as_text(path).filter(|path| !path.contains(char::is_control) && !path.ends_with([' ', '\\']))
+}
+
 fn escape_for_printf(word: &OsStr) -> String {
-    let escape = |&byte: &u8| match byte {
-        b'\\' | 0x80.. => format!("\\0{byte:03o}"),
-        _ => char::from(byte).to_string(),
-    };
-    word.as_encoded_bytes().iter().map(escape).collect()
+    let mut escaped = String::new();
+    for &byte in word.as_encoded_bytes() {
+        match byte {
+            b'\\' | 0x80.. => escaped += &format!("\\0{byte:03o}"),
+            _ => escaped.push(char::from(byte)),
+        }
+    }
+    escaped
 }
 
 /// Protects one word from splitting, unescaping and specifier expansion.
 fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,=@+".contains(c));
+    if is_plain && !word.is_empty() {
         return word.to_owned();
     }
-    let escape = |c: char| match c {
-        '"' | '\\' => format!("\\{c}"),
-        '%' => "%%".to_owned(),
-        _ if c.is_ascii_control() => format!("\\x{:02x}", u32::from(c)),
-        _ => c.to_string(),
-    };
-    format!("\"{}\"", word.chars().map(escape).collect::<String>())
+
+    let mut escaped = String::new();
+    for c in word.chars() {
+        match c {
+            '"' | '\\' => escaped.extend(['\\', c]),
+            '%' => escaped += "%%",
+            _ if c.is_ascii_control() => escaped += &format!("\\x{:02x}", u32::from(c)),
+            _ => escaped.push(c),
+        }
+    }
+    format!("\"{escaped}\"")
 }

@@ -58,6 +58,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     if !rustix::process::geteuid().is_root() {
         return Err(refuse("--install requires root: run the command with sudo"));
     }
+
     let node = request.target.find()?;
     let unit = LockUnit::new(request.name);
     if unit_property(&unit.name, "NeedDaemonReload") == "yes" {
@@ -72,6 +73,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
             unit.name
         )));
     }
+
     let drop_in = settings(request, installed_binary(&template, request)?)?;
     let text = drop_in.render()?;
 
@@ -86,6 +88,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
         })?;
         systemctl(&["daemon-reload"])?;
     }
+
     systemctl(&["enable", &unit.name])?;
     let outcome = if must_restart {
         let was_active = unit_property(&unit.name, "ActiveState") == "active";
@@ -96,6 +99,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     } else {
         "is already up to date"
     };
+
     let status = sanitize(&unit_property(&unit.name, "StatusText"));
     print(&format!("{} {outcome}.\nStatus: {status}\n\n{}\n", unit.name, instructions(&unit)))?;
     if let Err(failure) = node.read::<StatusResponse>("/status") {
@@ -120,6 +124,7 @@ fn find_template(unit: &LockUnit) -> Result<PathBuf, Failure> {
     if unit_property(name, "LoadState") == "masked" {
         return Err(refuse(&format!("{name} is masked: `systemctl unmask {name}` undoes that")));
     }
+
     let path = PathBuf::from(unit_property(name, "FragmentPath"));
     match path.file_name() {
         Some(file) if file == "ringrift-lock@.service" => Ok(path),
@@ -137,13 +142,15 @@ fn find_template(unit: &LockUnit) -> Result<PathBuf, Failure> {
 /// Describes what shows that someone else has configured the unit.
 fn conflict(unit: &LockUnit, request: &Request<'_>, is_installed: bool) -> Option<String> {
     let drop_ins = unit_property(&unit.name, "DropInPaths");
-    let mut others = drop_ins.split_whitespace().filter(|path| unit.drop_in != Path::new(path));
-    if let Some(path) = others.find(|path| exec_start(Path::new(path)).is_some()) {
-        return Some(format!("{path} sets ExecStart="));
+    for path in drop_ins.split_whitespace() {
+        if unit.drop_in != Path::new(path) && exec_start(Path::new(path)).is_some() {
+            return Some(format!("{path} sets ExecStart="));
+        }
     }
     if is_installed {
         return None;
     }
+
     let program = PathBuf::from(format!("/etc/ringrift/locks/{}", request.name));
     if let Some(path) =
         [&program, &unit.drop_in].iter().find(|path| path.symlink_metadata().is_ok())
@@ -168,10 +175,14 @@ fn exec_start(path: &Path) -> Option<String> {
 /// a home directory, it stays in place and is upgraded with the node.
 fn installed_binary(template: &Path, request: &Request<'_>) -> Result<OsString, Failure> {
     let line = exec_start(template).unwrap_or_default();
-    let binary = line.split_whitespace().next().filter(|word| word.ends_with("/ringrift-p2p"));
-    let binary = binary.ok_or_else(|| {
-        refuse(&format!("{} has been edited to run another program", template.display()))
-    })?;
+    let binary = line.split_whitespace().next().unwrap_or_default();
+    if !binary.ends_with("/ringrift-p2p") {
+        return Err(refuse(&format!(
+            "{} has been edited to run another program",
+            template.display()
+        )));
+    }
+
     if command(&[binary, "lock", request.newest_option, "--help"], "").is_err() {
         return Err(refuse(&format!(
             "the unit would run {binary}, which is missing or from an earlier release: upgrade \
@@ -183,12 +194,13 @@ fn installed_binary(template: &Path, request: &Request<'_>) -> Result<OsString, 
 
 /// Captures this process's command line without `--install`, and the context that it depends on.
 fn settings(request: &Request<'_>, binary: OsString) -> Result<DropIn, Failure> {
-    let mut command_line: Vec<OsString> =
-        [binary].into_iter().chain(env::args_os().skip(1)).collect();
+    let mut command_line = vec![binary];
+    command_line.extend(env::args_os().skip(1));
     // The first occurrence is the option. Any other is an argument of the command.
     if let Some(index) = command_line.iter().position(|word| word == "--install") {
         command_line.remove(index);
     }
+
     let is_required = request.has_command || request.target.config.is_some_and(Path::is_relative);
     let runs_programs = request.has_command || request.has_shell_code;
     let directory = if is_required || runs_programs {
@@ -198,7 +210,7 @@ fn settings(request: &Request<'_>, binary: OsString) -> Result<DropIn, Failure> 
     } else {
         None
     };
-    let search_path = env::var_os("PATH").filter(|_| runs_programs);
+    let search_path = if runs_programs { env::var_os("PATH") } else { None };
     Ok(DropIn { command_line, directory, search_path, grace: request.grace })
 }
 
@@ -231,20 +243,24 @@ fn restart(unit: &LockUnit) -> Result<(), Failure> {
 }
 
 fn settle(unit: &LockUnit) -> io::Result<()> {
-    let property = |name| unit_property(&unit.name, name);
-    let (pid, started) = (property("MainPID"), Instant::now());
+    let pid = unit_property(&unit.name, "MainPID");
+    let started = Instant::now();
+
     // An administrator's drop-in may have turned the status off, so its absence is not an error.
-    let (mut status, mut changed_at) = (String::new(), started);
+    let mut status = String::new();
+    let mut changed_at = started;
     while started.elapsed() < START_TIMEOUT
         && (status.is_empty() || changed_at.elapsed() < SETTLE_TIME)
     {
         thread::sleep(POLL_INTERVAL);
-        if pid == "0" || property("MainPID") != pid {
+        if pid == "0" || unit_property(&unit.name, "MainPID") != pid {
             return Err(io::Error::other("it has exited"));
         }
-        let current = property("StatusText");
+
+        let current = unit_property(&unit.name, "StatusText");
         if current != status {
-            (status, changed_at) = (current, Instant::now());
+            status = current;
+            changed_at = Instant::now();
         }
     }
     Ok(())

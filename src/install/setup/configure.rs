@@ -47,13 +47,15 @@ impl<'a> Bootstrap<'a> {
             ));
         }
         member.role(None).check_bootstrap().map_err(role_failure)?;
+
         let tailscale_address = match options.address {
             Some(_) => None,
             None => proxy::bootstrap_address(options.proxy.is_some()),
         };
         let (address, address_note) = match tailscale_address {
             Some(Ok(address)) => (address, None),
-            unusable => (machine::address(options.address, None)?, unusable.and_then(Result::err)),
+            Some(Err(note)) => (machine::address(options.address, None)?, Some(note)),
+            None => (machine::address(options.address, None)?, None),
         };
         Ok(Self { context, name, address, address_note })
     }
@@ -65,6 +67,7 @@ impl<'a> Bootstrap<'a> {
         let mut plan = Plan::new(name);
         plan.notes.extend(address_note);
         plan.steps.push(marker);
+
         // A fresh key separates this cluster from all others, but an existing one may be in use.
         let (keys, cluster) = match fs::read_to_string(&layout.key_file) {
             Ok(keys) => (keys, Some(rebuild::unique_cluster_name()?)),
@@ -79,6 +82,7 @@ impl<'a> Bootstrap<'a> {
         if is_tailscale(address) {
             plan.notes += TAILSCALE_NOTE;
         }
+
         let endpoint = SocketAddr::new(address, DEFAULT_PORT);
         let voter_count = options.voters.unwrap_or(DEFAULT_VOTER_COUNT);
         let text =
@@ -114,12 +118,14 @@ impl<'a> Join<'a> {
         let Context { options, member, layout, .. } = self.context;
         let Admission { local, response } = admission;
         let name = self.request.name;
+
         // A rebuilt machine may have the name of a voter.
         let is_voter = || {
             join::fetch_status(self.token, &response.keys, options.proxy.as_deref())
                 .is_some_and(|inviter| inviter.voters.contains_key(name.as_str()))
         };
         member.role(None).check_voter(name, is_voter).map_err(role_failure)?;
+
         let mut plan = Plan::new(name);
         if response.has_other_keys {
             plan.notes += &format!(
@@ -130,6 +136,7 @@ impl<'a> Join<'a> {
                 layout.key_file.display()
             );
         }
+
         let config = parse_config(&response.config)?;
         rebuild::check_leftover_data(name, &config, &response.keys, self.token, options, layout)?;
         plan_files(self.context, plan, local, &config, response.config, response.keys)
@@ -158,13 +165,14 @@ fn plan_files(
     local.witness = role == Role::Witness;
     plan.set_address(&mut local, config);
     plan.schedule_replacement(options.replace, layout, config);
+
     let owner = layout.is_service().then_some(SERVICE_USER);
-    plan.steps.extend(
-        DesiredFile { owner, ..DesiredFile::new(&layout.key_file, keys, 0o600) }.step(manifest)?,
-    );
+    let key_file = DesiredFile { owner, ..DesiredFile::new(&layout.key_file, keys, 0o600) };
+    plan.steps.extend(key_file.step(manifest)?);
     plan.steps.extend(local_files(layout, manifest, local, config)?);
     // Write this file last, because its presence marks the machine as set up.
     plan.steps.extend(DesiredFile::new(&layout.config, text, 0o644).step(manifest)?);
+
     if layout.start_method == StartMethod::User {
         plan.notes += "Without sudo, `setup` installs no service. To get one, run `setup --remove \
             --purge`, then\n\
@@ -182,8 +190,9 @@ pub(super) fn local_files(
     config: &Config,
 ) -> Result<Vec<Step>, Failure> {
     // A container's machine ID may change with each image.
-    local.machine_id = machine_id().filter(|_| layout.is_service());
+    local.machine_id = if layout.is_service() { machine_id() } else { None };
     local.hostname = machine::hostname();
+
     let shared_config = Config { local: None, ..config.clone() };
     let is_found_by_address =
         identify(None, &Env::default(), &shared_config, machine_has) == Ok(local.name);
@@ -196,6 +205,7 @@ pub(super) fn local_files(
     {
         steps.extend(DesiredFile::new(node_id, format!("{}\n", local.name), 0o644).step(manifest)?);
     }
+
     let file = DesiredFile::new(&LocalNode::path(&layout.config), local.to_json(), 0o644);
     steps.extend(DesiredFile { overwrite: true, ..file }.step(manifest)?);
     Ok(steps)
@@ -213,6 +223,7 @@ pub(super) fn bootstrap_step(layout: &Layout, name: NodeId) -> Result<Step, Fail
             layout.setup_hint("--remove --purge")
         )));
     }
+
     let text = format!("mark {name} to bootstrap a cluster");
     Ok(marker_step(text, layout, directory.join(BOOTSTRAP_MARKER), String::new()))
 }

@@ -22,11 +22,15 @@ const COMMENT: &str = "# The UID of the node on this machine, recorded by `ringr
 
 /// Parses assignments of the form `NAME=VALUE`. As in systemd, the last one wins.
 pub fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
-    let assignments = lines.map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-    let pairs = assignments.filter_map(|line| line.split_once('='));
-    pairs
-        .map(|(name, value)| (name.trim().to_owned(), strip_quotes(value.trim()).to_owned()))
-        .collect()
+    let mut variables = BTreeMap::new();
+    for line in lines.map(str::trim) {
+        if !line.starts_with(['#', ';'])
+            && let Some((name, value)) = line.split_once('=')
+        {
+            variables.insert(name.trim().to_owned(), strip_quotes(value.trim()).to_owned());
+        }
+    }
+    variables
 }
 
 /// Returns a warning if the environment file at `path` has a token that every user can read.
@@ -35,6 +39,7 @@ pub fn exposed_token_warning(path: &Path) -> Option<String> {
     if fs::metadata(path).ok()?.permissions().mode() & 0o004 == 0 {
         return None;
     }
+
     let variables = parse(String::from_utf8_lossy(&fs::read(path).ok()?).lines());
     let name = [token::VARIABLE, token::READ_VARIABLE]
         .into_iter()
@@ -57,22 +62,29 @@ pub(super) fn record_node_user() -> Option<Step> {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         Err(_) => return None,
     };
-    let user = Some(property("User")).filter(|user| !user.is_empty() && uid_and_gid(user).is_ok());
-    // On a new machine, the account does not exist until an earlier step has run.
-    let uid = move || uid_and_gid(user.as_deref().unwrap_or(SERVICE_USER)).map(|(uid, _)| uid);
-    (needs_record(&text, uid().ok()) && !is_read_only(path)).then(|| {
-        Step::new(format!("record {USER_VARIABLE} in {PATH}"), move |_| {
-            append(path, &text, &format!("{COMMENT}\n{USER_VARIABLE}={}", uid()?))
-        })
-    })
+
+    let mut user = property("User");
+    if user.is_empty() || uid_and_gid(&user).is_err() {
+        user = SERVICE_USER.to_owned();
+    }
+    let uid = uid_and_gid(&user).ok().map(|(uid, _)| uid);
+    if !needs_record(&text, uid) || is_read_only(path) {
+        return None;
+    }
+
+    Some(Step::new(format!("record {USER_VARIABLE} in {PATH}"), move |_| {
+        // On a new machine, the account does not exist until an earlier step has run.
+        let (uid, _) = uid_and_gid(&user)?;
+        append(path, &text, &format!("{COMMENT}\n{USER_VARIABLE}={uid}"))
+    }))
 }
 
 /// Returns whether `text` names no user, or has a recorded UID other than `uid`, as it may if it was
 /// copied from another machine.
 fn needs_record(text: &str, uid: Option<u32>) -> bool {
-    parse(text.lines()).get(USER_VARIABLE).is_none_or(|value| {
-        text.contains(&format!("{COMMENT}\n{USER_VARIABLE}={value}\n")) && value.parse().ok() != uid
-    })
+    let variables = parse(text.lines());
+    let Some(value) = variables.get(USER_VARIABLE) else { return true };
+    text.contains(&format!("{COMMENT}\n{USER_VARIABLE}={value}\n")) && value.parse().ok() != uid
 }
 
 /// Appends lines to a file that contains `text`, keeping its mode, its owner and any link to it.

@@ -37,12 +37,14 @@ pub(super) fn steps(
     if layout.start_method == StartMethod::User {
         return Ok((steps, None));
     }
-    let this_binary = std::env::current_exe().and_then(fs::read);
-    let this_binary = this_binary
+
+    let this_binary = std::env::current_exe()
+        .and_then(fs::read)
         .map_err(|error| Failure::unavailable(format!("cannot read this binary: {error}")))?;
     let is_installed = fs::read(&layout.binary).is_ok_and(|installed| installed == this_binary);
     let lock_unit = layout.unit.with_file_name("ringrift-lock@.service");
     let units = [(layout.unit.as_path(), UNIT), (lock_unit.as_path(), LOCK_UNIT)];
+
     let mut note = None;
     match layout.start_method {
         StartMethod::PackageUnit if !is_installed => {
@@ -53,12 +55,11 @@ pub(super) fn steps(
         }
         StartMethod::PackageUnit | StartMethod::User => {}
         StartMethod::InstallScriptUnit => {
-            steps.extend((!is_installed).then(|| upgrade(&layout.binary, this_binary, 0o755)));
+            if !is_installed {
+                steps.push(upgrade(&layout.binary, this_binary, 0o755));
+            }
             for (path, unit) in units {
-                let installed = fs::read(path).ok();
-                if installed.is_none_or(|old| {
-                    old != unit.as_bytes() && RELEASED_UNITS.contains(&checksum(&old).as_str())
-                }) {
+                if needs_upgrade(path, unit) {
                     steps.push(upgrade(path, unit.into(), 0o644));
                 }
             }
@@ -71,11 +72,10 @@ pub(super) fn steps(
             steps.extend(DesiredFile::new(&layout.binary, this_binary, 0o755).step(manifest)?);
             steps.extend(link_for_sudo(layout));
             for (path, unit) in units {
-                steps.extend(
-                    DesiredFile::new(path, adapt_unit(unit, &layout.binary), 0o644)
-                        .step(manifest)?,
-                );
+                let unit = adapt_unit(unit, &layout.binary);
+                steps.extend(DesiredFile::new(path, unit, 0o644).step(manifest)?);
             }
+
             // A helper from a package or from the administrator stays in charge.
             let path = layout.address_unit();
             if manifest.lists(&path) || !has_address_unit() {
@@ -85,12 +85,21 @@ pub(super) fn steps(
             }
         }
     }
+
     if layout.is_service() {
         steps.extend(add_user());
-        steps.extend(note.is_none().then(environment_file::record_node_user).flatten());
+        if note.is_none() {
+            steps.extend(environment_file::record_node_user());
+        }
         steps.extend(make_directory_accessible(layout.directory()));
     }
     Ok((steps, note))
+}
+
+/// Returns whether the unit at `path` is missing, or is an unedited one from an earlier release.
+fn needs_upgrade(path: &Path, unit: &str) -> bool {
+    let Ok(old) = fs::read(path) else { return true };
+    old != unit.as_bytes() && RELEASED_UNITS.contains(&checksum(&old).as_str())
 }
 
 /// Adapts a unit from the package, which installs the binary elsewhere and includes man pages.
@@ -115,9 +124,11 @@ pub(super) fn has_admin_group() -> bool {
 }
 
 fn add_user() -> Option<Step> {
+    if uid_and_gid(SERVICE_USER).is_ok() && has_admin_group() {
+        return None;
+    }
     let text = format!("add the user {SERVICE_USER} and the group {ADMIN_GROUP}");
-    (uid_and_gid(SERVICE_USER).is_err() || !has_admin_group())
-        .then(|| Step::new(text, |_| command(&["systemd-sysusers", "-"], SYSUSERS)))
+    Some(Step::new(text, |_| command(&["systemd-sysusers", "-"], SYSUSERS)))
 }
 
 /// Lets the service enter a configuration directory that was created under a strict umask.
@@ -127,36 +138,46 @@ fn make_directory_accessible(directory: &Path) -> Option<Step> {
     let can_enter = metadata.mode() & 0o001 != 0
         || (Some(metadata.gid()) == group && metadata.mode() & 0o010 != 0)
         || Some(metadata.uid()) == user;
-    let (directory, mode) = (directory.to_owned(), metadata.mode() & 0o7777 | 0o011);
-    (!can_enter).then(|| {
-        Step::new(format!("let {SERVICE_USER} enter {}", directory.display()), move |_| {
-            fs::set_permissions(directory, fs::Permissions::from_mode(mode))
-        })
-    })
+    if can_enter {
+        return None;
+    }
+
+    let directory = directory.to_owned();
+    let mode = metadata.mode() & 0o7777 | 0o011;
+    Some(Step::new(format!("let {SERVICE_USER} enter {}", directory.display()), move |_| {
+        fs::set_permissions(directory, fs::Permissions::from_mode(mode))
+    }))
 }
 
 /// Makes the binary available as the virtual IP helper, unless that name is taken.
 fn link_address_helper(layout: &Layout) -> Option<Step> {
     let (link, target) = layout.address_link();
+    if fs::symlink_metadata(&link).is_ok() {
+        return None;
+    }
     let text = format!("link {}", link.display());
-    fs::symlink_metadata(&link).is_err().then(|| Step::new(text, move |_| symlink(target, link)))
+    Some(Step::new(text, move |_| symlink(target, link)))
 }
 
 /// Makes `sudo ringrift-p2p` work where sudo's `secure_path` omits `/usr/local/bin`, as on RHEL.
 fn link_for_sudo(layout: &Layout) -> Option<Step> {
     let sudoers = fs::read_to_string("/etc/sudoers").unwrap_or_default();
-    let sudo_path = std::env::var("PATH").ok().filter(|_| std::env::var_os("SUDO_USER").is_some());
+    let is_under_sudo = std::env::var_os("SUDO_USER").is_some();
+    let sudo_path = if is_under_sudo { std::env::var("PATH").ok() } else { None };
     let mut paths = secure_path(&sudoers).into_iter().chain(sudo_path.as_deref());
+
     let link = Path::new(PACKAGED_BINARY);
     let is_needed = layout.binary == Path::new(BINARY_PATHS[0])
         && paths.any(|path| path.split(':').all(|dir| dir != "/usr/local/bin"))
         && fs::symlink_metadata(link).is_err()
         && !is_read_only(link);
-    is_needed.then(|| {
-        Step::new(format!("link {PACKAGED_BINARY}, where sudo finds it"), |_| {
-            symlink(BINARY_PATHS[0], PACKAGED_BINARY)
-        })
-    })
+    if !is_needed {
+        return None;
+    }
+
+    Some(Step::new(format!("link {PACKAGED_BINARY}, where sudo finds it"), |_| {
+        symlink(BINARY_PATHS[0], PACKAGED_BINARY)
+    }))
 }
 
 fn secure_path(sudoers: &str) -> Option<&str> {

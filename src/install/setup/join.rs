@@ -70,6 +70,7 @@ pub(super) fn request_admission(
         proxy::joiner_address(inviter.unwrap_or_default(), request.proxy.is_some())?;
     let explicit_address = request.address.or(tailscale_address);
     let address = machine::address(explicit_address, inviter)?;
+
     let join_options = JoinOptions {
         // After a rollback to 0.2.0, an unprivileged node finds its name only under `hosts`.
         wants_same_file: layout.start_method != StartMethod::User,
@@ -85,10 +86,14 @@ pub(super) fn request_admission(
         greeting: format!("{:016x}", entropy::random_u64()?),
         options: Some(join_options),
     };
+
     let timeout = if options.dry_run { Duration::ZERO } else { JOIN_TIMEOUT };
     let response = send(token, &join_request, request.proxy.as_deref(), timeout)?;
-    let local = LocalNode::new(request.name, response.address.unwrap_or(address));
-    let local = LocalNode { seeds: response.seeds.clone(), proxy: request.proxy.clone(), ..local };
+    let local = LocalNode {
+        seeds: response.seeds.clone(),
+        proxy: request.proxy.clone(),
+        ..LocalNode::new(request.name, response.address.unwrap_or(address))
+    };
     Ok(Admission { local, response })
 }
 
@@ -117,6 +122,7 @@ fn send(
     let proxy = proxy.map(proxy::parse).transpose()?.map(Arc::new);
     let (_udp, listener) = machine::reserve_ports(join_request.address.ip())?;
     let _greeter = greet(listener, join_request.greeting.clone())?;
+
     let deadline = Instant::now() + timeout;
     let mut has_warned = false;
     loop {
@@ -153,6 +159,7 @@ fn send_once(
             )));
             continue;
         }
+
         match request(&url, &Method::POST, invitation::PATH, handshake.body.clone(), None) {
             Ok((StatusCode::OK, body)) => {
                 return handshake.open_response(&body).ok_or_else(|| {
@@ -167,8 +174,7 @@ fn send_once(
                 )));
             }
             Ok((_, body)) => {
-                let refusal = parse::<ErrorResponse>(&body);
-                let refusal = refusal.map_err(|error| {
+                let refusal = parse::<ErrorResponse>(&body).map_err(|error| {
                     failure(&addr, &HttpError::InvalidResponse(error.to_string()))
                 })?;
                 return Err(Failure::refused(format!("{}. Nothing has changed", refusal.error)));
@@ -185,6 +191,7 @@ fn unreachable_failure(addr: &str, ip: Option<IpAddr>, error: &HttpError) -> Fai
         HttpError::Connect(error) => error.to_string(),
         other => return failure(addr, other),
     };
+
     let may_be_nat = matches!(error, HttpError::Timeout(_)) && ip.is_some_and(is_private);
     let advice = if may_be_nat {
         format!(" That is a private address. {ADDRESS_HINT}.")

@@ -36,13 +36,18 @@ pub fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, 
             "other machines cannot reach this node, because its address is {ip}"
         )));
     }
-    let id = status.node_id.parse().ok();
-    id.into_iter().for_each(|id| config.merge_local_node(id));
-    let host = id.and_then(|id| config.hosts.get(&id));
-    if let Some(problem) = host.and_then(unreachable_api) {
-        return Err(Failure::usage(problem));
+
+    let mut port = DEFAULT_PORT;
+    if let Ok(id) = status.node_id.parse() {
+        config.merge_local_node(id);
+        if let Some(host) = config.hosts.get(&id) {
+            if let Some(problem) = unreachable_api(host) {
+                return Err(Failure::usage(problem));
+            }
+            port = host.http_port;
+        }
     }
-    let port = host.map_or(DEFAULT_PORT, |host| host.http_port);
+
     token_with_ttl(&config, SocketAddr::new(ip, port), ttl, status.gossip.keys.first())
 }
 
@@ -58,18 +63,21 @@ fn token_with_ttl(
     ttl: Duration,
     active_key: Option<&String>,
 ) -> Result<Invitation, Failure> {
-    let Some(file) = config.gossip.key_file.as_ref().filter(|_| config.gossip.requires_key())
-    else {
-        let message = "gossip in this cluster is not encrypted, so a token cannot restrict who \
-            joins. Copy the configuration file to the new machine, or first give all nodes a key \
-            from `ringrift-p2p keygen`";
-        return Err(Failure::usage(message));
+    let file = match &config.gossip.key_file {
+        Some(file) if config.gossip.requires_key() => file,
+        _ => {
+            let message = "gossip in this cluster is not encrypted, so a token cannot restrict who \
+                joins. Copy the configuration file to the new machine, or first give all nodes a key \
+                from `ringrift-p2p keygen`";
+            return Err(Failure::usage(message));
+        }
     };
     let text = fs::read_to_string(file).map_err(|error| {
         let hint =
             if error.kind() == ErrorKind::PermissionDenied { "; run this with sudo" } else { "" };
         Failure::usage(format!("cannot read the key file {}: {error}{hint}", file.display()))
     })?;
+
     let keys = parse_keys(&text);
     let key = match active_key {
         Some(id) => keys.iter().find(|key| key.id().to_string() == *id).ok_or_else(|| {
@@ -83,6 +91,7 @@ fn token_with_ttl(
             .first()
             .ok_or_else(|| Failure::usage(format!("{} contains no key", file.display()))),
     }?;
+
     let node = match (addr.port(), addr.ip()) {
         (DEFAULT_PORT, IpAddr::V4(ip)) => ip.to_string(),
         (DEFAULT_PORT, IpAddr::V6(ip)) => format!("[{ip}]"),
@@ -142,8 +151,13 @@ pub(super) fn read_token(flag: Option<&str>) -> Result<Option<Invitation>, Failu
 
 /// Reads up to the first line that is not blank, and returns it.
 fn first_line(input: impl BufRead) -> io::Result<Option<String>> {
-    let is_blank = |line: &String| trimmed(line).is_empty();
-    input.take(4_096).lines().find(|line| !line.as_ref().is_ok_and(is_blank)).transpose()
+    for line in input.take(4_096).lines() {
+        let line = line?;
+        if !trimmed(&line).is_empty() {
+            return Ok(Some(line));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]

@@ -64,37 +64,41 @@ impl Layout {
     pub(super) fn find() -> Result<Self, Failure> {
         let env = Env::from_process();
         let system_dir = Path::new("/etc/ringrift");
-        let config_dir = match (&env.home, env.is_root) {
-            (_, true) => system_dir.to_owned(),
-            (Some(home), false) => home.join(".config/ringrift"),
-            (None, false) => {
-                return Err(Failure::usage("this user has no home directory: run it with sudo"));
-            }
+        let config_dir = if env.is_root {
+            system_dir.to_owned()
+        } else if let Some(home) = &env.home {
+            home.join(".config/ringrift")
+        } else {
+            return Err(Failure::usage("this user has no home directory: run it with sudo"));
         };
+
         let manifest = config_dir.join("made-by-setup");
         if !manifest.exists() && system_dir.join("made-by-setup").exists() {
             return Err(Failure::refused(
                 "this machine was set up by root: run the command with sudo. Nothing has changed",
             ));
         }
+
         let unit = Path::new("/etc").join(UNIT);
-        let runner = match env.is_root {
-            false => StartMethod::User,
-            true if !Path::new("/run/systemd/system").exists() => StartMethod::Root,
-            true => detect_service_unit(&unit)?,
+        let start_method = if !env.is_root {
+            StartMethod::User
+        } else if Path::new("/run/systemd/system").exists() {
+            detect_service_unit(&unit)?
+        } else {
+            StartMethod::Root
         };
-        let program = match runner {
+        let binary = match start_method {
             StartMethod::SetupUnit | StartMethod::Root => binary_path(&Manifest::read(&manifest)),
             StartMethod::InstallScriptUnit | StartMethod::PackageUnit => PACKAGED_BINARY.into(),
             StartMethod::User => std::env::current_exe()?,
         };
-        let (config, keys) = (config_dir.join("distributed_hosts.yaml"), config_dir.join("keys"));
+
         Ok(Self {
-            start_method: runner,
-            config,
-            key_file: keys,
+            start_method,
+            config: config_dir.join("distributed_hosts.yaml"),
+            key_file: config_dir.join("keys"),
             manifest,
-            binary: program,
+            binary,
             unit,
             env,
         })
@@ -148,8 +152,13 @@ impl Layout {
         let Ok(placeholder_id) = "node".parse() else { return Vec::new() };
         let data = self.data_dir(None, placeholder_id);
         let promise = config::promise_file(&data, placeholder_id, &self.env);
-        let files = [Some(data), promise].into_iter().flatten();
-        files.filter_map(|file| Some(file.parent()?.to_owned())).collect()
+
+        let mut dirs = Vec::new();
+        dirs.extend(data.parent().map(Path::to_owned));
+        if let Some(promise) = promise {
+            dirs.extend(promise.parent().map(Path::to_owned));
+        }
+        dirs
     }
 
     /// Returns the status of the node on this machine, if it is running.
@@ -178,9 +187,9 @@ impl Layout {
 
 /// Returns whether anyone has installed a unit for the virtual IP helper.
 pub(super) fn has_address_unit() -> bool {
-    let path = |prefix| format!("{prefix}/systemd/system/{ADDRESS_HELPER}@.service");
-    let mut paths = ["/etc", "/usr/local/lib", "/usr/lib", "/lib"].map(path).into_iter();
-    paths.any(|path| fs::symlink_metadata(path).is_ok())
+    ["/etc", "/usr/local/lib", "/usr/lib", "/lib"].iter().any(|prefix| {
+        fs::symlink_metadata(format!("{prefix}/systemd/system/{ADDRESS_HELPER}@.service")).is_ok()
+    })
 }
 
 /// Determines how the service was installed, if at all.
@@ -189,6 +198,7 @@ fn detect_service_unit(unit: &Path) -> Result<StartMethod, Failure> {
     let Ok(text) = fs::read_to_string(unit) else {
         return Ok(if is_packaged { StartMethod::PackageUnit } else { StartMethod::SetupUnit });
     };
+
     if BINARY_PATHS.iter().any(|path| starts_program(&text, path)) {
         Ok(StartMethod::SetupUnit)
     } else if starts_program(&text, PACKAGED_BINARY) && !is_packaged {

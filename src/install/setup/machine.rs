@@ -31,21 +31,24 @@ pub(super) fn hostname() -> String {
 /// Exit status 64 if the name is invalid, or if the host name is `localhost`.
 pub(super) fn name(name_flag: Option<&str>) -> Result<NodeId, Failure> {
     if let Some(name_flag) = name_flag {
-        let invalid = |reason: &dyn core::fmt::Display| {
-            Failure::usage(format!("--node: `{name_flag}`: {reason}"))
-        };
         // The node's data directory has the same name.
         if name_flag.bytes().all(|byte| byte == b'.') {
-            return Err(invalid(&"a name needs a letter or a digit"));
+            return Err(Failure::usage(format!(
+                "--node: `{name_flag}`: a name needs a letter or a digit"
+            )));
         }
-        return name_flag.parse().map_err(|error| invalid(&error));
+        return name_flag
+            .parse()
+            .map_err(|error| Failure::usage(format!("--node: `{name_flag}`: {error}")));
     }
+
     let host = hostname();
-    host.parse().ok().filter(|_| host != "localhost").ok_or_else(|| {
-        Failure::usage(format!(
+    match host.parse() {
+        Ok(name) if host != "localhost" => Ok(name),
+        _ => Err(Failure::usage(format!(
             "the host name `{host}` cannot be used as a node name: choose one with `--node NAME`"
-        ))
-    })
+        ))),
+    }
 }
 
 /// Returns the address at which other machines reach this one: `--address` if given, or else the
@@ -55,11 +58,14 @@ pub(super) fn name(name_flag: Option<&str>) -> Result<NodeId, Failure> {
 /// Exit status 64 if no address is found, or if other machines cannot use the given one.
 pub(super) fn address(flag: Option<IpAddr>, peer: Option<&str>) -> Result<IpAddr, Failure> {
     if let Some(ip) = flag.map(|ip| ip.to_canonical()) {
-        let is_usable = is_routable(ip) || (ip.is_loopback() && peer.is_some());
-        return is_usable.then_some(ip).ok_or_else(|| {
-            Failure::usage(format!("--address: other machines cannot reach this one at {ip}"))
-        });
+        if is_routable(ip) || (ip.is_loopback() && peer.is_some()) {
+            return Ok(ip);
+        }
+        return Err(Failure::usage(format!(
+            "--address: other machines cannot reach this one at {ip}"
+        )));
     }
+
     let detected = match peer {
         Some(peer) => source_towards(peer),
         // Prefer Tailscale, because machines on a tailnet can reach each other from anywhere.
@@ -87,8 +93,10 @@ fn is_routable(ip: IpAddr) -> bool {
 
 fn tailscale_address() -> Option<IpAddr> {
     let status = tailscale::query_blocking(false)?;
-    let has_interface = status.is_running() && !status.is_userspace();
-    status.addresses.first().copied().filter(|_| has_interface)
+    if !status.is_running() || status.is_userspace() {
+        return None;
+    }
+    status.addresses.first().copied()
 }
 
 fn source_towards(host: &str) -> Option<IpAddr> {
@@ -99,22 +107,26 @@ fn source_towards(host: &str) -> Option<IpAddr> {
 
 fn default_address() -> Option<IpAddr> {
     let mut sources = INTERNET.into_iter().filter_map(local_addrs::stable_source);
-    sources.find(|ip| is_routable(*ip)).or_else(|| {
-        let mut addresses = local_addrs::all();
-        addresses.retain(|local| !local_addrs::is_short_lived(local.ip));
-        only_address(&addresses)
-    })
+    if let Some(ip) = sources.find(|ip| is_routable(*ip)) {
+        return Some(ip);
+    }
+
+    let mut addresses = local_addrs::all();
+    addresses.retain(|local| !local_addrs::is_short_lived(local.ip));
+    only_address(&addresses)
 }
 
 /// Returns the first address, preferably IPv4, if the machine has exactly one external interface.
 fn only_address(addresses: &[LocalAddr]) -> Option<IpAddr> {
-    let is_for_guests =
-        |local: &LocalAddr| GUEST_INTERFACES.iter().any(|name| local.interface.starts_with(name));
     let usable: Vec<_> =
         addresses.iter().filter(|local| is_routable(local.ip) && !is_for_guests(local)).collect();
     let first = usable.iter().min_by_key(|local| local.ip.is_ipv6())?;
     let mut same_family = usable.iter().filter(|local| local.ip.is_ipv6() == first.ip.is_ipv6());
     same_family.all(|local| local.interface == first.interface).then_some(first.ip)
+}
+
+fn is_for_guests(local: &LocalAddr) -> bool {
+    GUEST_INTERFACES.iter().any(|name| local.interface.starts_with(name))
 }
 
 /// Binds the node's ports the way the node will: on all addresses, unless its own is a loopback
@@ -124,7 +136,7 @@ fn only_address(addresses: &[LocalAddr]) -> Option<IpAddr> {
 /// Exit status 69 if either port is in use.
 pub(super) fn reserve_ports(address: IpAddr) -> Result<(UdpSocket, TcpListener), Failure> {
     let ip = ports::address_to_bind(address, None);
-    let tailscale_ip = Some(address).filter(|ip| in_tailscale_range(*ip));
+    let tailscale_ip = in_tailscale_range(address).then_some(address);
     let bound = tailscale::userspace::bind_gossip(ip, (address, DEFAULT_PORT).into(), tailscale_ip)
         .and_then(|udp| Ok((udp, ports::bind_tcp(ip, DEFAULT_PORT)?)));
     bound.map_err(|error| Failure::unavailable(format!("{error}. Nothing has changed")))

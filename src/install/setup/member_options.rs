@@ -29,6 +29,7 @@ impl Member {
     pub(super) fn resolve(options: &SetupOptions, layout: &Layout) -> Result<Self, Failure> {
         let saved = MemberOptions::load(Some(&layout.config))?;
         let labels = labels::given(&options.label, &Env::from_process())?.unwrap_or(saved.labels);
+
         let non_voting = options.non_voting.unwrap_or(saved.non_voting);
         let witness = if non_voting {
             let was_witness = LocalNode::load(&layout.config)?.is_some_and(|local| local.witness);
@@ -37,6 +38,7 @@ impl Member {
             options.witness
         };
         let Some(witness) = witness else { return Ok(Self { labels, role: None }) };
+
         let role = Role::new(witness, non_voting).map_err(role_failure)?;
         if options.replace.is_some() {
             role.check_replacement().map_err(role_failure)?;
@@ -56,9 +58,12 @@ impl Member {
         if options.label.is_empty() && Env::from_process().labels.is_none() {
             return Vec::new();
         }
+
         let mut warnings = labels::warnings(&self.labels);
-        let service = layout.is_service().then(Service::find).flatten();
-        if let Some(setting) = service.and_then(|service| service.label_override(&self.labels)) {
+        if layout.is_service()
+            && let Some(service) = Service::find()
+            && let Some(setting) = service.label_override(&self.labels)
+        {
             warnings.push(format!(
                 "these labels have no effect, because the service starts with {setting}: remove \
                  that from {} or from the unit, and restart the service",
@@ -81,6 +86,7 @@ impl Member {
         if options == MemberOptions::load(Some(&layout.config))? {
             return Ok(None);
         }
+
         let file = DesiredFile::new(&MemberOptions::path(&layout.config), options.to_json(), 0o644);
         DesiredFile { overwrite: true, ..file }.step(manifest)
     }

@@ -68,12 +68,13 @@ use std::time::SystemTime;
 use self::layout::{Layout, StartMethod};
 use self::member_options::Member;
 pub use self::options::SetupOptions;
-use self::plan::Context;
+use self::plan::{Context, Plan};
 use self::procedure::Procedure;
 use self::reconfigure::Replacement;
 use self::steps::{Manifest, execute};
 use crate::config;
 use crate::exit::Failure;
+use crate::peer::invitation::Invitation;
 use crate::terminal::print;
 
 /// Sets up this machine, or removes it with `--remove`.
@@ -88,73 +89,23 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         // root's umask is.
         rustix::process::umask(Mode::from_raw_mode(0o022));
     }
+
     let mut manifest = Manifest::read(&layout.manifest);
     if options.remove {
         return remove::run(&layout, manifest, options);
     }
+
     let options =
         &SetupOptions { proxy: proxy::choose(options.proxy.as_deref())?, ..options.clone() };
     let token = join_token::read_token(options.join.as_deref())?;
-    if options.new_cluster && token.is_some() {
-        return Err(Failure::usage(
-            "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
-        ));
-    }
-    if options.voters.is_some() && token.is_some() {
-        return Err(Failure::usage(
-            "--voters is only for the first machine: one that has a join token inherits the \
-             number. Nothing has changed",
-        ));
+    if token.is_some() {
+        check_join_options(options)?;
     }
     let member = Member::resolve(options, &layout)?;
-    let (mut steps, package_note) = install::steps(&layout, &manifest)?;
 
+    let (mut steps, package_note) = install::steps(&layout, &manifest)?;
     let context = Context { options, member: &member, layout: &layout, manifest: &manifest };
-    let mut plan = match Procedure::choose(context, token.as_ref())? {
-        Procedure::Bootstrap(bootstrap) => {
-            let (socket, _) = machine::reserve_ports(bootstrap.address)?;
-            // Refuse a leftover vote store before spending seconds on listening.
-            let marker = configure::bootstrap_step(&layout, bootstrap.name)?;
-            rebuild::check_for_gossip(socket, options, &layout)?;
-            bootstrap.plan(marker)?
-        }
-        Procedure::Join(join) => {
-            let admission = join::request_admission(join.token, &join.request, options, &layout)?;
-            join.plan(admission)?
-        }
-        Procedure::Rejoin(rejoin) if options.dry_run => {
-            print(&format!("stop {}, and join as {}\n", rejoin.old_name(), rejoin.request.name))?;
-            rejoin.preview()
-        }
-        Procedure::Rejoin(rejoin) => {
-            // Stop the service first: the inviting node connects back to the node's port, so
-            // `setup` must be able to bind it.
-            let was_stopped = service::stop(&layout)?;
-            let plan = join::request_admission(rejoin.token, &rejoin.request, options, &layout)
-                .and_then(|admission| rejoin.plan(admission));
-            // No file has changed yet, so the node can resume under its old name.
-            if was_stopped && plan.is_err() {
-                let _still_failing = service::control("start");
-            }
-            plan?
-        }
-        Procedure::Update(update) => {
-            report_skipped(update.replacement)?;
-            let local = update.local_node()?;
-            // The files may come from a backup. If the port is taken, the node is running without
-            // peers.
-            if update.starts_over()
-                && let Ok((socket, _)) = machine::reserve_ports(local.address)
-            {
-                rebuild::check_for_gossip(socket, options, &layout)?;
-            }
-            update.plan(local)?
-        }
-        Procedure::Keep(keep) => {
-            report_skipped(keep.replacement)?;
-            keep.plan()?
-        }
-    };
+    let mut plan = plan_configuration(context, token.as_ref())?;
     if let Some(step) = member.step(&layout, &manifest)? {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
@@ -163,16 +114,18 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         plan.notes +=
             &format!("{} is non-voting: it is never promoted automatically.\n", plan.name);
     }
+
     let needs_restart = !plan.steps.is_empty();
     steps.append(&mut plan.steps);
     steps.extend(service::start(&layout, !steps.is_empty()));
     let has_nothing_to_do = steps.is_empty() && plan.replaces.is_none();
-    if let Some(note) = package_note.as_ref().filter(|_| has_nothing_to_do) {
+    if has_nothing_to_do && let Some(note) = &package_note {
         return Err(Failure::refused(format!("{note}. Nothing has changed")));
     }
 
     let started = SystemTime::now();
     execute(steps, &mut manifest, options.dry_run)?;
+
     for warning in member.label_warnings(options, &layout) {
         eprintln!("warning: {warning}");
     }
@@ -180,17 +133,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         let replace = plan.replaces.map(|old| format!("replace {old} with {}\n", plan.name));
         return print(&format!("{}Dry run: nothing has changed.\n", replace.unwrap_or_default()));
     }
-    print(&plan.notes)?;
-    if options.replace == Some(plan.name) {
-        eprintln!(
-            "warning: wipe the old {} before it starts again. Because it has the same name, it would take \
-             this machine's place whenever this one is down.",
-            plan.name
-        );
-    }
-    if let Some(note) = package_note {
-        print(&format!("Note: {note}.\n"))?;
-    }
+    print_notes(options, &plan, package_note.as_deref())?;
 
     let running = layout.running_node();
     let runs_under_planned_name =
@@ -202,6 +145,94 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     };
     let up_to_date_note = if has_nothing_to_do { "Already up to date.\n" } else { "" };
     print(&format!("{up_to_date_note}{summary}"))
+}
+
+/// Refuses the options that apply only to the first machine of a cluster.
+fn check_join_options(options: &SetupOptions) -> Result<(), Failure> {
+    if options.new_cluster {
+        return Err(Failure::usage(
+            "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
+        ));
+    }
+    if options.voters.is_some() {
+        return Err(Failure::usage(
+            "--voters is only for the first machine: one that has a join token inherits the \
+             number. Nothing has changed",
+        ));
+    }
+    Ok(())
+}
+
+/// Chooses a procedure, performs the phases that its plan depends on, and returns that plan.
+fn plan_configuration(context: Context<'_>, token: Option<&Invitation>) -> Result<Plan, Failure> {
+    let Context { options, layout, .. } = context;
+    match Procedure::choose(context, token)? {
+        Procedure::Bootstrap(bootstrap) => {
+            let (socket, _) = machine::reserve_ports(bootstrap.address)?;
+            // Refuse a leftover vote store before spending seconds on listening.
+            let marker = configure::bootstrap_step(layout, bootstrap.name)?;
+            rebuild::check_for_gossip(socket, options, layout)?;
+            bootstrap.plan(marker)
+        }
+        Procedure::Join(join) => {
+            let admission = join::request_admission(join.token, &join.request, options, layout)?;
+            join.plan(admission)
+        }
+        Procedure::Rejoin(rejoin) if options.dry_run => {
+            print(&format!("stop {}, and join as {}\n", rejoin.old_name(), rejoin.request.name))?;
+            Ok(rejoin.preview())
+        }
+        Procedure::Rejoin(rejoin) => {
+            // Stop the service first: the inviting node connects back to the node's port, so
+            // `setup` must be able to bind it.
+            let was_stopped = service::stop(layout)?;
+            let plan = join::request_admission(rejoin.token, &rejoin.request, options, layout)
+                .and_then(|admission| rejoin.plan(admission));
+
+            // No file has changed yet, so the node can resume under its old name.
+            if was_stopped && plan.is_err() {
+                let _still_failing = service::control("start");
+            }
+            plan
+        }
+        Procedure::Update(update) => {
+            report_skipped(update.replacement)?;
+            let local = update.local_node()?;
+
+            // The files may come from a backup. If the port is taken, the node is running without
+            // peers.
+            if update.starts_over()
+                && let Ok((socket, _)) = machine::reserve_ports(local.address)
+            {
+                rebuild::check_for_gossip(socket, options, layout)?;
+            }
+            update.plan(local)
+        }
+        Procedure::Keep(keep) => {
+            report_skipped(keep.replacement)?;
+            keep.plan()
+        }
+    }
+}
+
+/// Prints what the user should know once the steps have been executed.
+fn print_notes(
+    options: &SetupOptions,
+    plan: &Plan,
+    package_note: Option<&str>,
+) -> Result<(), Failure> {
+    print(&plan.notes)?;
+    if options.replace == Some(plan.name) {
+        eprintln!(
+            "warning: wipe the old {} before it starts again. Because it has the same name, it would take \
+             this machine's place whenever this one is down.",
+            plan.name
+        );
+    }
+    if let Some(note) = package_note {
+        print(&format!("Note: {note}.\n"))?;
+    }
+    Ok(())
 }
 
 /// Tells the user if `--replace` has nothing to replace.
@@ -225,10 +256,13 @@ fn start_manually(
         "No service was installed, so start the node manually"
     };
     let mut text = format!("{name} is set up. {action}:\n\n    {} run\n", layout.command());
+
     let mut config = config::load(&layout.config)?.config;
     config.merge_local_node(name);
-    let host = config.hosts.get(&name).filter(|_| should_invite);
-    if let Some((ip, host)) = host.and_then(|host| Some((host.address.ip()?, host))) {
+    if should_invite
+        && let Some(host) = config.hosts.get(&name)
+        && let Some(ip) = host.address.ip()
+    {
         text += "\nOnce it is running, you can add a machine: ";
         let token = join_token::token(&config, SocketAddr::new(ip, host.http_port))?;
         text += &join_token::default_instructions(&token);

@@ -1,6 +1,5 @@
 //! The plan for configuring a machine, which `configure` and `reconfigure` build.
 
-use core::net::IpAddr;
 use ringrift_wire::NodeId;
 use std::fs;
 use std::io::{self, Write as _};
@@ -43,9 +42,14 @@ impl Plan {
     /// Updates the NAT flag and the former addresses in `local` after its address has been chosen.
     pub(super) fn set_address(&mut self, local: &mut LocalNode, config: &Config) {
         let address = local.address;
-        let in_file = config.hosts.get(&local.name).and_then(|host| host.address.ip());
-        let is_new = |ip: &IpAddr| *ip != address && !local.former_addresses.contains(ip);
-        local.former_addresses.extend(in_file.filter(is_new));
+        if let Some(host) = config.hosts.get(&local.name)
+            && let Some(ip) = host.address.ip()
+            && ip != address
+            && !local.former_addresses.contains(&ip)
+        {
+            local.former_addresses.push(ip);
+        }
+
         local.nat = !machine_has(address);
         if local.nat && !in_tailscale_range(address) {
             self.notes += &format!(
@@ -78,6 +82,7 @@ pub(super) fn marker_step(text: String, layout: &Layout, path: PathBuf, contents
         let directories: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
         let created: Vec<&Path> = directories.iter().copied().filter(|dir| !dir.exists()).collect();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directories[0])?;
+
         // Reject symbolic links: the service's user owns these directories, and could otherwise
         // redirect root's writes.
         for directory in &directories {
@@ -88,9 +93,11 @@ pub(super) fn marker_step(text: String, layout: &Layout, path: PathBuf, contents
                 )));
             }
         }
+
         let _absent = fs::remove_file(&path);
         let mut file = fs::File::create_new(&path)?;
         file.write_all(contents.as_bytes())?;
+
         if is_service {
             let (user, group) = uid_and_gid(SERVICE_USER)?;
             fchown(&file, Some(user), Some(group))?;

@@ -18,11 +18,6 @@ const PROXY_HINT: &str = "start tailscaled with --socks5-server=localhost:1055, 
 /// # Errors
 /// Exit status 64 if the URL is invalid or contains a password.
 pub(super) fn choose(flag: Option<&str>) -> Result<Option<String>, Failure> {
-    let from_env = || {
-        let mut values =
-            ["ALL_PROXY", "all_proxy"].into_iter().filter_map(|name| env::var(name).ok());
-        values.find(|value| !value.is_empty()).filter(|_| !userspace_addresses().is_empty())
-    };
     let Some(url) = flag.map(str::to_owned).or_else(from_env) else { return Ok(None) };
     parse(&url)?;
     if url.contains('@') {
@@ -34,6 +29,14 @@ pub(super) fn choose(flag: Option<&str>) -> Result<Option<String>, Failure> {
     Ok(Some(url))
 }
 
+fn from_env() -> Option<String> {
+    let url = ["ALL_PROXY", "all_proxy"]
+        .into_iter()
+        .filter_map(|name| env::var(name).ok())
+        .find(|value| !value.is_empty())?;
+    if userspace_addresses().is_empty() { None } else { Some(url) }
+}
+
 pub(super) fn parse(url: &str) -> Result<Proxy, Failure> {
     Proxy::new(url, "").map_err(Failure::usage)
 }
@@ -42,12 +45,13 @@ pub(super) fn parse(url: &str) -> Result<Proxy, Failure> {
 /// used. Returns `None` unless Tailscale runs in userspace mode.
 pub(super) fn bootstrap_address(has_proxy: bool) -> Option<Result<IpAddr, String>> {
     let address = userspace_addresses().first().copied()?;
-    Some(has_proxy.then_some(address).ok_or_else(|| {
-        format!(
-            "Tailscale runs in userspace mode without a proxy, so it is not used. To use it, \
-             {PROXY_HINT} and `--address {address}`.\n"
-        )
-    }))
+    if has_proxy {
+        return Some(Ok(address));
+    }
+    Some(Err(format!(
+        "Tailscale runs in userspace mode without a proxy, so it is not used. To use it, \
+         {PROXY_HINT} and `--address {address}`.\n"
+    )))
 }
 
 /// Returns the Tailscale address at which `inviter` reaches this machine. `None` unless `inviter`
@@ -56,10 +60,13 @@ pub(super) fn bootstrap_address(has_proxy: bool) -> Option<Result<IpAddr, String
 /// # Errors
 /// Exit status 64 if that address is needed but there is no proxy.
 pub(super) fn joiner_address(inviter: &str, has_proxy: bool) -> Result<Option<IpAddr>, Failure> {
-    let ip = inviter.trim_matches(['[', ']']).parse().ok().filter(|ip| in_tailscale_range(*ip));
-    let own_ip = ip.and_then(|ip| {
-        userspace_addresses().iter().copied().find(|own_ip| own_ip.is_ipv4() == ip.is_ipv4())
-    });
+    let ip = match inviter.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) if in_tailscale_range(ip) => ip,
+        _ => return Ok(None),
+    };
+
+    let own_ip =
+        userspace_addresses().iter().copied().find(|own_ip| own_ip.is_ipv4() == ip.is_ipv4());
     if own_ip.is_some() && !has_proxy {
         return Err(Failure::usage(format!(
             "Tailscale runs in userspace mode here, so {inviter} is reachable only through its \
@@ -73,9 +80,10 @@ pub(super) fn joiner_address(inviter: &str, has_proxy: bool) -> Result<Option<Ip
 fn userspace_addresses() -> &'static [IpAddr] {
     static ADDRESSES: LazyLock<Vec<IpAddr>> = LazyLock::new(|| {
         // Retry once. On a busy machine, a single timeout would otherwise select the LAN address.
-        let status = tailscale::query_blocking(false).or_else(|| tailscale::query_blocking(false));
-        let status = status.filter(|status| status.is_running() && status.is_userspace());
-        status.map(|status| status.addresses).unwrap_or_default()
+        match tailscale::query_blocking(false).or_else(|| tailscale::query_blocking(false)) {
+            Some(status) if status.is_running() && status.is_userspace() => status.addresses,
+            _ => Vec::new(),
+        }
     });
     &ADDRESSES
 }

@@ -46,6 +46,7 @@ pub(super) fn check_for_gossip(
     if options.new_cluster {
         return Ok(());
     }
+
     print(&format!("listen for an existing cluster for {} s\n", LISTEN_TIME.as_secs()))?;
     let mut senders = BTreeSet::new();
     let listen = async { timeout(LISTEN_TIME, collect_senders(socket, &mut senders)).await };
@@ -55,6 +56,7 @@ pub(super) fn check_for_gossip(
     if senders.is_empty() {
         return Ok(());
     }
+
     let senders: Vec<String> = senders.iter().map(ToString::to_string).collect();
     let sudo = layout.sudo_prefix();
     Err(Failure::refused(format!(
@@ -104,6 +106,7 @@ pub(super) fn check_leftover_data(
     if config.voters != [name] || !would_lead_alone {
         return Ok(());
     }
+
     // The only voter of a cluster may rejoin through an observer, and then needs its data.
     let Some(status) = fetch_status(token, keys, options.proxy.as_deref()) else {
         return Err(Failure::refused(format!(
@@ -115,6 +118,7 @@ pub(super) fn check_leftover_data(
     if status.voter_node_ids == [name.as_str()] {
         return Ok(());
     }
+
     Err(Failure::refused(format!(
         "{} holds the data of a separate cluster, which could take over the one that {name} is \
          joining. Delete that directory, and repeat this command. Nothing has changed",

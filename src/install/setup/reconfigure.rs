@@ -2,7 +2,7 @@
 //! cloned disks.
 
 use core::net::SocketAddr;
-use ringrift_client::api::StatusResponse;
+use ringrift_client::api::{Ineligibility, StatusResponse};
 use ringrift_wire::NodeId;
 use std::fs;
 use std::path::Path;
@@ -61,9 +61,12 @@ impl Replacement {
 /// Infers the node's name from its data directory. 0.2.0 did not save the name, so after an address
 /// change this is the only record of it.
 fn name_from_data_dir(layout: &Layout, config: &Config) -> Option<NodeId> {
-    let has_data = |id: &&NodeId| layout.data_dir(config.data_dir.as_deref(), **id).exists();
-    let names: Vec<&NodeId> = config.hosts.keys().filter(has_data).collect();
-    if let [only] = names[..] { Some(*only) } else { None }
+    let mut with_data =
+        config.hosts.keys().filter(|id| layout.data_dir(config.data_dir.as_deref(), **id).exists());
+    match (with_data.next(), with_data.next()) {
+        (Some(only), None) => Some(*only),
+        _ => None,
+    }
 }
 
 fn refuse(reason: &str) -> Failure {
@@ -84,18 +87,20 @@ impl<'a> ExistingMachine<'a> {
             }
             identified => identified,
         };
+
         // A supplied configuration need not list this machine.
         let is_unnamed =
             matches!(name, Err(IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }));
-        let name = match options.node.as_deref().filter(|_| is_unnamed) {
-            Some(flag) => {
+        let name = match options.node.as_deref() {
+            Some(flag) if is_unnamed => {
                 let name = machine::name(Some(flag))?;
                 identify(Some(name.as_str()), &Env::default(), &config, machine_has)
             }
-            None => name,
+            _ => name,
         };
         let name =
             name.map_err(|error| Failure::usage(format!("{}: {error}", layout.config.display())))?;
+
         let running = layout.running_node().filter(|node| node.node_id == name.as_str());
         Ok(Self { context, config, name, is_unnamed, running })
     }
@@ -109,30 +114,36 @@ impl<'a> ExistingMachine<'a> {
             self.check_cluster(token)?;
         }
         self.check_voter_count()?;
-        match self.saved_node().filter(|_| manifest.lists(&layout.config)) {
-            Some(local) => self.choose_managed(local, token),
-            None => self.choose_unmanaged(),
+
+        match self.saved_node() {
+            Some(local) if manifest.lists(&layout.config) => self.choose_managed(local, token),
+            _ => self.choose_unmanaged(),
         }
     }
 
     /// Returns the contents of `node.json`, or their equivalent on a machine that was set up by
     /// 0.2.0.
     fn saved_node(&self) -> Option<LocalNode> {
-        self.config.local.clone().filter(|local| local.name == self.name).or_else(|| {
-            let address = match self.config.hosts.get(&self.name) {
-                Some(host) => host.address.ip()?,
-                None => {
-                    let peer = self.config.hosts.values().next()?.address.to_string();
-                    machine::address(None, Some(&peer)).ok()?
-                }
-            };
-            // 0.2.0 wrote `node-id` only for an address that does not identify the machine.
-            let nat = Env::from_process().node_file.is_some() && !machine_has(address);
-            Some(LocalNode {
-                nat,
-                hostname: self.name.to_string(),
-                ..LocalNode::new(self.name, address)
-            })
+        if let Some(local) = &self.config.local
+            && local.name == self.name
+        {
+            return Some(local.clone());
+        }
+
+        let address = match self.config.hosts.get(&self.name) {
+            Some(host) => host.address.ip()?,
+            None => {
+                let peer = self.config.hosts.values().next()?.address.to_string();
+                machine::address(None, Some(&peer)).ok()?
+            }
+        };
+
+        // 0.2.0 wrote `node-id` only for an address that does not identify the machine.
+        let nat = Env::from_process().node_file.is_some() && !machine_has(address);
+        Some(LocalNode {
+            nat,
+            hostname: self.name.to_string(),
+            ..LocalNode::new(self.name, address)
         })
     }
 
@@ -169,6 +180,7 @@ impl<'a> ExistingMachine<'a> {
         let Context { options, layout, .. } = self.context;
         let name = self.name;
         self.check_non_voting()?;
+
         let address = self.config.hosts.get(&name).and_then(|host| host.address.ip());
         let key = if options.node.as_deref().is_some_and(|node| node != name.as_str()) {
             "hosts".to_owned()
@@ -195,6 +207,7 @@ impl<'a> ExistingMachine<'a> {
         let Context { options, layout, .. } = self.context;
         let name = self.name;
         local.proxy = options.proxy.clone().or(local.proxy);
+
         let has_moved = !local.nat && !machine_has(local.address);
         let may_be_clone = local.is_clone() || (has_moved && local.hostname != machine::hostname());
         let new_name = match &options.node {
@@ -203,6 +216,7 @@ impl<'a> ExistingMachine<'a> {
             None if may_be_clone => return Err(self.possible_clone_error()),
             None => None,
         };
+
         match (new_name, token) {
             (Some(new), Some(token)) => return self.choose_rejoin(new, &local, token),
             (Some(_), None) if may_be_clone => return Err(self.possible_clone_error()),
@@ -215,6 +229,7 @@ impl<'a> ExistingMachine<'a> {
             }
             _ => {}
         }
+
         self.check_non_voting()?;
         let replacement = self.replacement()?;
         let update = Update { machine: self, saved: local, new_name, replacement };
@@ -235,10 +250,14 @@ impl<'a> ExistingMachine<'a> {
     /// machine has a copy.
     fn can_start_over(&self) -> bool {
         let Context { layout, manifest, .. } = self.context;
-        let has_run = || layout.data_dir(None, self.name).join("votes").exists();
-        manifest.is_unmodified(&layout.config)
-            && self.config.voters == [self.name]
-            && self.running.as_ref().map_or_else(|| !has_run(), |node| node.all_peers.is_empty())
+        if !manifest.is_unmodified(&layout.config) || self.config.voters != [self.name] {
+            return false;
+        }
+
+        match &self.running {
+            Some(node) => node.all_peers.is_empty(),
+            None => !layout.data_dir(None, self.name).join("votes").exists(),
+        }
     }
 
     fn is_only_eligible_voter(&self) -> bool {
@@ -249,8 +268,9 @@ impl<'a> ExistingMachine<'a> {
                 _ => self.config.voters == [self.name],
             };
         };
+
         let mut others = node.voters.values().filter(|voter| !voter.is_self);
-        others.all(|voter| voter.ineligible.as_deref() == Some("never_leads"))
+        others.all(|voter| voter.ineligibility() == Some(Ineligibility::NeverLeads))
     }
 
     /// Validates `--replace` for a machine that is already a member.
@@ -269,6 +289,7 @@ impl<'a> ExistingMachine<'a> {
                 "{name} is already a voter, so it cannot replace {old}: run this on the new machine"
             )));
         }
+
         if node.all_peers.contains_key(old.as_str()) {
             return Ok(Replacement::Pending(old));
         }
@@ -285,22 +306,26 @@ impl<'a> ExistingMachine<'a> {
         let options = self.context.options;
         // A clone has its own address. Behind NAT, only the operator knows whether the address
         // differs.
-        let is_renamed = match old.nat {
-            true => {
-                options.address.map_or(old.hostname == machine::hostname(), |ip| ip == old.address)
-            }
-            false => machine_has(old.address),
-        } && !old.is_clone();
+        let has_same_address = if !old.nat {
+            machine_has(old.address)
+        } else if let Some(ip) = options.address {
+            ip == old.address
+        } else {
+            old.hostname == machine::hostname()
+        };
+        let is_renamed = has_same_address && !old.is_clone();
         if is_renamed {
             self.check_non_voting()?;
         }
+
+        let previous = is_renamed.then_some(old);
         let request = join::Request {
             name,
-            address: options.address.or(is_renamed.then_some(old.address)),
+            address: options.address.or(previous.map(|old| old.address)),
             proxy: old.proxy.clone(),
-            replaces: options.replace.or(is_renamed.then_some(old.name)),
+            replaces: options.replace.or(previous.map(|old| old.name)),
         };
-        let role = self.context.member.role(is_renamed.then_some(old));
+        let role = self.context.member.role(previous);
         role.check_programs(&self.config).map_err(role_failure)?;
         Ok(Procedure::Rejoin(Box::new(Rejoin { machine: self, token, request, role })))
     }
@@ -309,8 +334,11 @@ impl<'a> ExistingMachine<'a> {
     fn check_cluster(&self, token: &Invitation) -> Result<(), Failure> {
         let Self { config, name, .. } = self;
         let Context { options, layout, .. } = self.context;
-        let keys = config.gossip.key_file.as_deref().and_then(|file| fs::read_to_string(file).ok());
-        let keys = keys.unwrap_or_default();
+        let keys = match &config.gossip.key_file {
+            Some(file) => fs::read_to_string(file).unwrap_or_default(),
+            None => String::new(),
+        };
+
         if token.secret.expiry_minute(&parse_keys(&keys), SystemTime::now()).is_some() {
             // Clusters that share a key differ in their names.
             if self.knows_inviter(token)
@@ -324,10 +352,11 @@ impl<'a> ExistingMachine<'a> {
                 "this token is mistyped or has expired. {name} is already in that machine's cluster"
             )));
         }
-        let state = self
-            .running
-            .as_ref()
-            .map_or_else(|| "its node is not running".to_owned(), describe_cluster);
+
+        let state = match &self.running {
+            Some(status) => describe_cluster(status),
+            None => "its node is not running".to_owned(),
+        };
         Err(refuse(&format!(
             "{name} belongs to another cluster, configured in {} ({state}). To leave that cluster, \
              run {} and repeat this command",
@@ -338,9 +367,12 @@ impl<'a> ExistingMachine<'a> {
 
     /// Returns whether the token names a member of this machine's cluster.
     fn knows_inviter(&self, token: &Invitation) -> bool {
-        let configured = self.config.hosts.values().map(|host| host.address.to_string());
-        let peers = self.running.iter().flat_map(|node| node.all_peers.values());
-        let members: Vec<String> = configured.chain(peers.map(|peer| peer.host.clone())).collect();
+        let mut members: Vec<String> =
+            self.config.hosts.values().map(|host| host.address.to_string()).collect();
+        if let Some(node) = &self.running {
+            members.extend(node.all_peers.values().map(|peer| peer.host.clone()));
+        }
+
         let mut inviters = token.nodes.iter().filter_map(|node| NodeUrl::from_arg(node).ok());
         inviters.any(|url| members.iter().any(|host| host == url.host().trim_matches(['[', ']'])))
     }
@@ -407,6 +439,7 @@ impl Update<'_> {
     pub(super) fn plan(&self, mut local: LocalNode) -> Result<Plan, Failure> {
         let Context { options, member, layout, manifest } = self.machine.context;
         let mut plan = Plan { replaces: self.replacement.pending(), ..Plan::new(local.name) };
+
         let mut config = self.machine.config.clone();
         let mut rewrite = None;
         if let Some(text) = self.rewritten_config(&local)? {
@@ -416,6 +449,7 @@ impl Update<'_> {
         if options.address.is_some() || local.address != self.saved.address {
             plan.set_address(&mut local, &config);
         }
+
         let role = member.role(Some(&self.saved));
         let is_witness = role == Role::Witness;
         if is_witness != self.saved.witness {
@@ -424,7 +458,10 @@ impl Update<'_> {
                 .map_err(role_failure)?;
             local.witness = is_witness;
         }
-        plan.steps.extend(self.new_name.map(|new| bootstrap_step(layout, new)).transpose()?);
+
+        if let Some(new_name) = self.new_name {
+            plan.steps.push(bootstrap_step(layout, new_name)?);
+        }
         plan.steps.extend(local_files(layout, manifest, local, &config)?);
         plan.steps.extend(rewrite);
         Ok(plan)
@@ -444,6 +481,7 @@ impl Update<'_> {
                 self.machine.config.election.voter_count,
             )));
         }
+
         if local.address != self.saved.address && self.machine.can_start_over() {
             let text = fs::read_to_string(&layout.config)?;
             return Ok(Some(config::generate::with_address(&text, local.name, address)));
@@ -470,6 +508,7 @@ impl Keep<'_> {
                  the node with `--proxy {url}`.\n"
             );
         }
+
         if !self.machine.is_unnamed {
             return Ok(plan);
         }
@@ -486,23 +525,27 @@ impl Keep<'_> {
 
 /// Describes the cluster that this machine would leave.
 fn describe_cluster(status: &StatusResponse) -> String {
-    let others = status.voters.keys().filter(|id| **id != status.node_id).cloned();
-    let others: Vec<String> = others.collect();
-    let since = status.leader_for_seconds.filter(|_| status.leader_id.is_some());
-    let since = since.map(|duration| format!(" for {}", seconds(duration))).unwrap_or_default();
-    let leader_text = match (&status.leader_id, others.as_slice()) {
+    let others: Vec<String> =
+        status.voters.keys().filter(|id| **id != status.node_id).cloned().collect();
+    let mut text = match (&status.leader_id, others.as_slice()) {
         (Some(leader), []) if *leader == status.node_id => "it has been the only voter".to_owned(),
         (Some(leader), _) if *leader == status.node_id => "it has been the leader".to_owned(),
         (Some(leader), _) => format!("{leader} has been the leader"),
         (None, _) => "there is no leader".to_owned(),
     };
-    let other_voters = if others.is_empty() {
-        String::new()
-    } else {
-        format!("; other voters: {}", others.join(", "))
-    };
-    let work = status.work.as_ref().map(|_| "; leader work is configured").unwrap_or_default();
-    format!("{leader_text}{since}{other_voters}{work}")
+
+    if status.leader_id.is_some()
+        && let Some(duration) = status.leader_for_seconds
+    {
+        text += &format!(" for {}", seconds(duration));
+    }
+    if !others.is_empty() {
+        text += &format!("; other voters: {}", others.join(", "));
+    }
+    if status.work.is_some() {
+        text += "; leader work is configured";
+    }
+    text
 }
 
 #[cfg(test)]

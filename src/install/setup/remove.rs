@@ -3,7 +3,7 @@
 //! A removal that fails can be run again. The data directory is deleted before the configuration
 //! that locates it, and the binary and the manifest are deleted last.
 
-use ringrift_client::api::StatusResponse;
+use ringrift_client::api::{MemberState, ProblemCode, StatusResponse};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
@@ -28,86 +28,17 @@ pub(super) fn run(
     mut manifest: Manifest,
     options: &SetupOptions,
 ) -> Result<(), Failure> {
-    let files: Vec<PathBuf> = manifest.files().map(Path::to_owned).collect();
-    // With an empty manifest, only a purge after an earlier removal may proceed. It must not wipe a
-    // node that was configured by hand.
     let running = layout.running_node();
-    if files.is_empty() && (!options.purge || layout.config.exists() || running.is_some()) {
-        return Err(Failure::refused(
-            "`setup` has not installed anything here. Nothing has changed",
-        ));
-    }
-    if options.purge && running.is_some() && !layout.is_service() {
-        return Err(Failure::refused(
-            "the node is still running: stop it first. Nothing has changed",
-        ));
-    }
-    if let Some(node) = running.as_ref().filter(|node| is_needed_for_quorum(node)) {
-        confirm_quorum_loss(&node.node_id, options.dry_run)?;
-    }
+    check_removable(layout, &manifest, options, running.as_ref())?;
+
     let data_dirs = data_dirs(layout);
-    let mut steps = Vec::new();
-    if layout.is_service() {
-        // These go first, because they release their locks through the node.
-        steps.extend(LockUnit::all_installed().into_iter().map(uninstall));
-    }
-    if layout.is_service()
-        && (layout.unit.exists() || layout.start_method == StartMethod::PackageUnit)
-    {
-        let purge = options.purge;
-        steps.push(Step::new("stop the service", move |_| {
-            if purge {
-                command(&["systemctl", "stop", "ringrift-lock@*"], "")?;
-            }
-            command(&["systemctl", "disable", "--now", "ringrift-p2p"], "")?;
-            let _not_failed = service::control("reset-failed");
-            Ok(())
-        }));
-    }
-    let owns_address_unit = manifest.lists(&layout.address_unit());
-    // The helpers run as the service's user, which cannot be removed while it has processes.
-    if (owns_address_unit || (options.purge && owns_service(layout))) && has_address_unit() {
-        steps.extend(stop_address_helpers(layout));
-    }
-    if options.purge {
-        steps.extend(purged_paths(layout, &data_dirs, owns_address_unit).into_iter().map(delete));
-    }
-    let temporary = files.iter().chain([&layout.key_file]).flat_map(|file| temporary_files(file));
-    let mut leftovers: BTreeSet<PathBuf> = temporary.collect();
-    if options.purge && !layout.directory().is_symlink() {
-        let is_unlisted = |path: &PathBuf| *path != layout.manifest && !manifest.lists(path);
-        leftovers.extend(children(layout.directory()).into_iter().filter(is_unlisted));
-    }
-    steps.extend(leftovers.into_iter().map(delete));
-    let dispose = |file: PathBuf| {
-        let is_disposable = options.purge
-            || manifest.is_unmodified(&file)
-            || file == LocalNode::path(&layout.config);
-        if is_disposable { delete(file) } else { keep_as_old(file) }
-    };
-    let (binary, files): (Vec<_>, Vec<_>) =
-        files.into_iter().filter(|file| file.exists()).partition(|file| *file == layout.binary);
-    steps.extend(files.into_iter().map(dispose));
-    if options.purge {
-        steps.extend(remove_accounts(layout));
-    }
-    if fs::read_link(PACKAGED_BINARY).is_ok_and(|target| target == Path::new(BINARY_PATHS[0]))
-        && manifest.lists(&layout.unit)
-    {
-        steps.push(delete(PACKAGED_BINARY.into()));
-    }
-    let (link, target) = layout.address_link();
-    if (owns_address_unit || layout.start_method == StartMethod::Root)
-        && fs::read_link(&link).is_ok_and(|actual| actual == target)
-    {
-        steps.push(delete(link));
-    }
-    steps.extend(binary.into_iter().map(dispose));
+    let steps = plan(layout, &manifest, &data_dirs, options.purge);
     let has_nothing_to_do = steps.is_empty();
     execute(steps, &mut manifest, options.dry_run)?;
     if options.dry_run {
         return print("Dry run: nothing has changed.\n");
     }
+
     manifest.delete()?;
     // The directory may still hold the administrator's files.
     let _in_use = fs::remove_dir(layout.directory());
@@ -117,7 +48,144 @@ pub(super) fn run(
     if layout.is_service() {
         command(&["systemctl", "daemon-reload"], "")?;
     }
-    let mut text = String::from(if has_nothing_to_do { "Nothing to remove.\n" } else { "" });
+
+    let prefix = if has_nothing_to_do { "Nothing to remove.\n" } else { "" };
+    print(&format!("{prefix}{}", describe_remains(layout, &data_dirs, running.as_ref())))
+}
+
+/// Fails if the removal must not proceed, or if the user declines to give up the quorum.
+fn check_removable(
+    layout: &Layout,
+    manifest: &Manifest,
+    options: &SetupOptions,
+    running: Option<&StatusResponse>,
+) -> Result<(), Failure> {
+    // With an empty manifest, only a purge after an earlier removal may proceed. It must not wipe a
+    // node that was configured by hand.
+    let is_empty = manifest.files().next().is_none();
+    if is_empty && (!options.purge || layout.config.exists() || running.is_some()) {
+        return Err(Failure::refused(
+            "`setup` has not installed anything here. Nothing has changed",
+        ));
+    }
+    if options.purge && running.is_some() && !layout.is_service() {
+        return Err(Failure::refused(
+            "the node is still running: stop it first. Nothing has changed",
+        ));
+    }
+
+    if let Some(node) = running
+        && is_needed_for_quorum(node)
+    {
+        confirm_quorum_loss(&node.node_id, options.dry_run)?;
+    }
+    Ok(())
+}
+
+/// Returns the steps of the removal, in an order that lets it be repeated after a failure.
+fn plan(layout: &Layout, manifest: &Manifest, data_dirs: &[PathBuf], purge: bool) -> Vec<Step> {
+    let owns_address_unit = manifest.lists(&layout.address_unit());
+    let mut steps = stop_units(layout, owns_address_unit, purge);
+
+    if purge {
+        steps.extend(purged_paths(layout, data_dirs, owns_address_unit).into_iter().map(delete));
+    }
+    steps.extend(leftovers(layout, manifest, purge).into_iter().map(delete));
+
+    let (binary, files): (Vec<&Path>, Vec<&Path>) =
+        manifest.files().filter(|file| file.exists()).partition(|file| *file == layout.binary);
+    for file in files {
+        steps.push(dispose(file, layout, manifest, purge));
+    }
+    if purge {
+        steps.extend(remove_accounts(layout));
+    }
+
+    steps.extend(remove_links(layout, manifest, owns_address_unit));
+    for file in binary {
+        steps.push(dispose(file, layout, manifest, purge));
+    }
+    steps
+}
+
+/// Returns the steps that stop the installed locks, the node and the virtual IP helpers.
+fn stop_units(layout: &Layout, owns_address_unit: bool, purge: bool) -> Vec<Step> {
+    let mut steps = Vec::new();
+    if layout.is_service() {
+        // These go first, because they release their locks through the node.
+        steps.extend(LockUnit::all_installed().into_iter().map(uninstall));
+    }
+
+    if layout.is_service()
+        && (layout.unit.exists() || layout.start_method == StartMethod::PackageUnit)
+    {
+        steps.push(Step::new("stop the service", move |_| {
+            if purge {
+                command(&["systemctl", "stop", "ringrift-lock@*"], "")?;
+            }
+            command(&["systemctl", "disable", "--now", "ringrift-p2p"], "")?;
+            let _not_failed = service::control("reset-failed");
+            Ok(())
+        }));
+    }
+
+    // The helpers run as the service's user, which cannot be removed while it has processes.
+    if (owns_address_unit || (purge && owns_service(layout))) && has_address_unit() {
+        steps.extend(stop_address_helpers(layout));
+    }
+    steps
+}
+
+/// Returns the temporary files of interrupted runs. A purge adds the entries of the configuration
+/// directory that the manifest does not list.
+fn leftovers(layout: &Layout, manifest: &Manifest, purge: bool) -> BTreeSet<PathBuf> {
+    let mut paths: BTreeSet<PathBuf> = manifest.files().flat_map(temporary_files).collect();
+    paths.extend(temporary_files(&layout.key_file));
+
+    if purge && !layout.directory().is_symlink() {
+        for path in children(layout.directory()) {
+            if path != layout.manifest && !manifest.lists(&path) {
+                paths.insert(path);
+            }
+        }
+    }
+    paths
+}
+
+/// Returns the step that deletes a file of the manifest, or sets it aside to preserve edits.
+fn dispose(file: &Path, layout: &Layout, manifest: &Manifest, purge: bool) -> Step {
+    if purge || manifest.is_unmodified(file) || file == LocalNode::path(&layout.config) {
+        delete(file.to_owned())
+    } else {
+        keep_as_old(file.to_owned())
+    }
+}
+
+/// Returns the steps that delete the links that `setup` has made to the binary.
+fn remove_links(layout: &Layout, manifest: &Manifest, owns_address_unit: bool) -> Vec<Step> {
+    let mut steps = Vec::new();
+    if fs::read_link(PACKAGED_BINARY).is_ok_and(|target| target == Path::new(BINARY_PATHS[0]))
+        && manifest.lists(&layout.unit)
+    {
+        steps.push(delete(PACKAGED_BINARY.into()));
+    }
+
+    let (link, target) = layout.address_link();
+    if (owns_address_unit || layout.start_method == StartMethod::Root)
+        && fs::read_link(&link).is_ok_and(|actual| actual == target)
+    {
+        steps.push(delete(link));
+    }
+    steps
+}
+
+/// Describes what the removal has left for the user to deal with.
+fn describe_remains(
+    layout: &Layout,
+    data_dirs: &[PathBuf],
+    running: Option<&StatusResponse>,
+) -> String {
+    let mut text = String::new();
     if let Some(kept) = data_dirs.iter().find(|directory| directory.exists()) {
         text += &format!(
             "The node's data is kept in {}. `setup --remove --purge` deletes it.\n",
@@ -127,16 +195,22 @@ pub(super) fn run(
     if running.is_some() && !layout.is_service() {
         text += "The node is still running: stop it where it was started.\n";
     }
+
     let callers =
         if layout.start_method == StartMethod::User { Vec::new() } else { callers(Path::new("/")) };
     if !callers.is_empty() {
         text += "These files still use ringrift-p2p, and their commands will now fail. Edit or \
             remove them:\n\n";
-        text.extend(callers.iter().map(|file| format!("    {}\n", file.display())));
+        for file in callers {
+            text += &format!("    {}\n", file.display());
+        }
         text.push('\n');
     }
-    text += &running.as_ref().and_then(leave_instructions).unwrap_or_default();
-    print(&text)
+
+    if let Some(instructions) = running.and_then(leave_instructions) {
+        text += &instructions;
+    }
+    text
 }
 
 /// Finds the administrator's systemd units, drop-ins and cron files below `root` that mention this
@@ -155,19 +229,27 @@ fn callers(root: &Path) -> Vec<PathBuf> {
             }
         }
     }
-    let is_call = |line: &str| !line.trim_start().starts_with('#') && line.contains("ringrift-p2p");
-    files.retain(|file| {
-        if file.is_symlink() {
-            return file.file_name().is_some_and(is_lock_unit);
-        }
-        file.is_file() && fs::read_to_string(file).is_ok_and(|text| text.lines().any(is_call))
-    });
+
+    files.retain(|file| is_caller(file));
     files.sort();
     files
 }
 
+fn is_caller(file: &Path) -> bool {
+    if file.is_symlink() {
+        return file.file_name().is_some_and(is_lock_unit);
+    }
+    if !file.is_file() {
+        return false;
+    }
+
+    let Ok(text) = fs::read_to_string(file) else { return false };
+    text.lines().any(|line| !line.trim_start().starts_with('#') && line.contains("ringrift-p2p"))
+}
+
 fn children(directory: &Path) -> Vec<PathBuf> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
+    entries.flatten().map(|entry| entry.path()).collect()
 }
 
 fn is_lock_unit(name: &OsStr) -> bool {
@@ -177,10 +259,9 @@ fn is_lock_unit(name: &OsStr) -> bool {
 /// Returns whether the other machines lose their quorum when this one leaves.
 fn is_needed_for_quorum(node: &StatusResponse) -> bool {
     // A stranded voter is listed as a suspect, but responds and votes.
-    let others = node
-        .voters
-        .values()
-        .filter(|voter| !voter.is_self && (voter.state == "alive" || voter.alive));
+    let others = node.voters.values().filter(|voter| {
+        !voter.is_self && (voter.state() == Some(MemberState::Alive) || voter.alive)
+    });
     node.alive_peers > 0
         && node.voters.contains_key(&node.node_id)
         && others.count() < node.voter_quorum_size
@@ -197,6 +278,7 @@ fn confirm_quorum_loss(name: &str, dry_run: bool) -> Result<(), Failure> {
     if dry_run || !io::stdin().is_terminal() {
         return Ok(());
     }
+
     eprint!("Remove this node anyway? [y/N] ");
     let mut reply = String::new();
     // A failed read leaves the reply empty, which declines.
@@ -212,7 +294,7 @@ fn leave_instructions(node: &StatusResponse) -> Option<String> {
     let name = &node.node_id;
     if node.alive_peers == 0 {
         None
-    } else if node.problems.iter().any(|problem| problem.code == "removed") {
+    } else if node.problems.iter().any(|problem| problem.code() == Some(ProblemCode::Removed)) {
         Some(format!("{name} has already been removed from the voters.\n"))
     } else if !is_needed_for_quorum(node) {
         Some(format!(
@@ -229,12 +311,13 @@ fn leave_instructions(node: &StatusResponse) -> Option<String> {
 
 /// Returns the directories that hold the node's data, most specific first.
 fn data_dirs(layout: &Layout) -> Vec<PathBuf> {
-    let configured = config::load(&layout.config).ok().and_then(|loaded| {
-        let config = loaded.config;
-        let name = identify(None, &Env::from_process(), &config, machine_has).ok()?;
-        Some(layout.data_dir(Some(config.data_dir.as_deref()?), name))
-    });
-    configured.into_iter().chain(layout.state_dirs()).collect()
+    configured_data_dir(layout).into_iter().chain(layout.state_dirs()).collect()
+}
+
+fn configured_data_dir(layout: &Layout) -> Option<PathBuf> {
+    let config = config::load(&layout.config).ok()?.config;
+    let name = identify(None, &Env::from_process(), &config, machine_has).ok()?;
+    Some(layout.data_dir(Some(config.data_dir.as_deref()?), name))
 }
 
 /// Returns whether the service's user and settings belong to `setup`. A package that was installed
@@ -250,7 +333,9 @@ fn uninstall(unit: LockUnit) -> Step {
         command(&["systemctl", "disable", "--now", &unit.name], "")?;
         let _not_failed = command(&["systemctl", "reset-failed", &unit.name], "");
         fs::remove_file(&unit.drop_in)?;
-        let _in_use = unit.drop_in.parent().map(fs::remove_dir);
+        if let Some(directory) = unit.drop_in.parent() {
+            let _in_use = fs::remove_dir(directory);
+        }
         Ok(())
     })
 }
@@ -258,14 +343,17 @@ fn uninstall(unit: LockUnit) -> Step {
 /// Returns the step that stops and disables the virtual IP helpers, if any are in use.
 fn stop_address_helpers(layout: &Layout) -> Option<Step> {
     let enabled = children(&layout.unit.with_file_name("multi-user.target.wants"));
-    let is_helper = |link: &PathBuf| link.to_string_lossy().contains("/ringrift-address@");
-    (enabled.iter().any(is_helper) || service::runs_address_helper()).then(|| {
-        Step::new("stop and disable the virtual IP helpers", |_| {
-            command(&["systemctl", "stop", "ringrift-address@*"], "")?;
-            // Disabling a template disables all its instances.
-            command(&["systemctl", "disable", "ringrift-address@.service"], "")
-        })
-    })
+    let is_enabled =
+        enabled.iter().any(|link| link.to_string_lossy().contains("/ringrift-address@"));
+    if !is_enabled && !service::runs_address_helper() {
+        return None;
+    }
+
+    Some(Step::new("stop and disable the virtual IP helpers", |_| {
+        command(&["systemctl", "stop", "ringrift-address@*"], "")?;
+        // Disabling a template disables all its instances.
+        command(&["systemctl", "disable", "ringrift-address@.service"], "")
+    }))
 }
 
 /// Returns what `--purge` deletes outside the configuration directory.
@@ -274,43 +362,52 @@ fn purged_paths(layout: &Layout, data_dirs: &[PathBuf], owns_address_unit: bool)
     if matches!(layout.start_method, StartMethod::SetupUnit | StartMethod::Root) {
         paths.extend(BINARY_PATHS.map(|program| PathBuf::from(format!("{program}.old"))));
     }
+
     if owns_service(layout) {
         let units = layout.unit.parent().unwrap_or(&layout.unit);
-        let is_ours = |name: &OsStr| {
-            let starts_with = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
-            is_lock_unit(name)
-                || starts_with("ringrift-p2p.service.")
-                || (owns_address_unit && starts_with("ringrift-address@"))
-        };
         for directory in [units.to_owned(), units.join("multi-user.target.wants")] {
-            let entries = children(&directory).into_iter();
-            paths.extend(entries.filter(|path| path.file_name().is_some_and(is_ours)));
+            for path in children(&directory) {
+                if path.file_name().is_some_and(|name| is_our_unit(name, owns_address_unit)) {
+                    paths.push(path);
+                }
+            }
         }
         paths.retain(|path| {
             *path != units.join("ringrift-lock@.service") && *path != layout.address_unit()
         });
         paths.push(super::environment_file::PATH.into());
     }
+
     paths.retain(|path| fs::symlink_metadata(path).is_ok());
     paths
 }
 
+/// Returns whether an entry of a systemd directory configures or enables one of our units.
+fn is_our_unit(name: &OsStr, owns_address_unit: bool) -> bool {
+    let bytes = name.as_encoded_bytes();
+    is_lock_unit(name)
+        || bytes.starts_with(b"ringrift-p2p.service.")
+        || (owns_address_unit && bytes.starts_with(b"ringrift-address@"))
+}
+
 /// Returns the steps that remove the service's user and the admin group.
 fn remove_accounts(layout: &Layout) -> Vec<Step> {
+    if !owns_service(layout) {
+        return Vec::new();
+    }
+
     let mut steps = Vec::new();
-    if owns_service(layout) {
-        if uid_and_gid(SERVICE_USER).is_ok() {
-            steps.push(Step::new(format!("remove the user {SERVICE_USER}"), |_| {
-                command(&["userdel", SERVICE_USER], "")?;
-                // Whether `userdel` removes the user's group depends on /etc/login.defs.
-                let _ = command(&["groupdel", SERVICE_USER], "");
-                Ok(())
-            }));
-        }
-        if has_admin_group() {
-            let text = format!("remove the group {ADMIN_GROUP}");
-            steps.push(Step::new(text, |_| command(&["groupdel", ADMIN_GROUP], "")));
-        }
+    if uid_and_gid(SERVICE_USER).is_ok() {
+        steps.push(Step::new(format!("remove the user {SERVICE_USER}"), |_| {
+            command(&["userdel", SERVICE_USER], "")?;
+            // Whether `userdel` removes the user's group depends on /etc/login.defs.
+            let _ = command(&["groupdel", SERVICE_USER], "");
+            Ok(())
+        }));
+    }
+    if has_admin_group() {
+        let text = format!("remove the group {ADMIN_GROUP}");
+        steps.push(Step::new(text, |_| command(&["groupdel", ADMIN_GROUP], "")));
     }
     steps
 }
@@ -318,7 +415,8 @@ fn remove_accounts(layout: &Layout) -> Vec<Step> {
 fn delete(path: PathBuf) -> Step {
     Step::new(format!("remove {}", path.display()), move |_| {
         let is_directory = fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.is_dir());
-        match if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) } {
+        let result = if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        match result {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         }

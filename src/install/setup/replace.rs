@@ -32,7 +32,9 @@ pub(super) fn attempt(config: &Path, old: NodeId) -> Result<(), Failure> {
     if membership.leader_id.is_none() {
         return Err(Failure::unavailable("there is no leader"));
     }
-    let (old, new) = (old.to_string(), membership.node_id);
+
+    let old = old.to_string();
+    let new = membership.node_id;
     let is_voter = |name: &str| membership.voters.iter().any(|voter| voter.node_id == name);
     let mut request = VoterChangeRequest::default();
     // If both or neither are voters, there is nothing to swap. Remove the old node anyway, so that
@@ -49,25 +51,29 @@ pub(super) fn attempt(config: &Path, old: NodeId) -> Result<(), Failure> {
 /// Performs a pending replacement on a background thread of the node.
 pub fn resume(config: PathBuf, data_dir: &Path) -> io::Result<()> {
     let marker = data_dir.join(MARKER);
-    let Some(old) = fs::read_to_string(&marker).ok().and_then(|name| name.parse().ok()) else {
-        return Ok(());
-    };
+    let Ok(name) = fs::read_to_string(&marker) else { return Ok(()) };
+    let Ok(old) = name.parse() else { return Ok(()) };
+
     let deadline = Instant::now() + TIMEOUT;
-    let run = move || {
-        loop {
-            thread::sleep(RETRY_INTERVAL);
-            match attempt(&config, old) {
-                Ok(()) => info!(target: log_targets::REPLACE, %old, "replaced a node"),
-                Err(_) if Instant::now() < deadline => continue,
-                Err(error) => {
-                    warn!(target: log_targets::REPLACE, %old, %error, "cannot replace a node; see `voters replace`");
-                }
-            }
-            break;
-        }
+    thread::Builder::new().name("replace".to_owned()).spawn(move || {
+        retry_until(deadline, &config, old);
         if let Err(error) = fs::remove_file(&marker) {
             warn!(target: log_targets::REPLACE, %error, "cannot remove the marker of a replacement");
         }
-    };
-    thread::Builder::new().name("replace".to_owned()).spawn(run).map(drop)
+    })?;
+    Ok(())
+}
+
+fn retry_until(deadline: Instant, config: &Path, old: NodeId) {
+    loop {
+        thread::sleep(RETRY_INTERVAL);
+        match attempt(config, old) {
+            Ok(()) => info!(target: log_targets::REPLACE, %old, "replaced a node"),
+            Err(_) if Instant::now() < deadline => continue,
+            Err(error) => {
+                warn!(target: log_targets::REPLACE, %old, %error, "cannot replace a node; see `voters replace`");
+            }
+        }
+        break;
+    }
 }

@@ -1,6 +1,6 @@
 //! The systemd service: controlling it, querying it, and reading the node's error from the journal.
 
-use ringrift_client::api::OperatorResponse;
+use ringrift_client::api::{MemberState, OperatorResponse, StatusResponse};
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
@@ -42,8 +42,10 @@ pub fn unit_property(unit: &str, name: &str) -> String {
 }
 
 fn output(words: &[&str]) -> String {
-    let output = Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).output();
-    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+    match Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).output() {
+        Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
+        Err(_) => String::new(),
+    }
 }
 
 /// Returns whether any virtual IP helper is running, or is about to restart.
@@ -63,22 +65,26 @@ pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
     if !layout.is_service() {
         return steps;
     }
+
     let must_restart = has_changed || runs_replaced_binary();
     let is_running = control("is-active").is_ok();
     if !must_restart && is_running && control("is-enabled").is_ok() {
         return steps;
     }
-    let has_successor = |node: ringrift_client::api::StatusResponse| {
-        let mut others = node.voters.values().filter(|voter| !voter.is_self);
-        node.is_leader && others.any(|voter| voter.state == "alive" && voter.ineligible.is_none())
-    };
-    if must_restart && is_running && layout.running_node().is_some_and(has_successor) {
+
+    if must_restart
+        && is_running
+        && let Some(node) = layout.running_node()
+        && node.is_leader
+        && has_successor(&node)
+    {
         steps.push(Step::new("transfer leadership", |_| {
             let response =
                 admin::post::<OperatorResponse>(Target::default(), "/election/step_down", &());
             response.map(drop).map_err(|error| io::Error::other(error.message))
         }));
     }
+
     steps.push(Step::new("start the service", move |_| {
         command(&["systemctl", "daemon-reload"], "")?;
         control("enable")?;
@@ -86,11 +92,21 @@ pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
             // The virtual IP helpers may run the same binary.
             command(&["systemctl", "try-restart", "ringrift-address@*"], "")?;
         }
+
         let started = SystemTime::now();
-        control(if must_restart { "restart" } else { "start" })
-            .map_err(|error| failure_since(SERVICE, started).map_or(error, io::Error::other))
+        let verb = if must_restart { "restart" } else { "start" };
+        control(verb).map_err(|error| match failure_since(SERVICE, started) {
+            Some(reason) => io::Error::other(reason),
+            None => error,
+        })
     }));
     steps
+}
+
+fn has_successor(node: &StatusResponse) -> bool {
+    node.voters.values().any(|voter| {
+        !voter.is_self && voter.state() == Some(MemberState::Alive) && voter.ineligible.is_none()
+    })
 }
 
 /// Returns the error with which the node has exited since `start`, if it has.
@@ -103,7 +119,8 @@ pub fn failure_since(unit: &str, start: SystemTime) -> Option<String> {
     let journal = journal_since(unit, start);
     let lines: Vec<&str> = journal.lines().collect();
     let tail = lines[lines.len().saturating_sub(JOURNAL_LINES)..].join("\n");
-    Some(last_error(&journal).unwrap_or(tail)).filter(|reason| !reason.is_empty())
+    let reason = last_error(&journal).unwrap_or(tail);
+    if reason.is_empty() { None } else { Some(reason) }
 }
 
 fn journal_since(unit: &str, start: SystemTime) -> String {

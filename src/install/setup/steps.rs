@@ -57,18 +57,16 @@ pub(super) fn execute(
 ) -> Result<(), Failure> {
     for Step { text, run } in steps {
         print(&format!("{text}\n"))?;
-        if !dry_run {
-            run(manifest).map_err(|error| {
-                let advice = match error.kind() {
-                    io::ErrorKind::ReadOnlyFilesystem => {
-                        "Make it writable, or install manually with your own configuration file"
-                    }
-                    _ => "Fix the problem, then run the same command to continue",
-                };
-                Failure::unavailable(format!(
-                    "{text}: {error}\nThe earlier steps have completed. {advice}"
-                ))
-            })?;
+        if !dry_run && let Err(error) = run(manifest) {
+            let advice = match error.kind() {
+                io::ErrorKind::ReadOnlyFilesystem => {
+                    "Make it writable, or install manually with your own configuration file"
+                }
+                _ => "Fix the problem, then run the same command to continue",
+            };
+            return Err(Failure::unavailable(format!(
+                "{text}: {error}\nThe earlier steps have completed. {advice}"
+            )));
         }
     }
     Ok(())
@@ -107,8 +105,14 @@ impl Manifest {
 
     /// Deletes the manifest itself.
     pub(super) fn delete(&self) -> io::Result<()> {
-        let files = temporary_files(&self.path).into_iter().chain([self.path.clone()]);
-        files.filter(|file| file.exists()).try_for_each(fs::remove_file)
+        let mut files = temporary_files(&self.path);
+        files.push(self.path.clone());
+        for file in files {
+            if file.exists() {
+                fs::remove_file(file)?;
+            }
+        }
+        Ok(())
     }
 
     fn insert(&mut self, file: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -163,6 +167,7 @@ impl DesiredFile {
                 )));
             }
         };
+
         let verb = if exists { "replace" } else { "write" };
         Ok(Some(Step::new(format!("{verb} {}", path.display()), move |manifest| {
             if exists {
@@ -179,26 +184,37 @@ impl DesiredFile {
 /// Returns the step that changes a file's owner, or `None` if the owner is already correct.
 fn change_owner(path: PathBuf, mode: u32, owner: Option<&'static str>) -> Option<Step> {
     let owner = owner?;
-    let is_owned = || Some(fs::metadata(&path).ok()?.uid() == uid_and_gid(owner).ok()?.0);
+    if let Ok(metadata) = fs::metadata(&path)
+        && let Ok((user, _)) = uid_and_gid(owner)
+        && metadata.uid() == user
+    {
+        return None;
+    }
+
     let text = format!("change the owner of {} to {owner}", path.display());
-    (is_owned() != Some(true)).then(|| {
-        Step::new(text, move |_| {
-            let (user, group) = uid_and_gid(owner)?;
-            lchown(&path, Some(user), Some(group))?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode))
-        })
-    })
+    Some(Step::new(text, move |_| {
+        let (user, group) = uid_and_gid(owner)?;
+        lchown(&path, Some(user), Some(group))?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode))
+    }))
 }
 
 /// Lists the temporary copies of `path` that interrupted runs have left behind.
 pub(super) fn temporary_files(path: &Path) -> Vec<PathBuf> {
+    let Some(directory) = path.parent() else { return Vec::new() };
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
+
     let prefix = format!(".{}.", path.file_name().unwrap_or_default().to_string_lossy());
-    let is_temporary = |entry: &fs::DirEntry| {
+    let mut files = Vec::new();
+    for entry in entries.flatten() {
         let name = entry.file_name();
-        name.to_string_lossy().strip_prefix(&prefix).is_some_and(|pid| pid.parse::<u32>().is_ok())
-    };
-    let entries = path.parent().and_then(|directory| fs::read_dir(directory).ok());
-    entries.into_iter().flatten().flatten().filter(is_temporary).map(|entry| entry.path()).collect()
+        if let Some(pid) = name.to_string_lossy().strip_prefix(&prefix)
+            && pid.parse::<u32>().is_ok()
+        {
+            files.push(entry.path());
+        }
+    }
+    files
 }
 
 /// Writes a file atomically, creating its parent directories. Fails if the file exists, unless
@@ -210,14 +226,20 @@ pub fn write(
     owner: Option<&str>,
     overwrite: bool,
 ) -> io::Result<()> {
-    if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+    if let Some(directory) = path.parent()
+        && !directory.exists()
+    {
         DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
         // The service's user must be able to read what root installs, whatever root's umask is.
         if rustix::process::geteuid().is_root() {
             fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
         }
     }
-    temporary_files(path).into_iter().try_for_each(fs::remove_file)?;
+
+    for leftover in temporary_files(path) {
+        fs::remove_file(leftover)?;
+    }
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
@@ -228,6 +250,7 @@ pub fn write(
     }
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.sync_all()?;
+
     if overwrite {
         return fs::rename(temporary, path);
     }
@@ -245,6 +268,7 @@ pub fn command(words: &[&str], input: &str) -> io::Result<()> {
     if let Some(mut stdin) = child.stdin.take() {
         stdin.write_all(input.as_bytes())?;
     }
+
     let output = child.wait_with_output()?;
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     if output.status.success() { Ok(()) } else { Err(io::Error::other(stderr)) }

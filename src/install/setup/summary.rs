@@ -1,7 +1,9 @@
 //! The last phase of `setup`: waits for the cluster to settle, and summarizes its state.
 
 use core::time::Duration;
-use ringrift_client::api::{MembersResponse, StatusResponse, VotersResponse};
+use ringrift_client::api::{
+    Ineligibility, MemberState, MembersResponse, StatusResponse, VotersResponse,
+};
 use ringrift_wire::NodeId;
 use std::thread::sleep;
 use std::time::{Instant, SystemTime};
@@ -56,6 +58,7 @@ pub(super) fn settle(
 ) -> Result<String, Failure> {
     let _progress = Progress::start("waiting for the cluster".to_owned());
     let Plan { name, replaces, .. } = *plan;
+
     let mut text = String::new();
     if let Some(old) = replaces {
         wait(layout, started, |_, _| true)?;
@@ -67,14 +70,15 @@ pub(super) fn settle(
         })?;
         text += &format!("{name} has replaced {old}. ");
     }
+
     let cluster = wait(layout, started, |cluster, waited| {
         cluster.is_settled(waited >= DISCOVERY_TIMEOUT)
             && replaces.is_none_or(|old| !cluster.voters.contains(&old))
     })?;
     text += &describe(&cluster, name, has_joined && replaces.is_none());
-    let is_down = |voter: &&NodeId| !cluster.alive.contains(voter);
-    if let Some(dead_voter) =
-        cluster.voters.iter().find(is_down).filter(|_| !cluster.voters.contains(&name))
+
+    if !cluster.voters.contains(&name)
+        && let Some(dead_voter) = cluster.voters.iter().find(|voter| !cluster.alive.contains(voter))
     {
         text += &format!(
             "{dead_voter} is unreachable. If it is permanently lost, run {} to replace it now.\n",
@@ -135,27 +139,39 @@ fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
         .leader_id
         .clone()
         .ok_or_else(|| Failure::unavailable("there is no leader yet".to_owned()))?;
-    let alive = members.members.iter().filter(|member| member.is_self || member.state == "alive");
-    let knows_all_peers =
-        members.members.iter().all(|member| member.is_self || member.state != "unknown");
     let (_, status) = node.read::<StatusResponse>("/status")?;
+
+    let mut alive = Vec::new();
+    let mut potential_voters = 0;
+    let mut knows_all_peers = true;
+    for member in &members.members {
+        if member.is_self || member.state() == Some(MemberState::Alive) {
+            alive.extend(member.node_id.parse::<NodeId>().ok());
+            if status.voters.contains_key(&member.node_id)
+                || voters.standbys.iter().any(|standby| standby.node_id == member.node_id)
+            {
+                potential_voters += 1;
+            }
+        } else if member.state() == Some(MemberState::Unknown) {
+            knows_all_peers = false;
+        }
+    }
+
     let witnesses = status
         .voters
         .iter()
-        .filter(|(_, voter)| voter.ineligible.as_deref() == Some("never_leads"));
-    let potential_voters = alive.clone().filter(|member| {
-        status.voters.contains_key(&member.node_id)
-            || voters.standbys.iter().any(|standby| standby.node_id == member.node_id)
-    });
+        .filter(|(_, voter)| voter.ineligibility() == Some(Ineligibility::NeverLeads))
+        .filter_map(|(id, _)| id.parse().ok())
+        .collect();
     Ok(ClusterState {
-        potential_voters: potential_voters.count(),
-        witnesses: witnesses.filter_map(|(id, _)| id.parse().ok()).collect(),
+        potential_voters,
+        witnesses,
         is_standby: voters.standbys.iter().any(|standby| standby.node_id == voters.node_id),
         knows_all_peers,
         leader,
         failure_tolerance: voters.survives,
         target_size: voters.wanted,
-        alive: alive.filter_map(|member| member.node_id.parse().ok()).collect(),
+        alive,
         voters: voters.voters.iter().filter_map(|voter| voter.node_id.parse().ok()).collect(),
     })
 }
@@ -186,10 +202,10 @@ impl ClusterState {
 
 /// Replaces `error` with the node's most severe problem and its fix, if it reports any.
 fn with_diagnosis(layout: &Layout, error: Failure) -> Failure {
-    let status =
-        local(Some(&layout.config)).and_then(|node| node.read::<StatusResponse>("/status"));
-    let problems = status.map(|(_, status)| status.problems).unwrap_or_default();
-    let Some(worst) = problems.first() else { return error };
+    let Ok(node) = local(Some(&layout.config)) else { return error };
+    let Ok((_, status)) = node.read::<StatusResponse>("/status") else { return error };
+    let Some(worst) = status.problems.first() else { return error };
+
     let fix = worst.fix.as_ref().map(|fix| format!(" {fix}")).unwrap_or_default();
     Failure::unavailable(format!("this machine is set up, but {}{fix}", worst.text))
 }
@@ -198,12 +214,14 @@ fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
     let ClusterState { leader, voters, failure_tolerance, alive, witnesses, .. } = cluster;
     let candidates = voters.iter().filter(|id| alive.contains(id) && !witnesses.contains(id));
     let failure_tolerance = candidates.count().saturating_sub(1).min(*failure_tolerance);
+
     let others: Vec<NodeId> = alive.iter().copied().filter(|id| *id != name).collect();
     let joined = match (has_joined, others.as_slice()) {
         (true, [other]) => format!("{name} has joined {other}. "),
         (true, _) => format!("{name} has joined. "),
         (false, _) => String::new(),
     };
+
     let voter_list = match voters.len() {
         1 => format!("The only voter is {}", format_list(voters)),
         _ => format!("The voters are {}", format_list(voters)),
@@ -219,17 +237,19 @@ fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
         (_, _, 1) => format!("{voter_list}: the cluster survives the loss of one machine."),
         (_, _, more) => format!("{voter_list}: the cluster survives the loss of {more} machines."),
     };
+
     let witness_note = match witnesses.len() {
         0 => String::new(),
         1 => format!(" {} never leads.", format_list(witnesses)),
         _ => format!(" {} never lead.", format_list(witnesses)),
     };
-    let standby = match cluster.is_standby && voters.len() >= cluster.target_size {
-        true => format!(
+    let standby = if cluster.is_standby && voters.len() >= cluster.target_size {
+        format!(
             "{name} is a standby: it can replace a voter that stays down, so install the same \
              software on it.\n"
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     };
     format!("{joined}{tolerance}{witness_note}\n{standby}")
 }
