@@ -18,12 +18,17 @@ pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
     format!("`{sudo}ringrift-p2p {command}`")
 }
 
-/// Returns how to run an admin command against `node`. Nodes forward commands only if they share a
-/// gossip key or an admin token.
+/// Returns whether an admin command for `node` can be typed on this machine. Nodes forward commands
+/// only if they share a gossip key or an admin token.
+pub(super) fn can_administer(context: &Snapshot<'_>, node: NodeId) -> bool {
+    node == context.view.status.node
+        || context.info.token.is_some()
+        || !context.info.keys.load().public.keys.is_empty()
+}
+
+/// Returns how to run an admin command against `node`.
 pub(super) fn command(context: &Snapshot<'_>, node: NodeId, command: &str) -> String {
-    let can_forward =
-        context.info.token.is_some() || !context.info.keys.load().public.keys.is_empty();
-    if can_forward && node != context.view.status.node {
+    if node != context.view.status.node && can_administer(context, node) {
         return admin_command(context, &format!("{command} --node {node}"));
     }
     on(context, node) + &admin_command(context, command)
@@ -45,26 +50,26 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
         format!(
             "A witness cannot lead. Remove `priority: never` for {run_on}, restart it, and run there: "
         )
-    } else if run_on == context.view.status.node {
-        String::new()
     } else {
-        format!("On {run_on}: ")
+        on(context, run_on)
     };
+
     let lost: Vec<&str> = lost.iter().map(NodeId::as_str).collect();
     Some(prefix + &admin_command(context, &format!("voters rescue --lost {}", lost.join(","))))
 }
 
 /// Returns a sentence to append if one of `reasons` says that the virtual IP is already in use.
 pub(super) fn keepalived_hint<'a>(mut reasons: impl Iterator<Item = &'a str>) -> &'static str {
-    let is_in_use = |reason| {
-        let refusal = Problem::parse(reason).map(|problem| problem.refusal);
-        matches!(refusal, Some(Refusal::Duplicate { .. } | Refusal::AlreadyAssigned(_)))
-    };
-    if reasons.any(is_in_use) {
+    if reasons.any(is_address_in_use) {
         ". A leftover keepalived is a likely cause: `sudo systemctl disable --now keepalived` on the host that has the address"
     } else {
         ""
     }
+}
+
+fn is_address_in_use(reason: &str) -> bool {
+    let refusal = Problem::parse(reason).map(|problem| problem.refusal);
+    matches!(refusal, Some(Refusal::Duplicate { .. } | Refusal::AlreadyAssigned(_)))
 }
 
 /// Capitalizes `text`, unless it starts with a node name or a configuration key.
@@ -73,8 +78,12 @@ pub(super) fn sentence(context: &Snapshot<'_>, text: &str) -> String {
     let is_word = first_word.bytes().all(|byte| byte.is_ascii_lowercase());
     let hosts = &context.info.config.hosts;
     let is_name = first_word.parse().is_ok_and(|id: NodeId| hosts.contains_key(&id));
+
     let mut text = text.to_owned();
-    if let Some(first) = text.get_mut(..1).filter(|_| is_word && !is_name) {
+    if is_word
+        && !is_name
+        && let Some(first) = text.get_mut(..1)
+    {
         first.make_ascii_uppercase();
     }
     text
@@ -87,6 +96,7 @@ pub(super) fn unreachable_remedy(context: &Snapshot<'_>, ids: &[NodeId]) -> Stri
         let commands: Vec<String> = ids.iter().map(|id| format!("`restart {id}`")).collect();
         return format!("Type {} at the `ringrift-p2p cluster` prompt", commands.join(" and "));
     }
+
     let have = if ids.len() == 1 { "has" } else { "have" };
     let log_hint = if installation.is_service {
         ". If it exits again, see `sudo journalctl -u ringrift-p2p`"

@@ -7,10 +7,12 @@ use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 impl Problems<'_> {
     /// Describes why another voter cannot write its vote store, if that is the case.
     pub(super) fn store_failure(&self, voter: &VoterStatus) -> Option<String> {
-        let (id, view) = (voter.id, self.context.view);
+        let id = voter.id;
+        let view = self.context.view;
         if voter.is_self || !view.is_reachable(id) {
             return None;
         }
+
         let mut text = format!("{id} cannot write its vote store, so it cannot vote");
         if view.leader == Some(id) {
             text += ", and leads only until a successor can be elected";
@@ -18,10 +20,11 @@ impl Problems<'_> {
         if let Some(seen) = self.voter_summary(id) {
             return seen.faults.store_error.as_ref().map(|error| format!("{text}: {error}"));
         }
+
         // There is no summary without a leader, but a candidate learns why votes are refused.
         let (received_at, response) = voter.last_response?;
         let is_recent = view.now.since(received_at) < PERSISTENCE_THRESHOLD;
-        (is_recent && response.is_store_failure()).then_some(text)
+        if is_recent && response.is_store_failure() { Some(text) } else { None }
     }
 
     pub(super) fn report_store_failure(&mut self, voter: &VoterStatus, text: String) {

@@ -50,9 +50,8 @@ impl<'a> Problems<'a> {
             fix += ": `sudo journalctl -u ringrift-p2p`";
         }
 
-        let Some((leader, work)) = self.context.view.leader.zip(self.work_summary()) else {
-            return fix;
-        };
+        let Some(leader) = self.context.view.leader else { return fix };
+        let Some(work) = self.work_summary() else { return fix };
         match work.state {
             WorkState::Missing => format!(
                 "{}. Until then, transfer leadership to a voter that has the work",
@@ -78,8 +77,12 @@ impl<'a> Problems<'a> {
 
         let mut missing = Vec::new();
         for part in WorkPart::ALL {
-            let others = work.voters.iter().filter(|(_, setup)| setup.runs(part));
-            let others: Vec<&String> = others.map(|(name, _)| name).collect();
+            let others: Vec<&String> = work
+                .voters
+                .iter()
+                .filter(|(_, setup)| setup.runs(part))
+                .map(|(name, _)| name)
+                .collect();
             if !own.runs(part) && !others.is_empty() {
                 let have = if others.len() == 1 { "has" } else { "have" };
                 missing.push(format!(

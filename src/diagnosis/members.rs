@@ -10,13 +10,15 @@ use crate::telemetry::events;
 /// event.
 pub(crate) fn conflict(member: &MemberStatus) -> Option<String> {
     let second = member.duplicate?;
-    let (member, address) = (member.id, member.address.unwrap_or(second));
-    Some(events::sentence(&Event::Member(MemberEvent::NameInConflict { member, address, second })))
+    let address = member.address.unwrap_or(second);
+    let event = MemberEvent::NameInConflict { member: member.id, address, second };
+    Some(events::sentence(&Event::Member(event)))
 }
 
 /// Describes an advertised address that this node rejected, in the words of the corresponding
 /// event.
 pub(crate) fn address_refused(member: &MemberStatus) -> Option<String> {
-    let ((address, why), member) = (member.unroutable_address?, member.id);
-    Some(events::sentence(&Event::Member(MemberEvent::AddressRefused { member, address, why })))
+    let (address, why) = member.unroutable_address?;
+    let event = MemberEvent::AddressRefused { member: member.id, address, why };
+    Some(events::sentence(&Event::Member(event)))
 }

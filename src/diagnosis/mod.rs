@@ -24,7 +24,7 @@ mod tailscale;
 mod unreadable;
 mod work;
 
-use ringrift_client::api::Problem;
+use ringrift_client::api::{Problem, Severity};
 use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,27 +39,6 @@ use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
 use ringrift_proto::node::{describe_unresponsive, format_list};
 use ringrift_proto::time::format_duration;
 
-/// The severity of a problem, most severe first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Severity {
-    /// The cluster, or some of its work, is not functioning.
-    Critical,
-    /// The cluster is functioning, but another failure may stop it.
-    Warning,
-    /// A deliberate state that an operator may have forgotten about.
-    Info,
-}
-
-impl Severity {
-    const fn as_str(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Warning => "warning",
-            Self::Info => "info",
-        }
-    }
-}
-
 macro_rules! kinds {
     ($($kind:ident = $code:literal $severity:ident: $meaning:literal,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +50,14 @@ macro_rules! kinds {
             /// Returns the code, the severity and the description.
             const fn describe(self) -> (&'static str, Severity, &'static str) {
                 match self { $(Self::$kind => ($code, Severity::$severity, $meaning),)* }
+            }
+
+            const fn code(self) -> &'static str {
+                self.describe().0
+            }
+
+            const fn severity(self) -> Severity {
+                self.describe().1
             }
         }
     };
@@ -162,9 +149,10 @@ const PERSISTENCE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Returns every code and whether it is active, for the metrics.
 pub(crate) fn codes(context: &Snapshot<'_>) -> Vec<(&'static str, bool)> {
-    let active = problems(context);
-    problem_codes()
-        .map(|(code, _)| (code, active.iter().any(|problem| problem.code == code)))
+    let active = diagnose(context);
+    Kind::ALL
+        .iter()
+        .map(|kind| (kind.code(), active.iter().any(|(found, _)| found == kind)))
         .collect()
 }
 
@@ -175,14 +163,22 @@ struct Problems<'a> {
     latest: &'a LatestSummary,
     /// The current leader's summary and its age, if this node has a recent one.
     summary: Option<(&'a Summary, Duration)>,
-    entries: Vec<(Severity, Problem)>,
+    entries: Vec<(Kind, Problem)>,
 }
 
 /// Returns the current problems, most severe first.
 pub fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
+    let mut entries = diagnose(context);
+    entries.sort_by_key(|(kind, _)| kind.severity());
+    entries.into_iter().map(|(_, problem)| problem).collect()
+}
+
+/// Runs every check, and returns the problems in the order in which they were found.
+fn diagnose(context: &Snapshot<'_>) -> Vec<(Kind, Problem)> {
     let latest = context.info.summary.load();
     let summary = latest.get(context.view.leader, context.view.now);
     let mut problems = Problems { context, latest: &latest, summary, entries: Vec::new() };
+
     problems.check_leadership();
     problems.check_tailscale();
     problems.check_paths();
@@ -193,8 +189,7 @@ pub fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
     problems.check_work();
     problems.check_stalls();
     problems.check_forward_limit();
-    problems.entries.sort_by_key(|(severity, _)| *severity);
-    problems.entries.into_iter().map(|(_, problem)| problem).collect()
+    problems.entries
 }
 
 impl<'a> Problems<'a> {
@@ -203,20 +198,29 @@ impl<'a> Problems<'a> {
         self.summary?.0.voters.get(id.as_str())
     }
 
-    fn add(&mut self, kind: Kind, text: String, fix: impl Into<Option<String>>) {
-        let (code, severity, _) = kind.describe();
-        let punctuation = if text.ends_with(['.', '?']) { "" } else { "." };
-        let (code, text, fix) = (code.to_owned(), text + punctuation, fix.into());
-        let problem = Problem { code, severity: severity.as_str().to_owned(), text, fix };
-        self.entries.push((severity, problem));
+    fn add(&mut self, kind: Kind, mut text: String, fix: impl Into<Option<String>>) {
+        if !text.ends_with(['.', '?']) {
+            text.push('.');
+        }
+        let problem = Problem {
+            code: kind.code().to_owned(),
+            severity: kind.severity().as_str().to_owned(),
+            text,
+            fix: fix.into(),
+        };
+        self.entries.push((kind, problem));
     }
 
     fn check_leadership(&mut self) {
-        let (view, status) = (self.context.view, self.context.view.status);
+        let view = self.context.view;
+        let status = view.status;
         if let Some(bootstrap) = &status.bootstrap {
             let unresponsive = self.without_unreadable(bootstrap.unresponsive.clone());
-            let fix =
-                (!unresponsive.is_empty()).then(|| unreachable_remedy(self.context, &unresponsive));
+            let fix = if unresponsive.is_empty() {
+                None
+            } else {
+                Some(unreachable_remedy(self.context, &unresponsive))
+            };
             self.add(Kind::NoLeader, sentence(self.context, &status.no_leader_reason), fix);
         } else if !view.quorum_ok {
             self.report_no_quorum();
@@ -228,49 +232,65 @@ impl<'a> Problems<'a> {
                 None,
             );
         }
+
         // Without a quorum, `report_no_quorum` already covers the missing leader.
-        if let Some(lost_leader) = view.lost_leader().filter(|_| view.quorum_ok) {
-            let id = lost_leader.id;
-            let silence = format_duration(view.now.since(lost_leader.heard_at));
-            let lease_left = format_duration(view.now.until(lost_leader.valid_until()));
-            let successor = view.top_voter_except(id);
-            let successor = successor.as_ref().map_or("another voter", NodeId::as_str);
-            let text = format!(
-                "The leader, {id}, has not responded for {silence}; {successor} will take over within {lease_left}"
-            );
-            // An observer is not told of a resignation, but does learn that the leader's work
-            // failed.
-            let has_resigned = view
-                .voter(id)
-                .is_some_and(|voter| voter.priority.eligibility == Eligibility::WorkFailed);
-            if has_resigned {
-                let text = format!(
-                    "The leader, {id}, has resigned because its work failed, and this node has not heard of a successor yet"
-                );
-                self.add(Kind::LeaderLost, text, None);
-            } else {
-                self.add(Kind::LeaderLost, text, unreachable_remedy(self.context, &[id]));
-            }
+        if view.quorum_ok {
+            self.check_lost_leader();
         }
-        let reported_leaders = view.leaders_reported();
+        self.check_reported_leaders();
+        self.check_legacy_leaders();
+    }
+
+    fn check_lost_leader(&mut self) {
+        let view = self.context.view;
+        let Some(lost_leader) = view.lost_leader() else { return };
+        let id = lost_leader.id;
+
+        // An observer is not told of a resignation, but does learn that the leader's work failed.
+        let has_resigned = view
+            .voter(id)
+            .is_some_and(|voter| voter.priority.eligibility == Eligibility::WorkFailed);
+        if has_resigned {
+            let text = format!(
+                "The leader, {id}, has resigned because its work failed, and this node has not heard of a successor yet"
+            );
+            self.add(Kind::LeaderLost, text, None);
+            return;
+        }
+
+        let silence = format_duration(view.now.since(lost_leader.heard_at));
+        let lease_left = format_duration(view.now.until(lost_leader.valid_until()));
+        let successor = view.top_voter_except(id);
+        let successor = successor.as_ref().map_or("another voter", NodeId::as_str);
+        let text = format!(
+            "The leader, {id}, has not responded for {silence}; {successor} will take over within {lease_left}"
+        );
+        self.add(Kind::LeaderLost, text, unreachable_remedy(self.context, &[id]));
+    }
+
+    fn check_reported_leaders(&mut self) {
+        let view = self.context.view;
         // A leader change takes a moment to reach every voter.
-        let last_change_at =
-            status.election.history.first().map(|election| election.started_at + election.took);
-        let is_persistent = last_change_at
-            .is_none_or(|changed_at| view.now.since(changed_at) >= PERSISTENCE_THRESHOLD);
-        if reported_leaders.len() > 1 && is_persistent {
+        if let Some(election) = view.status.election.history.first()
+            && view.now.since(election.started_at + election.took) < PERSISTENCE_THRESHOLD
+        {
+            return;
+        }
+
+        let reported_leaders = view.leaders_reported();
+        if reported_leaders.len() > 1 {
             let leaders: Vec<&str> = reported_leaders.iter().map(NodeId::as_str).collect();
             let text = format!("Voters report different leaders: {}", leaders.join(", "));
             self.add(Kind::LeadersDiffer, text, None);
         }
-        self.check_legacy_leaders();
     }
 
     fn check_forward_limit(&mut self) {
-        let limit = self.context.info.forward_limit.load_full();
-        let Some(limit) = limit.filter(|limit| limit.is_recent(self.context.view.now)) else {
+        let Some(limit) = self.context.info.forward_limit.load_full() else { return };
+        if !limit.is_recent(self.context.view.now) {
             return;
-        };
+        }
+
         let text = format!(
             "`forward` has reached its limit of {} connections, so further clients wait and are then reset",
             limit.connections
@@ -282,8 +302,12 @@ impl<'a> Problems<'a> {
 
     /// Reports a split brain in the legacy cluster that this node shadows.
     fn check_legacy_leaders(&mut self) {
-        let shadow = self.context.info.shadow.as_ref().map(|shadow| shadow.load_full());
-        let Some(shadow) = shadow.filter(|shadow| shadow.leaders.len() > 1) else { return };
+        let Some(shadow) = &self.context.info.shadow else { return };
+        let shadow = shadow.load_full();
+        if shadow.leaders.len() <= 1 {
+            return;
+        }
+
         let text = format!(
             "The legacy cluster that this node shadows has {} leaders: {}",
             shadow.leaders.len(),
@@ -320,13 +344,15 @@ impl<'a> Problems<'a> {
     }
 
     fn report_no_quorum(&mut self) {
-        let (view, missing) = (self.context.view, self.unreachable_voters());
+        let view = self.context.view;
+        let missing = self.unreachable_voters();
         let needed = view.status.quorum.saturating_sub(view.voters_alive);
         let restore_hint = match needed {
             _ if needed >= missing.len() => String::new(),
             1 => ". Restoring one of them is enough".to_owned(),
             _ => format!(". Restoring {needed} of them is enough"),
         };
+
         let is_isolated = view.peers.total() > 0 && view.peers.reachable() == 0;
         let is_offline = is_isolated && self.context.info.tailscale.load().outage.is_some();
         let is_rescuing = matches!(view.status.rescue, Some(RescueStatus::InProgress(_)));
@@ -348,73 +374,100 @@ impl<'a> Problems<'a> {
     }
 
     fn check_voters(&mut self) {
-        let (view, status) = (self.context.view, self.context.view.status);
-        let lost_leader = self.context.view.lost_leader().map(|leader| leader.id);
+        self.check_suppressed_voters();
+        self.check_missing_voters();
+        self.check_lost_stores();
+        for voter in &self.context.view.status.voters {
+            self.check_vote(voter);
+        }
+        self.check_foreign_voters();
+        self.check_voter_sets();
+        self.check_drained();
+        self.check_health();
+        self.check_remote_work_failures();
+        self.check_voter_connectivity();
+        self.check_redundancy();
+    }
+
+    /// Reports unreachable voters, unless a more specific problem covers them.
+    fn check_missing_voters(&mut self) {
+        let view = self.context.view;
+        let lost_leader = view.lost_leader().map(|leader| leader.id);
         let mut missing = self.without_unreadable(self.unreachable_voters());
         missing.retain(|&id| lost_leader != Some(id));
-        self.check_suppressed_voters();
-        if view.quorum_ok && !missing.is_empty() && status.bootstrap.is_none() {
-            let text = self.describe_silence(&missing) + self.bare_quorum_warning();
-            let mut fix = unreachable_remedy(self.context, &missing);
-            let standby = status.standbys.iter().find(|&&id| view.is_reachable(id));
-            if let Some((dead_voter, standby)) = missing.first().zip(standby) {
-                let replace =
-                    admin_command(self.context, &format!("voters replace {dead_voter} {standby}"));
-                fix += &format!(". If {dead_voter} is permanently gone: {replace}");
-            }
-            self.add(Kind::VotersMissing, text, fix);
+        let Some(dead_voter) = missing.first() else { return };
+        if !view.quorum_ok || view.status.bootstrap.is_some() {
+            return;
         }
-        self.check_lost_stores();
-        for voter in &status.voters {
-            if let Some(text) = self.store_failure(voter) {
-                self.report_store_failure(voter, text);
-                continue;
-            }
-            let (id, address) = (voter.id, self.context.gossip_address(voter.id));
-            let (description, fix) = match voter.problem {
-                None => continue,
-                Some(VoteProblem::LostStore) if !view.quorum_ok => continue,
-                Some(VoteProblem::LostStore) => (
-                    "has lost its vote store, and will vote again once the leader readmits it",
-                    None,
-                ),
-                Some(VoteProblem::Unacknowledged) => {
-                    self.report_unacknowledged(id);
-                    continue;
-                }
-                Some(VoteProblem::Returning) => {
-                    ("has a new address, and will vote again once the leader readmits it", None)
-                }
-                Some(VoteProblem::Moved) => (
-                    "responds from an address other than its registered one, so it cannot vote",
-                    address.map(|address| {
-                        let add =
-                            admin_command(self.context, &format!("voters add {id}={address}"));
-                        format!("If it has moved: {add}")
-                    }),
-                ),
-                Some(VoteProblem::Undialled) => (
-                    "is reachable only through its own outbound connections, so it cannot vote without a \
-                     gossip key",
-                    Some("Give all nodes a key: `ringrift-p2p keygen`".to_owned()),
-                ),
-            };
-            self.add(Kind::VoteNotCounted, format!("{id} {description}"), fix);
+
+        let text = self.describe_silence(&missing) + self.bare_quorum_warning();
+        let mut fix = unreachable_remedy(self.context, &missing);
+        if let Some(standby) = view.status.standbys.iter().find(|&&id| view.is_reachable(id)) {
+            let replace =
+                admin_command(self.context, &format!("voters replace {dead_voter} {standby}"));
+            fix += &format!(". If {dead_voter} is permanently gone: {replace}");
         }
-        // The election remembers a foreign node for minutes, even once the real voter is back.
-        let follows_leader = |id: NodeId| {
-            view.leader != Some(id)
-                && self.voter_summary(id).is_some_and(|seen| seen.unacknowledged_seconds.is_none())
+        self.add(Kind::VotersMissing, text, fix);
+    }
+
+    /// Reports a voter that is reachable, but whose vote does not count.
+    fn check_vote(&mut self, voter: &VoterStatus) {
+        if let Some(text) = self.store_failure(voter) {
+            self.report_store_failure(voter, text);
+            return;
+        }
+
+        let Some(problem) = &voter.problem else { return };
+        let id = voter.id;
+        let (description, fix) = match problem {
+            VoteProblem::LostStore if !self.context.view.quorum_ok => return,
+            VoteProblem::LostStore => {
+                ("has lost its vote store, and will vote again once the leader readmits it", None)
+            }
+            VoteProblem::Unacknowledged => {
+                self.report_unacknowledged(id);
+                return;
+            }
+            VoteProblem::Returning => {
+                ("has a new address, and will vote again once the leader readmits it", None)
+            }
+            VoteProblem::Moved => (
+                "responds from an address other than its registered one, so it cannot vote",
+                self.context.gossip_address(id).map(|address| {
+                    let add = admin_command(self.context, &format!("voters add {id}={address}"));
+                    format!("If it has moved: {add}")
+                }),
+            ),
+            VoteProblem::Undialled => (
+                "is reachable only through its own outbound connections, so it cannot vote without a \
+                 gossip key",
+                Some("Give all nodes a key: `ringrift-p2p keygen`".to_owned()),
+            ),
         };
-        let mut foreign = status.election.foreign.clone();
-        foreign.retain(|&id| !follows_leader(id));
-        if !foreign.is_empty() {
-            let belong = if foreign.len() == 1 { "belongs" } else { "belong" };
-            let text = format!("{} {belong} to another cluster", format_list(&foreign));
-            let fix = "Decide which cluster to keep. On each machine of the other one: stop the node, delete its data \
-                       directory, and start it again";
-            self.add(Kind::OtherCluster, text, fix.to_owned());
+        self.add(Kind::VoteNotCounted, format!("{id} {description}"), fix);
+    }
+
+    fn check_foreign_voters(&mut self) {
+        // The election remembers a foreign node for minutes, even once the real voter is back.
+        let mut foreign = self.context.view.status.election.foreign.clone();
+        foreign.retain(|&id| !self.follows_leader(id));
+        if foreign.is_empty() {
+            return;
         }
+
+        let belong = if foreign.len() == 1 { "belongs" } else { "belong" };
+        let text = format!("{} {belong} to another cluster", format_list(&foreign));
+        let fix = "Decide which cluster to keep. On each machine of the other one: stop the node, delete its data \
+                   directory, and start it again";
+        self.add(Kind::OtherCluster, text, fix.to_owned());
+    }
+
+    fn follows_leader(&self, id: NodeId) -> bool {
+        self.context.view.leader != Some(id)
+            && self.voter_summary(id).is_some_and(|seen| seen.unacknowledged_seconds.is_none())
+    }
+
+    fn check_voter_sets(&mut self) {
         let mismatched = self.voters_where(|voter| voter.set_mismatch);
         if !mismatched.is_empty() {
             let have = if mismatched.len() == 1 { "has" } else { "have" };
@@ -424,6 +477,9 @@ impl<'a> Problems<'a> {
             );
             self.add(Kind::VoterSetsDiffer, text, None);
         }
+    }
+
+    fn check_drained(&mut self) {
         let drained = self.voters_where(|voter| voter.priority.eligibility == Eligibility::Drained);
         if let Some(first) = drained.first() {
             let (are, they) = if drained.len() == 1 { ("is", "it") } else { ("are", "they") };
@@ -433,6 +489,9 @@ impl<'a> Problems<'a> {
             );
             self.add(Kind::Drained, text, command(self.context, *first, "resume"));
         }
+
+        let view = self.context.view;
+        let status = view.status;
         if status.drained && view.voter(status.node).is_none() {
             let text = format!(
                 "{} is drained: it queues last for locks and jobs until resumed",
@@ -440,10 +499,6 @@ impl<'a> Problems<'a> {
             );
             self.add(Kind::Drained, text, command(self.context, status.node, "resume"));
         }
-        self.check_health();
-        self.check_remote_work_failures();
-        self.check_voter_connectivity();
-        self.check_redundancy();
     }
 
     /// Reports a voter that responds to probes, but not to the leader's heartbeats.
@@ -452,14 +507,17 @@ impl<'a> Problems<'a> {
         if self.unconnected_voters().contains(&[id.min(leader), id.max(leader)]) {
             return;
         }
-        let silence = self.voter_summary(id).and_then(|voter| voter.unacknowledged_seconds);
-        let silence = silence.zip(self.summary).map(|(seconds, (_, age))| duration(seconds) + age);
-        let silence = silence.map(|silence| format!(", for {}", format_duration(silence)));
-        let text = format!(
-            "{id} responds to probes, but has not acknowledged the leader, {leader}{}{}",
-            silence.unwrap_or_default(),
-            self.bare_quorum_warning()
-        );
+
+        let mut text =
+            format!("{id} responds to probes, but has not acknowledged the leader, {leader}");
+        if let Some((_, age)) = self.summary
+            && let Some(voter) = self.voter_summary(id)
+            && let Some(seconds) = voter.unacknowledged_seconds
+        {
+            text += &format!(", for {}", format_duration(duration(seconds) + age));
+        }
+        text += self.bare_quorum_warning();
+
         let address = self.context.gossip_address(id).map(|address| format!(", {address}"));
         let fix = format!(
             "If a node of another cluster has taken its address{}, stop that node and start {id}. \
@@ -489,9 +547,9 @@ impl<'a> Problems<'a> {
     /// its cause.
     fn check_remote_work_failures(&mut self) {
         let me = self.context.view.status.node;
-        let has_failed =
-            |voter: &VoterStatus| voter.priority.eligibility == Eligibility::WorkFailed;
-        let failed = self.voters_where(|voter| voter.id != me && has_failed(voter));
+        let failed = self.voters_where(|voter| {
+            voter.id != me && voter.priority.eligibility == Eligibility::WorkFailed
+        });
         if let Some(first) = failed.first() {
             let they = if failed.len() == 1 { "it" } else { "they" };
             let text = format!(
@@ -509,6 +567,7 @@ impl<'a> Problems<'a> {
         if view.peers.total() != 1 || view.status.bootstrap.is_some() {
             return;
         }
+
         let required_voters = match view.status.voters.as_slice() {
             [only] => format!("{}, the only voter,", only.id),
             [_, _] => "either of them".to_owned(),
@@ -529,6 +588,7 @@ impl<'a> Problems<'a> {
         if lost.is_empty() || view.quorum_ok {
             return;
         }
+
         let (have, them) = if lost.len() == 1 { ("has", "it") } else { ("have", "them") };
         let text = format!(
             "{} {have} lost the vote store, and no quorum is left to readmit {them}",
@@ -539,64 +599,72 @@ impl<'a> Problems<'a> {
 
     /// Reports voters whose health check or leader work is failing.
     fn check_health(&mut self) {
+        if let Some(leader) = self.unhealthy_leader() {
+            let text = format!(
+                "{leader} is unhealthy, but remains the leader because no healthy voter can take over"
+            );
+            self.report_unhealthy(Kind::LeaderUnhealthy, &[leader], text);
+        }
+
         let view = self.context.view;
-        let leading = Vec::from_iter(self.unhealthy_leader());
         let others = self.voters_where(|voter| {
             voter.priority.eligibility == Eligibility::Unhealthy && view.leader != Some(voter.id)
         });
-        for (kind, ids) in [(Kind::LeaderUnhealthy, leading), (Kind::Unhealthy, others)] {
-            let Some(&first) = ids.first() else { continue };
+        if !others.is_empty() {
             let (are, they) =
-                if ids.len() == 1 { ("is", "it leads") } else { ("are", "they lead") };
-            let mut text = if kind == Kind::LeaderUnhealthy {
-                format!(
-                    "{first} is unhealthy, but remains the leader because no healthy voter can take over"
-                )
-            } else {
-                format!(
-                    "{} {are} unhealthy, so {they} only if no healthy voter can",
-                    format_list(&ids)
-                )
-            };
-            let local_reason =
-                self.context.info.unhealthy.load_full().filter(|_| ids.contains(&view.status.node));
-            if let Some(reason) = &local_reason {
-                text += &format!(". On this node, {reason}");
-            }
-            let fix = match local_reason.as_deref() {
-                Some(Unhealthy::CheckPending) => "Wait for the next run of the check".to_owned(),
-                Some(Unhealthy::Stranded) => paths::stranded_remedy(&[view.status.node]),
-                Some(Unhealthy::Address(reason)) => {
-                    let hint = keepalived_hint([reason.as_str()].into_iter());
-                    format!("Fix the cause; the node then recovers by itself{hint}")
-                }
-                Some(
-                    Unhealthy::CheckFailing(_) | Unhealthy::HeldDown | Unhealthy::CrashLoop(_),
-                ) => {
-                    let log_hint = if self.context.info.installation.is_service {
-                        ": `sudo journalctl -u ringrift-p2p`"
-                    } else {
-                        ""
-                    };
-                    format!(
-                        "Check the log for details{log_hint}. Once it is fixed: {}",
-                        admin_command(self.context, "resume")
-                    )
-                }
-                None => {
-                    let seen = self.voter_summary(first);
-                    if let Some(reason) = seen.and_then(|seen| seen.faults.unhealthy.as_ref()) {
-                        text += &format!(". On {first}, {reason}");
-                    }
-                    format!("For details: `ringrift-p2p status {first}`")
-                }
-            };
-            if kind == Kind::LeaderUnhealthy
-                && let Some(outage) = self.describe_work_outage()
+                if others.len() == 1 { ("is", "it leads") } else { ("are", "they lead") };
+            let text = format!(
+                "{} {are} unhealthy, so {they} only if no healthy voter can",
+                format_list(&others)
+            );
+            self.report_unhealthy(Kind::Unhealthy, &others, text);
+        }
+    }
+
+    /// Completes `text` with the reason why this node, or else the first of `ids`, is unhealthy.
+    fn report_unhealthy(&mut self, kind: Kind, ids: &[NodeId], mut text: String) {
+        let Some(&first) = ids.first() else { return };
+        let fix = if ids.contains(&self.context.view.status.node)
+            && let Some(reason) = self.context.info.unhealthy.load_full()
+        {
+            text += &format!(". On this node, {reason}");
+            self.unhealthy_remedy(&reason)
+        } else {
+            if let Some(seen) = self.voter_summary(first)
+                && let Some(reason) = &seen.faults.unhealthy
             {
-                text += &format!(". {outage}");
+                text += &format!(". On {first}, {reason}");
             }
-            self.add(kind, text, fix);
+            format!("For details: `ringrift-p2p status {first}`")
+        };
+
+        if kind == Kind::LeaderUnhealthy
+            && let Some(outage) = self.describe_work_outage()
+        {
+            text += &format!(". {outage}");
+        }
+        self.add(kind, text, fix);
+    }
+
+    fn unhealthy_remedy(&self, reason: &Unhealthy) -> String {
+        match reason {
+            Unhealthy::CheckPending => "Wait for the next run of the check".to_owned(),
+            Unhealthy::Stranded => paths::stranded_remedy(&[self.context.view.status.node]),
+            Unhealthy::Address(reason) => {
+                let hint = keepalived_hint([reason.as_str()].into_iter());
+                format!("Fix the cause; the node then recovers by itself{hint}")
+            }
+            Unhealthy::CheckFailing(_) | Unhealthy::HeldDown | Unhealthy::CrashLoop(_) => {
+                let log_hint = if self.context.info.installation.is_service {
+                    ": `sudo journalctl -u ringrift-p2p`"
+                } else {
+                    ""
+                };
+                format!(
+                    "Check the log for details{log_hint}. Once it is fixed: {}",
+                    admin_command(self.context, "resume")
+                )
+            }
         }
     }
 
@@ -604,9 +672,10 @@ impl<'a> Problems<'a> {
     fn bare_quorum_warning(&self) -> &'static str {
         let view = self.context.view;
         let is_operational = view.quorum_ok && view.status.bootstrap.is_none();
-        match is_operational && view.voters_alive == view.status.quorum {
-            true => ". If one more voter fails, no leader can be elected",
-            false => "",
+        if is_operational && view.voters_alive == view.status.quorum {
+            ". If one more voter fails, no leader can be elected"
+        } else {
+            ""
         }
     }
 
@@ -668,6 +737,7 @@ impl<'a> Problems<'a> {
                 self.add(Kind::AddressRefused, sentence(context, &text), None);
             }
         }
+
         if let Some(limit) = context.view.status.exceeded_member_limit {
             let text = format!(
                 "A node cannot join, because this node has reached its limit of {limit} members"
@@ -676,6 +746,7 @@ impl<'a> Problems<'a> {
                 "Raise `membership.max_members` on every node, and restart them one at a time";
             self.add(Kind::MembersFull, text, fix.to_owned());
         }
+
         self.check_settings();
         self.check_key_mismatch();
         self.check_version_mismatch();
@@ -684,37 +755,53 @@ impl<'a> Problems<'a> {
     }
 
     fn check_local_node(&mut self) {
-        let (context, status) = (self.context, self.context.view.status);
+        self.check_local_work();
+        self.check_vote_store();
+        self.check_removal();
+        self.check_files();
+
+        let context = self.context;
+        let plaintext = plaintext_warning(&context.info.keys.load().public);
+        for warning in context.info.warnings.iter().chain(&plaintext) {
+            self.add(Kind::Configuration, sentence(context, warning), None);
+        }
+    }
+
+    /// Reports the failures of this node's leader work and hooks.
+    fn check_local_work(&mut self) {
+        let context = self.context;
         let work = context.info.work.load();
-        if let Some(Ineligible::WorkFailed { until }) = status.election.ineligible {
+        let log_location = if context.info.installation.is_service {
+            "`sudo journalctl -u ringrift-p2p`"
+        } else {
+            "The node's log"
+        };
+
+        if let Some(Ineligible::WorkFailed { until }) = context.view.status.election.ineligible {
             let reason = work.failure.as_deref().unwrap_or("see the log");
             let remaining = format_duration(context.view.now.until(until));
             let text = format!(
                 "Leader work failed on this node: {reason}. It may lead again in {remaining}"
             );
-            let log_location = if self.context.info.installation.is_service {
-                "`sudo journalctl -u ringrift-p2p`"
-            } else {
-                "The node's log"
-            };
             let fix = format!(
                 "{log_location} has its output. Once it is fixed, skip the wait with {}",
                 admin_command(context, "resume")
             );
             self.add(Kind::WorkFailed, text, fix);
         }
+
         for reason in &work.hook_failures {
-            let log_location = if self.context.info.installation.is_service {
-                "`sudo journalctl -u ringrift-p2p`"
-            } else {
-                "The node's log"
-            };
             let fix = format!(
                 "{log_location} has its output. This clears when the hook next succeeds, or with {}",
                 admin_command(context, "resume")
             );
             self.add(Kind::HookFailed, format!("On this node, {reason}"), fix);
         }
+    }
+
+    fn check_vote_store(&mut self) {
+        let context = self.context;
+        let status = context.view.status;
         if !status.election.store_works {
             let reason = status.election.store_problem.as_deref().unwrap_or("see the log");
             let text = format!(
@@ -723,19 +810,16 @@ impl<'a> Problems<'a> {
             let fix = format!("Check the disk that holds {}", context.info.data_dir.display());
             self.add(Kind::StoreFailed, text, fix);
         }
-        if let Some(disk) = context.usage.disk.filter(|used| *used >= DISK_FULL_PERCENT) {
+
+        if let Some(disk) = context.usage.disk
+            && disk >= DISK_FULL_PERCENT
+        {
             let text = format!(
                 "The disk that holds {} is {disk:.0}% full. The vote store is preallocated, but logs and other \
                  programs may fail",
                 context.info.data_dir.display()
             );
             self.add(Kind::DiskFull, text, "Find out what is using the space: `df -h`".to_owned());
-        }
-        self.check_removal();
-        self.check_files();
-        let plaintext = plaintext_warning(&context.info.keys.load().public);
-        for warning in context.info.warnings.iter().chain(&plaintext) {
-            self.add(Kind::Configuration, sentence(context, warning), None);
         }
     }
 
@@ -747,6 +831,7 @@ impl<'a> Problems<'a> {
         if !status.removed || status.voter_set.contains(status.node) {
             return;
         }
+
         let node = status.node;
         let text = format!(
             "This node, {node}, was replaced or removed from the voters, but commands on this machine still \
@@ -785,6 +870,7 @@ impl<'a> Problems<'a> {
                        `sudo ringrift-p2p reload-keys`";
             self.add(Kind::KeyFileUnusable, text.to_owned(), fix.to_owned());
         }
+
         let Some(path) = &self.context.info.config.path else { return };
         let path = path.display();
         match self.context.usage.file {
@@ -813,6 +899,7 @@ mod tests {
     use super::*;
     use crate::http::fixtures::{context_at, info};
     use crate::telemetry::fixtures::{self, NOW};
+    use ringrift_client::api::ProblemCode;
     use ringrift_proto::membership::Health;
     use ringrift_proto::node::status::{ReachabilityRow, Status};
 
@@ -857,6 +944,17 @@ mod tests {
                 None => format!("ringrift_p2p_problem{{problem=\"{code}\"}}"),
             };
             assert!(critical_conditions.contains(&series), "no critical alert uses {series}");
+        }
+    }
+
+    #[test]
+    fn client_codes_name_their_kinds() {
+        for (code, kind) in [
+            (ProblemCode::LocksQuarantined, Kind::LocksQuarantined),
+            (ProblemCode::Removed, Kind::Removed),
+            (ProblemCode::SummaryMissing, Kind::SummaryMissing),
+        ] {
+            assert_eq!(code.as_str(), kind.code());
         }
     }
 

@@ -19,13 +19,21 @@ impl Problems<'_> {
             self.add(Kind::PathDown, text, stranded_remedy(&stranded));
         }
 
-        let is_explained = |path: &DownPath| {
-            status.shared_lan.is_tailscale(path.address.ip())
-                && (stranded.contains(&path.host) || stranded.contains(&status.node))
-        };
-        let unexplained = status.paths.down.iter().filter(|path| !is_explained(path));
-        let (unrecognized, silent): (Vec<_>, Vec<_>) =
-            unexplained.partition(|path| path.is_source_unknown);
+        let mut silent = Vec::new();
+        let mut unrecognized = Vec::new();
+        for path in &status.paths.down {
+            let is_explained = status.shared_lan.is_tailscale(path.address.ip())
+                && (stranded.contains(&path.host) || stranded.contains(&status.node));
+            if is_explained {
+                continue;
+            }
+            if path.is_source_unknown {
+                unrecognized.push(path);
+            } else {
+                silent.push(path);
+            }
+        }
+
         if !silent.is_empty() {
             let text = format!(
                 "There is no steady response from {}, although another address works",
@@ -34,6 +42,7 @@ impl Problems<'_> {
             let fix = "On both machines, check that network, its firewall for UDP, and that `bind` is not set";
             self.add(Kind::PathDown, text, fix.to_owned());
         }
+
         if !unrecognized.is_empty() {
             let text = format!(
                 "This node reaches {} from an address or port that is not listed there",
@@ -53,6 +62,9 @@ pub(super) fn stranded_remedy(hosts: &[NodeId]) -> String {
 }
 
 fn describe(paths: &[&DownPath]) -> String {
-    let paths = paths.iter().map(|path| format!("{} at {}", path.host, path.address.ip()));
-    paths.collect::<Vec<_>>().join(", ")
+    paths
+        .iter()
+        .map(|path| format!("{} at {}", path.host, path.address.ip()))
+        .collect::<Vec<_>>()
+        .join(", ")
 }

@@ -5,7 +5,7 @@ use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Health, NodeId};
 
-use super::advice::{admin_command, command, keepalived_hint};
+use super::advice::{admin_command, can_administer, command, keepalived_hint};
 use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
@@ -19,9 +19,6 @@ const CHANGE_OPTIONS: &str =
 
 impl Problems<'_> {
     pub(super) fn check_services(&mut self, services: &ServicesSummary, age: Duration) {
-        let named = |affected: &Affected<String>| -> Vec<&ServiceInfo> {
-            services.listed.iter().filter(|info| affected.first.contains(&info.lock)).collect()
-        };
         for lock in &services.down.first {
             let service = services.listed.iter().find(|info| info.lock == *lock);
             match (services.outages.iter().find(|outage| outage.lock == *lock), service) {
@@ -32,45 +29,54 @@ impl Problems<'_> {
         }
         self.report_rest(Kind::ServiceDown, &services.down, "Services that are down");
         self.report_stopped(&services.stopped);
+
         for lock in &services.crash_loops.first {
             self.report_crash_loop(lock);
         }
         self.report_rest(Kind::ProgramFailing, &services.crash_loops, "Programs that keep failing");
+
         for claim in &services.failing_claims.first {
             self.report_claim(claim);
         }
         let what = "Services whose --claim command fails";
         self.report_rest(Kind::ServiceClaimFailing, &services.failing_claims, what);
+
         for lapsing in &services.lapsing.first {
             self.report_lapsing(lapsing);
         }
         let what = "Services whose address lapses because renewals are late";
         self.report_rest(Kind::ServiceAddressLapsing, &services.lapsing, what);
-        for service in named(&services.no_failover) {
+
+        for service in named(services, &services.no_failover) {
             self.report_no_failover(service);
         }
         let what = "Services that no other machine could take over";
         self.report_rest(Kind::ServiceNoFailover, &services.no_failover, what);
+
         for unreachable in &services.unreachable.first {
             self.report_unreachable(unreachable);
         }
         let what = "Services with an address that a waiting machine cannot reach";
         self.report_rest(Kind::ServiceUnreachable, &services.unreachable, what);
+
         for tie in &services.tied_preferences.first {
             self.report_tie(tie);
         }
         let what = "Services whose machines disagree about --prefer";
         self.report_rest(Kind::ServicePreferenceTied, &services.tied_preferences, what);
-        for service in named(&services.addresses_differ) {
+
+        for service in named(services, &services.addresses_differ) {
             self.report_disagreement(service);
         }
         let what = "Services whose machines disagree about the addresses";
         self.report_rest(Kind::ServiceAddressesDiffer, &services.addresses_differ, what);
+
         for claim in &services.missing_claims.first {
             self.report_missing_claim(claim);
         }
         let what = "Services with a machine that lacks --claim";
         self.report_rest(Kind::ServiceAddressesDiffer, &services.missing_claims, what);
+
         for shared in &services.shared_addresses.first {
             self.report_shared(shared);
         }
@@ -91,8 +97,12 @@ impl Problems<'_> {
     /// candidate left.
     fn report_outage(&mut self, outage: &Outage, service: Option<&ServiceInfo>, age: Duration) {
         let Outage { lock, seconds, cause } = outage;
-        let candidates = service.map_or(&[][..], |service| &service.candidates);
+        let candidates: &[CandidateInfo] = match service {
+            Some(service) => &service.candidates,
+            None => &[],
+        };
         let holder = service.and_then(|service| service.holder.as_deref()).unwrap_or("its holder");
+
         let mut text = format!(
             "The service {lock} has been down for {}: {}",
             format_duration(duration(*seconds) + age),
@@ -102,6 +112,7 @@ impl Problems<'_> {
         if !faults.is_empty() {
             text += &format!(". {faults}");
         }
+
         let log = format!(
             "If it was started with --install, its log is `sudo journalctl -u ringrift-lock@{lock}.service`"
         );
@@ -134,9 +145,11 @@ impl Problems<'_> {
     fn repair_or_resume(&self, lock: &str, candidates: &[CandidateInfo]) -> String {
         let mut fix = repair(lock, candidates.iter());
         let drained = candidates.iter().find(|c| c.drained && is_healthy_name(&c.health));
-        if let Some(node) = drained.and_then(|drained| drained.node.parse::<NodeId>().ok()) {
+        if let Some(drained) = drained
+            && let Ok(node) = drained.node.parse::<NodeId>()
+        {
             let resume = command(self.context, node, "resume");
-            let separator = if resume.starts_with('`') { ':' } else { '.' };
+            let separator = if can_administer(self.context, node) { ':' } else { '.' };
             fix += &format!(". Or end the drain of {node}{separator} {resume}");
         }
         fix
@@ -154,6 +167,7 @@ impl Problems<'_> {
             );
             self.add(Kind::ServiceDown, text, fix);
         }
+
         let rest = stopped.count.saturating_sub(stopped.first.len());
         if rest > 0 {
             let text = format!("Services that are enabled, but stopped everywhere: {rest} more");
@@ -202,6 +216,7 @@ impl Problems<'_> {
         let mut text = format!(
             "If {holder} fails, no other machine could take over the service {lock}, because {reason}"
         );
+
         let others = service.candidates.iter().filter(|other| other.node != *holder);
         let fix = match others.clone().next() {
             None => format!(
@@ -246,15 +261,12 @@ impl Problems<'_> {
         let Some(other) = others.iter().find(|other| other.addresses != first.addresses) else {
             return;
         };
-        let claim = |CandidateInfo { node, addresses, .. }: &CandidateInfo| match addresses.len() {
-            0 => format!("{node} has none"),
-            count => format!("{node} has {}", join(addresses, count)),
-        };
+
         let text = format!(
             "The machines of the service {} disagree about its addresses, so a failover would change them: {}, but {}",
             service.lock,
-            claim(first),
-            claim(other)
+            describe_addresses(first),
+            describe_addresses(other)
         );
         let fix = format!("Use the same --address options on every machine. {CHANGE_OPTIONS}");
         self.add(Kind::ServiceAddressesDiffer, text, fix);
@@ -279,6 +291,18 @@ impl Problems<'_> {
         );
         let fix = format!("Give each service an address of its own. {CHANGE_OPTIONS}");
         self.add(Kind::ServiceAddressShared, text, fix);
+    }
+}
+
+/// Returns the listed services that `affected` names.
+fn named<'a>(services: &'a ServicesSummary, affected: &Affected<String>) -> Vec<&'a ServiceInfo> {
+    services.listed.iter().filter(|info| affected.first.contains(&info.lock)).collect()
+}
+
+fn describe_addresses(CandidateInfo { node, addresses, .. }: &CandidateInfo) -> String {
+    match addresses.len() {
+        0 => format!("{node} has none"),
+        count => format!("{node} has {}", join(addresses, count)),
     }
 }
 
@@ -318,6 +342,7 @@ fn repair<'a>(lock: &str, candidates: impl Iterator<Item = &'a CandidateInfo>) -
     let mut faulty: Vec<&CandidateInfo> =
         candidates.filter(|candidate| is_faulty(candidate)).collect();
     faulty.dedup_by_key(|candidate| &candidate.node);
+
     let is_network = faulty.iter().all(|candidate| candidate.health == Health::Unable.as_str());
     let subject = if is_network { "network link or the address" } else { "service" };
     let nodes: Vec<&str> = faulty.iter().map(|candidate| candidate.node.as_str()).collect();

@@ -15,15 +15,21 @@ impl Problems<'_> {
         if mismatches.is_empty() {
             return;
         }
-        let names = mismatches.iter().take(MAX_NAMED).map(|mismatch| mismatch.id.to_string());
-        let mut nodes: Vec<String> = names.collect();
+
+        let mut nodes: Vec<String> =
+            mismatches.iter().take(MAX_NAMED).map(|mismatch| mismatch.id.to_string()).collect();
         if mismatches.len() > MAX_NAMED {
             nodes.push(format!("{} more", mismatches.len() - MAX_NAMED));
         }
-        let sections: BTreeSet<_> =
+
+        let indices: BTreeSet<_> =
             mismatches.iter().flat_map(|mismatch| &mismatch.sections).collect();
-        let sections = sections.into_iter().filter_map(|&index| SECTIONS.get(index));
-        let sections: Vec<String> = sections.map(|section| format!("`{section}`")).collect();
+        let sections: Vec<String> = indices
+            .into_iter()
+            .filter_map(|&index| SECTIONS.get(index))
+            .map(|section| format!("`{section}`"))
+            .collect();
+
         let text = format!(
             "The settings of {} differ from those of {} in {}",
             nodes.join(", "),

@@ -19,23 +19,11 @@ const MAX_SERVICES: usize = 3;
 
 impl Problems<'_> {
     pub(super) fn check_stalls(&mut self) {
-        let (info, status) = (self.context.info, self.context.view.status);
-        let own: Vec<StallReport> = status.stalls.iter().map(Into::into).collect();
-        let voters = self.summary.iter().flat_map(|(summary, _)| &summary.voters);
-        let others = voters
-            .filter(|(id, _)| *id != status.node.as_str())
-            .flat_map(|(_, voter)| &voter.faults.stalls);
-        let mut lengths: BTreeMap<Option<LockName>, Vec<Duration>> = BTreeMap::new();
-        for stall in own.iter().chain(others) {
-            if let Ok(lock) = stall.lock.as_deref().map(str::parse).transpose() {
-                lengths
-                    .entry(lock)
-                    .or_default()
-                    .push(Duration::from_millis(stall.length_ms.into()));
-            }
-        }
+        let lengths = self.stall_lengths();
+        let info = self.context.info;
         let (memory, _) = info.config.lease_memory(info.work.load().configured);
         let can_remember = memory == LeaseMemory::Short && !info.config.election.lease.is_fixed();
+
         let frequent = lengths.into_iter().filter(|(_, lengths)| lengths.len() >= MIN_STALLS);
         for (lock, lengths) in frequent.take(1 + MAX_SERVICES) {
             let longest = lengths.iter().copied().max().unwrap_or_default();
@@ -45,12 +33,40 @@ impl Problems<'_> {
                 }
                 None => ("deposed the leader".to_owned(), lease_advice(longest, can_remember)),
             };
-            let (count, longest) = (lengths.len(), format_duration(longest));
+
+            let count = lengths.len();
+            let longest = format_duration(longest);
             let text = format!(
                 "Stalls or outages of up to {longest} have {effect} {count} times in the last three days"
             );
             self.add(Kind::Stalls, text, fix);
         }
+    }
+
+    /// Groups the stalls of this node and the other voters by the service that they interrupted.
+    /// Those that deposed the leader are under `None`.
+    fn stall_lengths(&self) -> BTreeMap<Option<LockName>, Vec<Duration>> {
+        let status = self.context.view.status;
+        let own: Vec<StallReport> = status.stalls.iter().map(Into::into).collect();
+        let mut stalls: Vec<&StallReport> = own.iter().collect();
+        if let Some((summary, _)) = self.summary {
+            for (id, voter) in &summary.voters {
+                if id != status.node.as_str() {
+                    stalls.extend(&voter.faults.stalls);
+                }
+            }
+        }
+
+        let mut lengths: BTreeMap<Option<LockName>, Vec<Duration>> = BTreeMap::new();
+        for stall in stalls {
+            if let Ok(lock) = stall.lock.as_deref().map(str::parse).transpose() {
+                lengths
+                    .entry(lock)
+                    .or_default()
+                    .push(Duration::from_millis(stall.length_ms.into()));
+            }
+        }
+        lengths
     }
 }
 

@@ -11,6 +11,7 @@ impl Problems<'_> {
             let (text, fix) = outage.explain();
             self.add(Kind::TailscaleDown, text.to_owned(), fix.to_owned());
         }
+
         if let Some(expiry) = health.expires_soon(self.context.wall) {
             let text = format!(
                 "This machine's Tailscale key expires at {}, which will disconnect it",
@@ -20,6 +21,7 @@ impl Problems<'_> {
                 "Disable key expiry in Tailscale's admin console, for every machine of the cluster";
             self.add(Kind::TailscaleKeyExpiring, text, fix.to_owned());
         }
+
         if !health.relayed.is_empty() {
             let text = format!(
                 "Tailscale reaches {} only through a relay, which works but adds latency",

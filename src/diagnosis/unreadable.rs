@@ -3,7 +3,6 @@
 
 use core::net::IpAddr;
 use ringrift_proto::node::format_list;
-use ringrift_proto::node::status::MemberStatus;
 use ringrift_wire::{DecodeError, NodeId};
 
 use super::advice::REBUILD_REMEDY;
@@ -15,23 +14,22 @@ const MAX_SENDERS: usize = 5;
 impl Problems<'_> {
     /// Returns the members whose datagrams cannot be decoded, each with its error.
     pub(super) fn unreadable(&self) -> Vec<(NodeId, DecodeError)> {
-        let (context, view) = (self.context, self.context.view);
-        let unreadable = context.info.unreadable.load();
-        let recent_error = |id: NodeId| {
-            let ip = context.gossip_address(id)?.ip().to_canonical();
-            unreadable.get(&ip).filter(|peer| peer.is_recent(view.now)).map(|peer| peer.error)
-        };
-        let failures = view
-            .status
-            .members
-            .iter()
-            .filter_map(|member| Some((member, recent_error(member.id)?)));
-        // A member on another release may still look reachable, because pings have barely changed
-        // between releases.
-        let is_affected = |(member, error): &(&MemberStatus, DecodeError)| {
-            !member.is_reachable() || matches!(error, DecodeError::Version(_))
-        };
-        failures.filter(is_affected).map(|(member, error)| (member.id, error)).collect()
+        let view = self.context.view;
+        let unreadable = self.context.info.unreadable.load();
+
+        let mut failures = Vec::new();
+        for member in &view.status.members {
+            let Some(address) = self.context.gossip_address(member.id) else { continue };
+            let Some(peer) = unreadable.get(&address.ip().to_canonical()) else { continue };
+            // A member on another release may still look reachable, because pings have barely
+            // changed between releases.
+            let is_affected =
+                !member.is_reachable() || matches!(peer.error, DecodeError::Version(_));
+            if is_affected && peer.is_recent(view.now) {
+                failures.push((member.id, peer.error));
+            }
+        }
+        failures
     }
 
     fn unreadable_matching(&self, matches: impl Fn(DecodeError) -> bool) -> Vec<NodeId> {
@@ -46,6 +44,7 @@ impl Problems<'_> {
         let older_nodes = self.unreadable_matching(|error| error == DecodeError::Version(0));
         let newer_nodes =
             self.unreadable_matching(|error| matches!(error, DecodeError::Version(1..)));
+
         if !older_nodes.is_empty() {
             let text = format!(
                 "This release is incompatible with the first 0.1.0 release, found on {}",
@@ -54,6 +53,7 @@ impl Problems<'_> {
             let fix = "Stop all nodes, upgrade them, then start them again";
             self.add(Kind::OtherRelease, text, fix.to_owned());
         }
+
         if !newer_nodes.is_empty() {
             let text = format!(
                 "This node cannot decode gossip from the newer release on {}",
@@ -68,6 +68,7 @@ impl Problems<'_> {
         if ids.is_empty() {
             return;
         }
+
         let peers = format_list(&ids);
         let own_cluster = &self.context.info.config.cluster;
         let text = format!(
@@ -94,6 +95,7 @@ impl Problems<'_> {
         if senders.is_empty() {
             return;
         }
+
         let text = format!(
             "Gossip of another cluster keeps arriving from {}. If both clusters run the same work, it runs twice",
             senders.join(", ")
@@ -106,22 +108,27 @@ impl Problems<'_> {
     }
 
     fn is_member_address(&self, ip: IpAddr) -> bool {
-        let members = self.context.view.status.members.iter();
+        let members = &self.context.view.status.members;
         members
+            .iter()
             .filter_map(|member| self.context.gossip_address(member.id))
             .any(|address| address.ip().to_canonical() == ip)
     }
 
     pub(super) fn check_key_mismatch(&mut self) {
-        let (view, mut failures) = (self.context.view, self.unreadable());
+        let view = self.context.view;
+        let mut failures = self.unreadable();
         failures
             .retain(|(_, error)| !matches!(error, DecodeError::Version(_) | DecodeError::Cluster));
-        let ids: Vec<NodeId> = failures.iter().map(|(id, _)| *id).collect();
         let Some((_, error)) = failures.first() else { return };
+
+        let ids: Vec<NodeId> = failures.iter().map(|(id, _)| *id).collect();
         let peers = format_list(&ids);
-        let file = self.context.info.keys.load().file.clone();
-        let file =
-            file.map_or_else(|| "the key file".to_owned(), |file| file.display().to_string());
+        let file = match &self.context.info.keys.load().file {
+            Some(file) => file.display().to_string(),
+            None => "the key file".to_owned(),
+        };
+
         // If this node disagrees with several others and reaches none, its own key is the wrong
         // one.
         let is_own_key_wrong = ids.len() > 1 && view.peers.reachable() == 0;
@@ -149,6 +156,7 @@ impl Problems<'_> {
                 ),
             ),
         };
+
         let fix = format!("{REBUILD_REMEDY}. Otherwise {fix}");
         self.add(Kind::OtherKey, text + self.bare_quorum_warning(), fix);
     }

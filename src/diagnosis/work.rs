@@ -1,7 +1,9 @@
 //! Reports problems with the work of the whole cluster, from the leader's summary.
 
 use core::time::Duration;
+use ringrift_client::api::JobOutcome;
 use ringrift_proto::locks::STALE_AFTER;
+use ringrift_proto::node::status::VoterStatus;
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId, UserName};
 
@@ -20,10 +22,12 @@ impl Problems<'_> {
         self.check_summary();
         self.check_work_outage();
         self.check_successors();
+
         let Some((summary, age)) = self.summary else { return };
         if let Some(stall) = &summary.commit_stall {
             self.report_stall(stall, age);
         }
+
         let Some(table) = &summary.table else { return };
         if let Some(quarantine) = &table.quarantine {
             self.report_quarantine(quarantine, age);
@@ -40,7 +44,11 @@ impl Problems<'_> {
     fn check_summary(&mut self) {
         let view = self.context.view;
         // Other problems cover a missing or unresponsive leader.
-        let Some(leader) = view.leader.filter(|_| view.lost_leader().is_none()) else { return };
+        let Some(leader) = view.leader else { return };
+        if view.lost_leader().is_some() {
+            return;
+        }
+
         let Some((summary, _)) = self.summary else { return self.report_missing_summary(leader) };
         if summary.table.is_none() && summary.commit_stall.is_none() {
             let text = format!(
@@ -48,6 +56,7 @@ impl Problems<'_> {
             );
             self.add(Kind::SummaryIncomplete, text, None);
         }
+
         for (id, voter) in &summary.voters {
             let Some(error) = &voter.fetch_error else { continue };
             let text = format!(
@@ -63,10 +72,16 @@ impl Problems<'_> {
     }
 
     fn report_missing_summary(&mut self, leader: NodeId) {
-        let since = self.latest.leader.filter(|(id, _)| *id == leader).map(|(_, since)| since);
-        let is_overdue =
-            since.is_some_and(|since| self.context.view.now.since(since) >= FIRST_SUMMARY_TIMEOUT);
-        match since.and(self.latest.error.as_ref()) {
+        let mut error = None;
+        let mut is_overdue = false;
+        if let Some((id, since)) = self.latest.leader
+            && id == leader
+        {
+            error = self.latest.error.as_ref();
+            is_overdue = self.context.view.now.since(since) >= FIRST_SUMMARY_TIMEOUT;
+        }
+
+        match error {
             Some(FetchError::Unsupported) => {
                 let text = format!(
                     "The leader, {leader}, runs an earlier release, so problems with locks and jobs are not reported"
@@ -76,7 +91,7 @@ impl Problems<'_> {
                 );
                 self.add(Kind::SummaryIncomplete, text, fix);
             }
-            error if is_overdue => {
+            _ if is_overdue => {
                 let cause = match error {
                     Some(FetchError::Failed(cause)) => format!(": {cause}"),
                     _ => String::new(),
@@ -100,10 +115,8 @@ impl Problems<'_> {
 
     /// Reports voters that are meant to lead if the leader fails, but could not.
     fn check_successors(&mut self) {
-        let (view, info) = (self.context.view, self.context.info);
-        let stalled = self.summary.and_then(|(summary, _)| summary.commit_stall.as_ref());
+        let view = self.context.view;
         for voter in &view.status.voters {
-            let id = voter.id;
             let is_excused = matches!(
                 voter.priority.eligibility,
                 Eligibility::NeverLeads | Eligibility::Drained
@@ -111,60 +124,78 @@ impl Problems<'_> {
             if is_excused || !view.status.can_vote(voter) {
                 continue;
             }
-            self.check_missing_work(id);
-            let seen = self.voter_summary(id);
-            let broken_programs = match seen {
-                _ if voter.is_self => Vec::clone(&info.broken_programs.load()),
-                Some(seen) => seen.faults.broken_programs.clone(),
-                None => Vec::new(),
-            };
-            if !broken_programs.is_empty() {
-                let consequence = if view.leader == Some(id) {
-                    "could not lead again"
-                } else {
-                    "could not take over"
-                };
-                let text = format!("{id} {consequence}: {}", broken_programs.join("; "));
-                let fix = format!(
-                    "Install the program on {id}, and make it executable by the node's user. No restart is needed"
-                );
-                self.add(Kind::CannotTakeOver, text, fix);
-            }
-            let Some(seen) = seen else { continue };
-            let error = seen.faults.lock_table_error.as_ref();
-            let is_reported = (voter.is_self && info.lock_table_error.load().is_some())
-                || stalled.is_some_and(|stall| stall.voters.iter().any(|name| name == id.as_str()));
-            let (cause, fix) = match (error, seen.lagging_seconds) {
-                _ if is_reported => continue,
-                (Some(error), _) => (
-                    format!("it cannot write the lock table: {error}"),
-                    format!("Repair the disk that holds the data directory of {id}"),
+
+            self.check_missing_work(voter.id);
+            self.check_programs(voter);
+            self.check_table_replica(voter);
+        }
+    }
+
+    /// Reports a voter that cannot run the programs of the leader work.
+    fn check_programs(&mut self, voter: &VoterStatus) {
+        let id = voter.id;
+        let broken_programs = if voter.is_self {
+            Vec::clone(&self.context.info.broken_programs.load())
+        } else if let Some(seen) = self.voter_summary(id) {
+            seen.faults.broken_programs.clone()
+        } else {
+            Vec::new()
+        };
+        if broken_programs.is_empty() {
+            return;
+        }
+
+        let consequence = if self.context.view.leader == Some(id) {
+            "could not lead again"
+        } else {
+            "could not take over"
+        };
+        let text = format!("{id} {consequence}: {}", broken_programs.join("; "));
+        let fix = format!(
+            "Install the program on {id}, and make it executable by the node's user. No restart is needed"
+        );
+        self.add(Kind::CannotTakeOver, text, fix);
+    }
+
+    /// Reports a voter whose copy of the lock table is unwritable or behind.
+    fn check_table_replica(&mut self, voter: &VoterStatus) {
+        let id = voter.id;
+        let Some(seen) = self.voter_summary(id) else { return };
+        let stalled = self.summary.and_then(|(summary, _)| summary.commit_stall.as_ref());
+        let is_reported = (voter.is_self && self.context.info.lock_table_error.load().is_some())
+            || stalled.is_some_and(|stall| stall.voters.iter().any(|name| name == id.as_str()));
+        if is_reported {
+            return;
+        }
+
+        let (cause, fix) = match (&seen.faults.lock_table_error, seen.lagging_seconds) {
+            (Some(error), _) => (
+                format!("it cannot write the lock table: {error}"),
+                format!("Repair the disk that holds the data directory of {id}"),
+            ),
+            (None, Some(lag)) => (
+                format!("its lock table has been behind for {}", format_duration(duration(lag))),
+                format!(
+                    "Check the disk of {id}, and its link to the leader: `ringrift-p2p members --reachability`"
                 ),
-                (None, Some(lag)) => (
-                    format!(
-                        "its lock table has been behind for {}",
-                        format_duration(duration(lag))
-                    ),
-                    format!(
-                        "Check the disk of {id}, and its link to the leader: `ringrift-p2p members --reachability`"
-                    ),
-                ),
-                (None, None) => continue,
-            };
-            if view.leader == Some(id) {
-                let text = format!(
-                    "The leader, {id}, depends on the other voters' disks, because {cause}"
-                );
-                self.add(Kind::LockTableFailed, text, fix);
-            } else {
-                let text = format!("{id} could not take over the locks, because {cause}");
-                self.add(Kind::CannotTakeOver, text, fix);
-            }
+            ),
+            (None, None) => return,
+        };
+
+        if self.context.view.leader == Some(id) {
+            let text =
+                format!("The leader, {id}, depends on the other voters' disks, because {cause}");
+            self.add(Kind::LockTableFailed, text, fix);
+        } else {
+            let text = format!("{id} could not take over the locks, because {cause}");
+            self.add(Kind::CannotTakeOver, text, fix);
         }
     }
 
     fn report_stall(&mut self, stall: &CommitStall, age: Duration) {
-        if let Some((summary, _)) = self.summary.filter(|(summary, _)| summary.table.is_none()) {
+        if let Some((summary, _)) = self.summary
+            && summary.table.is_none()
+        {
             let text = format!(
                 "No lock can be granted or renewed, and no job can start: the leader, {}, has been recovering the lock table for {}",
                 summary.leader_id,
@@ -173,18 +204,23 @@ impl Problems<'_> {
             let fix = "A large table takes a while to fetch over slow links. To check them: `ringrift-p2p members --reachability`";
             return self.add(Kind::CommitsStalled, text, fix.to_owned());
         }
+
         let have = if stall.voters.len() == 1 { "has" } else { "have" };
         let voters = join(&stall.voters, stall.voters.len());
         let mut text = format!(
             "No lock can be granted or released, and no job can start: {voters} {have} not stored a change to the lock table for {}",
             format_duration(duration(stall.seconds) + age)
         );
-        let summaries = self.summary.iter().flat_map(|(summary, _)| &summary.voters);
-        for (id, voter) in summaries.filter(|(id, _)| stall.voters.contains(id)) {
-            if let Some(error) = &voter.faults.lock_table_error {
-                text += &format!(". On {id}: {error}");
+        if let Some((summary, _)) = self.summary {
+            for (id, voter) in &summary.voters {
+                if stall.voters.contains(id)
+                    && let Some(error) = &voter.faults.lock_table_error
+                {
+                    text += &format!(". On {id}: {error}");
+                }
             }
         }
+
         let fix = format!(
             "Check that the data directory is writable and has free space on {voters}: `df -h`. Avoid a change of leader until then, because it would stop the holders"
         );
@@ -212,10 +248,12 @@ impl Problems<'_> {
         let mut silent: Vec<&HeldLock> =
             table.locks.iter().filter(|held| held.silent_seconds >= limit).collect();
         let unlisted = table.silent_lock_count.saturating_sub(silent.len());
+
         silent.sort_by(|a, b| a.holder.cmp(&b.holder));
         for locks in silent.chunk_by(|a, b| a.holder == b.holder) {
             self.report_silent_holder(locks, age);
         }
+
         if unlisted > 0 {
             let holders = if unlisted == 1 { "lock has" } else { "locks have" };
             let text = format!("{unlisted} more {holders} a silent holder");
@@ -230,6 +268,7 @@ impl Problems<'_> {
         };
         let HeldLock { lock, holder, .. } = last;
         let is_reachable = holder.parse().is_ok_and(|id| self.context.view.is_reachable(id));
+
         let names: Vec<&str> = locks.iter().take(MAX_NAMED_LOCKS).map(|held| &*held.lock).collect();
         let (are, them, they_expire) = match locks.len() {
             1 => ("is", "it", "The lock expires in"),
@@ -242,14 +281,14 @@ impl Problems<'_> {
             format_duration(duration(last.silent_seconds.unwrap_or_default()) + age),
             remaining(last.seconds_left, age)
         );
+
+        let break_lock = admin_command(self.context, &format!("locks break {lock}"));
         // The leader refuses to break the lock of a machine that responds.
         let fix = if is_reachable {
-            let break_lock = admin_command(self.context, &format!("locks break {lock}"));
             format!(
                 "The node on {holder} responds, so the program that holds {lock} there is frozen, or was lost to a kill or a reboot. Resume it, or wait for the lock to expire. If it is certainly gone, stop the node on {holder}, run {break_lock} on another machine, and start the node again"
             )
         } else {
-            let break_lock = admin_command(self.context, &format!("locks break {lock}"));
             let others = if locks.len() > 1 { ", and likewise for the others" } else { "" };
             format!("Wait for that, or if {holder} is switched off for good: {break_lock}{others}")
         };
@@ -261,10 +300,13 @@ impl Problems<'_> {
         let FailedJob { job, user, node, outcome, exit_status } = latest;
         let is_root = user == UserName::ROOT.as_str();
         let owner = if is_root { String::new() } else { format!(" of user {user}") };
-        let result = match (outcome.as_str(), exit_status) {
-            ("finished", Some(status)) => format!("failed on {node} with exit status {status}"),
-            ("not_started", _) => format!("could not be started on {node}"),
-            (outcome, _) => format!("was {outcome} on {node}"),
+
+        let result = match (JobOutcome::from_name(outcome), exit_status) {
+            (Some(JobOutcome::Finished), Some(status)) => {
+                format!("failed on {node} with exit status {status}")
+            }
+            (Some(JobOutcome::NotStarted), _) => format!("could not be started on {node}"),
+            _ => format!("was {outcome} on {node}"),
         };
         let mut text = format!("The job {job}{owner} {result}");
         if !others.is_empty() {
@@ -272,6 +314,7 @@ impl Problems<'_> {
             let count = table.failed_job_count.saturating_sub(1);
             text += &format!(". Also failing: {}", join(&names, count));
         }
+
         let forget = admin_command(self.context, &format!("jobs forget {job} --user {user}"));
         let rerun = format!("once --force {job} -- COMMAND");
         let rerun = if is_root {
