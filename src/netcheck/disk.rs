@@ -30,6 +30,7 @@ pub(super) fn measure(directory: &Path) -> io::Result<WriteLatency> {
     let measured = time_writes(&path);
     // The file may never have been created.
     let _ = fs::remove_file(&path);
+
     let mut times = measured?;
     times.sort_unstable();
     let longest = times.last().copied().unwrap_or_default();

@@ -15,7 +15,7 @@ mod socket;
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
-use ringrift_client::api::{VoterEntry, VotersResponse};
+use ringrift_client::api::{MemberState, VoterEntry, VotersResponse};
 use ringrift_wire::NodeId;
 use serde_json::Value;
 use std::io::{self, Write as _};
@@ -75,16 +75,12 @@ pub fn run(
 /// lacks its Tailscale address.
 fn unidentified(config: &Config) -> Failure {
     let message = "cannot identify this machine as one of the hosts; name it with --node";
-    let may_be_tailscale = |host: &Host| host.address.ip().is_none_or(is_tailscale);
-    let outage = config
-        .hosts
-        .values()
-        .any(may_be_tailscale)
-        .then(|| outage_of(&tailscale::try_query_blocking(false)));
-    match outage.flatten() {
-        Some(outage) => Failure::usage(format!("{message}. {}", tailscale::outage_advice(outage))),
-        None => Failure::usage(message),
+    let may_use_tailscale =
+        config.hosts.values().any(|host| host.address.ip().is_none_or(is_tailscale));
+    if may_use_tailscale && let Some(outage) = outage_of(&tailscale::try_query_blocking(false)) {
+        return Failure::usage(format!("{message}. {}", tailscale::outage_advice(outage)));
     }
+    Failure::usage(message)
 }
 
 fn outage_of(tailscale: &Result<tailscale::Tailscale, QueryError>) -> Option<Outage> {
@@ -102,34 +98,8 @@ async fn check(
     env: &Env,
     binding: Result<BindAddrs, BindAddrUnavailable>,
 ) -> Result<(), Failure> {
+    let Listener { prober, ip, mut bind_errors } = listen(options, &config, me, binding)?;
     let (udp_port, tcp_port) = check_ports(options.port, &config, me);
-    let own_ip = config.hosts.get(&me).and_then(|host| host.address.ip());
-    let mut bind_errors = Vec::new();
-    let configured = binding.unwrap_or_else(|error| {
-        bind_errors.push(error.to_string());
-        BindAddrs::default()
-    });
-    let own_ip = own_ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let ip = ports::address_to_bind(own_ip, configured.gossip);
-    let socket = match ports::bind_udp(ip, udp_port) {
-        Ok(socket) => socket,
-        Err(error) if options.listen => return Err(cannot_listen(&error)),
-        Err(error) => {
-            bind_errors.push(error.to_string());
-            ports::bind_udp(ip, 0).map_err(|error| cannot_listen(&error))?
-        }
-    };
-    let prober = Arc::new(Prober::new(socket, me)?);
-    let serving = Arc::clone(&prober);
-    tokio::spawn(async move { serving.serve().await });
-    match ports::bind_tcp(ip, tcp_port) {
-        Ok(listener) => {
-            let listener = TcpListener::from_std(listener)?;
-            tokio::spawn(socket::serve_http(listener, Arc::clone(&prober), Arc::clone(&config)));
-        }
-        Err(error) if options.listen => return Err(cannot_listen(&error)),
-        Err(error) => bind_errors.push(error.to_string()),
-    }
     if options.listen {
         let message = format!(
             "{me} is listening for checks on UDP {udp_port} and TCP {tcp_port}; press Ctrl-C to stop\n"
@@ -137,10 +107,12 @@ async fn check(
         print(&message)?;
         return Ok(tokio::signal::ctrl_c().await?);
     }
-    let voters = config.voters_hash();
+
+    let voters_hash = config.voters_hash();
     let config = with_current_voters(config, me, ip, env).await;
     let others = config.voters.iter().filter(|id| **id != me);
     let targets: Vec<Target> = others.map(|&id| target(options.port, &config, me, id)).collect();
+
     let progress = Progress::start(format!("probing {} voters", targets.len()));
     let directory = config::data_dir(None, config.data_dir.as_deref(), me, env).unwrap_or_default();
     let disk = tokio::task::spawn_blocking(move || disk::measure(&directory));
@@ -153,19 +125,10 @@ async fn check(
     // The probes have given Tailscale a few seconds to find direct paths.
     let tailscale =
         if tailscale_before.is_ok() { tailscale::try_query(true).await } else { tailscale_before };
-    let (outage, tailscale) = (outage_of(&tailscale), tailscale.ok());
     let members = query_local(&config, me, ip, "/members").await;
-    let lists = config.address_lists();
-    for finding in &mut findings {
-        // If one address of a list is silent, the node may be hearing the voter at another.
-        let has_list = lists.keys().any(|id| id.as_str() == finding.id);
-        if !has_list || finding.responder != Responder::Unresponsive {
-            finding.inbound = finding.inbound.or_else(|| is_reachable(&members, &finding.id));
-        }
-        finding.moved_to = actual_address(&members, finding);
-    }
+    add_local_view(&mut findings, &members, &config);
     drop(progress);
-    let disk = disk.map_err(io::Error::from).flatten();
+
     // If the local node holds the ports, it responds to other checks, so that is not a problem.
     if members.is_object() {
         bind_errors.clear();
@@ -174,12 +137,77 @@ async fn check(
         node: me.to_string(),
         port: udp_port,
         bind_errors,
-        disk,
-        tailscale,
-        outage,
-        voters_hash: voters,
+        disk: disk.map_err(io::Error::from).flatten(),
+        outage: outage_of(&tailscale),
+        tailscale: tailscale.ok(),
+        voters_hash,
     };
     print_report(options, &Report { config: &config, local, findings })
+}
+
+/// This machine's end of a check.
+struct Listener {
+    prober: Arc<Prober>,
+    /// The bound address, or `None` for all addresses.
+    ip: Option<IpAddr>,
+    /// The errors that keep other checks from probing this one.
+    bind_errors: Vec<String>,
+}
+
+/// Binds the check's ports, and spawns the tasks that respond to other checks.
+fn listen(
+    options: &Options,
+    config: &Arc<Config>,
+    me: NodeId,
+    binding: Result<BindAddrs, BindAddrUnavailable>,
+) -> Result<Listener, Failure> {
+    let mut bind_errors = Vec::new();
+    let configured = match binding {
+        Ok(configured) => configured,
+        Err(error) => {
+            bind_errors.push(error.to_string());
+            BindAddrs::default()
+        }
+    };
+    let own_ip = config.hosts.get(&me).and_then(|host| host.address.ip());
+    let ip =
+        ports::address_to_bind(own_ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), configured.gossip);
+    let (udp_port, tcp_port) = check_ports(options.port, config, me);
+
+    let socket = match ports::bind_udp(ip, udp_port) {
+        Ok(socket) => socket,
+        Err(error) if options.listen => return Err(cannot_listen(&error)),
+        Err(error) => {
+            bind_errors.push(error.to_string());
+            ports::bind_udp(ip, 0).map_err(|error| cannot_listen(&error))?
+        }
+    };
+    let prober = Arc::new(Prober::new(socket, me)?);
+    let serving = Arc::clone(&prober);
+    tokio::spawn(async move { serving.serve().await });
+
+    match ports::bind_tcp(ip, tcp_port) {
+        Ok(listener) => {
+            let listener = TcpListener::from_std(listener)?;
+            tokio::spawn(socket::serve_http(listener, Arc::clone(&prober), Arc::clone(config)));
+        }
+        Err(error) if options.listen => return Err(cannot_listen(&error)),
+        Err(error) => bind_errors.push(error.to_string()),
+    }
+    Ok(Listener { prober, ip, bind_errors })
+}
+
+/// Completes the findings with what the local node reports at `/members`.
+fn add_local_view(findings: &mut [VoterResult], members: &Value, config: &Config) {
+    let lists = config.address_lists();
+    for finding in findings {
+        // If one address of a list is silent, the node may be hearing the voter at another.
+        let has_list = lists.keys().any(|id| id.as_str() == finding.id);
+        if !has_list || finding.responder != Responder::Unresponsive {
+            finding.inbound = finding.inbound.or_else(|| is_reachable(members, &finding.id));
+        }
+        finding.moved_to = actual_address(members, finding);
+    }
 }
 
 fn print_report(options: &Options, report: &Report<'_>) -> Result<(), Failure> {
@@ -190,6 +218,7 @@ fn print_report(options: &Options, report: &Report<'_>) -> Result<(), Failure> {
         report.render(&mut text, options.color.painter())?;
     }
     print(&text)?;
+
     let problem_count = report.advice().len();
     if problem_count == 0 {
         return Ok(());
@@ -208,17 +237,22 @@ fn cannot_listen(error: &BindError) -> Failure {
 /// Returns the UDP and TCP ports of the check on a node: `port` if given, or else the node's own
 /// ports.
 fn check_ports(port: Option<u16>, config: &Config, me: NodeId) -> (u16, u16) {
-    let host = config.hosts.get(&me);
-    let configured = host.map_or((DEFAULT_PORT, DEFAULT_PORT), |host| (host.port, host.http_port));
-    port.map_or(configured, |port| (port, port))
+    match (port, config.hosts.get(&me)) {
+        (Some(port), _) => (port, port),
+        (None, Some(host)) => (host.port, host.http_port),
+        (None, None) => (DEFAULT_PORT, DEFAULT_PORT),
+    }
 }
 
 fn target(port: Option<u16>, config: &Config, me: NodeId, id: NodeId) -> Target {
     let host = config.hosts.get(&id);
     let (gossip, http) = check_ports(None, config, id);
     let (udp, tcp) = check_ports(port, config, id);
-    let address = host.map(|host| host.address.clone());
-    let address = address.unwrap_or_else(|| Address::Name(id.to_string()));
+    let address = match host {
+        Some(host) => host.address.clone(),
+        None => Address::Name(id.to_string()),
+    };
+
     // The other addresses may be open only to the hosts that have a list.
     let mut fallbacks = Vec::new();
     if config.address_lists().contains_key(&me)
@@ -238,11 +272,9 @@ async fn with_current_voters(
     env: &Env,
 ) -> Arc<Config> {
     let response = query_local(&config, me, ip, "/voters").await;
-    let parse =
-        |voter: VoterEntry| Some((voter.node_id.parse().ok()?, voter.address.parse().ok()?));
     let current: Vec<(NodeId, SocketAddr)> =
         match serde_json::from_value::<VotersResponse>(response) {
-            Ok(voters) => voters.voters.into_iter().filter_map(parse).collect(),
+            Ok(voters) => voters.voters.iter().filter_map(parse_voter).collect(),
             // A file that names the voters may have been edited in order to test other addresses.
             Err(_) if config.election.voter_count == 0 => Vec::new(),
             Err(_) => {
@@ -253,23 +285,30 @@ async fn with_current_voters(
     if current.is_empty() {
         return config;
     }
+
     let mut updated = (*config).clone();
     updated.voters = current.iter().map(|(id, _)| *id).collect();
     for (id, addr) in current {
-        let new_host = || Host::with_address(Address::Ip(addr.ip()), &config.http);
-        let host = updated.hosts.entry(id).or_insert_with(new_host);
-        (host.address, host.port) = (Address::Ip(addr.ip()), addr.port());
+        let host = updated
+            .hosts
+            .entry(id)
+            .or_insert_with(|| Host::with_address(Address::Ip(addr.ip()), &config.http));
+        host.address = Address::Ip(addr.ip());
+        host.port = addr.port();
     }
     Arc::new(updated)
+}
+
+fn parse_voter(voter: &VoterEntry) -> Option<(NodeId, SocketAddr)> {
+    Some((voter.node_id.parse().ok()?, voter.address.parse().ok()?))
 }
 
 /// Fetches `path` from the node on this machine. Returns `Value::Null` if that node does not
 /// respond.
 async fn query_local(config: &Config, me: NodeId, ip: Option<IpAddr>, path: &str) -> Value {
     let (_, http) = check_ports(None, config, me);
-    let addr =
-        ip.map_or_else(|| format!("127.0.0.1:{http}"), |ip| SocketAddr::new(ip, http).to_string());
-    let Ok(url) = NodeUrl::parse(&addr) else { return Value::Null };
+    let addr = SocketAddr::new(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), http);
+    let Ok(url) = NodeUrl::parse(&addr.to_string()) else { return Value::Null };
     let response = get_json(LOCAL_TIMEOUT, &url, path).await.unwrap_or_default();
     if response["node_id"] == me.as_str() { response } else { Value::Null }
 }
@@ -277,22 +316,35 @@ async fn query_local(config: &Config, me: NodeId, ip: Option<IpAddr>, path: &str
 /// Returns the address at which the local node reaches the voter, if the voter did not respond at
 /// its configured address.
 fn actual_address(members: &Value, finding: &VoterResult) -> Option<String> {
-    let entries = members["members"].as_array()?;
-    let member = entries.iter().find(|member| member["node_id"] == finding.id.as_str())?;
-    let (addr, probed) = (member["address"].as_str()?, finding.address?);
-    let is_alive_elsewhere = member["state"] == "alive"
-        && !matches!(finding.responder, Responder::Check | Responder::Node | Responder::Untested);
-    (is_alive_elsewhere && addr != probed.to_string()).then(|| addr.to_owned())
+    if matches!(finding.responder, Responder::Check | Responder::Node | Responder::Untested) {
+        return None;
+    }
+
+    let member = find_member(members, &finding.id)?;
+    let addr = member["address"].as_str()?;
+    let probed = finding.address?;
+    if member_state(member)? != MemberState::Alive || addr == probed.to_string() {
+        return None;
+    }
+    Some(addr.to_owned())
 }
 
 /// Returns whether the local node receives datagrams directly from member `id`, if that is known.
 fn is_reachable(members: &Value, id: &str) -> Option<bool> {
-    let member = members["members"].as_array()?.iter().find(|member| member["node_id"] == id)?;
+    let member = find_member(members, id)?;
     let answered = member["probes"]["answered"].as_u64()?;
     let is_recent = member["last_seen_seconds"].as_f64().is_some_and(|ago| ago < RECENT_SECONDS);
-    match member["state"].as_str()? {
-        "alive" if answered > 0 => Some(is_recent),
-        "suspect" | "dead" => Some(false),
+    match member_state(member)? {
+        MemberState::Alive if answered > 0 => Some(is_recent),
+        MemberState::Suspect | MemberState::Dead => Some(false),
         _ => None,
     }
+}
+
+fn find_member<'a>(members: &'a Value, id: &str) -> Option<&'a Value> {
+    members["members"].as_array()?.iter().find(|member| member["node_id"] == id)
+}
+
+fn member_state(member: &Value) -> Option<MemberState> {
+    MemberState::from_name(member["state"].as_str()?)
 }

@@ -72,11 +72,13 @@ pub(super) struct Target {
 impl Target {
     /// Returns whether the voter is on a tailnet that this machine reaches only through a proxy.
     pub(super) fn needs_proxy(&self, tailscale: &Tailscale) -> bool {
-        tailscale.is_userspace()
-            && match &self.address {
-                Address::Ip(ip) => is_tailscale(*ip),
-                Address::Name(name) => !tailscale.look_up(name).is_empty(),
-            }
+        if !tailscale.is_userspace() {
+            return false;
+        }
+        match &self.address {
+            Address::Ip(ip) => is_tailscale(*ip),
+            Address::Name(name) => !tailscale.look_up(name).is_empty(),
+        }
     }
 
     /// Returns the finding for a voter that is not probed because it needs a proxy.
@@ -169,6 +171,7 @@ pub(super) async fn probe_voter(
     if addresses.is_empty() {
         return template;
     }
+
     let start = Instant::now();
     let mut candidates = loop {
         let candidates = identify_all(&addresses, target.tcp, &template).await;
@@ -182,33 +185,11 @@ pub(super) async fn probe_voter(
         template.port = target.http;
         candidates = identify_all(&addresses, target.http, &template).await;
     }
-    // Prefer addresses where this voter responds, then addresses where any check or node does.
-    let is_this_voter = |candidate: &Candidate| {
-        candidate.url.is_some() && candidate.finding.reported_name.as_ref() == Some(&template.id)
-    };
-    let has_responder = |candidate: &Candidate| candidate.url.is_some();
-    for is_preferred in [&is_this_voter as &dyn Fn(&Candidate) -> bool, &has_responder] {
-        if candidates.iter().any(is_preferred) {
-            let (preferred, unresponsive): (Vec<_>, Vec<_>) =
-                candidates.into_iter().partition(is_preferred);
-            candidates = preferred;
-            template.unresponsive_addresses =
-                unresponsive.iter().map(|candidate| candidate.ip).collect();
-            break;
-        }
-    }
-    let mut best: Option<VoterResult> = None;
-    for candidate in candidates {
-        let finding = probe_address(candidate, target, prober).await;
-        let udp_works = finding.arrived.unwrap_or(finding.echoed) > 0;
-        if udp_works || best.is_none() {
-            best = Some(finding);
-        }
-        if udp_works {
-            break;
-        }
-    }
+
+    template.unresponsive_addresses = retain_preferred(&mut candidates, &template.id);
+    let best = probe_best(candidates, target, prober).await;
     let mut finding = best.unwrap_or_else(|| template.clone());
+
     // One at a time, because a node has one counter for the probes of all its addresses.
     for candidate in identify_all(&target.fallbacks, template.port, &template).await {
         let ip = candidate.ip;
@@ -216,12 +197,44 @@ pub(super) async fn probe_voter(
             finding.failed_fallbacks.push(ip);
         }
     }
+
     finding.unresponsive_addresses = template.unresponsive_addresses;
-    finding.inbound = match finding.inbound {
-        None if prober.log().has_received_from(target.id) => Some(true),
-        inbound => inbound,
-    };
+    if finding.inbound.is_none() && prober.log().has_received_from(target.id) {
+        finding.inbound = Some(true);
+    }
     finding
+}
+
+/// Keeps the addresses where voter `id` responds, or else those where any check or node does, or
+/// else all of them. Returns the others.
+fn retain_preferred(candidates: &mut Vec<Candidate>, id: &str) -> Vec<IpAddr> {
+    let rejected: Vec<Candidate> = if candidates.iter().any(|candidate| candidate.responds_as(id)) {
+        candidates.extract_if(.., |candidate| !candidate.responds_as(id)).collect()
+    } else if candidates.iter().any(|candidate| candidate.url.is_some()) {
+        candidates.extract_if(.., |candidate| candidate.url.is_none()).collect()
+    } else {
+        Vec::new()
+    };
+    rejected.iter().map(|candidate| candidate.ip).collect()
+}
+
+/// Probes the addresses in turn until UDP works at one. If none does, returns the first result.
+async fn probe_best(
+    candidates: Vec<Candidate>,
+    target: &Target,
+    prober: &Prober,
+) -> Option<VoterResult> {
+    let mut first = None;
+    for candidate in candidates {
+        let finding = probe_address(candidate, target, prober).await;
+        if finding.arrived.unwrap_or(finding.echoed) > 0 {
+            return Some(finding);
+        }
+        if first.is_none() {
+            first = Some(finding);
+        }
+    }
+    first
 }
 
 /// Returns whether TCP or UDP is known to fail at an address.
@@ -241,16 +254,23 @@ struct Candidate {
     finding: VoterResult,
 }
 
+impl Candidate {
+    fn responds_as(&self, id: &str) -> bool {
+        self.url.is_some() && self.finding.reported_name.as_deref() == Some(id)
+    }
+}
+
 /// Identifies the responder at each address concurrently, preserving the order of `addresses`.
 async fn identify_all(addresses: &[IpAddr], port: u16, template: &VoterResult) -> Vec<Candidate> {
-    let spawn = |&ip| {
+    let mut tasks = Vec::new();
+    for &ip in addresses {
         let mut finding = template.clone();
-        tokio::spawn(async move {
+        tasks.push(tokio::spawn(async move {
             let url = identify(ip, port, &mut finding).await;
             Candidate { ip, url, finding }
-        })
-    };
-    join_all(addresses.iter().map(spawn).collect()).await
+        }));
+    }
+    join_all(tasks).await
 }
 
 /// Awaits all tasks and returns their results in order.
@@ -267,6 +287,7 @@ async fn probe_address(candidate: Candidate, target: &Target, prober: &Prober) -
     let Candidate { ip, url, mut finding } = candidate;
     finding.address = Some(SocketAddr::new(ip, target.udp));
     let Ok(nonce) = random_u64() else { return finding };
+
     match (&finding.responder, url) {
         (Responder::Node, Some(url)) => {
             finding.address = Some(SocketAddr::new(ip, target.gossip));
@@ -289,6 +310,7 @@ async fn resolve(target: &Target, prober: &Prober, resolver: &SystemResolver) ->
         Address::Ip(ip) => return vec![*ip],
         Address::Name(name) => name,
     };
+
     let resolved = resolver.look_up(name, target.udp).await.unwrap_or_default();
     let mut usable = Vec::new();
     for ip in resolved.into_iter().map(|resolved| resolved.ip().to_canonical()) {
@@ -325,7 +347,8 @@ async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<No
             }
             // The short error for `/check` has arrived, but the long status has not.
             Err(HttpError::Timeout(_)) if resembles_node && is_black_hole(&url, path).await => {
-                (finding.responder, finding.loses_large_packets) = (responder, true);
+                finding.responder = responder;
+                finding.loses_large_packets = true;
                 return None;
             }
             Err(HttpError::Connect(_) | HttpError::Timeout(_)) => {
@@ -337,19 +360,20 @@ async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<No
                 return None;
             }
         };
+
         let response: Value = serde_json::from_slice(&response).unwrap_or(Value::Null);
         if response[marker_field].is_null() {
             let description = "another program is listening, possibly the legacy process";
             finding.responder = Responder::Other(String::from(description));
             continue;
         }
-        let text = |key: &str| response[key].as_str().map(ToOwned::to_owned);
+
         finding.loses_large_packets =
             responder == Responder::Check && is_black_hole(&url, PADDING_PATH).await;
         finding.responder = responder;
-        finding.reported_name = text("node_id");
-        finding.cluster = text("cluster");
-        finding.voters_hash = text("voter_config_hash");
+        finding.reported_name = response["node_id"].as_str().map(str::to_owned);
+        finding.cluster = response["cluster"].as_str().map(str::to_owned);
+        finding.voters_hash = response["voter_config_hash"].as_str().map(str::to_owned);
         return Some(url);
     }
     None
@@ -371,6 +395,7 @@ async fn probe_check(
 ) {
     let Some(to) = finding.address else { return };
     let clock = read_clock(url, CHECK_CLOCK).await;
+
     let mut lengths = vec![MIN_LEN; usize::from(SHORT_PROBES)];
     for length in LENGTHS {
         lengths.extend([length; PROBES_PER_LENGTH as usize]);
@@ -380,13 +405,16 @@ async fn probe_check(
         sleep(PROBE_INTERVAL).await;
     }
     sleep(REPLY_TIMEOUT).await;
+
     let round_trips = prober.log().round_trips(nonce);
-    let is_short = |sequence: &u16| *sequence < SHORT_PROBES;
     finding.sent = SHORT_PROBES;
-    finding.echoed = count(round_trips.keys().filter(|sequence| is_short(sequence)).count());
+    finding.echoed = count(round_trips.range(..SHORT_PROBES).count());
     finding.round_trip = round_trips.values().min().copied();
-    let length_of = |sequence: &u16| lengths.get(usize::from(*sequence)).copied();
-    finding.longest_probe = round_trips.keys().filter_map(length_of).max();
+    finding.longest_probe = round_trips
+        .keys()
+        .filter_map(|&sequence| lengths.get(usize::from(sequence)).copied())
+        .max();
+
     if let Some(url) = url
         && let Some(response) = get_json(HTTP_TIMEOUT, url, "/check").await
     {
@@ -397,6 +425,7 @@ async fn probe_check(
     } else if finding.echoed > 0 {
         finding.arrived = Some(finding.echoed);
     }
+
     if finding.echoed > 0 {
         finding.inbound = Some(true);
     } else if finding.arrived.is_some_and(|arrived| arrived > 0) {
@@ -410,6 +439,7 @@ async fn probe_node(url: &NodeUrl, prober: &Prober, nonce: u64, finding: &mut Vo
     let Some(to) = finding.address else { return };
     let clock = read_clock(Some(url), NODE_CLOCK).await;
     finding.round_trip = measure_round_trip(url).await;
+
     let mut rejected = rejected_datagrams(url).await;
     finding.sent = SHORT_PROBES;
     let mut sequence = 0;
@@ -423,10 +453,12 @@ async fn probe_node(url: &NodeUrl, prober: &Prober, nonce: u64, finding: &mut Vo
             sleep(PROBE_INTERVAL).await;
         }
         sleep(REPLY_TIMEOUT / 2).await;
-        let after = rejected_datagrams(url).await;
-        let delta = after.zip(rejected).map(|(after, before)| after.saturating_sub(before));
-        rejected = after.or(rejected);
-        let Some(delta) = delta else { return };
+
+        let Some(after) = rejected_datagrams(url).await else { return };
+        let Some(before) = rejected else { return };
+        let delta = after.saturating_sub(before);
+        rejected = Some(after);
+
         if length == MIN_LEN {
             finding.arrived = Some(count(usize::try_from(delta).unwrap_or(0)).min(SHORT_PROBES));
         }
@@ -434,6 +466,7 @@ async fn probe_node(url: &NodeUrl, prober: &Prober, nonce: u64, finding: &mut Vo
             finding.longest_probe = Some(length);
         }
     }
+
     finding.clock_drift = measure_drift(clock, Some(url), NODE_CLOCK).await;
 }
 
@@ -450,10 +483,12 @@ async fn measure_round_trip(url: &NodeUrl) -> Option<Duration> {
 async fn rejected_datagrams(url: &NodeUrl) -> Option<u64> {
     let (_, body) = get_with_timeout(HTTP_TIMEOUT, url, "/metrics").await.ok()?;
     let text = String::from_utf8_lossy(&body);
-    let lines =
-        text.lines().filter(|line| line.starts_with("ringrift_p2p_datagrams_rejected_total"));
-    let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-    Some(values.sum::<f64>() as u64)
+    let total: f64 = text
+        .lines()
+        .filter(|line| line.starts_with("ringrift_p2p_datagrams_rejected_total"))
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum();
+    Some(total as u64)
 }
 
 /// The HTTP path and the JSON field that expose a remote clock, in seconds.
@@ -504,10 +539,12 @@ fn rate(before: ClockReading, after: ClockReading) -> Option<(f64, f64)> {
     let local = after.at.checked_duration_since(before.at)?.as_secs_f64();
     let remote = after.remote_seconds - before.remote_seconds;
     // If the remote clock went backwards, the process has restarted.
-    (local > 0.0 && remote > 0.0).then(|| {
-        let error = (before.rtt + after.rtt).as_secs_f64() / 2.0 / local;
-        (remote / local - 1.0, error)
-    })
+    if local <= 0.0 || remote <= 0.0 {
+        return None;
+    }
+
+    let error = (before.rtt + after.rtt).as_secs_f64() / 2.0 / local;
+    Some((remote / local - 1.0, error))
 }
 
 fn count(number: usize) -> u16 {
@@ -521,11 +558,15 @@ pub(super) async fn probe_all(
     wait: Duration,
 ) -> Vec<VoterResult> {
     let resolver = SystemResolver::default();
-    let spawn = |target: Target| {
-        let (prober, resolver) = (Arc::clone(prober), resolver.clone());
-        tokio::spawn(async move { probe_voter(&target, &prober, wait, &resolver).await })
-    };
-    join_all(targets.into_iter().map(spawn).collect()).await
+    let mut tasks = Vec::new();
+    for target in targets {
+        let prober = Arc::clone(prober);
+        let resolver = resolver.clone();
+        tasks.push(tokio::spawn(
+            async move { probe_voter(&target, &prober, wait, &resolver).await },
+        ));
+    }
+    join_all(tasks).await
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Presents the results of a network check as a table, as JSON, and as advice.
 
 use core::fmt::{self, Write as _};
+use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::MAX_DATAGRAM;
 use serde_json::{Value, json};
@@ -63,16 +64,48 @@ impl VoterResult {
         let delivered = if self.echoed > 0 { self.echoed } else { self.arrived.unwrap_or(0) };
         100 - 100 * delivered.min(self.sent.max(1)) / self.sent.max(1)
     }
+
+    /// Reports the voter's other addresses that fail, although `address` works.
+    fn address_advice(&self, address: SocketAddr, advice: &mut Vec<String>) {
+        let port = self.port;
+        if self.has_tcp() {
+            for ip in &self.failed_fallbacks {
+                advice.push(format!(
+                    "responds at {}, but not at {ip}, which is also in its address list: allow TCP \
+                     and UDP {port} there, and do not set `bind`",
+                    address.ip()
+                ));
+            }
+        }
+
+        if !self.unresponsive_addresses.is_empty() {
+            let addresses: Vec<String> =
+                self.unresponsive_addresses.iter().map(ToString::to_string).collect();
+            advice.push(format!(
+                "responds at {}, but not at {}, to which its name also resolves: allow TCP and \
+                 UDP {port} there, or remove that address from DNS; nodes try each address in turn",
+                address.ip(),
+                addresses.join(", ")
+            ));
+        }
+    }
 }
 
 impl Report<'_> {
     /// Returns one sentence for each problem, with its remedy: first for each voter, then for this
     /// machine.
     pub(super) fn advice(&self) -> Vec<String> {
-        // Advice about ports and firewalls would mislead while Tailscale is down.
-        let unexplained = self.findings.iter().filter(|finding| !self.is_in_outage(finding));
-        let mut advice: Vec<String> =
-            unexplained.flat_map(|finding| self.voter_advice(finding)).collect();
+        let mut advice = Vec::new();
+        for finding in &self.findings {
+            // Advice about ports and firewalls would mislead while Tailscale is down.
+            if self.is_in_outage(finding) {
+                continue;
+            }
+            for text in self.voter_advice(finding) {
+                advice.push(format!("{}: {text}", finding.id));
+            }
+        }
+
         advice.extend(self.local_advice());
         advice
     }
@@ -87,119 +120,117 @@ impl Report<'_> {
 
     /// Returns the reachable voters whose traffic Tailscale sends through a DERP relay.
     fn relayed(&self) -> Vec<&str> {
-        let is_relayed = |finding: &&VoterResult| {
-            let path = self.local.tailscale.as_ref().zip(finding.address);
-            (finding.has_tcp() || finding.inbound == Some(true))
-                && path.is_some_and(|(tailscale, address)| tailscale.is_relayed(address.ip()))
-        };
-        self.findings.iter().filter(is_relayed).map(|finding| finding.id.as_str()).collect()
+        let Some(tailscale) = &self.local.tailscale else { return Vec::new() };
+        self.findings
+            .iter()
+            .filter(|finding| finding.has_tcp() || finding.inbound == Some(true))
+            .filter(|finding| finding.address.is_some_and(|addr| tailscale.is_relayed(addr.ip())))
+            .map(|finding| finding.id.as_str())
+            .collect()
     }
 
     fn voter_advice(&self, finding: &VoterResult) -> Vec<String> {
-        let VoterResult { id, port, .. } = finding;
         if finding.responder == Responder::Untested {
-            let advice = format!(
-                "{id}: Tailscale runs in userspace mode here, so only a running node can test the \
-                 connection, and no local node reaches this voter: start tailscaled with \
-                 --socks5-server=localhost:1055, and the node with --proxy socks5://localhost:1055"
-            );
-            return (finding.inbound != Some(true)).then_some(advice).into_iter().collect();
+            if finding.inbound == Some(true) {
+                return Vec::new();
+            }
+            let text = "Tailscale runs in userspace mode here, so only a running node can test the \
+                connection, and no local node reaches this voter: start tailscaled with \
+                --socks5-server=localhost:1055, and the node with --proxy socks5://localhost:1055";
+            return vec![text.to_owned()];
         }
+
         let Some(address) = finding.address else {
-            return vec![format!(
-                "{id}: its name does not resolve to a usable address: configure an IP address, \
-                 or add the name to DNS"
-            )];
+            let text = "its name does not resolve to a usable address: configure an IP address, \
+                or add the name to DNS";
+            return vec![text.to_owned()];
         };
         if let Some(actual) = &finding.moved_to {
             return vec![format!(
-                "{id}: configured at {}, but responds at {}: correct its address under `hosts` on \
+                "configured at {}, but responds at {}: correct its address under `hosts` on \
                  every machine",
                 address.ip(),
                 sanitize(actual.as_str())
             )];
         }
+
         let mut advice = Vec::new();
-        let mut add = |text: String| advice.push(format!("{id}: {text}"));
-        if finding.has_tcp() {
-            for ip in &finding.failed_fallbacks {
-                add(format!(
-                    "responds at {}, but not at {ip}, which is also in its address list: allow TCP \
-                     and UDP {port} there, and do not set `bind`",
-                    address.ip()
-                ));
-            }
-        }
-        if !finding.unresponsive_addresses.is_empty() {
-            let addresses: Vec<String> =
-                finding.unresponsive_addresses.iter().map(ToString::to_string).collect();
-            add(format!(
-                "responds at {}, but not at {}, to which its name also resolves: allow TCP and \
-                 UDP {port} there, or remove that address from DNS; nodes try each address in turn",
-                address.ip(),
-                addresses.join(", ")
-            ));
-        }
+        finding.address_advice(address, &mut advice);
+        self.tcp_advice(finding, address, &mut advice);
+        self.udp_advice(finding, &mut advice);
+        self.settings_advice(finding, &mut advice);
+        advice
+    }
+
+    fn tcp_advice(&self, finding: &VoterResult, address: SocketAddr, advice: &mut Vec<String>) {
+        let port = finding.port;
         let remedy = format!(
             "run `ringrift-p2p check --net --listen --port {}` there, and check again",
             self.local.port
         );
+
         match &finding.responder {
             Responder::Check | Responder::Node | Responder::Untested => {}
             Responder::Restricted => {
-                add(format!(
+                advice.push(format!(
                     "cannot test its node, which restricts read access: {}",
                     read_advice()
                 ));
             }
             Responder::Other(detail) => {
-                add(format!("no check or node responds on TCP {port}: {detail}; {remedy}"));
+                advice.push(format!("no check or node responds on TCP {port}: {detail}; {remedy}"));
             }
             Responder::Closed if finding.echoed == 0 => {
-                add(format!("nothing is listening on TCP {port}; {remedy}"));
+                advice.push(format!("nothing is listening on TCP {port}; {remedy}"));
             }
             Responder::Unresponsive if finding.echoed == 0 && finding.inbound == Some(true) => {
-                add(format!(
+                advice.push(format!(
                     "inbound datagrams arrive, but outbound traffic appears to be blocked: allow \
                      TCP and UDP {port} inbound there and outbound here"
                 ));
             }
-            Responder::Unresponsive if finding.echoed == 0 => add(format!(
+            Responder::Unresponsive if finding.echoed == 0 => advice.push(format!(
                 "no response from {address} over TCP or UDP: make sure that the host is up and \
                  that TCP and UDP {port} are open, then {remedy}"
             )),
-            Responder::Closed | Responder::Unresponsive => add(format!(
+            Responder::Closed | Responder::Unresponsive => advice.push(format!(
                 "UDP works, but TCP {port} is blocked: open it for curl, Prometheus and scripts"
             )),
         }
+
         if finding.loses_large_packets {
-            add(format!(
+            advice.push(format!(
                 "short responses arrive on TCP {port}, but long ones time out, so large packets are \
                  being lost (an MTU black hole): lower the MTU of the network interface on both \
                  machines, or run `sudo sysctl net.ipv4.tcp_mtu_probing=1` on both"
             ));
         }
+    }
+
+    fn udp_advice(&self, finding: &VoterResult, advice: &mut Vec<String>) {
         if !finding.has_tcp()
             && let Some(text) = self.udp_problem(finding)
         {
-            add(text);
+            advice.push(text);
         }
-        if finding.outbound() == Some(true) {
-            let loss = finding.loss();
-            if loss > 10 && finding.inbound != Some(false) {
-                add(format!(
-                    "{loss} % of {SHORT_PROBES} datagrams were lost: check the network path"
-                ));
-            }
-            if let Some(longest) = finding.longest_probe.filter(|&longest| longest < MAX_DATAGRAM) {
-                add(format!(
-                    "only datagrams of up to {longest} bytes get through, but {MAX_DATAGRAM} are \
-                     needed: raise the path MTU to 1280"
-                ));
-            }
+        if finding.outbound() != Some(true) {
+            return;
         }
-        self.settings_advice(finding, &mut add);
-        advice
+
+        let loss = finding.loss();
+        if loss > 10 && finding.inbound != Some(false) {
+            advice.push(format!(
+                "{loss} % of {SHORT_PROBES} datagrams were lost: check the network path"
+            ));
+        }
+        if let Some(longest) = finding.longest_probe
+            && longest < MAX_DATAGRAM
+        {
+            advice.push(format!(
+                "only datagrams of up to {longest} bytes get through, but {MAX_DATAGRAM} are \
+                 needed: raise the path MTU to 1280"
+            ));
+        }
     }
 
     /// Describes the direction in which UDP to or from a voter is blocked, if any.
@@ -225,50 +256,60 @@ impl Report<'_> {
     /// Returns notes on voters that are reachable over TCP only. That works, but UDP would be
     /// better.
     pub(super) fn remarks(&self) -> Vec<String> {
-        let tcp_voters = self.findings.iter().filter(|finding| finding.has_tcp());
-        let remark =
-            |finding: &VoterResult| Some(format!("{}: {}", finding.id, self.udp_problem(finding)?));
-        tcp_voters.filter_map(remark).collect()
+        let mut remarks = Vec::new();
+        for finding in &self.findings {
+            if finding.has_tcp()
+                && let Some(problem) = self.udp_problem(finding)
+            {
+                remarks.push(format!("{}: {problem}", finding.id));
+            }
+        }
+        remarks
     }
 
-    fn settings_advice(&self, finding: &VoterResult, add: &mut impl FnMut(String)) {
-        if let Some(reported_name) =
-            finding.reported_name.as_ref().filter(|reported_name| **reported_name != finding.id)
+    fn settings_advice(&self, finding: &VoterResult, advice: &mut Vec<String>) {
+        if let Some(reported_name) = &finding.reported_name
+            && *reported_name != finding.id
         {
-            add(format!(
+            advice.push(format!(
                 "{} responds at its address: correct the address under `hosts`",
                 sanitize(reported_name.as_str())
             ));
         }
+
         let cluster = &self.config.cluster;
-        if let Some(other) = finding.cluster.as_ref().filter(|other| *other != cluster) {
+        if let Some(other) = &finding.cluster
+            && other != cluster
+        {
             let other = sanitize(other.as_str());
-            add(format!(
+            advice.push(format!(
                 "belongs to cluster {other}, not {cluster}. {REBUILD_REMEDY}. Otherwise use the \
                  same file on both machines"
             ));
         }
+
         // Only compare with checks, because a running cluster may have changed its voters.
-        let is_check = matches!(finding.responder, Responder::Check);
-        if is_check
-            && finding.voters_hash.as_ref().is_some_and(|theirs| *theirs != self.local.voters_hash)
-        {
-            add("its file lists different voters: bootstrap needs the same file everywhere"
-                .to_owned());
+        if finding.responder == Responder::Check && self.lists_other_voters(finding) {
+            let text = "its file lists different voters: bootstrap needs the same file everywhere";
+            advice.push(text.to_owned());
         }
+
         let lease = self.config.max_lease();
-        if let Some(rtt) = finding.round_trip.filter(|rtt| *rtt > lease / 8) {
-            add(format!(
+        if let Some(rtt) = finding.round_trip
+            && rtt > lease / 8
+        {
+            advice.push(format!(
                 "a round-trip time of {} is too long for a lease of {lease:?}: raise \
                  election.lease",
                 millis(rtt)
             ));
         }
+
         let drift = f64::from(self.config.election.clock_drift_ppm) / 1e6;
-        if let Some((rate, error)) =
-            finding.clock_drift.filter(|(rate, error)| rate.abs() - error > drift)
+        if let Some((rate, error)) = finding.clock_drift
+            && rate.abs() - error > drift
         {
-            add(format!(
+            advice.push(format!(
                 "its clock drifts by {:.2} % (± {:.2}) from this machine's, which exceeds \
                  election.clock_drift: check its time synchronization before it votes",
                 rate * 100.0,
@@ -279,12 +320,13 @@ impl Report<'_> {
 
     fn local_advice(&self) -> Vec<String> {
         let mut advice: Vec<String> = Vec::new();
-        advice.extend(self.local.bind_errors.iter().map(|error| {
-            format!(
+        for error in &self.local.bind_errors {
+            advice.push(format!(
                 "{error}: other checks cannot probe this machine; use the same free --port \
                 everywhere"
-            )
-        }));
+            ));
+        }
+
         let lease = self.config.max_lease();
         match &self.local.disk {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => advice.push(format!(
@@ -301,32 +343,40 @@ impl Report<'_> {
             )),
             Ok(_) => {}
         }
-        advice.extend(self.local.tailscale.iter().flat_map(Tailscale::advice));
-        if self.local.tailscale.is_none()
+
+        if let Some(tailscale) = &self.local.tailscale {
+            advice.extend(tailscale.advice());
+        } else if let Some(outage) = self.local.outage
             && self.findings.iter().any(|voter| self.is_in_outage(voter))
         {
-            advice.extend(self.local.outage.map(outage_advice));
+            advice.push(outage_advice(outage));
         }
         advice
     }
 
     /// Writes the table of voters, the results for this machine, and the advice.
     pub(super) fn render(&self, out: &mut String, painter: Painter) -> fmt::Result {
+        self.render_table(out, painter)?;
+        out.push('\n');
+        self.render_local_host(out, painter)?;
+        self.render_notes(out)?;
+        self.render_verdict(out, painter)
+    }
+
+    fn render_table(&self, out: &mut String, painter: Painter) -> fmt::Result {
         let header =
             ["VOTER", "FOUND", "UDP OUT", "UDP IN", "RTT", "MAX SIZE", "TCP", "VOTERS", "DRIFT"];
         let rows = with_header(header, self.findings.iter().map(|finding| self.row(finding)));
-        // Use `columns` rather than `table`, which would move the last column to its own line,
+
+        // Use `table_lines` rather than `table`, which would move the last column to its own line,
         // without a heading.
-        let lines =
-            table_lines(&rows, painter, |column, row| match (column, row[column].as_str()) {
-                (2 | 3 | 6, OK) => Some(Style::Good),
-                (2 | 3, LOST) | (6, CLOSED | TIMEOUT | STALLS) => Some(Style::Bad),
-                (2 | 3, text) if text.ends_with('%') => Some(Style::Warn),
-                (7, DIFFER) => Some(Style::Bad),
-                _ => None,
-            });
-        lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
-        out.push('\n');
+        for line in table_lines(&rows, painter, cell_style) {
+            writeln!(out, "{line}")?;
+        }
+        Ok(())
+    }
+
+    fn render_local_host(&self, out: &mut String, painter: Painter) -> fmt::Result {
         match &self.local.disk {
             Ok(writes) => writeln!(
                 out,
@@ -338,6 +388,7 @@ impl Report<'_> {
                 writeln!(out, "disk       {}: {error}", painter.paint(Style::Bad, "not writable"))?;
             }
         }
+
         match &self.local.tailscale {
             Some(tailscale) => {
                 let addresses: Vec<String> =
@@ -352,6 +403,11 @@ impl Report<'_> {
             }
             None => writeln!(out, "tailscale  not installed, or not responding")?,
         }
+        Ok(())
+    }
+
+    /// Writes the findings that do not count as problems.
+    fn render_notes(&self, out: &mut String) -> fmt::Result {
         let relayed = self.relayed();
         if !relayed.is_empty() {
             let text = format!(
@@ -361,6 +417,7 @@ impl Report<'_> {
             );
             writeln!(out, "\n{}", wrap(&text, 0))?;
         }
+
         let untested_inbound = self.untested_inbound();
         if !untested_inbound.is_empty() {
             let text = format!(
@@ -370,6 +427,7 @@ impl Report<'_> {
             );
             writeln!(out, "\n{}", wrap(&text, 0))?;
         }
+
         let differing_files = self.differing_files();
         if !differing_files.is_empty() {
             let text = format!(
@@ -380,24 +438,34 @@ impl Report<'_> {
             );
             writeln!(out, "\n{}", wrap(&text, 0))?;
         }
+
         let remarks = self.remarks();
         if !remarks.is_empty() {
             writeln!(
                 out,
                 "\nNodes fall back to TCP on these links. UDP would be faster and cheaper:"
             )?;
-            remarks.iter().try_for_each(|text| writeln!(out, "  - {}", wrap(text, 4)))?;
+            for text in &remarks {
+                writeln!(out, "  - {}", wrap(text, 4))?;
+            }
         }
+        Ok(())
+    }
+
+    fn render_verdict(&self, out: &mut String, painter: Painter) -> fmt::Result {
         let advice = self.advice();
         if advice.is_empty() {
-            let is_complete = untested_inbound.is_empty() && differing_files.is_empty();
+            let is_complete =
+                self.untested_inbound().is_empty() && self.differing_files().is_empty();
             let verdict = if is_complete { "no problems found" } else { "no other problems found" };
             return writeln!(out, "\n{}", painter.paint(Style::Good, verdict));
         }
+
         writeln!(out, "\nproblems:")?;
-        advice.iter().try_for_each(|text| {
-            writeln!(out, "  {} {}", painter.paint(Style::Warn, "-"), wrap(text, 4))
-        })
+        for text in &advice {
+            writeln!(out, "  {} {}", painter.paint(Style::Warn, "-"), wrap(text, 4))?;
+        }
+        Ok(())
     }
 
     /// Returns the running nodes whose file lists different voters than the local file.
@@ -407,34 +475,31 @@ impl Report<'_> {
             // joined.
             return Vec::new();
         }
-        let differs = |finding: &&VoterResult| {
-            finding.voters_hash.as_ref().is_some_and(|theirs| *theirs != self.local.voters_hash)
-        };
-        let running =
-            self.findings.iter().filter(|finding| matches!(finding.responder, Responder::Node));
-        running.filter(differs).map(|finding| finding.id.as_str()).collect()
+
+        self.findings
+            .iter()
+            .filter(|finding| {
+                finding.responder == Responder::Node && self.lists_other_voters(finding)
+            })
+            .map(|finding| finding.id.as_str())
+            .collect()
+    }
+
+    fn lists_other_voters(&self, finding: &VoterResult) -> bool {
+        finding.voters_hash.as_ref().is_some_and(|theirs| *theirs != self.local.voters_hash)
     }
 
     /// Returns the responding voters for which inbound UDP could not be tested.
     fn untested_inbound(&self) -> Vec<&str> {
-        let responds = |finding: &&VoterResult| {
-            matches!(finding.responder, Responder::Check | Responder::Node)
-        };
-        let untested_inbound =
-            self.findings.iter().filter(responds).filter(|finding| finding.inbound.is_none());
-        untested_inbound
+        self.findings
+            .iter()
+            .filter(|finding| finding.has_tcp() && finding.inbound.is_none())
             .filter(|finding| finding.outbound() != Some(false))
             .map(|finding| finding.id.as_str())
             .collect()
     }
 
     fn row(&self, finding: &VoterResult) -> [String; 9] {
-        let cell = |is_delivered: Option<bool>, loss: u16| match is_delivered {
-            None => String::from("?"),
-            Some(false) => String::from(LOST),
-            Some(true) if loss > 10 => format!("loss {loss} %"),
-            Some(true) => String::from(OK),
-        };
         let (responder, tcp) = match finding.responder {
             Responder::Check => ("check", OK),
             Responder::Node | Responder::Restricted => ("node", OK),
@@ -444,20 +509,22 @@ impl Report<'_> {
             Responder::Untested if finding.inbound == Some(true) => ("node", "proxy"),
             Responder::Untested => ("?", "proxy"),
         };
+
         // A running node reports the current voters, whereas a check reports those in its file.
-        let same = finding.voters_hash.as_ref().map(|theirs| {
-            *theirs == self.local.voters_hash || *theirs == self.config.voters_hash()
-        });
-        let voters = same.map_or("-", |same| if same { "same" } else { DIFFER });
+        let voters = match &finding.voters_hash {
+            None => "-",
+            Some(theirs) if *theirs == self.local.voters_hash => "same",
+            Some(theirs) if *theirs == self.config.voters_hash() => "same",
+            Some(_) => DIFFER,
+        };
+
         let loss = finding.loss();
+        let inbound = if finding.responder == Responder::Untested { None } else { finding.inbound };
         [
             finding.id.clone(),
             String::from(responder),
-            cell(finding.outbound(), if finding.echoed == 0 { loss } else { 0 }),
-            cell(
-                finding.inbound.filter(|_| finding.responder != Responder::Untested),
-                if finding.echoed > 0 { loss } else { 0 },
-            ),
+            udp_cell(finding.outbound(), if finding.echoed == 0 { loss } else { 0 }),
+            udp_cell(inbound, if finding.echoed > 0 { loss } else { 0 }),
             or_dash(finding.round_trip.map(millis)),
             or_dash(finding.longest_probe),
             String::from(if finding.loses_large_packets { STALLS } else { tcp }),
@@ -468,34 +535,11 @@ impl Report<'_> {
 
     /// Returns the report as JSON.
     pub(super) fn to_json(&self) -> Value {
-        let voters = self.findings.iter().map(|finding| {
-            json!({
-                "node_id": finding.id,
-                "address": finding.address,
-                "silent_addresses": finding.unresponsive_addresses,
-                "answers": match &finding.responder {
-                    Responder::Check => "check", Responder::Node => "node", Responder::Other(_) => "other",
-                    Responder::Closed => "closed", Responder::Unresponsive => "silent", Responder::Untested => "untested",
-                    Responder::Restricted => "restricted",
-                },
-                "tcp_port": finding.port,
-                "loses_large_packets": finding.loses_large_packets,
-                "named": finding.reported_name,
-                "udp_sent": finding.sent,
-                "udp_arrived": finding.arrived,
-                "udp_answered": finding.echoed,
-                "udp_comes": finding.inbound,
-                "longest_bytes": finding.longest_probe,
-                "rtt_ms": finding.round_trip.map(|rtt| rtt.as_secs_f64() * 1e3),
-                "voter_config_hash": finding.voters_hash,
-                "clock_rate": finding.clock_drift.map(|(rate, _)| rate),
-                "clock_rate_error": finding.clock_drift.map(|(_, error)| error),
-            })
-        });
+        let voters: Vec<Value> = self.findings.iter().map(voter_json).collect();
         json!({
             "node_id": self.local.node,
             "port": self.local.port,
-            "voters": voters.collect::<Vec<_>>(),
+            "voters": voters,
             "fsync_ms": self.local.disk.as_ref().ok().map(|writes| writes.median.as_secs_f64() * 1e3),
             "fsync_longest_ms": self.local.disk.as_ref().ok().map(|writes| writes.longest.as_secs_f64() * 1e3),
             "tailscale": self.local.tailscale.as_ref().map(|tailscale| json!({
@@ -506,6 +550,56 @@ impl Report<'_> {
             "remarks": self.remarks(),
             "advice": self.advice(),
         })
+    }
+}
+
+fn voter_json(finding: &VoterResult) -> Value {
+    let answers = match &finding.responder {
+        Responder::Check => "check",
+        Responder::Node => "node",
+        Responder::Other(_) => "other",
+        Responder::Closed => "closed",
+        Responder::Unresponsive => "silent",
+        Responder::Untested => "untested",
+        Responder::Restricted => "restricted",
+    };
+
+    json!({
+        "node_id": finding.id,
+        "address": finding.address,
+        "silent_addresses": finding.unresponsive_addresses,
+        "answers": answers,
+        "tcp_port": finding.port,
+        "loses_large_packets": finding.loses_large_packets,
+        "named": finding.reported_name,
+        "udp_sent": finding.sent,
+        "udp_arrived": finding.arrived,
+        "udp_answered": finding.echoed,
+        "udp_comes": finding.inbound,
+        "longest_bytes": finding.longest_probe,
+        "rtt_ms": finding.round_trip.map(|rtt| rtt.as_secs_f64() * 1e3),
+        "voter_config_hash": finding.voters_hash,
+        "clock_rate": finding.clock_drift.map(|(rate, _)| rate),
+        "clock_rate_error": finding.clock_drift.map(|(_, error)| error),
+    })
+}
+
+fn udp_cell(is_delivered: Option<bool>, loss: u16) -> String {
+    match is_delivered {
+        None => String::from("?"),
+        Some(false) => String::from(LOST),
+        Some(true) if loss > 10 => format!("loss {loss} %"),
+        Some(true) => String::from(OK),
+    }
+}
+
+fn cell_style(column: usize, row: &[String; 9]) -> Option<Style> {
+    match (column, row[column].as_str()) {
+        (2 | 3 | 6, OK) => Some(Style::Good),
+        (2 | 3, LOST) | (6, CLOSED | TIMEOUT | STALLS) => Some(Style::Bad),
+        (2 | 3, text) if text.ends_with('%') => Some(Style::Warn),
+        (7, DIFFER) => Some(Style::Bad),
+        _ => None,
     }
 }
 

@@ -118,6 +118,7 @@ impl Prober {
             let Ok((length, from)) = self.socket.recv_from(&mut buffer).await else { continue };
             let bytes = buffer.get(..length).unwrap_or_default();
             let Some(datagram) = Datagram::decode(bytes) else { continue };
+
             self.record(&datagram);
             if !datagram.is_reply {
                 let reply = Datagram { is_reply: true, from: self.me, ..datagram };
@@ -132,6 +133,7 @@ impl Prober {
         if log.senders.len() < MAX_PEERS {
             log.senders.insert(datagram.from);
         }
+
         if datagram.is_reply {
             // Only replies to our own probes are recorded, which bounds the state. Duplicates are
             // ignored.
@@ -140,6 +142,7 @@ impl Prober {
             }
             return;
         }
+
         let is_known_nonce = log.received.contains_key(&datagram.nonce);
         if is_known_nonce || log.received.len() < MAX_PEERS {
             let sequences = log.received.entry(datagram.nonce).or_default();
@@ -159,6 +162,7 @@ impl Prober {
                 (format!("{nonce:016x}"), sequences.iter().copied().collect::<Value>())
             })
             .collect();
+
         json!({
             "check": 1,
             "node_id": self.me.as_str(),
@@ -183,22 +187,14 @@ pub(super) async fn serve_http(listener: TcpListener, prober: Arc<Prober>, confi
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else { continue };
-        let (prober, config) = (Arc::clone(&prober), Arc::clone(&config));
+
+        let prober = Arc::clone(&prober);
+        let config = Arc::clone(&config);
         let service = service_fn(move |request: Request<Incoming>| {
-            let (status, body) = match request.uri().path() {
-                "/check" => (StatusCode::OK, prober.report(&config)),
-                PADDING_PATH => (StatusCode::OK, json!({ "padding": " ".repeat(PADDING_BYTES) })),
-                _ => (
-                    StatusCode::NOT_FOUND,
-                    json!({ "error": "this is a network check, not a node", "error_code": "NOT_FOUND" }),
-                ),
-            };
-            async move {
-                let mut response = Response::new(Full::new(Bytes::from(format!("{body}\n"))));
-                *response.status_mut() = status;
-                Ok::<_, Infallible>(response)
-            }
+            let response = respond(request.uri().path(), &prober, &config);
+            async move { Ok::<_, Infallible>(response) }
         });
+
         tokio::spawn(async move {
             let served = http1::Builder::new()
                 .timer(TokioTimer::new())
@@ -209,6 +205,21 @@ pub(super) async fn serve_http(listener: TcpListener, prober: Arc<Prober>, confi
             drop(permit);
         });
     }
+}
+
+fn respond(path: &str, prober: &Prober, config: &Config) -> Response<Full<Bytes>> {
+    let (status, body) = match path {
+        "/check" => (StatusCode::OK, prober.report(config)),
+        PADDING_PATH => (StatusCode::OK, json!({ "padding": " ".repeat(PADDING_BYTES) })),
+        _ => (
+            StatusCode::NOT_FOUND,
+            json!({ "error": "this is a network check, not a node", "error_code": "NOT_FOUND" }),
+        ),
+    };
+
+    let mut response = Response::new(Full::new(Bytes::from(format!("{body}\n"))));
+    *response.status_mut() = status;
+    response
 }
 
 #[cfg(test)]
