@@ -10,7 +10,7 @@ use std::time::UNIX_EPOCH;
 use super::target::ShowArgs;
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
-use crate::state::history::{Period, PeriodState, Timeline, TimelineResponse};
+use crate::state::history::{OBSERVED, Period, PeriodState, Timeline, TimelineResponse};
 use crate::terminal::text::{millis, or_dash, seconds, short_time, wrap};
 use crate::terminal::{Painter, Style, table_lines, with_header};
 
@@ -171,7 +171,7 @@ pub(super) fn render(
 
 fn election_entry(record: &ElectionRecord, is_current: bool, now: &str) -> Entry {
     let mut reasons = Vec::new();
-    if record.cause != "observed" {
+    if record.cause != OBSERVED {
         let outcome = if record.winner.is_some() { "elected" } else { "election held" };
         reasons.push(format!("{outcome} because {}", record.why));
     }
@@ -184,7 +184,7 @@ fn election_entry(record: &ElectionRecord, is_current: bool, now: &str) -> Entry
     } else {
         or_dash(record.ended.as_ref().map(|end| seconds(end.lasted_seconds)))
     };
-    let granted = record.votes.values().filter(|vote| *vote == "granted").count();
+    let granted = record.votes_granted();
     let voters = record.votes.len();
     let has_votes = granted > 0 || (voters > 0 && record.winner.is_none());
     let was_timed = voters > 0 || record.duration_seconds > 0.0;

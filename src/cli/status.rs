@@ -8,8 +8,8 @@ use core::fmt;
 use core::fmt::Write as _;
 use core::time::Duration;
 use ringrift_client::api::{
-    ElectionStatusResponse, ExtendedLocksResponse, Ineligibility, Problem, ProblemCode, Severity,
-    StatusResponse, VoterInfo,
+    ElectionStatusResponse, ExtendedLocksResponse, Ineligibility, LeaseMode, Problem, ProblemCode,
+    Severity, StatusResponse, VoterInfo,
 };
 use serde::Deserialize;
 use std::io::{self, IsTerminal as _};
@@ -323,7 +323,7 @@ fn render_lease(
     };
     out.push_str(&line("lease", &lease));
 
-    if status.lease_mode == "auto"
+    if status.lease_mode() == Some(LeaseMode::Auto)
         && let Some(memory) = lease_memory
     {
         out.push_str(&line("stalls", &describe_lease_memory(&memory.value, &memory.reason)));

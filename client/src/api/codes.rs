@@ -127,6 +127,28 @@ named_enum! {
 }
 
 named_enum! {
+    /// A voter's response to a candidate.
+    pub enum Vote {
+        /// The voter voted for the candidate.
+        Granted = "granted",
+        /// The voter declined to vote for the candidate.
+        Refused = "refused",
+        /// The voter did not respond.
+        Silent = "silent",
+    }
+}
+
+named_enum! {
+    /// How the length of the leader's lease is chosen.
+    pub enum LeaseMode {
+        /// The leader chooses the length.
+        Auto = "auto",
+        /// The configuration sets the length.
+        Fixed = "fixed",
+    }
+}
+
+named_enum! {
     /// The outcome of a job's run.
     pub enum JobOutcome {
         /// The run has not ended yet.

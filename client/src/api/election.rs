@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ByName, Ineligibility};
+use super::{ByName, Ineligibility, Vote};
 
 /// The response to `GET /election/status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -176,6 +176,14 @@ pub struct ElectionRecord {
     /// `granted`, `refused` or `silent` for each voter that was asked. Empty if another node was
     /// the candidate.
     pub votes: ByName<String>,
+}
+
+impl ElectionRecord {
+    /// Returns the number of voters that granted their vote.
+    #[must_use]
+    pub fn votes_granted(&self) -> usize {
+        self.votes.values().filter(|vote| Vote::from_name(vote) == Some(Vote::Granted)).count()
+    }
 }
 
 /// The end of a leadership.

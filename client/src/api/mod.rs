@@ -49,7 +49,8 @@ mod voters;
 use indexmap::IndexMap;
 
 pub use codes::{
-    ErrorCode, Ineligibility, JobOutcome, LockState, MemberState, ProblemCode, Severity,
+    ErrorCode, Ineligibility, JobOutcome, LeaseMode, LockState, MemberState, ProblemCode, Severity,
+    Vote,
 };
 pub use election::{
     ElectionEnd, ElectionRecord, ElectionStatusResponse, LeaseInfo, PreemptionInfo, PromiseInfo,

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    ByName, Ineligibility, LockInfo, MemberState, OldNodeFields, OldStatusFields, ProblemCode,
-    Severity,
+    ByName, Ineligibility, LeaseMode, LockInfo, MemberState, OldNodeFields, OldStatusFields,
+    ProblemCode, Severity,
 };
 
 /// The response to `GET /status`.
@@ -152,6 +152,14 @@ pub struct StatusResponse {
     /// Fields for clients of the Python orchestrator.
     #[serde(flatten)]
     pub old: OldStatusFields,
+}
+
+impl StatusResponse {
+    /// Returns the lease mode, or `None` if it is missing or this release does not know it.
+    #[must_use]
+    pub fn lease_mode(&self) -> Option<LeaseMode> {
+        LeaseMode::from_name(&self.lease_mode)
+    }
 }
 
 /// A condition that needs an operator's attention.

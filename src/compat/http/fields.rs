@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::orchestrator;
+use crate::config::PlaintextPolicy;
 use crate::http::response::HttpResponse;
 use crate::state::history::Timeline;
 
@@ -67,7 +68,7 @@ struct LegacyGossipKeys<'a> {
 impl<'a> LegacyGossipKeys<'a> {
     fn new(current: &'a GossipKeys) -> Self {
         let unsealed = match current.plaintext.as_deref() {
-            Some("deny") => Some("refuse"),
+            Some(policy) if policy == PlaintextPolicy::Deny.as_str() => Some("refuse"),
             other => other,
         };
         Self { current, unsealed }

@@ -3,14 +3,12 @@
 
 use ringrift_client::api::{
     ElectionEnd, ElectionRecord, ElectionStatusResponse, LeaseInfo, PreemptionInfo, PromiseInfo,
-    RankedVoter, VoterWord,
+    RankedVoter, Vote, VoterWord,
 };
 
 use crate::http::context::{RequestContext, name, names, seconds};
+use crate::state::history::OBSERVED;
 use ringrift_proto::node::status::{PastElection, VoteOutcome, VoterStatus};
-
-/// The cause of an election in which another node was the candidate.
-const OBSERVED: &str = "observed";
 
 pub(crate) fn response(context: &RequestContext<'_>) -> ElectionStatusResponse {
     let view = &context.view;
@@ -113,12 +111,12 @@ fn preemption(context: &RequestContext<'_>) -> Option<PreemptionInfo> {
 
 fn election_record(context: &RequestContext<'_>, election: &PastElection) -> ElectionRecord {
     let votes = election.votes.iter().map(|(voter, outcome)| {
-        let outcome = match outcome {
-            VoteOutcome::Granted => "granted",
-            VoteOutcome::Refused => "refused",
-            VoteOutcome::NoResponse => "silent",
+        let vote = match outcome {
+            VoteOutcome::Granted => Vote::Granted,
+            VoteOutcome::Refused => Vote::Refused,
+            VoteOutcome::NoResponse => Vote::Silent,
         };
-        (voter.to_string(), outcome.to_owned())
+        (voter.to_string(), vote.as_str().to_owned())
     });
 
     ElectionRecord {

@@ -24,7 +24,7 @@ pub(crate) const MAX_BYTES: usize = 256 << 10;
 const MIN_GAP_MS: u64 = 1_000;
 
 /// The cause of an election or of its end, if the node has only learned of the result.
-const OBSERVED: &str = "observed";
+pub(crate) const OBSERVED: &str = "observed";
 
 /// The `timeline` field of `GET /election/status`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ mod work;
 
 use hyper::StatusCode;
 use ringrift_client::api::{
-    AdvertisedAddress, ConfigVersion, LeaderConsensus, LeadershipConsistency, LostLeader,
-    NextLeader, OldStatusFields, PartitionInfo, StatusResponse, VoteStoreInfo,
+    AdvertisedAddress, ConfigVersion, LeaderConsensus, LeadershipConsistency, LeaseMode,
+    LostLeader, NextLeader, OldStatusFields, PartitionInfo, StatusResponse, VoteStoreInfo,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -122,7 +122,7 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         training_jobs: 0,
         cluster: info.config.cluster.clone(),
         lease_length: seconds(status.election.lease_length),
-        lease_mode: if status.election.worst_gap.is_some() { "auto" } else { "fixed" }.to_owned(),
+        lease_mode: lease_mode(context).as_str().to_owned(),
         lease_reason: lease_reason(context),
         leader_lost: leader_lost(context),
         config_version: config_version(context),
@@ -138,6 +138,13 @@ pub(super) fn response(context: &RequestContext<'_>, alive_only: bool) -> Status
         problems: diagnosis::problems(context),
         locks: locks::held_locks(context),
         old: OldStatusFields::default(),
+    }
+}
+
+fn lease_mode(context: &RequestContext<'_>) -> LeaseMode {
+    match context.view.status.election.worst_gap {
+        Some(_) => LeaseMode::Auto,
+        None => LeaseMode::Fixed,
     }
 }
 
