@@ -2,13 +2,14 @@
 
 use core::net::{IpAddr, SocketAddr};
 use std::io;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use super::relay::relay;
 use super::{CONNECT_TIMEOUT, Forwarder, LOCALHOST, Tenure};
 use crate::config::Service;
+use crate::peer::dial::socket_for;
 use crate::peer::{Incoming, Purpose, Refusal};
 
 /// A connection to a service on behalf of another node.
@@ -96,7 +97,7 @@ impl Forwarder {
 /// Connects to an address of this machine. Binding fails if the address belongs to a NAT router, so
 /// plaintext never leaves the machine.
 async fn connect_own_address(ip: IpAddr, port: u16) -> io::Result<TcpStream> {
-    let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = socket_for(ip)?;
     socket.bind(SocketAddr::new(ip, 0))?;
     socket.connect(SocketAddr::new(ip, port)).await
 }

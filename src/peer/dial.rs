@@ -6,7 +6,7 @@
 //! A proxy from the environment (`ALL_PROXY`) is meant for the internet and may not reach
 //! neighboring machines. It is therefore raced against a direct connection.
 
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use hyper::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -33,6 +33,15 @@ pub struct Proxy {
     /// Whether the proxy comes from the environment, in which case a direct connection is tried as
     /// well.
     is_inherited: bool,
+}
+
+/// How a destination is reached.
+#[derive(Clone, Debug)]
+pub(super) enum Route {
+    Direct,
+    Proxied(Intercept),
+    /// Both directly and through the proxy. The first success wins.
+    Raced(Intercept),
 }
 
 impl Proxy {
@@ -64,10 +73,13 @@ impl Proxy {
         Self { is_inherited: true, ..self }
     }
 
-    /// Returns the proxy for a URL unless its host is exempt, and whether a direct connection is
-    /// tried as well.
-    pub(super) fn route(&self, to: &Uri) -> Option<(Intercept, bool)> {
-        self.matcher.intercept(to).map(|proxy| (proxy, self.is_inherited))
+    /// Returns the route to a URL, which is direct if its host is exempt.
+    pub(super) fn route(&self, to: &Uri) -> Route {
+        match self.matcher.intercept(to) {
+            None => Route::Direct,
+            Some(proxy) if self.is_inherited => Route::Raced(proxy),
+            Some(proxy) => Route::Proxied(proxy),
+        }
     }
 
     /// Opens a connection.
@@ -76,11 +88,11 @@ impl Proxy {
     /// Fails if the proxy or the destination cannot be reached.
     pub async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
         let uri: Uri = format!("http://{to}/").parse().map_err(io::Error::other)?;
-        let Some(proxy) = self.matcher.intercept(&uri) else {
-            return TcpStream::connect(to).await;
-        };
-        let proxied = connect(&uri, Some(&proxy));
-        if self.is_inherited { race(TcpStream::connect(to), proxied).await } else { proxied.await }
+        match self.route(&uri) {
+            Route::Direct => TcpStream::connect(to).await,
+            Route::Proxied(proxy) => connect(&uri, Some(&proxy)).await,
+            Route::Raced(proxy) => race(TcpStream::connect(to), connect(&uri, Some(&proxy))).await,
+        }
     }
 }
 
@@ -138,7 +150,7 @@ impl Dialer {
             // Nodes that share a machine have one loopback address each, which firewall rules may
             // match on.
             None if own_ip.is_loopback() && to.is_ipv4() == own_ip.is_ipv4() => {
-                let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+                let socket = socket_for(to.ip())?;
                 socket.bind(SocketAddr::new(own_ip, 0))?;
                 socket.connect(to).await
             }
@@ -156,6 +168,14 @@ impl Dialer {
             async move { dialer.connect(address).await }
         })
         .await
+    }
+}
+
+/// Creates a socket of the same address family as `ip`.
+pub(crate) fn socket_for(ip: IpAddr) -> io::Result<TcpSocket> {
+    match ip {
+        IpAddr::V4(_) => TcpSocket::new_v4(),
+        IpAddr::V6(_) => TcpSocket::new_v6(),
     }
 }
 

@@ -13,7 +13,7 @@ use std::io;
 use tokio::time::timeout;
 
 use super::client::{exchange, send};
-use super::dial::{Proxy, connect, race};
+use super::dial::{Proxy, Route, connect, race};
 use super::outbound::connect_as_guest;
 use super::{Channel, Protocol};
 use crate::config::scalar::{node_url, strip_quotes};
@@ -34,8 +34,7 @@ pub struct Endpoint {
     pub url: String,
     /// The URL of `/status`.
     status: Uri,
-    /// The proxy, and whether a direct connection is tried as well.
-    proxy: Option<(Intercept, bool)>,
+    route: Route,
     key: Option<Key>,
     token: Option<Token>,
 }
@@ -68,8 +67,8 @@ impl Endpoint {
         let url = format!("http://{}:{port}", uri.host().unwrap_or_default());
         let status: Uri =
             format!("{url}/status").parse().map_err(|_| invalid("not a valid URL"))?;
-        let proxy = proxy.and_then(|proxy| proxy.route(&status));
-        Ok(Self { url, status, proxy, key: None, token: None })
+        let route = proxy.map_or(Route::Direct, |proxy| proxy.route(&status));
+        Ok(Self { url, status, route, key: None, token: None })
     }
 
     /// Encrypts requests with the gossip key, which also authorizes them if reads are restricted.
@@ -99,12 +98,12 @@ impl Endpoint {
     /// See [`Endpoint::status`].
     pub async fn fetch_status(&self) -> Result<(Bytes, Protocol), String> {
         let request = async {
-            match &self.proxy {
-                None => self.status_via(None).await,
-                Some((proxy, false)) => self.status_via(Some(proxy)).await,
+            match &self.route {
+                Route::Direct => self.status_via(None).await,
+                Route::Proxied(proxy) => self.status_via(Some(proxy)).await,
                 // Whole requests are raced, because a proxy may accept a connection that it cannot
                 // complete.
-                Some((proxy, true)) => race(self.status_via(None), self.status_via(Some(proxy)))
+                Route::Raced(proxy) => race(self.status_via(None), self.status_via(Some(proxy)))
                     .await
                     .map_err(|error| error.to_string()),
             }

@@ -12,11 +12,11 @@ use hyper::body::Bytes;
 use hyper::http::request::Builder;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::exchange;
-use super::dial::at_any_address;
+use super::dial::{at_any_address, socket_for};
 use crate::config::local_addrs::{self, LocalAddr, is_short_lived, source_address};
 
 /// The node has just responded, so a longer wait means that it cannot reach this source.
@@ -44,7 +44,7 @@ where
     let attempt_from = |source| {
         let attempt = Arc::clone(&attempt);
         async move {
-            let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            let socket = socket_for(to.ip())?;
             socket.bind(source)?;
             let stream = timeout(CONNECT_TIMEOUT, socket.connect(to)).await??;
             attempt(stream).await.ok_or_else(|| io::Error::from(ErrorKind::PermissionDenied))
