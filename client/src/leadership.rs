@@ -255,34 +255,40 @@ impl Worker {
 
     /// Applies the result of a poll, and returns the delay until the next one.
     fn apply(&self, view: Result<(LeaderView, Duration), PollError>) -> Duration {
-        let (attached, leader, delay) = match view {
-            Ok((view, sent_at)) => {
-                let lease = view.own_lease.map(|(term, remaining)| {
-                    let expires_at = sent_at.saturating_add(remaining);
-                    Arc::new(KnownLease { term, expires_at })
-                });
-                self.shared.lease.store(lease);
-                self.lease_changed.notify_one();
-
-                let (shortest, longest) = LEADER_POLL_RANGE;
-                let delay = match view.own_lease {
-                    Some((_, remaining)) => (remaining / 4).clamp(shortest, longest),
-                    None => FOLLOWER_POLL_INTERVAL,
-                };
-                (true, view.leader, delay)
-            }
+        match view {
+            Ok((view, sent_at)) => self.apply_view(view, sent_at),
             Err(PollError::Gone) => {
                 self.shared.lease.store(None);
-                (false, None, RETRY_INTERVAL)
+                self.publish_detached(None);
+                RETRY_INTERVAL
             }
             // The lease remains valid: no other node can be elected before it expires.
             Err(PollError::Timeout) => {
-                (false, self.snapshots.borrow().leader.clone(), RETRY_INTERVAL)
+                let leader = self.snapshots.borrow().leader.clone();
+                self.publish_detached(leader);
+                RETRY_INTERVAL
             }
-        };
+        }
+    }
 
-        self.publish(Snapshot { attached, token: self.shared.token(), leader });
-        delay
+    fn apply_view(&self, view: LeaderView, sent_at: Duration) -> Duration {
+        let lease = view.own_lease.map(|(term, remaining)| {
+            let expires_at = sent_at.saturating_add(remaining);
+            Arc::new(KnownLease { term, expires_at })
+        });
+        self.shared.lease.store(lease);
+        self.lease_changed.notify_one();
+        self.publish(Snapshot { attached: true, token: self.shared.token(), leader: view.leader });
+
+        let (shortest, longest) = LEADER_POLL_RANGE;
+        match view.own_lease {
+            Some((_, remaining)) => (remaining / 4).clamp(shortest, longest),
+            None => FOLLOWER_POLL_INTERVAL,
+        }
+    }
+
+    fn publish_detached(&self, leader: Option<Leader>) {
+        self.publish(Snapshot { attached: false, token: self.shared.token(), leader });
     }
 
     /// Publishes a new snapshot whenever a lease expires.

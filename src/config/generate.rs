@@ -160,14 +160,12 @@ impl Config {
                         text.push_str(&format!("{key}: {}\n", in_braces(&group)));
                     }
                 }
-                (value, defaults) if defaults != Some(&value) => match value {
-                    Value::Object(group) if key == "http" => {
-                        text.push_str(&format!("{key}: {}\n", in_braces(&group)));
-                    }
-                    Value::Object(group) => text.push_str(&format!("{key}: {}\n", json!(group))),
-                    value => text.push_str(&format!("{key}: {}\n", inline(&value))),
-                },
-                _ => {}
+                (value, Some(default)) if value == *default => {}
+                (Value::Object(group), _) if key == "http" => {
+                    text.push_str(&format!("{key}: {}\n", in_braces(&group)));
+                }
+                (Value::Object(group), _) => text.push_str(&format!("{key}: {}\n", json!(group))),
+                (value, _) => text.push_str(&format!("{key}: {}\n", inline(&value))),
             }
         }
         text

@@ -324,8 +324,14 @@ impl<'a> Problems<'a> {
     }
 
     fn voters_where(&self, predicate: impl Fn(&VoterStatus) -> bool) -> Vec<NodeId> {
-        let voters = self.context.view.status.voters.iter();
-        voters.filter(|voter| predicate(voter)).map(|voter| voter.id).collect()
+        self.context
+            .view
+            .status
+            .voters
+            .iter()
+            .filter(|voter| predicate(voter))
+            .map(|voter| voter.id)
+            .collect()
     }
 
     fn describe_silence(&self, ids: &[NodeId]) -> String {

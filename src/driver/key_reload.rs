@@ -101,8 +101,10 @@ impl Reloader {
 
         let active = Arc::new(active_keys(&gossip, Some(&keyring)));
         self.peers.set_keys(keyring.keys(), gossip.plaintext);
-        let sent = self.keyrings.send((keyring, gossip.plaintext)).await;
-        sent.map_err(|_| "the node is stopping".to_owned())?;
+        self.keyrings
+            .send((keyring, gossip.plaintext))
+            .await
+            .map_err(|_| "the node is stopping".to_owned())?;
         self.info.keys.store(Arc::clone(&active));
         Ok(active.public.clone())
     }

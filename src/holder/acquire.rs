@@ -92,6 +92,9 @@ pub(super) async fn termination(signals: &SignalQueue) -> Signal {
 }
 
 fn take_termination(signals: &SignalQueue) -> Option<Signal> {
-    let received = signals.drain().into_iter().find(|received| received.is_termination());
-    received.map(|received| received.signal)
+    signals
+        .drain()
+        .into_iter()
+        .find(|received| received.is_termination())
+        .map(|received| received.signal)
 }

@@ -126,8 +126,13 @@ pub fn find(
 
 /// Returns the addresses of up to [`MAX_HOSTS`] other hosts.
 fn other_hosts(config: &Config, me: NodeId) -> Vec<(Address, u16)> {
-    let others = config.hosts.iter().filter(|(id, _)| **id != me);
-    others.map(|(_, host)| (host.address.clone(), host.port)).take(MAX_HOSTS).collect()
+    config
+        .hosts
+        .iter()
+        .filter(|(id, _)| **id != me)
+        .map(|(_, host)| (host.address.clone(), host.port))
+        .take(MAX_HOSTS)
+        .collect()
 }
 
 /// Returns the address at which `hosts` see this machine. If they are on the tailnet, this is the

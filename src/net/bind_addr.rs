@@ -112,8 +112,7 @@ impl core::error::Error for BindAddrUnavailable {}
 /// Fails if one of them is still unavailable after that time.
 pub fn wait(config: &Config, me: NodeId) -> Result<BindAddrs, BindAddrUnavailable> {
     let timeout = config.hosts.get(&me).map_or(Duration::ZERO, |host| host.bind_wait);
-    let result = retry_until(timeout, || resolve(config, me), |_| true);
-    result.map_err(|(error, waited)| {
+    retry_until(timeout, || resolve(config, me), |_| true).map_err(|(error, waited)| {
         let tailscale = match (error.bind, error.tailscale) {
             (Bind::Tailscale, None) => tailscale::query_blocking(false).map(Box::new),
             (_, tailscale) => tailscale,

@@ -154,8 +154,10 @@ impl Endpoint {
 /// Fails if no response arrives.
 pub async fn status_of(url: &Uri) -> Result<StatusCode, String> {
     let stream = connect(url, None).await.map_err(|error| error.to_string())?;
-    let response = send(stream, get(url), String::new()).await;
-    response.map(|response| response.status()).map_err(|error| error.to_string())
+    send(stream, get(url), String::new())
+        .await
+        .map(|response| response.status())
+        .map_err(|error| error.to_string())
 }
 
 /// Builds a `GET` request for a URL. As in curl, its credentials become Basic authentication.

@@ -203,8 +203,9 @@ impl View<'_> {
             }
             PreemptionBlock::NotReady => {
                 let last_response = self.voter(candidate).and_then(|voter| voter.last_response);
-                let why = last_response.and_then(|(_, response)| response.reason());
-                let why = why.map_or("no response", |why| why.code);
+                let why = last_response
+                    .and_then(|(_, response)| response.reason())
+                    .map_or("no response", |why| why.code);
                 format!("but was not ready when it was offered leadership ({why})")
             }
             PreemptionBlock::Unsettled => {

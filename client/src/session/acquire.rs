@@ -296,8 +296,11 @@ impl Session {
         acquisition: &mut Acquisition,
         response: LockResponse,
     ) -> Result<Retry, AcquireError> {
-        let reason = response.error.clone().or_else(|| self.why_unable());
-        let reason = reason.unwrap_or_else(|| "the leader has changed".to_owned());
+        let reason = response
+            .error
+            .clone()
+            .or_else(|| self.why_unable())
+            .unwrap_or_else(|| "the leader has changed".to_owned());
         if response.error_code() == Some(ErrorCode::TooMany) {
             return Err(AcquireError::Limit(reason));
         }

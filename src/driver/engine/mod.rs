@@ -316,8 +316,10 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let now = self.clock.now();
         let metrics = &self.handles.metrics;
         let is_legacy = is_from_legacy_release(datagram);
-        let decoded = self.encryption.decode(datagram, self.sender.cluster_tag);
-        let decoded = decoded.map_err(DecodeError::or_legacy_version);
+        let decoded = self
+            .encryption
+            .decode(datagram, self.sender.cluster_tag)
+            .map_err(DecodeError::or_legacy_version);
 
         match &decoded {
             Ok(envelope) => {

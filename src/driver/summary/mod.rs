@@ -305,8 +305,12 @@ fn backoff(regular: Duration, failures: usize) -> Duration {
 
 /// Returns the working voters other than `leader`.
 fn followers(status: &Status, leader: NodeId) -> Vec<NodeId> {
-    let voters = status.voters.iter().filter(|voter| voter.id != leader && status.can_vote(voter));
-    voters.map(|voter| voter.id).collect()
+    status
+        .voters
+        .iter()
+        .filter(|voter| voter.id != leader && status.can_vote(voter))
+        .map(|voter| voter.id)
+        .collect()
 }
 
 /// Chooses the node to fetch the summary from after `failures` consecutive failures.

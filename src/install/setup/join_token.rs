@@ -86,11 +86,11 @@ fn token_with_ttl(
                  reload-keys` first",
                 file.display()
             ))
-        }),
+        })?,
         None => keys
             .first()
-            .ok_or_else(|| Failure::usage(format!("{} contains no key", file.display()))),
-    }?;
+            .ok_or_else(|| Failure::usage(format!("{} contains no key", file.display())))?,
+    };
 
     let node = match (addr.port(), addr.ip()) {
         (DEFAULT_PORT, IpAddr::V4(ip)) => ip.to_string(),

@@ -143,8 +143,8 @@ impl Layout {
 
     /// Returns a node's data directory, given the `data_dir` in its configuration.
     pub(super) fn data_dir(&self, configured: Option<&Path>, name: NodeId) -> PathBuf {
-        let data_dir = config::data_dir(None, configured, name, &self.env);
-        data_dir.unwrap_or_else(|| PathBuf::from("/var/lib/ringrift-p2p").join(name.as_str()))
+        config::data_dir(None, configured, name, &self.env)
+            .unwrap_or_else(|| PathBuf::from("/var/lib/ringrift-p2p").join(name.as_str()))
     }
 
     /// Returns the default parent directories of the node's data and of its promise file.

@@ -137,9 +137,9 @@ fn is_for_guests(local: &LocalAddr) -> bool {
 pub(super) fn reserve_ports(address: IpAddr) -> Result<(UdpSocket, TcpListener), Failure> {
     let ip = ports::address_to_bind(address, None);
     let tailscale_ip = in_tailscale_range(address).then_some(address);
-    let bound = tailscale::userspace::bind_gossip(ip, (address, DEFAULT_PORT).into(), tailscale_ip)
-        .and_then(|udp| Ok((udp, ports::bind_tcp(ip, DEFAULT_PORT)?)));
-    bound.map_err(|error| Failure::unavailable(format!("{error}. Nothing has changed")))
+    tailscale::userspace::bind_gossip(ip, (address, DEFAULT_PORT).into(), tailscale_ip)
+        .and_then(|udp| Ok((udp, ports::bind_tcp(ip, DEFAULT_PORT)?)))
+        .map_err(|error| Failure::unavailable(format!("{error}. Nothing has changed")))
 }
 
 #[cfg(test)]

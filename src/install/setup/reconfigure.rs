@@ -237,7 +237,8 @@ impl<'a> ExistingMachine<'a> {
     }
 
     fn possible_clone_error(&self) -> Failure {
-        let (name, layout) = (self.name, self.context.layout);
+        let name = self.name;
+        let layout = self.context.layout;
         refuse(&format!(
             "this disk was set up as {name}, apparently on another machine. If this is a clone, \
              add it with {}. If this is {name} itself, confirm that with {}",

@@ -79,9 +79,9 @@ pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
         && has_successor(&node)
     {
         steps.push(Step::new("transfer leadership", |_| {
-            let response =
-                admin::post::<OperatorResponse>(Target::default(), "/election/step_down", &());
-            response.map(drop).map_err(|error| io::Error::other(error.message))
+            admin::post::<OperatorResponse>(Target::default(), "/election/step_down", &())
+                .map(drop)
+                .map_err(|error| io::Error::other(error.message))
         }));
     }
 

@@ -112,8 +112,12 @@ fn beginning(accounts: &[Account<'_>]) -> Option<Period> {
 /// Fills in when and why a leadership ended. `next_since` is when the next one began.
 fn find_end(leadership: &mut Period, accounts: &[Account<'_>], next_since: Option<u64>) {
     let limit = next_since.unwrap_or(u64::MAX);
-    let last_seen = accounts.iter().map(|account| account.period.until_unix_ms).max();
-    let last_seen = last_seen.unwrap_or(limit).min(limit);
+    let last_seen = accounts
+        .iter()
+        .map(|account| account.period.until_unix_ms)
+        .max()
+        .unwrap_or(limit)
+        .min(limit);
     let is_followed =
         next_since.is_none() && accounts.iter().any(|account| account.period.is_current);
 
