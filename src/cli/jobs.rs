@@ -16,10 +16,7 @@ use crate::exit::Failure;
 use crate::http::recorded_user;
 use crate::node_client::{admin, parse};
 use crate::terminal::text::{or_dash, seconds};
-use crate::terminal::{ColorMode, Painter, Style, table_lines, with_header};
-
-/// The result of a run that has exited with status 0.
-const SUCCESS: &str = "success";
+use crate::terminal::{Cell, ColorMode, Painter, Style, table_lines, with_header};
 
 /// The arguments of `jobs`.
 #[derive(Debug, Args)]
@@ -144,11 +141,12 @@ fn overview(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> f
     for job in jobs {
         let Some(run) = job.runs.first() else { continue };
         let [started, node, user, duration, result] = cells(run);
-        rows.push([job.job.clone(), started, node, user, duration, result, last_success(job, now)]);
+        let succeeded = Cell::plain(last_success(job, now));
+        rows.push([Cell::plain(&job.job), started, node, user, duration, result, succeeded]);
     }
 
     let header = ["JOB", "STARTED (UTC)", "NODE", "USER", "DURATION", "RESULT", "LAST SUCCESS"];
-    write_table(out, &with_header(header, rows), 5, painter)
+    write_table(out, &with_header(header, rows), painter)
 }
 
 /// Writes the runs of one job by all users, newest first.
@@ -158,7 +156,7 @@ fn history(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> fm
 
     let header = ["STARTED (UTC)", "NODE", "USER", "DURATION", "RESULT"];
     let rows = with_header(header, runs.into_iter().map(cells));
-    write_table(out, &rows, 4, painter)?;
+    write_table(out, &rows, painter)?;
 
     writeln!(out)?;
     for job in jobs {
@@ -169,36 +167,33 @@ fn history(out: &mut String, jobs: &[JobInfo], now: f64, painter: Painter) -> fm
 
 fn write_table<const N: usize>(
     out: &mut String,
-    rows: &[[String; N]],
-    result_column: usize,
+    rows: &[[Cell; N]],
     painter: Painter,
 ) -> fmt::Result {
-    let lines = table_lines(rows, painter, |column, row| {
-        if column == result_column { style(&row[column]) } else { None }
-    });
-    for line in lines {
+    for line in table_lines(rows, painter, Cell::own_style) {
         writeln!(out, "{line}")?;
     }
     Ok(())
 }
 
-fn cells(run: &JobRun) -> [String; 5] {
-    let result = match (run.outcome(), run.exit_status) {
-        (Some(JobOutcome::Finished), Some(0)) => SUCCESS.to_owned(),
-        (Some(JobOutcome::Finished), Some(status)) => format!("failed (exit {status})"),
-        _ => run.outcome.replace('_', " "),
-    };
-    let duration = or_dash(run.duration_seconds.map(seconds));
-    [timestamp(run.started_unix), run.node.clone(), run.user.clone(), duration, result]
+fn cells(run: &JobRun) -> [Cell; 5] {
+    [
+        Cell::plain(timestamp(run.started_unix)),
+        Cell::plain(&run.node),
+        Cell::plain(&run.user),
+        Cell::plain(or_dash(run.duration_seconds.map(seconds))),
+        result_cell(run),
+    ]
 }
 
-fn style(result: &str) -> Option<Style> {
-    if result == SUCCESS {
-        return Some(Style::Good);
-    }
-    match JobOutcome::from_name(result) {
-        Some(JobOutcome::Running | JobOutcome::Finished) => None,
-        _ => Some(Style::Bad),
+fn result_cell(run: &JobRun) -> Cell {
+    match (run.outcome(), run.exit_status) {
+        (Some(JobOutcome::Finished), Some(0)) => Cell::styled(Style::Good, "success"),
+        (Some(JobOutcome::Finished), Some(status)) => {
+            Cell::styled(Style::Bad, format!("failed (exit {status})"))
+        }
+        (Some(JobOutcome::Running | JobOutcome::Finished), _) => Cell::plain(&run.outcome),
+        _ => Cell::styled(Style::Bad, run.outcome.replace('_', " ")),
     }
 }
 

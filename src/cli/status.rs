@@ -21,7 +21,7 @@ use crate::exit::{Exit, Failure};
 use crate::node_client::NodeUrl;
 use crate::state::summary::{MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
 use crate::terminal::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
-use crate::terminal::{self, Painter, Style};
+use crate::terminal::{self, Cell, Painter, Style};
 
 /// The arguments of `status`.
 #[derive(Debug, Args)]
@@ -270,12 +270,7 @@ fn render(
     if let Some(table) = summary.and_then(|summary| summary.table.as_ref()) {
         render_services(out, &table.services, painter)?;
     }
-    terminal::table(out, &voter_rows(status, summary), painter, |column, row| match column {
-        0 if row[0].ends_with(" *") => Some(Style::Bold),
-        1 if row[1].contains(',') => Some(Style::Warn),
-        1 => painter.state_style(&row[1]),
-        _ => None,
-    })
+    terminal::table(out, &voter_rows(status, summary, painter), painter, Cell::own_style)
 }
 
 /// Returns whether the cluster has yet to bootstrap. Until it has, nobody votes.
@@ -427,27 +422,37 @@ fn render_problem(out: &mut String, problem: &Problem, painter: Painter) -> fmt:
 }
 
 /// Returns the voter table, in priority order.
-fn voter_rows(status: &StatusResponse, summary: Option<&Summary>) -> Vec<[String; 5]> {
+fn voter_rows(
+    status: &StatusResponse,
+    summary: Option<&Summary>,
+    painter: Painter,
+) -> Vec<[Cell; 5]> {
     let header = ["VOTER", "STATE", "RTT", "LAST SEEN", "VOTED FOR"];
     let mut voters: Vec<(&String, &VoterInfo)> = status.voters.iter().collect();
     voters.sort_by_key(|(id, voter)| (voter.priority, *id));
 
     let mut rows = Vec::new();
     for (id, voter) in voters {
-        let mark = if status.leader_id.as_ref() == Some(id) { " *" } else { "" };
-        let mut state = voter.state.clone();
-        if !acknowledges(summary, id) {
-            state += ", not counted";
+        let name = if status.leader_id.as_ref() == Some(id) {
+            Cell::styled(Style::Bold, format!("{id} *"))
+        } else {
+            Cell::plain(id)
+        };
+        let state = if !acknowledges(summary, id) {
+            Cell::styled(Style::Warn, format!("{}, not counted", voter.state))
         } else if let Some(reason) = &voter.ineligible {
-            state += &format!(", {}", reason.replace('_', " "));
-        }
+            Cell::styled(Style::Warn, format!("{}, {}", voter.state, reason.replace('_', " ")))
+        } else {
+            Cell { text: voter.state.clone(), style: painter.state_style(&voter.state) }
+        };
         let last_seen = voter.last_seen_seconds.map(|ago| format!("{} ago", seconds(ago)));
+
         rows.push([
-            format!("{id}{mark}"),
+            name,
             state,
-            or_dash(voter.rtt_ms.map(millis)),
-            if voter.is_self { String::from("self") } else { or_dash(last_seen) },
-            or_dash(voter.voted_for.as_ref()),
+            Cell::plain(or_dash(voter.rtt_ms.map(millis))),
+            Cell::plain(if voter.is_self { String::from("self") } else { or_dash(last_seen) }),
+            Cell::plain(or_dash(voter.voted_for.as_ref())),
         ]);
     }
     terminal::with_header(header, rows)

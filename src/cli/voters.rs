@@ -17,11 +17,7 @@ use crate::node_client::NodeUrl;
 use crate::node_client::target::local;
 use crate::node_client::voters::{check_bootstrap, post, wait_until_removed};
 use crate::terminal::text::{seconds, wrap};
-use crate::terminal::{ColorMode, Painter, Style, table, with_header};
-
-// The cells that have a colour.
-const LEADER_NOTE: &str = "leader";
-const WITNESS_NOTE: &str = "witness";
+use crate::terminal::{Cell, ColorMode, Painter, Style, table, with_header};
 
 /// The arguments of `voters`.
 #[derive(Debug, Args)]
@@ -284,25 +280,18 @@ fn render(
 
     let mut rows = Vec::new();
     for voter in &voters.voters {
-        let mut note = voter_note(voter, voters.leader_id.as_deref());
-        if witnesses.contains(&voter.node_id) {
-            note = if note.is_empty() {
-                WITNESS_NOTE.to_owned()
-            } else {
-                format!("{WITNESS_NOTE}; {note}")
-            };
-        }
-        rows.push([voter.node_id.clone(), voter.state.clone(), voter.address.clone(), note]);
+        let is_witness = witnesses.contains(&voter.node_id);
+        rows.push([
+            Cell::plain(&voter.node_id),
+            Cell { text: voter.state.clone(), style: painter.state_style(&voter.state) },
+            Cell::plain(&voter.address),
+            note_cell(voter, voters.leader_id.as_deref(), is_witness),
+        ]);
     }
     let rows = with_header(["VOTER", "STATE", "ADDRESS", "NOTE"], rows);
 
     let mut out = summary_line(voters);
-    table(&mut out, &rows, painter, |column, row| match column {
-        1 => painter.state_style(&row[1]),
-        3 if row[3] == LEADER_NOTE => Some(Style::Good),
-        3 if row[3] != WITNESS_NOTE => Some(Style::Warn),
-        _ => None,
-    })?;
+    table(&mut out, &rows, painter, Cell::own_style)?;
     render_notes(&mut out, voters)?;
     Ok(out)
 }
@@ -326,11 +315,23 @@ fn summary_line(voters: &VotersResponse) -> String {
     format!("{count}{of_target} {noun}, version {}; {tolerance}\n", voters.version)
 }
 
-fn voter_note(voter: &VoterEntry, leader: Option<&str>) -> String {
-    if leader == Some(voter.node_id.as_str()) {
-        return LEADER_NOTE.to_owned();
-    }
+fn note_cell(voter: &VoterEntry, leader: Option<&str>, is_witness: bool) -> Cell {
+    let note = if leader == Some(voter.node_id.as_str()) {
+        Cell::styled(Style::Good, "leader")
+    } else {
+        Cell::styled(Style::Warn, follower_note(voter, leader))
+    };
 
+    if !is_witness {
+        note
+    } else if note.text.is_empty() {
+        Cell::plain("witness")
+    } else {
+        Cell::styled(Style::Warn, format!("witness; {}", note.text))
+    }
+}
+
+fn follower_note(voter: &VoterEntry, leader: Option<&str>) -> String {
     match vote_problem(voter) {
         Some(VoteProblem::Moved) => "has moved; see below".to_owned(),
         Some(VoteProblem::Returning) => "has moved; the leader is readmitting it".to_owned(),

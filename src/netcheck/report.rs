@@ -15,15 +15,7 @@ use crate::net::tailscale::{Tailscale, outage_advice};
 use crate::node_client::read_advice;
 use crate::telemetry::tailscale::Outage;
 use crate::terminal::text::{or_dash, sanitize, wrap};
-use crate::terminal::{Painter, Style, table_lines, with_header};
-
-// The cells that have a colour.
-const OK: &str = "ok";
-const LOST: &str = "lost";
-const CLOSED: &str = "closed";
-const TIMEOUT: &str = "timeout";
-const STALLS: &str = "stalls";
-const DIFFER: &str = "differ";
+use crate::terminal::{Cell, Painter, Style, table_lines, with_header};
 
 /// The results for this machine.
 #[derive(Debug)]
@@ -370,7 +362,7 @@ impl Report<'_> {
 
         // Use `table_lines` rather than `table`, which would move the last column to its own line,
         // without a heading.
-        for line in table_lines(&rows, painter, cell_style) {
+        for line in table_lines(&rows, painter, Cell::own_style) {
             writeln!(out, "{line}")?;
         }
         Ok(())
@@ -499,37 +491,37 @@ impl Report<'_> {
             .collect()
     }
 
-    fn row(&self, finding: &VoterResult) -> [String; 9] {
-        let (responder, tcp) = match finding.responder {
-            Responder::Check => ("check", OK),
-            Responder::Node | Responder::Restricted => ("node", OK),
-            Responder::Other(_) => ("other", OK),
-            Responder::Closed => ("none", CLOSED),
-            Responder::Unresponsive => ("none", TIMEOUT),
-            Responder::Untested if finding.inbound == Some(true) => ("node", "proxy"),
-            Responder::Untested => ("?", "proxy"),
+    fn row(&self, finding: &VoterResult) -> [Cell; 9] {
+        let responder = match finding.responder {
+            Responder::Check => "check",
+            Responder::Node | Responder::Restricted => "node",
+            Responder::Other(_) => "other",
+            Responder::Closed | Responder::Unresponsive => "none",
+            Responder::Untested if finding.inbound == Some(true) => "node",
+            Responder::Untested => "?",
         };
 
         // A running node reports the current voters, whereas a check reports those in its file.
         let voters = match &finding.voters_hash {
-            None => "-",
-            Some(theirs) if *theirs == self.local.voters_hash => "same",
-            Some(theirs) if *theirs == self.config.voters_hash() => "same",
-            Some(_) => DIFFER,
+            None => Cell::plain("-"),
+            Some(theirs) if *theirs == self.local.voters_hash => Cell::plain("same"),
+            Some(theirs) if *theirs == self.config.voters_hash() => Cell::plain("same"),
+            Some(_) => Cell::styled(Style::Bad, "differ"),
         };
 
         let loss = finding.loss();
         let inbound = if finding.responder == Responder::Untested { None } else { finding.inbound };
+        let drift = finding.clock_drift.map(|(rate, _)| format!("{:+.2} %", rate * 100.0));
         [
-            finding.id.clone(),
-            String::from(responder),
+            Cell::plain(&finding.id),
+            Cell::plain(responder),
             udp_cell(finding.outbound(), if finding.echoed == 0 { loss } else { 0 }),
             udp_cell(inbound, if finding.echoed > 0 { loss } else { 0 }),
-            or_dash(finding.round_trip.map(millis)),
-            or_dash(finding.longest_probe),
-            String::from(if finding.loses_large_packets { STALLS } else { tcp }),
-            String::from(voters),
-            or_dash(finding.clock_drift.map(|(rate, _)| format!("{:+.2} %", rate * 100.0))),
+            Cell::plain(or_dash(finding.round_trip.map(millis))),
+            Cell::plain(or_dash(finding.longest_probe)),
+            tcp_cell(finding),
+            voters,
+            Cell::plain(or_dash(drift)),
         ]
     }
 
@@ -584,22 +576,26 @@ fn voter_json(finding: &VoterResult) -> Value {
     })
 }
 
-fn udp_cell(is_delivered: Option<bool>, loss: u16) -> String {
+fn udp_cell(is_delivered: Option<bool>, loss: u16) -> Cell {
     match is_delivered {
-        None => String::from("?"),
-        Some(false) => String::from(LOST),
-        Some(true) if loss > 10 => format!("loss {loss} %"),
-        Some(true) => String::from(OK),
+        None => Cell::plain("?"),
+        Some(false) => Cell::styled(Style::Bad, "lost"),
+        Some(true) if loss > 10 => Cell::styled(Style::Warn, format!("loss {loss} %")),
+        Some(true) => Cell::styled(Style::Good, "ok"),
     }
 }
 
-fn cell_style(column: usize, row: &[String; 9]) -> Option<Style> {
-    match (column, row[column].as_str()) {
-        (2 | 3 | 6, OK) => Some(Style::Good),
-        (2 | 3, LOST) | (6, CLOSED | TIMEOUT | STALLS) => Some(Style::Bad),
-        (2 | 3, text) if text.ends_with('%') => Some(Style::Warn),
-        (7, DIFFER) => Some(Style::Bad),
-        _ => None,
+fn tcp_cell(finding: &VoterResult) -> Cell {
+    if finding.loses_large_packets {
+        return Cell::styled(Style::Bad, "stalls");
+    }
+    match finding.responder {
+        Responder::Check | Responder::Node | Responder::Restricted | Responder::Other(_) => {
+            Cell::styled(Style::Good, "ok")
+        }
+        Responder::Closed => Cell::styled(Style::Bad, "closed"),
+        Responder::Unresponsive => Cell::styled(Style::Bad, "timeout"),
+        Responder::Untested => Cell::plain("proxy"),
     }
 }
 

@@ -116,35 +116,70 @@ impl Painter {
     }
 }
 
+/// A table cell that carries its own style.
+#[derive(Clone, Debug, Default)]
+pub struct Cell {
+    pub text: String,
+    pub style: Option<Style>,
+}
+
+impl Cell {
+    pub fn styled(style: Style, text: impl Into<String>) -> Self {
+        Self { text: text.into(), style: Some(style) }
+    }
+
+    pub fn plain(text: impl Into<String>) -> Self {
+        Self { text: text.into(), style: None }
+    }
+
+    /// Selects each cell's own style, as the last argument of [`table`] or [`table_lines`].
+    pub fn own_style<const N: usize>(column: usize, row: &[Self; N]) -> Option<Style> {
+        row[column].style
+    }
+}
+
+impl From<String> for Cell {
+    fn from(text: String) -> Self {
+        Self::plain(text)
+    }
+}
+
+impl AsRef<str> for Cell {
+    fn as_ref(&self) -> &str {
+        &self.text
+    }
+}
+
 /// Prepends a header row to `rows`.
-pub fn with_header<const N: usize>(
+pub fn with_header<C: From<String>, const N: usize>(
     header: [&str; N],
-    rows: impl IntoIterator<Item = [String; N]>,
-) -> Vec<[String; N]> {
-    core::iter::once(header.map(String::from)).chain(rows).collect()
+    rows: impl IntoIterator<Item = [C; N]>,
+) -> Vec<[C; N]> {
+    core::iter::once(header.map(|title| C::from(title.to_owned()))).chain(rows).collect()
 }
 
 /// Lays out a table, making each column as wide as its widest cell, and returns its lines.
 ///
 /// The first row is the header. `style` selects the style of every other cell, given its column
 /// index and its row.
-pub fn table_lines<const N: usize>(
-    rows: &[[String; N]],
+pub fn table_lines<C: AsRef<str>, const N: usize>(
+    rows: &[[C; N]],
     painter: Painter,
-    style: impl Fn(usize, &[String; N]) -> Option<Style>,
+    style: impl Fn(usize, &[C; N]) -> Option<Style>,
 ) -> Vec<String> {
     let mut widths = [0; N];
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().max(*width);
+            *width = cell.as_ref().chars().count().max(*width);
         }
     }
 
     let mut lines = Vec::new();
     for (index, row) in rows.iter().enumerate() {
         let mut line = String::new();
-        let last = row.iter().rposition(|cell| !cell.is_empty()).unwrap_or(0);
+        let last = row.iter().rposition(|cell| !cell.as_ref().is_empty()).unwrap_or(0);
         for (column, (cell, width)) in row.iter().zip(widths).enumerate().take(last + 1) {
+            let cell = cell.as_ref();
             let style = if index == 0 { Some(Style::Dim) } else { style(column, row) };
             line += &painter.paint_optional(style, cell);
             let gap = if column == last { 0 } else { width - cell.chars().count() + 2 };
@@ -157,11 +192,11 @@ pub fn table_lines<const N: usize>(
 
 /// Writes a table laid out by [`table_lines`]. If it is wider than [`COLUMNS`], the last cell of
 /// each row moves to a line below that row.
-pub fn table<const N: usize>(
+pub fn table<C: AsRef<str> + Clone + Default, const N: usize>(
     out: &mut String,
-    rows: &[[String; N]],
+    rows: &[[C; N]],
     painter: Painter,
-    style: impl Fn(usize, &[String; N]) -> Option<Style>,
+    style: impl Fn(usize, &[C; N]) -> Option<Style>,
 ) -> fmt::Result {
     let plain = table_lines(rows, Painter(false), |_, _| None);
     if plain.iter().all(|line| line.chars().count() <= COLUMNS) {
@@ -174,7 +209,7 @@ pub fn table<const N: usize>(
     let mut narrowed = rows.to_vec();
     for row in &mut narrowed {
         if let Some(note) = row.last_mut() {
-            note.clear();
+            *note = C::default();
         }
     }
 
@@ -183,9 +218,9 @@ pub fn table<const N: usize>(
         writeln!(out, "{line}")?;
         if index > 0
             && let Some(note) = row.last()
-            && !note.is_empty()
+            && !note.as_ref().is_empty()
         {
-            let note = painter.paint_optional(style(N - 1, row), &wrap(note, 4));
+            let note = painter.paint_optional(style(N - 1, row), &wrap(note.as_ref(), 4));
             writeln!(out, "    {note}")?;
         }
     }
