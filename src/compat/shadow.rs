@@ -12,6 +12,8 @@
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
+use ringrift_proto::node::Status;
+use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -27,8 +29,6 @@ use crate::peer::endpoint::Endpoint;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::metrics::SHADOW_FIELDS;
 use crate::telemetry::{Metrics, View};
-use ringrift_proto::node::Status;
-use ringrift_proto::time::Instant;
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -2,10 +2,9 @@
 //! will replace.
 
 use ringrift_client::api::{ComparedField, ShadowInfo};
+use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use serde_json::Value;
-
-use ringrift_proto::time::Instant;
 
 /// The latest comparison with the orchestrator, published by the driver.
 #[derive(Clone, Debug, Default, PartialEq)]

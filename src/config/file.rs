@@ -1,12 +1,11 @@
 //! Locates the configuration file, the data directory and the promise file.
 
+use ringrift_wire::NodeId;
 use std::env;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-
-use ringrift_wire::NodeId;
 
 use super::convert::parse;
 use super::error::{ConfigErrors, Warning};

@@ -1,6 +1,7 @@
 //! The `hooks` section: commands that run when leadership changes.
 
 use core::time::Duration;
+use ringrift_proto::election::lease::{guard, under_drift};
 use serde_json::Value as Json;
 
 use super::ElectionConfig;
@@ -9,7 +10,6 @@ use super::raw::Value;
 use super::section::{HOUR, Section, ms, seconds};
 use super::text::REPLACEMENT;
 use super::yaml::format_duration;
-use ringrift_proto::election::lease::{guard, under_drift};
 
 /// The default `grace` with an automatic lease. Each lease is extended by the grace period.
 const AUTO_GRACE: Duration = Duration::from_secs(1);

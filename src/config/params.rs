@@ -2,13 +2,13 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
+use ringrift_proto::election::auto_lease::{LeaseMemory, LeaseRange};
+use ringrift_proto::election::{self, Hysteresis, StaticRank};
+use ringrift_proto::{membership, node};
 use ringrift_wire::{Boot, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Config, ElectionConfig, Host, HostPriority, is_tailscale};
-use ringrift_proto::election::auto_lease::{LeaseMemory, LeaseRange};
-use ringrift_proto::election::{self, Hysteresis, StaticRank};
-use ringrift_proto::{membership, node};
 
 /// Time allowed for stopping leader work before a planned leadership transfer, with automatic
 /// leases.

@@ -4,6 +4,7 @@
 use core::net::IpAddr;
 use core::time::Duration;
 use ipnet::IpNet;
+use ringrift_proto::election::lease::{guard, under_drift};
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
@@ -13,7 +14,6 @@ use super::scalar::{strip_quotes, trimmed};
 use super::section::Section;
 use super::yaml::format_duration;
 use super::{Address, ElectionConfig, Host, Warning, in_tailscale_range, is_tailscale};
-use ringrift_proto::election::lease::{guard, under_drift};
 
 /// The longest time by which the address can expire ahead of the lease, with a slow round trip.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(1_500);

@@ -1,10 +1,10 @@
 //! Builds the commands that problems suggest, adapted to this machine and cluster.
 
 use ringrift_p2p_address::{Problem, Refusal};
+use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
 
 use crate::state::Snapshot;
-use ringrift_proto::node::format_list;
 
 /// Must precede any advice to match keys or cluster names, which would let the empty cluster of a
 /// rebuilt machine take over.

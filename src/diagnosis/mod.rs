@@ -25,6 +25,10 @@ mod unreadable;
 mod work;
 
 use ringrift_client::api::{Problem, Severity};
+use ringrift_proto::node::RescueStatus;
+use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
+use ringrift_proto::node::{describe_unresponsive, format_list};
+use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,10 +38,6 @@ use crate::config::FileState;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary, duration};
 use crate::state::{Snapshot, plaintext_warning};
 use crate::telemetry::work::Unhealthy;
-use ringrift_proto::node::RescueStatus;
-use ringrift_proto::node::status::{Ineligible, VoteProblem, VoterStatus};
-use ringrift_proto::node::{describe_unresponsive, format_list};
-use ringrift_proto::time::format_duration;
 
 macro_rules! kinds {
     ($($kind:ident = $code:literal $severity:ident: $meaning:literal,)*) => {

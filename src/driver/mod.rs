@@ -30,6 +30,7 @@ pub mod start;
 pub mod summary;
 
 use core::net::SocketAddr;
+use ringrift_proto::node::{Command, Input, Reply};
 use ringrift_wire::NodeId;
 use std::io;
 use std::sync::Arc;
@@ -50,7 +51,6 @@ use crate::work::RunnerReport;
 use crate::{store, work::supervisor};
 use engine::{Engine, Protocol};
 use receive::Receiver;
-use ringrift_proto::node::{Command, Input, Reply};
 
 /// Maximum number of completed writes handled per turn.
 const WRITES_PER_TURN: usize = 64;

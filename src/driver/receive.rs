@@ -8,6 +8,9 @@
 
 use core::future::poll_fn;
 use core::net::SocketAddr;
+use ringrift_proto::node::Status;
+use ringrift_proto::paths::{StreamId, Transport};
+use ringrift_proto::time::Instant;
 use ringrift_wire::{Envelope, MAX_DATAGRAM, NodeId};
 use std::collections::BTreeMap;
 use std::io;
@@ -21,9 +24,6 @@ use crate::net::streams::{OpenedStream, Streams};
 use crate::net::transport::PeerTransport;
 use crate::net::udp::{Buffer, ErrorClass, Socket, classify};
 use crate::system::clock::Clock;
-use ringrift_proto::node::Status;
-use ringrift_proto::paths::{StreamId, Transport};
-use ringrift_proto::time::Instant;
 
 /// Maximum number of datagrams read from the main socket per turn.
 pub const MAX_PER_TURN: usize = 64;

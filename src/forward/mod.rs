@@ -34,6 +34,8 @@ mod service;
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use core::time::Duration;
+use ringrift_proto::node::status::MemberStatus;
+use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use std::io;
 use std::sync::Arc;
@@ -47,8 +49,6 @@ use crate::http::Shared;
 use crate::net::ports::{self, BindError};
 use crate::peer::Incoming;
 use crate::state::ForwardLimit;
-use ringrift_proto::node::status::MemberStatus;
-use ringrift_proto::time::Instant;
 
 /// The interval between checks of the leader and the lease while nothing is copied, and between
 /// attempts to connect.

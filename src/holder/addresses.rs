@@ -4,10 +4,10 @@ use core::future::poll_fn;
 use core::net::IpAddr;
 use core::task::Poll;
 use ringrift_client::session::{Config, Grant};
+use ringrift_proto::time::Instant;
 use tokio::sync::watch;
 
 use crate::process::virtual_ip::{self, AddressState, HeldAddress};
-use ringrift_proto::time::Instant;
 
 /// The addresses of one grant. Call [`Addresses::wait_removed`] before releasing the lock.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
 use ringrift_client::session::{CandidateReport, Outcome, RELEASE_TIMEOUT, Report, Session};
+use ringrift_proto::time::Instant as BootInstant;
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -23,7 +24,6 @@ use crate::process::SELF_EXE;
 use crate::process::descendants::{self, REAPER, exit_code};
 use crate::system::json_lines::{LineReader, to_line};
 use crate::system::lock_unit::{STATUS_VARIABLE, missing_home};
-use ringrift_proto::time::Instant as BootInstant;
 
 /// The signals that are relayed. Job control signals act on `lock` itself, as they do on `flock`.
 pub(super) const RELAYED: [Signal; 8] = [

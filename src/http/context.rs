@@ -2,6 +2,8 @@
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
+use ringrift_proto::node::status::VoterStatus;
+use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,8 +11,6 @@ use super::shared::Shared;
 use crate::config::Address;
 use crate::state::{HostUsage, Snapshot};
 use crate::telemetry::View;
-use ringrift_proto::node::status::VoterStatus;
-use ringrift_proto::time::Instant;
 
 /// The snapshot from which one response is built.
 pub(crate) type RequestContext<'a> = Snapshot<'a>;

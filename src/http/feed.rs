@@ -10,12 +10,12 @@
 //!    returned sequence number.
 
 use core::sync::atomic::{AtomicU64, Ordering};
+use ringrift_proto::node::Event;
+use ringrift_proto::time::Instant;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use crate::telemetry::events;
-use ringrift_proto::node::Event;
-use ringrift_proto::time::Instant;
 
 /// The capacity of the queue.
 pub const QUEUE_CAPACITY: usize = 1_024;

@@ -10,14 +10,13 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
+use ringrift_proto::membership::MAX_ADDRESSES;
 use ringrift_wire::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tracing::{debug, info};
-
-use ringrift_proto::membership::MAX_ADDRESSES;
 
 /// The maximum interval between lookups of a name.
 pub const MAX_INTERVAL: Duration = Duration::from_secs(60);

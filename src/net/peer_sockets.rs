@@ -16,6 +16,7 @@
 use core::net::SocketAddr;
 use core::task::{Context, Poll};
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use ringrift_wire::{NodeId, VoterSet, VoterSetId};
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +25,6 @@ use tracing::debug;
 
 use super::ports;
 use super::udp::{self, Buffer, Socket};
-use ringrift_proto::time::Instant;
 
 /// The maximum number of voter sockets, each of which uses a file descriptor.
 pub const MAX_SOCKETS: usize = 64;

@@ -6,6 +6,10 @@
 use arc_swap::ArcSwap;
 use core::net::SocketAddr;
 use core::time::Duration;
+use ringrift_proto::node::Status;
+use ringrift_proto::path_monitor::PathReport;
+use ringrift_proto::paths::{self, Action, Paths, StreamId, Transport};
+use ringrift_proto::time::Instant;
 use ringrift_wire::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,10 +21,6 @@ use super::probe::Probe;
 use super::udp::Socket;
 use crate::peer::known_hosts::KnownHosts;
 use crate::telemetry::Metrics;
-use ringrift_proto::node::Status;
-use ringrift_proto::path_monitor::PathReport;
-use ringrift_proto::paths::{self, Action, Paths, StreamId, Transport};
-use ringrift_proto::time::Instant;
 
 /// How long a stream that is not authenticated may stay open without delivering a valid datagram.
 const UNVERIFIED_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,6 +7,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use core::convert::Infallible;
 use core::net::IpAddr;
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +20,6 @@ use crate::peer::endpoint;
 use crate::process::timed_command::{RunError, TimedCommand};
 use crate::process::virtual_ip;
 use crate::system::clock::{Clock as _, SystemClock};
-use ringrift_proto::time::Instant;
 
 /// The thresholds of `lock --health`, which are also the defaults of the node's check.
 const SERVICE_RISE: u32 = 2;

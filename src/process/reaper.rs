@@ -19,6 +19,7 @@
 //!    to a whole unit or terminal.
 
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use rustix::process::{Pid, Signal, getpgid, getpriority_process, setpriority_process};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -35,7 +36,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::descendants::{self, REAPER, exit_code};
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::json_lines::{LineReader, to_line};
-use ringrift_proto::time::Instant;
 
 /// How often to check on killed children. SIGCHLD usually arrives sooner.
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);

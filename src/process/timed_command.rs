@@ -5,6 +5,7 @@ mod sandbox;
 use core::cell::Cell;
 use core::fmt;
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
 use std::io;
 use std::process::{Child, Command, Stdio};
@@ -22,7 +23,6 @@ use super::reaper::{self, Job};
 use crate::compat::log_targets;
 use crate::system::lock_unit::missing_home;
 use crate::telemetry::work::describe_exit;
-use ringrift_proto::time::Instant;
 
 /// The number of trailing bytes of a command's stderr that are kept.
 const MAX_STDERR: usize = 1_000;

@@ -31,6 +31,8 @@
 //! 2. If it names a newer slot than the store has, the store is an outdated copy.
 //! 3. If it cannot be written, it is removed, and the voter waits after a restart.
 
+use ringrift_proto::election::record::{Promise, RestoredPromise};
+use ringrift_proto::time::Instant;
 use ringrift_wire::Boot;
 use std::fs::{self, File};
 use std::io;
@@ -39,8 +41,6 @@ use std::path::{Path, PathBuf};
 
 use super::fields::{Reader, Writer, has_valid_checksum};
 use super::{FileId, open_for_writing};
-use ringrift_proto::election::record::{Promise, RestoredPromise};
-use ringrift_proto::time::Instant;
 
 const FILE_LEN: usize = 256;
 const MAGIC: &[u8; 8] = b"RRPROMIS";

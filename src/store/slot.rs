@@ -35,6 +35,7 @@
 //! 2. A slot without a valid checksum is ignored.
 
 use core::time::Duration;
+use ringrift_proto::election::record::VoteRecord;
 use ringrift_proto::time::nanos_u64;
 use ringrift_wire::{Boot, MAX_VOTERS, Voter, VoterSet, VoterSetId};
 use std::fs::File;
@@ -44,7 +45,6 @@ use std::sync::Arc;
 
 use super::fields::{Reader, Writer, has_valid_checksum};
 use crate::compat;
-use ringrift_proto::election::record::VoteRecord;
 
 /// The Unix times of the most recent starts after a crash, newest first. Unused entries are 0.
 pub type UncleanStarts = [u64; 8];

@@ -8,6 +8,7 @@
 //! 3. A hung disk blocks only this thread.
 
 use core::time::Duration;
+use ringrift_proto::node::{Persisted, Write};
 use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
@@ -15,7 +16,6 @@ use std::time::Instant as Monotonic;
 use tokio::sync::mpsc;
 
 use super::Store;
-use ringrift_proto::node::{Persisted, Write};
 
 /// Capacity of the request queue. The event loop fails further writes. With a healthy disk, only a
 /// few are queued.

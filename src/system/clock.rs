@@ -13,11 +13,10 @@
 //! 3. A wall clock step does not affect any instant.
 
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use std::fs;
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-use ringrift_proto::time::Instant;
 
 /// The longest single sleep of the timer.
 pub const MAX_SLEEP: Duration = Duration::from_secs(1);

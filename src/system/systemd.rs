@@ -12,6 +12,8 @@
 //!    [`ENV_VARS`].
 
 use core::time::Duration;
+use ringrift_proto::node::Status;
+use ringrift_proto::time::Instant;
 use std::env;
 use std::ffi::OsStr;
 use std::io;
@@ -19,8 +21,6 @@ use std::os::unix::net::UnixDatagram;
 use tracing::debug;
 
 use crate::telemetry::View;
-use ringrift_proto::node::Status;
-use ringrift_proto::time::Instant;
 
 /// The service manager's environment variables: its socket, the watchdog timeout, and the process
 /// that must feed the watchdog.

@@ -9,15 +9,14 @@
 //! 2. An event's JSON is at most [`MAX_FIELDS_BYTES`] long.
 //! 3. Text supplied by a peer is logged as a field, never as the message.
 
-use ringrift_wire::{JobKey, NodeId, Outcome};
-use serde_json::{Map, Value, json};
-use tracing::Level;
-
 use ringrift_proto::election::{Event as ElectionEvent, refusal_reason};
 use ringrift_proto::locks::LockEvent;
 use ringrift_proto::membership::{Event as Member, Refutation};
 use ringrift_proto::node::Event;
 use ringrift_proto::time::format_duration;
+use ringrift_wire::{JobKey, NodeId, Outcome};
+use serde_json::{Map, Value, json};
+use tracing::Level;
 
 /// The maximum size of the fields that [`describe`] returns, in bytes of JSON.
 pub const MAX_FIELDS_BYTES: usize = 768;

@@ -10,14 +10,13 @@
 //! 2. A view is created for one response and never stored.
 
 use core::time::Duration;
-use ringrift_wire::{Eligibility, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
-
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{
     Health, LeaderHint, LockTableStatus, MemberStatus, Role, VoteProblem, VoterStatus,
 };
 use ringrift_proto::time::Instant;
+use ringrift_wire::{Eligibility, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A status evaluated at one instant.
 #[derive(Clone, Copy, Debug)]

@@ -5,13 +5,13 @@
 //! decision.
 
 use ringrift_client::api::Reasons;
-use ringrift_wire::{Eligibility, NodeId};
-
-use super::view::View;
 use ringrift_proto::election::LossCause;
 use ringrift_proto::node::status::{Preemption, PreemptionBlock, VoterStatus};
 use ringrift_proto::node::why_ineligible;
 use ringrift_proto::time::format_duration;
+use ringrift_wire::{Eligibility, NodeId};
+
+use super::view::View;
 
 impl View<'_> {
     /// Returns the three explanations, with `None` for those that do not apply. Only the leader can

@@ -2,7 +2,6 @@
 
 use core::fmt;
 use core::time::Duration;
-
 use ringrift_proto::locks::{CRASH_WINDOW, recovery_time};
 use ringrift_proto::time::Instant;
 

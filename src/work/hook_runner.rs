@@ -4,13 +4,13 @@
 //! leaves behind keep running until the leader work stops.
 
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
 use super::running::{RunningProgram, Starter};
 use crate::process::reaper::Job;
 use crate::system::clock::{Clock as _, SystemClock};
-use ringrift_proto::time::Instant;
 
 /// How long a new leader's work waits for a hook that is still handling an earlier leader change.
 const STALE_HOOK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -17,6 +17,7 @@
 use core::net::IpAddr;
 use core::ops::ControlFlow;
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
@@ -31,7 +32,6 @@ use crate::process::reaper::Job;
 use crate::process::virtual_ip::HeldAddress;
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::telemetry::work::STABLE_AFTER;
-use ringrift_proto::time::Instant;
 
 /// Maximum number of queued leader changes. The oldest are dropped first.
 const MAX_CHANGES: usize = 16;

@@ -1,6 +1,7 @@
 //! The node's handle to a program that runs under a [reaper].
 
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io;
 use std::path::PathBuf;
@@ -15,7 +16,6 @@ use crate::process::descendants;
 use crate::process::reaper::{self, Job, ReaperCommand};
 use crate::system::clock::{Clock as _, SystemClock};
 use crate::system::json_lines::to_line;
-use ringrift_proto::time::Instant;
 
 /// The exit status reported for a program whose reaper was killed: 128 plus SIGKILL.
 const KILLED_STATUS: u8 = 137;

@@ -6,6 +6,7 @@ mod net;
 use clap::Args;
 use ringrift_client::api::{Ineligibility, ProblemCode};
 use ringrift_proto::election::auto_lease::LeaseRange;
+use ringrift_proto::time::format_duration;
 use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
 
@@ -22,7 +23,6 @@ use crate::startup::preflight;
 use crate::system::unit_file;
 use crate::terminal::print;
 use crate::terminal::text::{describe_lease_memory, line};
-use ringrift_proto::time::format_duration;
 
 /// A unit file at this path overrides the one that the package installs.
 const LOCAL_UNIT: &str = "/etc/systemd/system/ringrift-p2p.service";

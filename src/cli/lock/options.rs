@@ -4,6 +4,7 @@ use clap::Args;
 use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::session::{MAX_ADDRESSES, Service};
+use ringrift_proto::time::format_duration;
 use ringrift_wire::NodeId;
 
 use super::{JobArgs, parse_duration};
@@ -11,7 +12,6 @@ use crate::config::{HealthUrl, check_port, missing_scheme, parse_virtual_ip};
 use crate::node_client::{NodeUrl, block_on, get_json};
 use crate::process::health_check::{ServiceCheck, ServiceProbe};
 use crate::process::virtual_ip::EXPIRY_MARGIN;
-use ringrift_proto::time::format_duration;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(100);

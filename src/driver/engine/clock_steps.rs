@@ -5,11 +5,11 @@
 //! operator.
 
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use tracing::info;
 
 use crate::system::clock::Clock;
 use crate::telemetry::Metrics;
-use ringrift_proto::time::Instant;
 
 /// The smallest step and the shortest suspend that are reported. Slewing moves a clock less than
 /// this between readings.

@@ -15,11 +15,11 @@
 //! [`DiskProbe`]: crate::store::disk_probe::DiskProbe
 
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use std::sync::mpsc::SyncSender;
 use tracing::{info, warn};
 
 use crate::system::clock::MAX_SLEEP;
-use ringrift_proto::time::Instant;
 
 /// How long a durable write may take before the disk counts as hung. Long enough that a busy disk
 /// does not time out.

@@ -21,13 +21,13 @@
 
 use core::mem;
 use core::time::Duration;
+use ringrift_proto::election::{Event as ElectionEvent, Fact, LossCause};
+use ringrift_proto::time::Instant;
 use std::sync::Arc;
 
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
 use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkCheck, WorkStatus};
-use ringrift_proto::election::{Event as ElectionEvent, Fact, LossCause};
-use ringrift_proto::time::Instant;
 
 /// How long a failure as leader counts.
 const FAILURE_MEMORY: Duration = Duration::from_secs(600);

@@ -1,8 +1,7 @@
 //! Classifies datagrams and outputs for the engine's ordering rules.
 
-use ringrift_wire::{Kind, Message};
-
 use ringrift_proto::node::{Event, Output, Write};
+use ringrift_wire::{Kind, Message};
 
 /// Returns whether leases or votes depend on this kind of message.
 pub(super) const fn is_election(kind: Kind) -> bool {

@@ -5,13 +5,12 @@
 
 use core::mem::{Discriminant, discriminant};
 use core::time::Duration;
-use ringrift_wire::{Eligibility, NodeId};
-use tracing::{info, warn};
-
 use ringrift_proto::election::{BootstrapStatus, Ineligible};
 use ringrift_proto::node::status::VoteProblem;
 use ringrift_proto::node::{RescueStatus, Status};
 use ringrift_proto::time::Instant;
+use ringrift_wire::{Eligibility, NodeId};
+use tracing::{info, warn};
 
 /// How long the cluster must be leaderless before the reason is logged, and the minimum interval
 /// between reasons.

@@ -1,10 +1,9 @@
 //! The engine's view of the node, as a trait so that tests can script it.
 
 use core::net::SocketAddr;
-use ringrift_wire::OLDEST_VERSION;
-
 use ringrift_proto::node::{CrashRelease, Deadline, Input, Node, Output, Status};
 use ringrift_proto::time::Instant;
+use ringrift_wire::OLDEST_VERSION;
 
 /// The sans-I/O state machine that the engine drives.
 pub trait Protocol {

@@ -4,9 +4,8 @@
 //! limited, unless a change affects leadership.
 
 use core::time::Duration;
-use tokio::sync::oneshot;
-
 use ringrift_proto::time::Instant;
+use tokio::sync::oneshot;
 
 /// The longest delay before a change is published, unless snapshots are expensive.
 pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(10);

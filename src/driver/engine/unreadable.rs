@@ -6,11 +6,11 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use ringrift_wire::{DecodeError, Kind};
 use std::sync::Arc;
 
 use crate::state::{NodeInfo, UnreadablePeer, UnreadablePeers};
-use ringrift_proto::time::Instant;
 
 /// The minimum interval between updates.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);

@@ -5,10 +5,9 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use ringrift_wire::{OLDEST_VERSION, VERSION};
 use tracing::warn;
-
-use ringrift_proto::time::Instant;
 
 /// The minimum interval between upgrade notices to nodes of the first 0.1.0 release.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);

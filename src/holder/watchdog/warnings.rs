@@ -1,11 +1,11 @@
 //! The warnings that the watchdog prints on the standard error of `lock`.
 
 use ringrift_client::session::{Config, Grant};
+use ringrift_proto::locks::MAX_TTL;
+use ringrift_proto::time::format_duration;
 use std::thread::{self, JoinHandle};
 
 use crate::telemetry::log_queue::write_before_exit;
-use ringrift_proto::locks::MAX_TTL;
-use ringrift_proto::time::format_duration;
 
 /// Prints from other threads, so that a full pipe or a paused terminal never delays a deadline.
 #[derive(Default)]

@@ -5,10 +5,10 @@ use ringrift_client::api::{
     ElectionEnd, ElectionRecord, ElectionStatusResponse, LeaseInfo, PreemptionInfo, PromiseInfo,
     RankedVoter, Vote, VoterWord,
 };
+use ringrift_proto::node::status::{PastElection, VoteOutcome, VoterStatus};
 
 use crate::http::context::{RequestContext, name, names, seconds};
 use crate::state::history::OBSERVED;
-use ringrift_proto::node::status::{PastElection, VoteOutcome, VoterStatus};
 
 pub(crate) fn response(context: &RequestContext<'_>) -> ElectionStatusResponse {
     let view = &context.view;

@@ -5,11 +5,11 @@ use ringrift_client::api::{
     Accusation, ExtendedMemberInfo, ExtendedMembersResponse, LinkInfo, MemberInfo, ProbeCounts,
     RefutationInfo, SuspicionInfo, VoterReachability,
 };
+use ringrift_proto::node::status::{LinkQuality, MemberStatus, ReachabilityRow};
 
 use crate::diagnosis::members::{address_refused, conflict};
 use crate::http::context::{RequestContext, millis, name, names};
 use crate::state::member_filter::MemberFilter;
-use ringrift_proto::node::status::{LinkQuality, MemberStatus, ReachabilityRow};
 
 /// Builds the response. This node is listed first.
 pub(super) fn response(

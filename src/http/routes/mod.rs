@@ -21,6 +21,7 @@ mod voters;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
+use ringrift_proto::node::Command;
 use ringrift_wire::NodeId;
 use serde::Serialize;
 
@@ -35,7 +36,6 @@ use crate::peer::{COMMAND_PATH, invitation};
 use crate::state::NodeInfo;
 use crate::state::member_filter::MemberFilter;
 use crate::telemetry::{Metrics, metrics};
-use ringrift_proto::node::Command;
 
 /// The handler of a request.
 #[derive(Clone, Copy, Debug)]

@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use ringrift_client::api::{
     OperatorResponse, RefusalResponse, TransferTarget, TriggerRequest, TriggerResponse,
 };
+use ringrift_proto::node::{Command, Reply};
 use ringrift_wire::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -13,7 +14,6 @@ use serde_json::{Map, Value};
 use crate::config::text::decode_strict;
 use crate::http::context::{RequestContext, name, seconds};
 use crate::http::response::HttpResponse;
-use ringrift_proto::node::{Command, Reply};
 
 /// The maximum length of a trigger's reason, in characters.
 const MAX_REASON_CHARS: usize = 200;

@@ -4,6 +4,9 @@ use core::net::SocketAddr;
 use ringrift_client::api::{
     ExtendedVotersResponse, NextVoter, StandbyEntry, VoterChangeRequest, VoterEntry, VotersResponse,
 };
+use ringrift_proto::election::VoterChange;
+use ringrift_proto::node::status::Health;
+use ringrift_proto::node::{Command, Replacement};
 use ringrift_wire::{NodeId, Voter};
 
 use super::operator;
@@ -11,9 +14,6 @@ use crate::config::HostPriority;
 use crate::diagnosis::advice;
 use crate::http::context::{RequestContext, name, names};
 use crate::http::response::HttpResponse;
-use ringrift_proto::election::VoterChange;
-use ringrift_proto::node::status::Health;
-use ringrift_proto::node::{Command, Replacement};
 
 /// Returns whether the leader counts this node as a standby: a non-voter that may replace a dead
 /// voter. `Status::standbys` lists only the other nodes.

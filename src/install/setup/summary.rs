@@ -4,6 +4,7 @@ use core::time::Duration;
 use ringrift_client::api::{
     Ineligibility, MemberState, MembersResponse, StatusResponse, VotersResponse,
 };
+use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
 use std::thread::sleep;
 use std::time::{Instant, SystemTime};
@@ -14,7 +15,6 @@ use super::{join_token, replace, service};
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::terminal::Progress;
-use ringrift_proto::node::format_list;
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(45);
 

@@ -28,6 +28,7 @@ mod origin;
 use core::future::pending;
 use core::net::SocketAddr;
 use core::time::Duration;
+use ringrift_proto::paths::{self, StreamId};
 use ringrift_wire::Kind;
 use std::io;
 use std::sync::Arc;
@@ -39,7 +40,6 @@ use tracing::debug;
 
 use crate::peer::{Channel, Incoming, Peers, Protocol};
 use origin::Origins;
-use ringrift_proto::paths::{self, StreamId};
 
 /// The capacity of a stream's queue in each direction, in datagrams.
 const QUEUE_CAPACITY: usize = 16;

@@ -6,15 +6,15 @@
 use core::time::Duration;
 use prometheus::proto::MetricType;
 use ringrift_client::api::ServiceInfo;
+use ringrift_proto::election::auto_lease::LeaseCause;
+use ringrift_proto::node::Status;
+use ringrift_proto::node::status::{Health, MemberStatus};
 use ringrift_wire::NodeId;
 use std::collections::BTreeSet;
 
 use super::instruments::{AtomicValue, IntoSamples, Sample, SampleValue, samples_by_label};
 use super::{Metrics, jobs, process, services};
 use crate::telemetry::view::{Partition, View};
-use ringrift_proto::election::auto_lease::LeaseCause;
-use ringrift_proto::node::Status;
-use ringrift_proto::node::status::{Health, MemberStatus};
 
 /// The declaration of a metric family.
 #[derive(Clone, Copy, Debug)]

@@ -4,10 +4,10 @@
 //! state.
 
 use core::net::{IpAddr, SocketAddr};
+use ringrift_proto::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use crate::process::reaper::Job;
-use ringrift_proto::time::Instant;
 
 /// A message from a node to its supervisor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! The supervisor process: starts the node, waits for it to exit, and cleans up.
 
 use core::time::Duration;
+use ringrift_proto::time::Instant;
 use rustix::process::{Pid, Signal, WaitStatus, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use std::ffi::OsString;
@@ -20,7 +21,6 @@ use crate::process::reaper::{self, Job};
 use crate::process::virtual_ip::wait_removed;
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::json_lines::LineReader;
-use ringrift_proto::time::Instant;
 
 /// The time that the node gets after a suspend to notice it and stop its work itself.
 const GRACE_AFTER_SUSPEND: Duration = Duration::from_millis(100);

@@ -14,6 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderName, HeaderValue};
+use ringrift_proto::node::status::NORMAL_LOSS;
 use sha2::{Digest as _, Sha256};
 use std::sync::LazyLock;
 
@@ -21,7 +22,6 @@ use crate::http::access::guard::PostPolicy;
 use crate::http::context::RequestContext;
 use crate::http::response::HttpResponse;
 use crate::telemetry::events::kinds;
-use ringrift_proto::node::status::NORMAL_LOSS;
 
 /// The markup with its style and script inlined, and `{placeholders}` for per-node values.
 static PAGE: LazyLock<String> = LazyLock::new(|| {

@@ -8,6 +8,9 @@ use ringrift_client::api::{
     AdvertisedAddress, ConfigVersion, LeaderConsensus, LeadershipConsistency, LeaseMode,
     LostLeader, NextLeader, OldStatusFields, PartitionInfo, StatusResponse, VoteStoreInfo,
 };
+use ringrift_proto::election::auto_lease::LeaseCause;
+use ringrift_proto::election::names_hash;
+use ringrift_proto::node::status::Health;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -17,9 +20,6 @@ use crate::diagnosis;
 use crate::http::context::{RequestContext, name, names, seconds};
 use crate::http::response::HttpResponse;
 use crate::state::summary::Summary;
-use ringrift_proto::election::auto_lease::LeaseCause;
-use ringrift_proto::election::names_hash;
-use ringrift_proto::node::status::Health;
 
 /// The body of `/status`. New fields go here, because the released [`StatusResponse`] cannot gain
 /// any.

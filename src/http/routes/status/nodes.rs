@@ -3,14 +3,14 @@
 use ringrift_client::api::{
     ByName, KnownPeer, NodeSummary, PeerInfo, VoterHealth, VoterInfo, VoterReach,
 };
+use ringrift_proto::node::status::{MemberStatus, VoterStatus};
+use ringrift_proto::tailscale::SharedLan;
 use ringrift_wire::NodeId;
 
 use crate::compat::http::orchestrator;
 use crate::config::names_a_gpu;
 use crate::diagnosis::members::{address_refused, conflict};
 use crate::http::context::{RequestContext, millis, name, names};
-use ringrift_proto::node::status::{MemberStatus, VoterStatus};
-use ringrift_proto::tailscale::SharedLan;
 
 /// Builds the `self` object.
 pub(super) fn self_summary(context: &RequestContext<'_>) -> NodeSummary {
