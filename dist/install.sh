@@ -43,7 +43,8 @@ copy_template() {
     fi
 }
 
-# The package restarts a running node itself. Local changes to /etc/default/ringrift-p2p are kept.
+# The package restarts a running node itself. --force-confold keeps /etc/default/ringrift-p2p in a rollback to
+# 0.7.0 or earlier, where it is a conffile.
 install_package() {
     copy_checked "$package"
     # The _apt user must be able to read the package.

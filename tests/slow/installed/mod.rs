@@ -8,6 +8,7 @@ mod installer;
 mod migration;
 mod notify;
 mod package;
+mod package_and_setup;
 mod pages;
 mod prometheus;
 mod scraped;

@@ -107,6 +107,7 @@ fn package_keeps_local_changes_and_purges_cleanly() {
         "/usr/share/doc/ringrift-p2p/examples/prometheus/alerts.yaml",
         "/usr/share/doc/ringrift-p2p/examples/distributed_hosts.yaml",
         "/usr/share/doc/ringrift-p2p/docs/runbook.md",
+        "/usr/share/doc/ringrift-p2p/CHANGELOG.md",
     ] {
         assert!(root.path(path).exists(), "{path}");
     }

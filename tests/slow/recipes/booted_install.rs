@@ -171,7 +171,8 @@ fn removing_the_package_stops_installed_units() {
         "systemctl show -P ActiveState ringrift-lock@web ringrift-address@10.99.0.101 | xargs";
     assert_eq!(a.run(&format!("/tmp/dist/prerm upgrade; {states}")), "active active");
     assert_eq!(a.run(&format!("/tmp/dist/prerm remove; {states}")), "inactive inactive");
-    assert_eq!(a.run("/tmp/dist/postrm purge; find /etc/systemd -name 'ringrift-*@*'"), "");
+    assert!(a.run("/tmp/dist/postrm purge").contains("/etc/ringrift/keys"));
+    assert_eq!(a.run("find /etc/systemd -name 'ringrift-*@*'"), "");
 }
 
 /// Starts nginx, and HAProxy on port 8080, now and at boot. Both respond with the host name.
