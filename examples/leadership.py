@@ -62,6 +62,7 @@ _MIN_BACKOFF = 5.0  # after releasing a lock whose grants arrive too late
 _MAX_BACKOFF = 60.0
 _LEADER_TIMEOUT = 5.0  # how long the node keeps trying to reach a leader for one request
 _NODE_TIMEOUT = 2.0  # how much longer we wait for the node itself
+_RELEASE_RETRY = 5.0  # long enough for the node to restart
 _RETRY_DELAY = 0.1
 
 
@@ -411,7 +412,10 @@ class Lock:
         self._attempt = attempt
 
     def release(self) -> None:
-        """Releases the lock. Does nothing if it has not been acquired."""
+        """Releases the lock. Does nothing if it has not been acquired.
+
+        Retries for five seconds if the node does not respond, as during a restart. After that, the lock expires.
+        """
         attempt, self._attempt = self._attempt, None
         if attempt is not None:
             attempt.release()
@@ -512,10 +516,19 @@ class _Attempt:
     def release(self) -> None:
         self._stopping = True
         # A forked child that leaves the block must not release its parent's lock.
-        if os.getpid() == self._pid:
-            self._released.set()
-            self._connection.interrupt()
-            self._send_release(_LEADER_TIMEOUT)
+        if os.getpid() != self._pid:
+            return
+        self._released.set()
+        self._connection.interrupt()
+
+        # Once the lock has expired, a retry would gain nothing.
+        give_up_at = min(_now() + _RELEASE_RETRY, self._deadline)
+        timeout = _LEADER_TIMEOUT
+        while not self._send_release(timeout):
+            timeout = give_up_at - _now() - _RETRY_DELAY
+            if timeout <= 0:
+                return
+            time.sleep(_RETRY_DELAY)
 
     def _wait_for_grant(self, wait: float | None) -> None:
         started = _now()
@@ -621,11 +634,20 @@ class _Attempt:
         if grant.get("yields"):
             self._stopping = True
 
-    def _send_release(self, timeout: float) -> None:
-        # The renewal thread may still be using the other connection. If this fails, the lock expires.
+    def _send_release(self, timeout: float) -> bool:
+        """Sends one release. Returns False if it is worth repeating."""
+        # The renewal thread may still be using the other connection.
         connection = _Connection(self._connection.host, self._connection.port, self._admin_token)
-        with contextlib.closing(connection), contextlib.suppress(OSError, LockError):
-            self._post(connection, timeout, ended=True)
+        try:
+            reply = self._post(connection, timeout, ended=True)
+        except OSError:
+            return False
+        except LockError:
+            return True
+        finally:
+            connection.close()
+        # A reply has no state if the node has not reached the leader.
+        return bool(reply.get("state"))
 
     def _post(self, connection: _Connection, timeout: float, **fields: Any) -> dict[str, Any]:
         body = {"attempt": self._id, "timeout_seconds": timeout, **self._options, **fields}

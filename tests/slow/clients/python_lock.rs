@@ -1,6 +1,7 @@
 //! The Python client's `Lock`, and the package that pip installs.
 
 use core::time::Duration;
+use rustix::process::Signal;
 use std::fs;
 use std::process::Command;
 use std::time::Instant;
@@ -127,6 +128,32 @@ fn holder_survives_outage_and_stops_before_takeover() {
         "no grace period: {:?}",
         last_seen_working.elapsed()
     );
+}
+
+#[test]
+fn release_waits_for_a_restarting_node() {
+    const RELEASE_ON_SIGNAL: &str = r#"
+import signal, sys
+from leadership import Lock
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+with Lock("x", sys.argv[1], ttl=3600) as lock:
+    print("acquired", lock.token(), flush=True)
+    signal.sigwait([signal.SIGUSR1])
+    print("releasing", flush=True)
+"#;
+    let mut cluster = start_five_voters();
+    cluster.transfer_to(0);
+    let mut command = python(cluster.net(1));
+    command.args(["-c", RELEASE_ON_SIGNAL, &cluster.http(1).ip().to_string()]);
+    let first = Process::start(command, cluster.dir.path(), "first");
+    let token = wait_acquired(&first);
+
+    cluster.kill(1);
+    first.signal(Signal::USR1);
+    wait_for("the release", || first.out().contains("releasing").then_some(()));
+    cluster.start(1);
+
+    assert!(wait_acquired(&start_holder(&cluster, 2, "second", "")) > token);
 }
 
 #[test]
