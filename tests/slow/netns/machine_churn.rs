@@ -198,6 +198,40 @@ fn run_churn(has_key: bool, kinds: &[u64]) {
     );
 }
 
+/// Follows the recovery in docs/operations.md.
+#[test]
+fn cluster_recovers_after_all_voters_have_moved() {
+    for has_key in [false, true] {
+        let mut fleet = Fleet::new(3, 3, has_key);
+        fleet.wait_redundant();
+        let all = fleet.running();
+        for &machine in &all {
+            fleet.lose(machine);
+            fleet.readdress(machine);
+        }
+        for &machine in &all {
+            fleet.start(machine);
+            wait_for("the node", || fleet.get(machine, "/status"));
+        }
+
+        for &machine in &all {
+            for &other in all.iter().filter(|&&other| other != machine) {
+                let other = fleet.machine(other);
+                // Once there is a leader, it may refuse a command that has become unnecessary.
+                fleet.command(machine, &["voters", "add", &format!("{}={}", other.name, other.at)]);
+            }
+        }
+
+        let (leader, _) = fleet.wait_for_leader(&all, "the commands");
+        wait_for("every vote to count", || {
+            (fleet.get(leader, "/voters")?["survives"] == 1).then_some(())
+        });
+        fleet.lose(leader);
+        let survivors = fleet.running();
+        wait_for("a successor", || fleet.leader_of(&survivors));
+    }
+}
+
 /// Upgrades five voters from the second 0.1.0 release. One of them returns at a new address.
 fn upgrade_while_voter_moves(has_key: bool) {
     let mut fleet = Fleet::of(released_binary("8902267"), 5, 5, has_key);
