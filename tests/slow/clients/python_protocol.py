@@ -119,6 +119,21 @@ class Protocol(unittest.TestCase):
             self.assertRaisesRegex(TimeoutError, "b holds x", Lock("x", port=port, wait=0).__enter__)
         self.assertEqual([request.get("ended") for request in requests], [None, True])
 
+    def test_interrupted_acquisition_does_not_retry_its_release(self):
+        failures = [KeyboardInterrupt, ConnectionRefusedError, ConnectionRefusedError]
+        with unittest.mock.patch("leadership._Connection.call", side_effect=failures) as call:
+            self.assertRaises(KeyboardInterrupt, Lock("x").acquire)
+        self.assertEqual(call.call_count, 2)
+
+    def test_release_gives_up_if_the_node_stays_down(self):
+        with node(lambda *_: grant(3600)) as (port, _):
+            lock = Lock("x", port=port)
+            lock.acquire()
+        started = time.monotonic()
+        with unittest.mock.patch("leadership._RELEASE_RETRY", 1.0):
+            lock.release()
+        self.assertTrue(0.5 < time.monotonic() - started < 30)
+
     def test_limit_fails_immediately(self):
         with node(lambda *_: {"state": "refused", "error_code": "TOO_MANY", "error": "full"}) as (port, _):
             with self.assertRaisesRegex(LockError, "full") as caught:
