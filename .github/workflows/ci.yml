@@ -1,4 +1,5 @@
-# Checks formatting, lints, tests, the models and the simulator. `.ci/run` adds the checks that need root or Tailscale.
+# Checks formatting, lints, advisories, tests, the models and the simulator.
+# `.ci/run` adds the checks that need root or Tailscale.
 name: ci
 on:
   pull_request:
@@ -33,6 +34,18 @@ jobs:
       - run: cargo doc --locked --workspace --no-deps
         env:
           RUSTDOCFLAGS: -D warnings
+
+  # A separate job, so that a new advisory does not hide the results of the lints.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny
+      - run: cargo deny check advisories
 
   test:
     runs-on: ubuntu-24.04
