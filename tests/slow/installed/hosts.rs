@@ -1,4 +1,4 @@
-//! Follows `docs/install.md` and `docs/monitoring.md` from the package to a monitored cluster, on
+//! Follows `docs/install.md` and `docs/fleet.md` from the package to a monitored cluster, on
 //! five systemd hosts: three voters, an observer that joins them, and Debian's Prometheus. Each
 //! voter also runs a shadow, as in `docs/migration.md`.
 
@@ -73,7 +73,8 @@ fn yaml_block(page: &str, line: &str) -> String {
 /// Returns commands that insert the documented snippet into `prometheus.yml`, with the observer as
 /// a fourth target.
 fn configure_prometheus() -> String {
-    let lines = yaml_block("docs/monitoring.md", "rule_files:")
+    let lines = yaml_block("docs/fleet.md", "rule_files:")
+        .replace("100.64.0.", SUBNET_PREFIX)
         .replace("99.0.3:8770\"", "99.0.3:8770\", \"10.99.0.4:8770\"");
     let (rules, scrape) = lines.split_once("\nscrape_configs:\n").unwrap();
     let rules = rules.split_once('\n').unwrap().1;
