@@ -323,11 +323,19 @@ fn documented_cargo_targets_exist() {
 }
 
 #[test]
-fn every_document_is_a_page_of_the_book() {
+fn every_page_is_in_the_book_and_the_index() {
+    // The book omits the index, which mdbook would make its front page instead of start.md.
     let summary = text("docs/SUMMARY.md");
+    let index = text("docs/README.md");
     for document in files("docs", ".md") {
         let page = document.trim_start_matches("docs/");
-        assert!(page == "SUMMARY.md" || summary.contains(&format!("]({page})")), "{document}");
+        if matches!(page, "SUMMARY.md" | "README.md") {
+            continue;
+        }
+
+        let link = format!("]({page})");
+        assert!(summary.contains(&link), "the book lacks {page}");
+        assert!(page == "start.md" || index.contains(&link), "the index lacks {page}");
     }
 }
 
