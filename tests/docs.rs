@@ -34,7 +34,7 @@ fn files(directory: &str, suffix: &str) -> Vec<String> {
 }
 
 fn documents() -> Vec<String> {
-    let top = ["README.md", "SECURITY.md", "CONTRIBUTING.md", "CHANGELOG.md"];
+    let top = ["README.md", "SECURITY.md", "CONTRIBUTING.md", "CHANGELOG.md", "benches/README.md"];
     top.iter().map(|&name| name.to_owned()).chain(files("docs", ".md")).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Failover where no address can move. `docs/benchmarks.md` describes the method.
+//! Failover where no address can move. `benches/README.md` describes the method.
 
 use core::time::Duration;
 use ringrift_proto::rng::Rng;
