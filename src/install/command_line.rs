@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::setup::environment_file;
+
 /// Splits `text` into words, and removes quotes and backslashes as systemd does.
 pub(super) fn split(text: &str) -> Vec<String> {
     let mut words = Vec::new();
@@ -39,6 +41,24 @@ pub(super) fn expand(command: &str, variables: &BTreeMap<String, String>) -> Vec
         }
     }
     arguments
+}
+
+/// Returns whether [`expand`] may get the node's own arguments wrong.
+pub(super) fn is_unclear(command: &str, variables: &BTreeMap<String, String>) -> bool {
+    for word in command.split(' ').take_while(|word| *word != "--") {
+        // systemd has already removed the quoting, so these characters are literal.
+        if word.contains(['\\', '"', '\'']) {
+            return true;
+        }
+
+        let Some(name) = word.strip_prefix('$') else { continue };
+        // A variable that is not known here may come from another environment file.
+        let value = variables.get(name.trim_matches(['{', '}']));
+        if value.is_none_or(|value| environment_file::is_unclear(value)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the values of a repeatable option. Arguments after `--` belong to another program.

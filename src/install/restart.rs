@@ -31,6 +31,8 @@ pub struct Service {
     variables: Option<BTreeMap<String, String>>,
     /// The values of `--label` on the service's command line.
     label_flags: Vec<String>,
+    /// Whether the command line has syntax that makes `label_flags` unreliable.
+    has_unclear_flags: bool,
 }
 
 impl Service {
@@ -53,8 +55,11 @@ impl Service {
         let assignments = unit_variables.iter().map(String::as_str).chain(defaults.lines());
         let variables = if is_denied { None } else { Some(environment_file::parse(assignments)) };
 
-        let arguments = command_line::expand(&command, &variables.clone().unwrap_or_default());
+        let known_variables = variables.clone().unwrap_or_default();
+        let arguments = command_line::expand(&command, &known_variables);
         let label_flags = command_line::values_of("--label", &arguments);
+        let has_unclear_flags = command_line::is_unclear(&command, &known_variables)
+            || label_flags.iter().any(|flag| flag.contains('$'));
 
         let defaults: Vec<&str> = defaults.lines().filter(|line| !line.starts_with('#')).collect();
         let text = format!("{environment} {} {command}", defaults.join(" "));
@@ -64,7 +69,8 @@ impl Service {
             "" | "root" | "0" => None,
             user => Some(user.to_owned()),
         };
-        Some(Self { user, words: words.map(str::to_owned).collect(), variables, label_flags })
+        let words = words.map(str::to_owned).collect();
+        Some(Self { user, words, variables, label_flags, has_unclear_flags })
     }
 
     fn value_of(&self, key: &str) -> Option<&str> {
@@ -106,6 +112,15 @@ impl Service {
             _ if self.label_flags.is_empty() => Some("RINGRIFT_LABELS"),
             _ => Some("--label"),
         }
+    }
+
+    /// Returns whether the labels are given in a part of systemd's syntax that is not parsed here.
+    fn has_unclear_labels(&self) -> bool {
+        if self.has_unclear_flags && self.value_of("--label").is_some() {
+            return true;
+        }
+        let list = self.env(&Env::default()).labels;
+        self.label_flags.is_empty() && list.is_some_and(|list| environment_file::is_unclear(&list))
     }
 
     /// Reports `path` if the unit's sandbox hides it.
@@ -179,7 +194,7 @@ pub struct Prediction {
     pub startup_errors: Vec<String>,
     /// The hooks and health checks that the node could not run, although it would start.
     pub program_errors: Vec<String>,
-    /// A note on each file that this user lacks the permission to check.
+    /// A note on each file or setting that could not be checked.
     pub unchecked: Vec<String>,
     /// The warnings about labels that the node would log.
     pub label_warnings: Vec<String>,
@@ -243,7 +258,12 @@ pub fn predict(
     }
 
     match startup_labels(&config, &env, service) {
-        Ok(labels) => prediction.label_warnings = labels::warnings(&labels),
+        Ok(Some(labels)) => prediction.label_warnings = labels::warnings(&labels),
+        Ok(None) => prediction.unchecked.push(
+            "the service's labels were not checked, because they use systemd's quoting, escapes \
+             or variables"
+                .to_owned(),
+        ),
         Err(failure) => prediction.startup_errors.push(failure.message),
     }
 
@@ -297,19 +317,23 @@ fn run_preflight(config: &Config, me: NodeId, env: &Env) -> PreflightErrors {
     }
 }
 
-/// Returns the labels with which the node would start.
+/// Returns the labels with which the node would start, or `None` if they cannot be determined.
 fn startup_labels(
     config: &Config,
     env: &Env,
     service: Option<&Service>,
-) -> Result<Labels, Failure> {
+) -> Result<Option<Labels>, Failure> {
     let (flags, config_path) = match service {
         // The file being checked may be a replacement that is not installed yet.
         Some(service) => (service.label_flags.as_slice(), Some(Path::new(SEARCH_PATHS[1]))),
         None => (&[][..], config.path.as_deref()),
     };
     let saved = MemberOptions::load(config_path)?.labels;
-    Ok(labels::given(flags, env)?.unwrap_or(saved))
+
+    if service.is_some_and(Service::has_unclear_labels) {
+        return Ok(None);
+    }
+    Ok(Some(labels::given(flags, env)?.unwrap_or(saved)))
 }
 
 /// Reports the node's ports that another program has bound.
@@ -364,7 +388,13 @@ mod tests {
             ("/bin/sh -c exec ringrift-p2p run", false),
         ] {
             let words = command.split(' ').map(str::to_owned).collect();
-            let service = Service { user: None, words, variables: None, label_flags: Vec::new() };
+            let service = Service {
+                user: None,
+                words,
+                variables: None,
+                label_flags: Vec::new(),
+                has_unclear_flags: false,
+            };
             assert_eq!(service.runs_exec(), expected, "{command}");
         }
     }

@@ -33,6 +33,12 @@ pub fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, Strin
     variables
 }
 
+/// Returns whether systemd may read a value differently than [`parse`] has, because it has an
+/// escape or continues on the next line.
+pub fn is_unclear(value: &str) -> bool {
+    value.contains('\\') || value.starts_with(['"', '\''])
+}
+
 /// Returns a warning if the environment file at `path` has a token that every user can read.
 /// Access for a group is taken to be deliberate.
 pub fn exposed_token_warning(path: &Path) -> Option<String> {

@@ -193,3 +193,32 @@ fn check_and_setup_see_the_labels_of_the_service() {
     set("RINGRIFT_OPTIONS=--label cpu-type=arm");
     a.assert_fails("ringrift-p2p check", "cpu-type");
 }
+
+#[test(part = "systemd")]
+fn check_accepts_labels_that_only_systemd_can_parse() {
+    let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(1));
+    let a = Machine::boot("a", &nets[0], binaries.path());
+    a.run(&format!("{SETUP} --new-cluster; mkdir /etc/systemd/system/ringrift-p2p.service.d"));
+
+    for (variables, options) in [
+        ("RINGRIFT_LABELS=role=worker,\\\ngpu=h100", ""),
+        ("RINGRIFT_LABELS=\"role=worker,\n  gpu=h100\"", ""),
+        ("RINGRIFT_OPTIONS=--label \\\ngpu=h100", "$RINGRIFT_OPTIONS"),
+        ("LABEL=gpu=h100", "--label=${LABEL}"),
+        ("KEY=gpu\nVALUE=h100", "--label ${KEY}=${VALUE}"),
+        ("", "--label \"owner=Bob's lab\" --label gpu=h100"),
+    ] {
+        a.run(&format!(
+            "cat >/etc/default/ringrift-p2p <<'END'\n{variables}\nEND
+             cat >/etc/systemd/system/ringrift-p2p.service.d/labels.conf <<'END'
+             [Service]
+             ExecStart=
+             ExecStart=/usr/local/bin/ringrift-p2p run {options}\nEND
+             systemctl daemon-reload; systemctl restart ringrift-p2p"
+        ));
+        a.wait_until("ringrift-p2p members --label gpu=h100 | grep h100");
+
+        let output = a.run("ringrift-p2p check");
+        assert!(output.contains("labels were not checked"), "{variables} {options}: {output}");
+    }
+}
