@@ -79,13 +79,16 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
     }
 
     if args.show.json && filter != MemberFilter::default() {
-        return Ok(MemberList::fetch(&node)?.filtered(&filter).into_json());
+        let list = MemberList::fetch(&node)?;
+        print_warnings(&list.warnings(&filter));
+        return Ok(list.filtered(&filter).into_json());
     }
     let (json, mut members) = node.read::<ExtendedMembersResponse>("/members")?;
     if args.show.json {
         return Ok(json);
     }
 
+    print_warnings(&filter.warnings(members.members.iter()));
     members.members.retain(|member| filter.matches(&member.base.state, &member.labels));
     // This only supplies the roles, so the table is still printed if the request fails.
     let election =
@@ -99,6 +102,12 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
         reachability(&mut out, &members, painter)?;
     }
     Ok(out)
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
 }
 
 fn render(

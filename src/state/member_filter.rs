@@ -2,6 +2,7 @@
 
 use core::str::FromStr;
 use percent_encoding::percent_decode_str;
+use ringrift_client::api::ExtendedMemberInfo;
 use ringrift_proto::membership::Health;
 use ringrift_wire::Labels;
 use std::collections::BTreeMap;
@@ -33,6 +34,25 @@ impl MemberFilter {
             && (self.states.is_empty()
                 || self.states.iter().any(|selector| selector.matches(state)))
     }
+
+    /// Returns a warning for each selector that looks mistyped and matches none of `members`.
+    pub(crate) fn warnings<'a>(
+        &self,
+        members: impl Iterator<Item = &'a ExtendedMemberInfo> + Clone,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for selector in &self.labels {
+            if let Some((key, value)) = selector.doubtful_label()
+                && !members.clone().any(|member| selector.matches(&member.labels))
+            {
+                warnings.push(format!(
+                    "no member matches the label `{key}` with the value {value:?}; to select by \
+                     several labels, write KEY=VALUE,KEY=VALUE (there is no `!=`)"
+                ));
+            }
+        }
+        warnings
+    }
 }
 
 /// Decodes a query value, in which `+` encodes a space.
@@ -62,6 +82,21 @@ impl LabelSelector {
         }
         let Some(list) = &self.list else { return false };
         list.iter().all(|requirement| requirement.matches(labels))
+    }
+
+    /// Returns the key and the value of a requirement whose value seems to contain more selectors.
+    fn doubtful_label(&self) -> Option<(&str, &str)> {
+        for requirement in self.list.as_deref().unwrap_or(self.literal.as_slice()) {
+            let Some(value) = &requirement.value else { continue };
+            // Lists such as `0,1` and the padding of Base64 are ordinary values.
+            if value.ends_with(',')
+                || value.contains(",!")
+                || value.trim_end_matches('=').contains('=')
+            {
+                return Some((&requirement.key, value));
+            }
+        }
+        None
     }
 }
 

@@ -49,6 +49,11 @@ impl MemberList {
             .any(|member| !member.is_self && member.last_seen_seconds.is_some())
     }
 
+    /// Returns the [warnings](MemberFilter::warnings) about `filter`.
+    pub fn warnings(&self, filter: &MemberFilter) -> Vec<String> {
+        filter.warnings(self.members.iter().map(|member| &member.info))
+    }
+
     pub fn filtered(mut self, filter: &MemberFilter) -> Self {
         self.members.retain(|member| filter.matches(&member.info.base.state, &member.info.labels));
         self

@@ -62,9 +62,18 @@ async fn follow(node: &NodeUrl, filter: &MemberFilter, runner: &mut Runner<'_>) 
     let mut view = View::default();
     let mut accepted = None;
     let mut backoff = MIN_BACKOFF;
+    let mut is_first_list = true;
 
     loop {
-        let list = next_list(node, &mut view).await.filtered(filter);
+        let list = next_list(node, &mut view).await;
+        if is_first_list {
+            is_first_list = false;
+            for warning in list.warnings(filter) {
+                report(&format!("warning: {warning}"));
+            }
+        }
+
+        let list = list.filtered(filter);
         let fields = Some(watched_fields(&list));
         if fields != accepted {
             if let Err(error) = runner.run(&list.into_json()).await {

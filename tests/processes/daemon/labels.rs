@@ -69,3 +69,29 @@ fn doubtful_labels_are_kept_as_typed() {
     assert_eq!(list["members"][0]["labels"], json!({ "gpu": "False", "role": "worker,zone=a" }));
     wait_for("the warning", || cluster.process(4).log().contains("the label `role`").then_some(()));
 }
+
+#[test]
+fn mistyped_selector_draws_a_warning() {
+    let mut cluster = on_loopback(1, Timing::LONG);
+    let mut command = cluster.command(0);
+    command.args(["--label", "gpu=h100", "--label", "role=worker", "--label", "query=a=b"]);
+    cluster.start_with(0, command);
+    cluster.wait_until_up(0);
+
+    for (selector, is_mistyped) in [
+        ("gpu=h100,role!=db", true),
+        ("gpu=h100 role=worker", true),
+        ("gpu=h100,", true),
+        ("gpu==a100,role=worker", false),
+        ("gpu=RTX 4090", false),
+        ("gpus=0,1", false),
+        ("query=a=b", false),
+    ] {
+        for format in [None, Some("--json")] {
+            let mut command = cluster.cli(0, &["members", "--label", selector]);
+            let output = command.args(format).output().unwrap();
+            assert!(output.status.success(), "{selector}: {output:?}");
+            assert_eq!(!output.stderr.is_empty(), is_mistyped, "{selector}: {output:?}");
+        }
+    }
+}
