@@ -56,6 +56,7 @@ fn start() -> Handle {
         config,
         address: address.into(),
         initial_ip: address.ip(),
+        initial_ip_warning: None,
         http_port: 8_770,
         data_dir: PathBuf::from("/"),
         installation: Default::default(),

@@ -771,6 +771,11 @@ impl<'a> Problems<'a> {
         for warning in context.info.warnings.iter().chain(&plaintext) {
             self.add(Kind::Configuration, sentence(context, warning), None);
         }
+        if context.info.address.ip() == context.info.initial_ip
+            && let Some(warning) = &context.info.initial_ip_warning
+        {
+            self.add(Kind::Configuration, sentence(context, warning), None);
+        }
     }
 
     /// Reports the failures of this node's leader work and hooks.

@@ -30,6 +30,7 @@ pub(crate) fn info_of(status: &Status) -> NodeInfo {
         node: status.node,
         address: SocketAddr::new(address, host.port).into(),
         initial_ip: address,
+        initial_ip_warning: None,
         http_port: host.http_port,
         config: Arc::new(config),
         data_dir: PathBuf::from("/"),

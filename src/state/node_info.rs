@@ -36,6 +36,8 @@ pub struct NodeInfo {
     pub address: OwnAddress,
     /// The IP address that the node advertised when it started.
     pub initial_ip: IpAddr,
+    /// Why that address is doubtful. It is reported only while the node still advertises it.
+    pub initial_ip_warning: Option<String>,
     /// The advertised HTTP port.
     pub http_port: u16,
     /// The data directory, whose disk usage `/health` reports.

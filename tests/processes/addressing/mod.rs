@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 use support::cluster::{Cluster, Timing, on_loopback};
 use support::http::Client;
+use support::network::Network;
 use support::process::Process;
 use support::{NAMES, poll_until, wait_for};
 
@@ -107,6 +108,30 @@ fn use_host_names(cluster: &Cluster) {
         let entry = format!("tailscale_ip: {}\n", cluster.address(node));
         cluster.config.replace(&entry, &format!("address: {name}\n"));
     }
+}
+
+#[test]
+fn wildcard_warning_ends_once_the_address_is_known() {
+    let network = Network::new(3);
+    let mut cluster = network.cluster(Timing::STEADY);
+    use_host_names(&cluster);
+    let hosts = ALL.map(|node| format!("{} {}\n", cluster.address(node), NAMES[node])).concat();
+    for node in ALL {
+        fs::write(cluster.net(node).hosts(), &hosts).unwrap();
+    }
+    cluster.start_all();
+    cluster.wait_agreed(&ALL);
+
+    cluster.kill(2);
+    fs::write(cluster.net(2).hosts(), "127.0.0.1 localhost\n").unwrap();
+    cluster.start(2);
+    wait_for("the warning in the log", || {
+        cluster.process(2).log().contains("advertising 0.0.0.0").then_some(())
+    });
+    wait_for("the warning to end", || {
+        let problems = cluster.try_status(2)?.0["problems"].to_string();
+        (!problems.contains("advertising 0.0.0.0")).then_some(())
+    });
 }
 
 /// Models a rolling restart in which a machine returns with a new address that is already in DNS.

@@ -147,6 +147,7 @@ fn node_info(world: &World, host: usize, settings: &str) -> NodeInfo {
         config: Arc::new(config.expect("the configuration should be valid").config),
         address: address(host).into(),
         initial_ip: address(host).ip(),
+        initial_ip_warning: None,
         http_port: 8_770,
         data_dir: "/var/lib/ringrift-p2p".into(),
         installation: Default::default(),
