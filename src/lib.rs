@@ -21,11 +21,11 @@
 //! | `process` | child processes, health checks and virtual IPs |
 //! | `work` | leader work: hooks, `exec`, and the supervisor that stops them |
 //! | `forward` | local ports that proxy to the leader |
-//! | `driver` | startup, and the event loop around the protocol |
+//! | `driver` | a node's threads and sockets, and the event loop around the protocol |
 //! | `exit` | exit statuses, and the error type of the subcommands |
 //! | `terminal` | tables, colors, progress messages and text formatting |
 //! | `node_client` | the HTTP client with which subcommands talk to a node |
-//! | `startup` | what a node resolves and validates before it starts |
+//! | `startup` | validates and starts a node, and gives the verdict of `check` |
 //! | `holder` | the lock holder: `lock`, `once` and their watchdog |
 //! | `install` | the installer: `setup` and `lock --install` |
 //! | `netcheck` | the network test of `check --net` |
