@@ -88,6 +88,7 @@ fn failovers(site: &Site, has_exec: bool) -> String {
 }
 
 fn routine_events(site: &mut Site) -> Rows {
+    site.add_waiter_for_worker(0);
     let leader = settle(site, 0);
     let prometheus = start_prometheus(&site.voters[leader], &site.voters.tailnet.machines);
     let starts = site.start_count();

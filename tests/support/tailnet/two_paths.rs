@@ -78,6 +78,13 @@ impl Site {
         }
     }
 
+    /// Lets a voter wait for the worker's service and program. A service with only one machine
+    /// raises `service_no_failover`.
+    pub fn add_waiter_for_worker(&mut self, voter: usize) {
+        let machine = &self.voters[voter];
+        self.processes.extend(start_locks(machine, "worker"));
+    }
+
     /// Returns a machine's name for each start of the service or the program of `group`, which is
     /// `voter` or `worker`.
     pub fn starts(&self, group: &str) -> Vec<String> {
@@ -123,7 +130,10 @@ fn start_locks(machine: &Machine, group: &str) -> [Process; 2] {
     let program =
         format!("ringrift-p2p lock {group}-program -- sh -c '{record}; exec sleep infinity'");
     [
-        machine.spawn("service", &service),
-        machine.spawn("program", &format!("sh -c \"while :; do {program}; sleep 0.5; done\"")),
+        machine.spawn(&format!("{group}-service"), &service),
+        machine.spawn(
+            &format!("{group}-program"),
+            &format!("sh -c \"while :; do {program}; sleep 0.5; done\""),
+        ),
     ]
 }
