@@ -115,7 +115,7 @@ pub fn has_temporary_in_prefix(ip: IpAddr) -> bool {
 }
 
 /// Returns whether two addresses are in the same /64 prefix.
-fn have_same_prefix(a: Ipv6Addr, b: Ipv6Addr) -> bool {
+pub(crate) fn have_same_prefix(a: Ipv6Addr, b: Ipv6Addr) -> bool {
     a.segments()[..4] == b.segments()[..4]
 }
 

@@ -3,13 +3,15 @@
 use arc_swap::ArcSwap;
 use core::time::Duration;
 use ringrift_proto::node::{Input, Status};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::{io, thread};
 use tokio::sync::mpsc;
 use tracing::info;
 
 use crate::net::address_tracker::{AddressTracker, Observer};
+use crate::net::source_pin::SourcePin;
 use crate::net::tailscale;
+use crate::net::udp::Socket;
 use crate::state::NodeInfo;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -19,13 +21,21 @@ pub(super) fn spawn(
     mut tracker: AddressTracker,
     status: Arc<ArcSwap<Status>>,
     info: Arc<NodeInfo>,
+    socket: Weak<Socket>,
 ) -> io::Result<mpsc::Receiver<Input>> {
     let (sender, changes) = mpsc::channel(1);
     thread::Builder::new().name("network".to_owned()).spawn(move || {
         let mut observer = Observer::default();
         while !sender.is_closed() {
-            for change in poll(&mut tracker, &mut observer, &status.load_full(), &info) {
+            let status = status.load_full();
+            for change in poll(&mut tracker, &mut observer, &status, &info) {
                 let _may_have_stopped = sender.blocking_send(change);
+            }
+
+            let peers = status.members.iter().filter_map(|member| member.address);
+            let pin = SourcePin::find(tracker.current_ip(), peers);
+            if let Some(socket) = socket.upgrade() {
+                socket.pin_source(pin);
             }
             thread::sleep(INTERVAL);
         }

@@ -8,6 +8,7 @@
 //! | [`encryption`] | gossip keys and datagram encryption |
 //! | [`bind_addr`], [`ports`], [`advertise_addr`] | the addresses that a node binds and advertises |
 //! | [`address_tracker`] | changes of the advertised address |
+//! | [`source_pin`] | the source address of gossip on a machine with several IPv6 addresses |
 //! | `check` | the probe datagrams of `check --net` |
 //! | [`peer_names`], [`resolver`] | resolution of peers' host names |
 //! | [`tailscale`] | the state of Tailscale on this machine |
@@ -23,6 +24,7 @@ pub mod peer_sockets;
 pub mod ports;
 mod probe;
 pub mod resolver;
+pub mod source_pin;
 pub mod streams;
 pub mod tailscale;
 pub mod transport;

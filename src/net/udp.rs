@@ -8,6 +8,7 @@
 //! 2. An IPv4 peer is reported with an IPv4 address, even on a dual-stack socket.
 //! 3. A datagram longer than [`MAX_DATAGRAM`] is detected rather than truncated to fit.
 
+use arc_swap::ArcSwapOption;
 use core::net::{IpAddr, SocketAddr};
 use core::task::{Context, Poll};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -17,6 +18,9 @@ use socket2::SockRef;
 use std::io;
 use std::net;
 use std::os::fd::AsFd as _;
+use std::sync::Arc;
+
+use super::source_pin::SourcePin;
 
 /// The significance of a socket error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +72,7 @@ pub struct Socket {
     /// A clone of the same socket, for sending without waiting for the reactor.
     outgoing: net::UdpSocket,
     families: Families,
+    source_pin: ArcSwapOption<SourcePin>,
 }
 
 /// The address families that a socket can send to.
@@ -129,7 +134,15 @@ impl Socket {
     pub fn new(socket: net::UdpSocket) -> io::Result<Self> {
         let families = Families::of(&socket)?;
         let outgoing = socket.try_clone()?;
-        Ok(Self { incoming: tokio::net::UdpSocket::from_std(socket)?, outgoing, families })
+        let incoming = tokio::net::UdpSocket::from_std(socket)?;
+        Ok(Self { incoming, outgoing, families, source_pin: ArcSwapOption::empty() })
+    }
+
+    /// Sets the source address for some peers, unless the socket is bound to an address.
+    pub(crate) fn pin_source(&self, pin: Option<SourcePin>) {
+        if self.outgoing.local_addr().is_ok_and(|bound| bound.ip().is_unspecified()) {
+            self.source_pin.store(pin.map(Arc::new));
+        }
     }
 
     /// Returns whether this socket can send to the family of `address`.
@@ -188,6 +201,13 @@ impl Socket {
     /// # Errors
     /// See [`classify`].
     pub fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        if let SocketAddr::V6(peer) = to
+            && let Some(pin) = self.source_pin.load().as_deref()
+            && pin.applies_to(to.ip())
+            && pin.send(&self.outgoing, datagram, peer).is_ok()
+        {
+            return Ok(());
+        }
         self.outgoing.send_to(datagram, self.map_destination(to)).map(|_| ())
     }
 }

@@ -17,6 +17,7 @@ mod lock_soak;
 mod machine_churn;
 mod mesh;
 mod restarts;
+mod second_address;
 mod service_soak;
 mod service_status;
 mod services;
