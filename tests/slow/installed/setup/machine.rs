@@ -96,7 +96,9 @@ impl<'a> Machine<'a> {
     /// Asserts that a command fails with `expected` in its output and changes no files.
     #[track_caller]
     pub fn assert_refused(&self, line: &str, expected: &str) {
-        let files = || self.run_ok("find /mnt/up/upper ! -type d -newer /mnt/pid");
+        // A running node stores its history at any time.
+        let files =
+            || self.run_ok("find /mnt/up/upper ! -type d ! -name 'history.*' -newer /mnt/pid");
         let before = files();
         let (succeeded, output) = self.run(line);
         assert!(
