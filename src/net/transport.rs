@@ -45,6 +45,9 @@ pub struct PeerTransport {
     last_received_at: BTreeMap<SocketAddr, Instant>,
     /// The peers that are reached over TCP, for `status`.
     tcp_peers: Arc<ArcSwap<BTreeSet<SocketAddr>>>,
+    /// Whether the next tick must rebuild `tcp_peers`. Rebuilding it for each stream would take
+    /// quadratic time when hundreds close together.
+    are_tcp_peers_stale: bool,
     metrics: Arc<Metrics>,
 }
 
@@ -71,6 +74,7 @@ impl PeerTransport {
             hosts,
             last_received_at: BTreeMap::new(),
             tcp_peers,
+            are_tcp_peers_stale: false,
             metrics,
         }
     }
@@ -83,10 +87,11 @@ impl PeerTransport {
     }
 
     /// Publishes the set of peers that are reached over TCP.
-    fn publish_tcp_peers(&self) {
+    fn publish_tcp_peers(&mut self) {
         let peers: BTreeSet<SocketAddr> = self.paths.by_stream().collect();
         self.metrics.totals.peers_by_tcp.set(peers.len() as u64);
         self.tcp_peers.store(Arc::new(peers));
+        self.are_tcp_peers_stale = false;
     }
 
     /// Returns the canonical address of the host that has `address`.
@@ -159,7 +164,7 @@ impl PeerTransport {
         if needs_proof {
             self.unverified.insert(id, now);
         }
-        self.publish_tcp_peers();
+        self.are_tcp_peers_stale = true;
     }
 
     /// Unregisters a closed stream to `host`.
@@ -167,7 +172,7 @@ impl PeerTransport {
         self.send_queues.remove(&id);
         self.unverified.remove(&id);
         self.paths.on_stream_closed(now, host, id);
-        self.publish_tcp_peers();
+        self.are_tcp_peers_stale = true;
     }
 
     /// Handles a UDP connectivity probe. Returns false if the datagram is not one.
@@ -179,7 +184,7 @@ impl PeerTransport {
             self.multipath.on_reply(from, nonce, probe);
             self.paths.on_test_response(now, host, nonce);
             if self.paths.has_stream(host) {
-                self.publish_tcp_peers();
+                self.are_tcp_peers_stale = true;
             }
         } else if !self.paths.is_own_test(host, nonce)
             && let Some(reply) = self.multipath.reply_to(from, nonce)
@@ -288,6 +293,10 @@ impl DatagramSink for PeerTransport {
     }
 
     fn tick(&mut self, now: Instant) {
+        if self.are_tcp_peers_stale {
+            self.publish_tcp_peers();
+        }
+
         let send_queues = &mut self.send_queues;
         self.unverified.retain(|id, since| {
             let is_kept = now.since(*since) < UNVERIFIED_TIMEOUT;
