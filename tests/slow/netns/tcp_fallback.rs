@@ -194,7 +194,9 @@ fn assert_second_address_fallback(links: &Links) {
 /// its descriptors.
 #[test]
 fn idle_unauthenticated_streams_are_closed() {
-    let scene = Scene::new(3);
+    // Beside other tests, an unoptimized node can take a second to close this many streams. They
+    // stay open for 5 s, so they would still depose a leader that they blocked.
+    let scene = Scene::settled(3, LONG_LEASE);
     let address = (scene.cluster.address(scene.leader), PORT);
     let open = |_| {
         let mut stream = TcpStream::connect(address).expect("connect");
