@@ -283,10 +283,10 @@ pub(super) fn may_have_moved(member: &Member, from: SocketAddr, cx: &Context) ->
     let addrs = &member.addrs;
     if addrs.in_use() == Some(from) {
         false
-    } else if addrs.is_alias(from) {
+    } else if addrs.is_alias(from) || addrs.is_validated(from) {
         addrs.last_seen_in_use().is_none_or(|at| cx.since(at) >= cx.interval() * SILENCE_INTERVALS)
     } else {
-        !addrs.is_validated(from)
+        true
     }
 }
 

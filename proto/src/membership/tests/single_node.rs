@@ -53,6 +53,32 @@ fn move_requires_challenge_and_silent_previous_address() {
     }
 }
 
+/// A machine that is being renumbered has both addresses for a while.
+#[test]
+fn member_moves_to_validated_address_once_the_previous_is_silent() {
+    let mut node = lone_node();
+    let boot = Boot { sequence: 1_000, nonce: 1 };
+    let old = address(1);
+    let new = address(77);
+    let mut now = at_ms(1_000_000);
+    node.note_contact(now, old, name(1), boot);
+    node.cx.table.edit(name(1), |member| member.addrs.add_validated(new));
+
+    for (working, expected) in [(&[old, new][..], old), (&[new][..], new)] {
+        for _ in 0..20 {
+            now = now + Duration::from_millis(200);
+            node.handle_timeout(now);
+            for &from in working {
+                node.note_contact(now, from, name(1), boot);
+            }
+            for request_id in pings_to(&mut node, expected) {
+                node.handle_message(now, expected, name(1), boot, &ack(request_id));
+            }
+        }
+        assert_eq!(node.member(name(1)).unwrap().address(), Some(expected));
+    }
+}
+
 pub(crate) fn lone_node() -> Membership {
     lone_node_with(params())
 }
