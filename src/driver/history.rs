@@ -139,6 +139,7 @@ fn store(data_dir: &Path, timeline: &Timeline) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::history::PeriodState;
 
     /// Returns the seconds at which 100 s of polls write, if the history changes until `changes_until`.
     fn writes(changes_until: u64, checkpoint: Duration) -> Vec<u64> {
@@ -157,5 +158,21 @@ mod tests {
         assert_eq!(writes(4, LEADER_CHECKPOINT), [4]);
         assert_eq!(writes(40, LEADER_CHECKPOINT), [30, 40]);
         assert_eq!(writes(4, LEADERLESS_CHECKPOINT), [4, 64]);
+    }
+
+    #[test]
+    fn frozen_file_of_0_8_0_loads() {
+        let timeline = load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.8.0"));
+        let [outage, followed, led] = &timeline.periods[..] else { panic!("{timeline:?}") };
+
+        assert_eq!(outage.state, PeriodState::Leaderless);
+        assert!(outage.is_current);
+        assert_eq!(followed.leader_id.as_deref(), Some("b"));
+
+        assert_eq!(led.state, PeriodState::Led);
+        assert_eq!(led.term, Some(1_798_568_463));
+        assert_eq!(led.length_ms(), 19_947);
+        assert_eq!(led.election.as_ref().unwrap().votes, 3);
+        assert_eq!(led.ended.as_ref().unwrap().cause, "step_down");
     }
 }

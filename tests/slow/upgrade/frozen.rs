@@ -63,8 +63,15 @@ fn datagrams_of_8902267_round_trip() {
 
 #[test]
 fn datagrams_of_later_releases_round_trip() {
-    let releases =
-        [("0.2.0", 27), ("0.3.0", 36), ("0.4.0", 44), ("0.5.0", 49), ("0.6.0", 53), ("0.7.0", 55)];
+    let releases = [
+        ("0.2.0", 27),
+        ("0.3.0", 36),
+        ("0.4.0", 44),
+        ("0.5.0", 49),
+        ("0.6.0", 53),
+        ("0.7.0", 55),
+        ("0.8.0", 55),
+    ];
     for (release, count) in releases {
         let recorded = datagrams_in(&super::fixture(release, "datagrams.txt"));
         assert_eq!(recorded.len(), count, "{release}");
