@@ -22,7 +22,8 @@ fn work_leaves_a_leader_only_if_tailscale_stays_down() {
     site.start_work(leader);
     let starts = site.start_count();
 
-    // On a busy machine, a restart of `tailscaled` can itself take the 10 s that strand a node.
+    // A real restart of `tailscaled` can last the 10 s that strand a node, because WireGuard takes
+    // 5 s to retry a handshake that crosses the peer's.
     site.voters[leader].net.iptables("-I INPUT -i tailscale0 -j DROP");
     std::thread::sleep(Duration::from_secs(5));
     site.voters[leader].net.iptables("-D INPUT -i tailscale0 -j DROP");
