@@ -54,7 +54,8 @@ part_package() {
   run dist/build
   run test "$(stat -c %s "target/$musl_target/release/ringrift-p2p")" -le $max_binary_bytes
   run pip install --quiet --target target/compose podman-compose
-  run_tests cargo test --test slow installed:: -- --ignored --skip '[old-releases]'
+  # A test boots up to five hosts that each run apt. That load comes too late for the harness to hold other tests back.
+  run_tests cargo test --test slow installed:: -- --ignored --skip '[old-releases]' --test-threads "$(nproc)"
 }
 
 # A Ray cluster, and replacing every machine with Ansible and with `setup`.
