@@ -90,7 +90,17 @@ fn loss_of_the_second_network_causes_no_election() {
 
 #[test]
 fn upgrade_and_rollback_with_lists_reject_no_datagram() {
-    let previous = released_binary(PREVIOUS_RELEASE);
+    upgrade_and_roll_back(PREVIOUS_RELEASE);
+}
+
+/// That release accepts address lists, but does not probe them.
+#[test(part = "old-releases")]
+fn upgrade_from_0_7_0_and_rollback_with_lists_reject_no_datagram() {
+    upgrade_and_roll_back("0.7.0");
+}
+
+fn upgrade_and_roll_back(release: &str) {
+    let previous = released_binary(release);
     let network = Network::new(3);
     let (mut cluster, _second) = with_second_network(&network, Timing::STEADY);
     for node in ALL {

@@ -116,6 +116,11 @@ fn services_and_jobs_of_0_6_0_keep_working() {
     services_and_jobs_survive_an_upgrade_from("0.6.0");
 }
 
+#[test(part = "old-releases")]
+fn services_and_jobs_of_0_7_0_keep_working() {
+    services_and_jobs_survive_an_upgrade_from("0.7.0");
+}
+
 /// 0.4.0 printed the same recipe.
 #[test(part = "old-releases")]
 fn units_on_the_leader_of_0_3_0_keep_working() {

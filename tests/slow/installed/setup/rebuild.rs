@@ -117,6 +117,11 @@ fn peers_of_0_6_0_keep_their_leader_holder_and_history() {
     cluster_survives_a_rebuild(&released_binary("0.6.0"));
 }
 
+#[test(part = "old-releases")]
+fn peers_of_0_7_0_keep_their_leader_holder_and_history() {
+    cluster_survives_a_rebuild(&released_binary("0.7.0"));
+}
+
 #[test]
 fn both_kinds_of_join_inherit_the_unique_name() {
     joins_inherit_the_unique_name(Path::new(PROGRAM));

@@ -56,6 +56,11 @@ fn release_0_6_0_starts_with_the_files_of_a_worker() {
     roll_back_a_worker("0.6.0");
 }
 
+#[test(part = "old-releases")]
+fn release_0_7_0_starts_with_the_files_of_a_worker() {
+    roll_back_a_worker("0.7.0");
+}
+
 fn roll_back_a_worker(release: &str) {
     require_tools();
     let release = released_binary(release);
