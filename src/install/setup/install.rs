@@ -19,7 +19,9 @@ const SYSUSERS: &str = include_str!("../../../config/systemd/ringrift-p2p.sysuse
 
 /// Checksums of the units installed by the `install.sh` of earlier releases. Any other unit has
 /// been edited, and is kept.
-const RELEASED_UNITS: [&str; 6] = [
+const RELEASED_UNITS: [&str; 8] = [
+    "66de49455b635c63cf339f2aba71a7fa9db653fc2e7601887462e974bc46a450",
+    "34e3f034a074e15321d23d5ee75fc6a2fd7eef11d3df923aad3829d12b67a4ca",
     "112d106c78127a8493b42a7d241e0135c4fb5672431c5f252b752024746c247b",
     "24f554bbe699a106ccbf0c967aff9fb03a8477dbfe93442cb3df44ce6f94c4b6",
     "2a4c969224677a97cf51f871ef84c762e1ecbeaf5faf65e0273005bbbf29bb56",

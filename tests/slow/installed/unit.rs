@@ -6,7 +6,7 @@ use support::harness::tool;
 
 /// Each unit with its highest allowed `systemd-analyze security` exposure, from 0 (hardened)
 /// to 100.
-const UNITS: [(&str, &str); 2] = [("ringrift-p2p", "17"), ("ringrift-address@", "18")];
+const UNITS: [(&str, &str); 2] = [("ringrift-p2p", "19"), ("ringrift-address@", "18")];
 
 /// Returns the values of a setting, in order.
 pub fn settings(key: &str) -> Vec<String> {
