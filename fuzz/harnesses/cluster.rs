@@ -177,6 +177,7 @@ impl Cluster {
                 clock_drift_ppm: 10_000,
                 work_grace: Duration::ZERO,
                 planned_grace: Duration::ZERO,
+                planned_shutdown: false,
                 checks_health: false,
                 hysteresis: Hysteresis {
                     failback: true,

@@ -165,6 +165,7 @@ fn params(bytes: &mut Bytes<'_>) -> Params {
             clock_drift_ppm: DRIFT_PPM,
             work_grace: if flags & 2 == 2 { GRACE } else { Duration::ZERO },
             planned_grace: Duration::ZERO,
+            planned_shutdown: false,
             checks_health: false,
             hysteresis: Hysteresis {
                 failback: true,

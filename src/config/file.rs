@@ -44,6 +44,8 @@ pub struct Env {
     pub labels: Option<String>,
     /// Whether `RINGRIFT_P2P_VOTERS` is set.
     pub has_voters_variable: bool,
+    /// Whether `RINGRIFT_PLANNED_SHUTDOWN` is 1.
+    pub planned_shutdown: bool,
     /// Whether the user is root.
     pub is_root: bool,
     /// `HOME`.
@@ -79,6 +81,8 @@ impl Env {
             node_file: read_node_file(Path::new(NODE_FILE)),
             labels: text_value(variable("RINGRIFT_LABELS")),
             has_voters_variable: variable("RINGRIFT_P2P_VOTERS").is_some(),
+            planned_shutdown: variable("RINGRIFT_PLANNED_SHUTDOWN")
+                .is_some_and(|value| value == "1"),
             is_root: rustix::process::geteuid().is_root(),
             home: absolute_path_value(variable("HOME")),
             state_home: absolute_path_value(variable("XDG_STATE_HOME")),

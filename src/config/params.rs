@@ -63,6 +63,7 @@ pub fn node_params(
             election_timeout: election.election_timeout,
             clock_drift_ppm: election.clock_drift_ppm,
             planned_grace: config.planned_grace(),
+            planned_shutdown: false,
             work_grace: if has_work { config.hooks.grace } else { Duration::ZERO },
             checks_health: false,
             hysteresis: Hysteresis {

@@ -18,7 +18,8 @@
 //!    and communicate through queues.
 //! 2. Each iteration (a *turn*) is bounded: it handles due deadlines first, then a limited number
 //!    of inputs of each kind. A flood of one kind delays the others by at most one turn.
-//! 3. A stopping node exits within a second, even if its disk hangs.
+//! 3. A stopping node exits within a second, even if its disk hangs. A planned shutdown adds the
+//!    grace period of any leader work that is running.
 //! 4. A violated invariant terminates the process immediately, with exit status 70.
 
 pub mod engine;
@@ -183,14 +184,14 @@ pub async fn run_loop<M: Protocol, C: Clock + Copy>(
             Wakeup::NetworkChanged(change) => engine.on_network_change(change),
             Wakeup::Stop => {
                 info!("stopping");
-                sources.service_manager.stopping();
+                sources.service_manager.stopping(engine.stop_timeout());
                 engine.stop();
             }
             Wakeup::KeysReloaded((keyring, plaintext)) => engine.replace_keys(keyring, plaintext),
             Wakeup::SupervisorGone => {
                 warn!("supervisor died; stopping");
                 sources.supervisor = None;
-                sources.service_manager.stopping();
+                sources.service_manager.stopping(engine.stop_timeout());
                 engine.stop();
             }
             Wakeup::Runner(report) => engine.on_runner_report(report),

@@ -129,6 +129,7 @@ pub fn run(
         warnings,
         log: Some(log.queue()),
         command: options.command,
+        planned_shutdown: env.planned_shutdown,
         supervisor,
         shadow,
         proxy,

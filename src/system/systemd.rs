@@ -32,6 +32,9 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a failed notification is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The time that the supervisor needs after the node has stopped.
+const STOP_MARGIN: Duration = Duration::from_secs(2);
+
 /// A handle to the service manager. All methods do nothing if there is none.
 #[derive(Debug, Default)]
 pub struct ServiceManager {
@@ -150,15 +153,17 @@ impl ServiceManager {
         }
     }
 
-    /// Reports that the node is shutting down.
-    pub fn stopping(&mut self) {
+    /// Reports that the node is shutting down, and extends the unit's stop timeout if it is too
+    /// short for `timeout`.
+    pub fn stopping(&mut self, timeout: Duration) {
         if let Some(connection) = &mut self.connection
             && !connection.is_stopping
         {
             connection.is_stopping = true;
-            // Losing this message is harmless, since the manager has usually requested the
-            // shutdown.
-            connection.send("STOPPING=1\nSTATUS=stopping\n");
+            // If this message is lost, the unit's own timeout applies.
+            let extension = (timeout + STOP_MARGIN).as_micros();
+            connection
+                .send(&format!("STOPPING=1\nSTATUS=stopping\nEXTEND_TIMEOUT_USEC={extension}\n"));
         }
     }
 
@@ -265,7 +270,7 @@ mod tests {
         while connection.socket.send(b"STATUS=full\n").is_ok() {}
         let status = fixtures::leader();
         manager.tick(NOW, &status);
-        manager.stopping();
+        manager.stopping(Duration::from_secs(15));
         assert!(received(&theirs).iter().all(|line| line == "STATUS=full"));
         manager.tick(NOW + RETRY_DELAY, &status);
         assert!(received(&theirs).contains(&"READY=1".to_owned()));
@@ -276,9 +281,12 @@ mod tests {
         let (mut manager, theirs) = manager();
         manager.tick(NOW, &fixtures::leader());
         received(&theirs);
-        manager.stopping();
-        manager.stopping();
-        assert_eq!(received(&theirs), ["STOPPING=1", "STATUS=stopping"]);
+        manager.stopping(Duration::from_secs(15));
+        manager.stopping(Duration::from_secs(15));
+        assert_eq!(
+            received(&theirs),
+            ["STOPPING=1", "STATUS=stopping", "EXTEND_TIMEOUT_USEC=17000000"]
+        );
         manager.tick(NOW + WATCHDOG, &fixtures::follower());
         assert_eq!(received(&theirs), ["WATCHDOG=1"]);
     }
@@ -310,7 +318,7 @@ mod tests {
     fn no_deadline_without_manager() {
         let mut manager = ServiceManager::default();
         manager.tick(NOW, &fixtures::leader());
-        manager.stopping();
+        manager.stopping(Duration::from_secs(15));
         assert_eq!(manager.next_deadline(), None);
     }
 

@@ -127,6 +127,7 @@ impl World {
                 clock_drift_ppm: options.drift_ppm,
                 work_grace: duration(options.work_grace),
                 planned_grace: core::time::Duration::ZERO,
+                planned_shutdown: false,
                 hysteresis: self.hysteresis(),
                 checks_health: false,
                 static_ranks,

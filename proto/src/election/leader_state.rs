@@ -275,10 +275,10 @@ impl LeaderState {
         named: Option<NodeId>,
         reply_to: Option<u64>,
     ) -> Step {
-        let is_stopping = cause == LossCause::Stopped;
+        let must_exit_quickly = cause == LossCause::Stopped && !cx.params.planned_shutdown;
         if let Some(current) = &mut self.transfer {
             match &mut current.stage {
-                Stage::StoppingWork { by, .. } if is_stopping => {
+                Stage::StoppingWork { by, .. } if must_exit_quickly => {
                     *by = (*by).min(now + SHUTDOWN_WORK_TIMEOUT);
                 }
                 Stage::StoppingWork { .. } | Stage::Overdue { .. } => {}
@@ -418,11 +418,13 @@ impl LeaderState {
         let Some(transfer) = &mut self.transfer else { return Step::Continue };
 
         let grace = cx.params.work_grace;
-        let limit =
-            if transfer.cause == LossCause::Stopped { SHUTDOWN_WORK_TIMEOUT } else { grace };
+        let is_shutdown = transfer.cause == LossCause::Stopped;
+        let is_planned =
+            transfer.cause.consequences().is_planned || (is_shutdown && cx.params.planned_shutdown);
+        let limit = if is_shutdown && !is_planned { SHUTDOWN_WORK_TIMEOUT } else { grace };
         let lease_end = cx.safety.lease().map_or(now, |lease| lease.ends_at);
         let planned_grace = cx.params.planned_grace;
-        let by = if transfer.cause.consequences().is_planned && planned_grace > grace {
+        let by = if is_planned && planned_grace > grace {
             now + planned_grace
         } else {
             (now + grace.min(limit)).min(lease_end)

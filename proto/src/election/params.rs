@@ -56,6 +56,9 @@ pub struct Params {
     /// Replaces `work_grace` in a planned transfer, during which the lease keeps being renewed.
     /// Ignored if shorter.
     pub planned_grace: Duration,
+    /// Whether a shutdown gives leader work as long as a planned transfer does. Otherwise the process
+    /// exits within a second.
+    pub planned_shutdown: bool,
     pub hysteresis: Hysteresis,
     /// Whether every voter runs a health check, which a new process must pass before it counts as
     /// healthy.

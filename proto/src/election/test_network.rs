@@ -82,6 +82,7 @@ pub(crate) fn params(heartbeat_interval: Duration, lease: Duration, voters: &[&s
         clock_drift_ppm: 10_000,
         work_grace: Duration::ZERO,
         planned_grace: Duration::ZERO,
+        planned_shutdown: false,
         checks_health: false,
         hysteresis: Hysteresis {
             failback: true,

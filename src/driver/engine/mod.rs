@@ -100,7 +100,7 @@ pub const MAX_COMMANDS: usize = 256;
 /// How long a stopping node waits for pending writes.
 pub const STOP_GRACE: Duration = Duration::from_millis(500);
 
-/// Upper bound on the time to stop, including stopping leader work.
+/// Upper bound on the time to stop, including stopping leader work, unless the shutdown is planned.
 pub const MAX_STOP_TIME: Duration = Duration::from_millis(950);
 
 /// The sender identity in every datagram from this process.
@@ -155,7 +155,10 @@ pub struct Engine<M, S, C> {
     work_actions: VecDeque<WorkAction>,
     health: HealthTracker,
     publishing: PublishSchedule,
-    stopping_since: Option<Instant>,
+    /// How long leader work may take to stop in a planned shutdown, if this node's are planned.
+    shutdown_grace: Option<Duration>,
+    /// When a shutdown that has begun times out.
+    stop_deadline: Option<Instant>,
     /// A fatal error, for the event loop to collect.
     error: Option<Error>,
     supervisor: SupervisorLink,
@@ -207,7 +210,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             work_actions: VecDeque::new(),
             health: HealthTracker::default(),
             publishing: PublishSchedule::new(),
-            stopping_since: None,
+            shutdown_grace: None,
+            stop_deadline: None,
             error: None,
             supervisor,
             crash_release: None,
@@ -288,7 +292,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let node = self.node.poll_timeout().map(|deadline| deadline.at);
         let publish = self.publishing.next_deadline();
         let failed_write = (!self.failed_writes.is_empty()).then_some(Instant::ZERO);
-        let stop = self.stopping_since.map(|since| since + self.stop_grace());
+        let stop = self.stop_deadline;
         let work = self.work.as_ref().and_then(|work| work.next_deadline(self.node.lease_end()));
         let disk = self.disk_watchdog.as_ref().map(DiskWatchdog::next_deadline);
         let transport = self.socket.next_deadline();
@@ -437,10 +441,25 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.tick_health();
     }
 
+    /// Makes a shutdown wait up to `grace` for leader work.
+    pub const fn set_shutdown_grace(&mut self, grace: Duration) {
+        self.shutdown_grace = Some(grace);
+    }
+
+    /// Returns the time allowed for a shutdown that begins now, including stopping leader work.
+    #[must_use]
+    pub fn stop_timeout(&self) -> Duration {
+        let Some(work) = &self.work else { return STOP_GRACE };
+        match self.shutdown_grace {
+            Some(grace) if work.is_busy() => grace + MAX_STOP_TIME,
+            _ => (STOP_GRACE + work.grace()).min(MAX_STOP_TIME),
+        }
+    }
+
     /// Begins a graceful shutdown. Further calls have no effect.
     pub fn stop(&mut self) {
-        if self.stopping_since.is_none() {
-            self.stopping_since = Some(self.clock.now());
+        if self.stop_deadline.is_none() {
+            self.stop_deadline = Some(self.clock.now() + self.stop_timeout());
             self.on_command(Command::Stop, None);
         }
     }
@@ -448,11 +467,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     /// Returns whether the shutdown has completed or timed out.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        let Some(since) = self.stopping_since else { return false };
+        let Some(deadline) = self.stop_deadline else { return false };
         let is_writing = self.pending_writes > 0 || !self.failed_writes.is_empty();
         let is_working = self.work.as_ref().is_some_and(Work::is_busy);
         let is_busy = is_writing || is_working || self.node.is_leaving();
-        !is_busy || self.clock.now().since(since) >= self.stop_grace()
+        !is_busy || self.clock.now() >= deadline
     }
 
     /// Returns the most recently published status.
@@ -526,12 +545,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let number = self.next_request_id;
         self.next_request_id += 1;
         self.handle(Input::Command { number, command });
-    }
-
-    /// Returns the time allowed for the shutdown, including stopping leader work.
-    fn stop_grace(&self) -> Duration {
-        let grace = self.work.as_ref().map_or(Duration::ZERO, Work::grace);
-        (STOP_GRACE + grace).min(MAX_STOP_TIME)
     }
 
     /// Feeds an input to the node and executes all resulting outputs.

@@ -549,6 +549,49 @@ fn stopping_leader_resigns_quickly_without_successor() {
     net.wait_for_new_leader("a");
 }
 
+fn with_planned_shutdown(voters: &[&str]) -> TestNetwork {
+    TestNetwork::with_leader(voters, |params| {
+        params.work_grace = LEASE / 8;
+        params.planned_grace = LEASE * 3;
+        params.planned_shutdown = true;
+    })
+}
+
+#[test]
+fn planned_shutdown_waits_for_work_with_or_without_successor() {
+    for voters in [&["a"][..], &FIVE_VOTERS] {
+        let mut net = with_planned_shutdown(voters);
+        net.with(id("a"), |node, now| node.command(now, 0, Command::Stop));
+        net.wait_for("the request to stop work", |net| !net.end_work_requests.is_empty());
+        let (requested_at, _, term, deadline) = net.end_work_requests[0];
+        assert_eq!(deadline, requested_at + LEASE * 3);
+
+        net.run(LEASE * 2);
+        assert_eq!(net.leader(), Some(id("a")));
+        net.with(id("a"), |node, now| node.report(now, Fact::WorkEnded { term }));
+        assert_eq!(net.leader(), None);
+    }
+}
+
+#[test]
+fn planned_shutdown_ends_with_the_lease() {
+    let mut net = with_planned_shutdown(&FIVE_VOTERS);
+    net.with(id("a"), |node, now| node.command(now, 0, Command::Stop));
+    net.drop_if = |from, to, _| (from == id("a")) != (to == id("a"));
+    net.run(LEASE);
+    assert_ne!(net.leader(), Some(id("a")));
+}
+
+#[test]
+fn planned_shutdown_does_not_shorten_a_transfer() {
+    let mut net = with_planned_shutdown(&FIVE_VOTERS);
+    step_down(&mut net, "a", 1);
+    net.wait_for("the request to stop work", |net| !net.end_work_requests.is_empty());
+    net.with(id("a"), |node, now| node.command(now, 2, Command::Stop));
+    net.run(LEASE * 5 / 2);
+    assert_eq!(net.leader(), Some(id("a")));
+}
+
 #[test]
 fn dead_successor_delays_election_only_briefly() {
     let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
