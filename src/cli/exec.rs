@@ -9,6 +9,7 @@ use clap::Args;
 use super::run::{RunArgs, run_with};
 use crate::config::programs::why_not_executable;
 use crate::exit::{Exit, Failure};
+use crate::system::systemd;
 use crate::work::{RestartPolicy, WorkCommand};
 
 /// The arguments of `exec`.
@@ -39,8 +40,13 @@ pub struct ExecArgs {
 /// # Errors
 /// See [`Exit`].
 pub fn run(args: ExecArgs) -> Result<Exit, Failure> {
-    // A node that cannot run the command must not become leader.
-    if let Some(problem) = args.command.first().and_then(|program| why_not_executable(program)) {
+    // On the command line, a missing program is probably a typo. A service starts regardless: its
+    // program may be in the middle of a deployment, and its vote counts towards the quorum.
+    if !args.run.supervised
+        && !systemd::is_service()
+        && let Some(program) = args.command.first()
+        && let Some(problem) = why_not_executable(program)
+    {
         return Err(Failure::usage(format!("cannot run the command: {problem}")));
     }
     run_with(args.run, Some(WorkCommand { argv: args.command, restart: args.restart }))

@@ -12,6 +12,7 @@ use super::{labels, preflight};
 use crate::compat::log_targets;
 use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
+use crate::config::programs::why_not_executable;
 use crate::config::{self, Config, Env, LoadedConfig, Warning, token};
 use crate::driver;
 use crate::driver::start::{self, StartOptions};
@@ -182,6 +183,13 @@ impl NodeOptions<'_> {
             for problem in preflight::program_errors(config) {
                 warn!(target: log_targets::RUN, problem, "this node could not take over as leader");
             }
+        }
+        if let Some(command) = &self.command
+            && let Some(program) = command.argv.first()
+            && let Some(reason) = why_not_executable(program)
+        {
+            let problem = format!("cannot run the command of `exec`: {reason}");
+            warn!(target: log_targets::RUN, problem, "this node could not take over as leader");
         }
         Ok(member)
     }

@@ -203,6 +203,16 @@ fn connect(path: &OsStr) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
+/// Returns whether systemd has started this process as a service, under any name.
+///
+/// `INVOCATION_ID` would not tell, because the shells of many terminals inherit it.
+#[must_use]
+pub fn is_service() -> bool {
+    is_system_service()
+        || env::var_os("NOTIFY_SOCKET").is_some_and(|path| !path.is_empty())
+        || numeric_variable("SYSTEMD_EXEC_PID") == Some(std::process::id().into())
+}
+
 /// Returns whether this process belongs to the system's `ringrift-p2p.service`.
 #[must_use]
 pub fn is_system_service() -> bool {
