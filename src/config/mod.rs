@@ -109,7 +109,7 @@ pub use ringrift_proto::tailscale::in_tailscale_range;
 pub use scheduling::Scheduling;
 pub use schema::{documented_keys, known_keys};
 pub use shared_range::is_tailscale;
-pub use trust::{SERVICE_USER, may_run_hooks, uid_and_gid};
+pub use trust::{SERVICE_USER, STATE_DIRECTORY, may_run_hooks, uid_and_gid};
 pub use virtual_ip::{ignores_virtual_ip, parse_virtual_ip, tailnet_virtual_ip_error};
 pub use watch::{FileState, FileWatch};
 

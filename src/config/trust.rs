@@ -116,6 +116,9 @@ fn is_safe(path: &Path, metadata: &Metadata) -> bool {
 /// The service's user account, which the package and `setup` create.
 pub const SERVICE_USER: &str = "ringrift-p2p";
 
+/// The service's state directory, which systemd gives to whichever account runs the service.
+pub const STATE_DIRECTORY: &str = "/var/lib/ringrift-p2p";
+
 /// Looks up a user's UID and primary GID.
 ///
 /// # Errors

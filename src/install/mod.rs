@@ -6,8 +6,14 @@
 //! | [`lock`] | `lock --install`: runs a `lock` command line as a unit |
 //! | [`restart`] | predicts for `check` whether the installed node would start |
 //! | `command_line` | reads the arguments of the installed service |
+//! | `launch` | checks the service's working directory and program |
+//! | `sandbox` | tests the access to files as the service would have it |
+//! | `account` | looks up users and groups |
 
+mod account;
 mod command_line;
+mod launch;
 pub mod lock;
 pub mod restart;
+mod sandbox;
 pub mod setup;

@@ -11,10 +11,12 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::command_line;
+use super::launch::{self, ProgramCheck};
+use super::sandbox::Sandbox;
 use super::setup::environment_file;
 use super::setup::service::property;
 use crate::config::member_options::MemberOptions;
-use crate::config::{self, Config, Env, Probe, SEARCH_PATHS};
+use crate::config::{self, Config, Env, SEARCH_PATHS, STATE_DIRECTORY};
 use crate::exit::Failure;
 use crate::net::bind_addr;
 use crate::net::ports::{self, Transport};
@@ -22,10 +24,12 @@ use crate::startup::{labels, preflight};
 use crate::store::{self, StoreError};
 
 /// The systemd service of this machine.
+#[derive(Default)]
 pub struct Service {
-    /// The user that the service runs as, or `None` for root.
-    user: Option<String>,
-    /// The service's command line and environment, split into words.
+    sandbox: Sandbox,
+    /// The command of `exec`, unless a wrapper starts the node and may change its environment.
+    command: Option<String>,
+    /// The node's own arguments and its environment, split into words.
     words: Vec<String>,
     /// The service's environment variables, unless this user may not read them.
     variables: Option<BTreeMap<String, String>>,
@@ -46,31 +50,32 @@ impl Service {
             return None;
         }
 
-        let defaults = fs::read_to_string(environment_file::PATH);
-        let is_denied =
-            defaults.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
-        let defaults = defaults.unwrap_or_default();
-        let environment = property("Environment");
-        let unit_variables = command_line::split(&environment);
-        let assignments = unit_variables.iter().map(String::as_str).chain(defaults.lines());
-        let variables = if is_denied { None } else { Some(environment_file::parse(assignments)) };
-
+        let variables = variables();
         let known_variables = variables.clone().unwrap_or_default();
         let arguments = command_line::expand(&command, &known_variables);
         let label_flags = command_line::values_of("--label", &arguments);
         let has_unclear_flags = command_line::is_unclear(&command, &known_variables)
             || label_flags.iter().any(|flag| flag.contains('$'));
 
+        let (node_command, work_command) = match command.split_once(" -- ") {
+            Some((node, work)) if node.contains(" exec") => (node, Some(work)),
+            _ => (command.as_str(), None),
+        };
+        let is_direct = node_command.contains("ringrift-p2p ; argv[]=");
+
+        let defaults = fs::read_to_string(environment_file::PATH).unwrap_or_default();
         let defaults: Vec<&str> = defaults.lines().filter(|line| !line.starts_with('#')).collect();
-        let text = format!("{environment} {} {command}", defaults.join(" "));
+        let text = format!("{} {} {node_command}", property("Environment"), defaults.join(" "));
         let words = text.split([' ', '=', '"', '\'']).filter(|word| !word.is_empty());
 
-        let user = match property("User").as_str() {
-            "" | "root" | "0" => None,
-            user => Some(user.to_owned()),
-        };
-        let words = words.map(str::to_owned).collect();
-        Some(Self { user, words, variables, label_flags, has_unclear_flags })
+        Some(Self {
+            sandbox: Sandbox::new(property),
+            command: if is_direct { work_command.map(str::to_owned) } else { None },
+            words: words.map(str::to_owned).collect(),
+            variables,
+            label_flags,
+            has_unclear_flags,
+        })
     }
 
     fn value_of(&self, key: &str) -> Option<&str> {
@@ -89,16 +94,15 @@ impl Service {
     /// Returns the environment in which the service runs the node.
     pub fn env(&self, shell_env: &Env) -> Env {
         let node = self.value_of("--node").or_else(|| self.value_of("RINGRIFT_NODE_ID"));
-        let own = Env::from_variables(|name| Some(self.variables.as_ref()?.get(name)?.into()));
+        let own = own_env(&self.variables.clone().unwrap_or_default(), &self.sandbox);
         Env {
             token: own.token,
-            // systemd provides a credential only to the running service.
-            token_file: own.token_file.filter(|file| !file.starts_with("/run/credentials")),
+            token_file: own.token_file,
             has_empty_token_variable: own.has_empty_token_variable,
             read_token: own.read_token,
             labels: own.labels,
             node: node.map(str::to_owned),
-            home: Some(if self.user.is_some() { "/var/lib/ringrift-p2p" } else { "/root" }.into()),
+            home: own.home,
             state_home: Some("/var/lib".into()),
             ..shell_env.clone()
         }
@@ -124,46 +128,60 @@ impl Service {
     }
 
     /// Reports `path` if the unit's sandbox hides it.
-    fn hidden_path(path: &Path) -> Option<String> {
-        let settings = [("ProtectHome", ["/home", "/root"]), ("PrivateTmp", ["/tmp", "/var/tmp"])];
-        for (key, dirs) in settings {
-            if dirs.iter().any(|dir| path.starts_with(dir)) && property(key) == "yes" {
-                return Some(format!(
-                    "the service cannot see {} because of `{key}=`: move it",
-                    path.display()
-                ));
-            }
-        }
-        None
+    fn hidden_path(&self, path: &Path) -> Option<String> {
+        self.sandbox.why_hidden(path).map(|reason| format!("{reason}: move it"))
     }
 
     /// Reports the hooks and the health check that the unit's sandbox hides.
-    fn hidden_programs(config: &Config) -> Vec<String> {
-        let hooks = &config.hooks;
-        let mut commands: Vec<&Vec<String>> = Vec::new();
-        commands.extend(&hooks.on_gain);
-        commands.extend(&hooks.on_lose);
-        commands.extend(&hooks.on_leader_change);
-        if let Some(health) = &config.health
-            && let Probe::Command(words) = &health.probe
-        {
-            commands.push(words);
+    fn hidden_programs(&self, config: &Config) -> Vec<String> {
+        config.programs().filter_map(|(_, program)| self.hidden_path(Path::new(program))).collect()
+    }
+
+    /// Adds what is wrong with the working directory and with the command of `exec`.
+    fn check_launch(&self, is_root: bool, prediction: &mut Prediction) {
+        if !is_root || self.sandbox.has_own_mounts {
+            if self.command.is_some() {
+                let reason = if is_root {
+                    "the service has mounts of its own"
+                } else {
+                    "run this command with sudo"
+                };
+                prediction
+                    .unchecked
+                    .push(format!("the command of `exec` was not checked: {reason}"));
+            }
+            return;
         }
 
-        let mut errors = Vec::new();
-        for words in commands {
-            if let Some(program) = words.first() {
-                errors.extend(Self::hidden_path(Path::new(program)));
+        let directory = match launch::working_directory(&self.sandbox) {
+            Ok(directory) => directory,
+            Err(error) => {
+                prediction.startup_errors.push(error);
+                return;
+            }
+        };
+
+        let Some(command) = &self.command else { return };
+        let variables = self.variables.clone().unwrap_or_default();
+        match launch::check_program(command, &variables, &directory, &self.sandbox) {
+            ProgramCheck::Passed => {}
+            ProgramCheck::Failed(reason) => {
+                prediction
+                    .program_errors
+                    .push(format!("cannot run the command of `exec`: {reason}"));
+            }
+            ProgramCheck::Unknown => {
+                let note = "the command of `exec` was not checked: its path depends on a variable";
+                prediction.unchecked.push(note.to_owned());
             }
         }
-        errors
     }
 
     /// Reports the key file and the data directory if the unit's sandbox hides or protects them.
-    fn sandbox_errors(config: &Config) -> Vec<String> {
+    fn sandbox_errors(&self, config: &Config) -> Vec<String> {
         let mut errors = Vec::new();
         if let Some(key_file) = &config.gossip.key_file {
-            errors.extend(Self::hidden_path(key_file));
+            errors.extend(self.hidden_path(key_file));
         }
         if let Some(dir) = &config.data_dir
             && !Self::can_write(dir)
@@ -179,7 +197,7 @@ impl Service {
 
     fn can_write(dir: &Path) -> bool {
         let writable_paths = property("ReadWritePaths");
-        dir.starts_with("/var/lib/ringrift-p2p")
+        dir.starts_with(STATE_DIRECTORY)
             || property("ProtectSystem") != "strict"
             || writable_paths
                 .split_whitespace()
@@ -187,12 +205,37 @@ impl Service {
     }
 }
 
+/// Returns the service's environment variables, unless this user may not read them.
+pub(super) fn variables() -> Option<BTreeMap<String, String>> {
+    let defaults = match fs::read_to_string(environment_file::PATH) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return None,
+        result => result.unwrap_or_default(),
+    };
+    let unit_variables = command_line::split(&property("Environment"));
+    let assignments = unit_variables.iter().map(String::as_str).chain(defaults.lines());
+    Some(environment_file::parse(assignments))
+}
+
+/// Returns the environment of a node that has these variables, and runs in `sandbox`.
+pub(super) fn own_env(variables: &BTreeMap<String, String>, sandbox: &Sandbox) -> Env {
+    let mut env = Env::from_variables(|name| Some(variables.get(name)?.into()));
+    // systemd provides a credential only to the running service.
+    env.token_file.take_if(|file| file.starts_with("/run/credentials"));
+
+    if env.home.is_none() {
+        env.home = sandbox.visible_home();
+    }
+    // After a change of user, systemd hands this directory over only at the next start.
+    env.home.take_if(|home| home == Path::new(STATE_DIRECTORY) && !home.join(".ringrift").exists());
+    env
+}
+
 /// The result of [`predict`].
 #[derive(Default)]
 pub struct Prediction {
     /// The errors that would keep the node from starting.
     pub startup_errors: Vec<String>,
-    /// The hooks and health checks that the node could not run, although it would start.
+    /// The programs that the node could not run, although it would start.
     pub program_errors: Vec<String>,
     /// A note on each file or setting that could not be checked.
     pub unchecked: Vec<String>,
@@ -227,14 +270,9 @@ pub fn predict(
         unchecked.push(unchecked_note(Path::new(environment_file::PATH)));
     }
 
-    let errors = if env.is_root
-        && let Some(service) = service
-        && let Some(user) = &service.user
-        && let Some(errors) = as_user(user, || run_preflight(&config, me, &env))
-    {
-        errors
-    } else {
-        run_preflight(&config, me, &env)
+    let errors = match service {
+        Some(service) => service.sandbox.run(|| run_preflight(&config, me, &env)),
+        None => run_preflight(&config, me, &env),
     };
     let mut prediction = Prediction {
         startup_errors: errors.startup,
@@ -242,9 +280,9 @@ pub fn predict(
         unchecked,
         label_warnings: Vec::new(),
     };
-    if service.is_some() {
-        prediction.startup_errors.extend(Service::sandbox_errors(&config));
-        prediction.program_errors.extend(Service::hidden_programs(&config));
+    if let Some(service) = service {
+        prediction.startup_errors.extend(service.sandbox_errors(&config));
+        prediction.program_errors.extend(service.hidden_programs(&config));
     }
 
     if preflight::needs_programs_to_start(&config, me) {
@@ -255,6 +293,9 @@ pub fn predict(
     // The permissions of the user who runs `check` say nothing about another user's node.
     if !is_other_user {
         prediction.program_errors.extend(errors.permissions);
+    }
+    if let Some(service) = service {
+        service.check_launch(env.is_root, &mut prediction);
     }
 
     match startup_labels(&config, &env, service) {
@@ -357,24 +398,6 @@ fn ports_in_use(config: &Config, me: NodeId, bind: bind_addr::BindAddrs) -> Vec<
     errors
 }
 
-/// Runs `check` on a thread with the credentials of `user`; Linux keeps them per thread.
-fn as_user<T: Send>(user: &str, check: impl FnOnce() -> T + Send) -> Option<T> {
-    use rustix::process::{Gid, Uid};
-    use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
-
-    let (uid, gid) = config::uid_and_gid(user).ok()?;
-    let groups = nix::unistd::getgrouplist(&std::ffi::CString::new(user).ok()?, gid.into()).ok()?;
-    let groups: Vec<Gid> = groups.into_iter().map(|group| Gid::from_raw(group.as_raw())).collect();
-
-    let run = move || {
-        set_thread_groups(&groups).ok()?;
-        set_thread_gid(Gid::from_raw(gid)).ok()?;
-        set_thread_uid(Uid::from_raw(uid)).ok()?;
-        Some(check())
-    };
-    std::thread::scope(|scope| scope.spawn(run).join().ok().flatten())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -388,13 +411,7 @@ mod tests {
             ("/bin/sh -c exec ringrift-p2p run", false),
         ] {
             let words = command.split(' ').map(str::to_owned).collect();
-            let service = Service {
-                user: None,
-                words,
-                variables: None,
-                label_flags: Vec::new(),
-                has_unclear_flags: false,
-            };
+            let service = Service { words, ..Service::default() };
             assert_eq!(service.runs_exec(), expected, "{command}");
         }
     }

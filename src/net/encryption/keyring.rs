@@ -17,7 +17,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::config::scalar::strip_quotes;
-use crate::config::{SERVICE_USER, text, uid_and_gid};
+use crate::config::{SERVICE_USER, STATE_DIRECTORY, text, uid_and_gid};
 use crate::peer::invitation::format_key_file;
 
 /// The maximum number of keys. A datagram with a foreign key costs one decryption attempt per key.
@@ -126,8 +126,13 @@ fn is_trusted_owner(owner: u32) -> bool {
     if owner == 0 || owner == geteuid().as_raw() {
         return true;
     }
-    // Root may check a file on behalf of the service user.
-    geteuid().is_root() && uid_and_gid(SERVICE_USER).is_ok_and(|(user, _)| user == owner)
+    if !geteuid().is_root() {
+        return false;
+    }
+
+    // Root may check a file on behalf of the user who runs the service.
+    uid_and_gid(SERVICE_USER).is_ok_and(|(user, _)| user == owner)
+        || std::fs::metadata(STATE_DIRECTORY).is_ok_and(|directory| directory.uid() == owner)
 }
 
 /// The error returned when a key file cannot be used.

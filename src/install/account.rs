@@ -1,0 +1,28 @@
+//! Looks up the accounts that a unit may run as.
+
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use std::ffi::CString;
+use std::io;
+
+/// Finds a user by name or by UID, as `User=` does.
+pub(super) fn find_user(name: &str) -> io::Result<User> {
+    let found = match name.parse() {
+        Ok(uid) => User::from_uid(Uid::from_raw(uid)),
+        Err(_) => User::from_name(name),
+    };
+    found.ok().flatten().ok_or_else(|| io::Error::other(format!("user {name} does not exist")))
+}
+
+/// Finds a group by name or by GID, as `Group=` does.
+pub(super) fn find_group(name: &str) -> Option<Gid> {
+    match name.parse() {
+        Ok(gid) => Some(Gid::from_raw(gid)),
+        Err(_) => Some(Group::from_name(name).ok()??.gid),
+    }
+}
+
+/// Returns `primary`, and the groups that list `user` as a member.
+pub(super) fn groups_of(user: &User, primary: Gid) -> Vec<Gid> {
+    let Ok(name) = CString::new(user.name.as_str()) else { return vec![primary] };
+    getgrouplist(&name, primary).unwrap_or_else(|_| vec![primary])
+}

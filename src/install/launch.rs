@@ -1,0 +1,113 @@
+//! Checks the working directory of the installed service, and the program that it runs under `exec`.
+
+use rustix::fs::Access;
+use std::collections::BTreeMap;
+use std::env;
+use std::path::{Path, PathBuf};
+
+use super::sandbox::Sandbox;
+use super::setup::service::property;
+
+/// The `PATH` that systemd gives a service.
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The settings with which systemd creates directories at each start, and where it does so.
+const CREATED_DIRECTORIES: [(&str, &str); 4] = [
+    ("StateDirectory", "/var/lib"),
+    ("RuntimeDirectory", "/run"),
+    ("CacheDirectory", "/var/cache"),
+    ("LogsDirectory", "/var/log"),
+];
+
+/// The outcome of [`check_program`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ProgramCheck {
+    Passed,
+    Failed(String),
+    /// The program's path depends on a variable whose value is not known.
+    Unknown,
+}
+
+/// Returns the directory in which the service would start.
+///
+/// # Errors
+/// Explains why systemd would fail to enter it.
+pub(super) fn working_directory(sandbox: &Sandbox) -> Result<PathBuf, String> {
+    // `systemctl show` marks an optional directory with `!`.
+    let setting = property("WorkingDirectory");
+    let is_optional = setting.starts_with('!');
+    let directory = match (setting.trim_start_matches('!'), sandbox.user()) {
+        ("~", Some(user)) => user.dir.clone(),
+        ("" | "~", _) => PathBuf::from("/"),
+        (path, _) => PathBuf::from(path),
+    };
+
+    match sandbox.why_inaccessible(&directory, Access::EXEC_OK) {
+        None => Ok(directory),
+        Some(_) if is_created_by_systemd(&directory) => Ok(directory),
+        Some(_) if is_optional => Ok(PathBuf::from("/")),
+        Some(reason) => Err(format!("cannot enter the service's `WorkingDirectory=`: {reason}")),
+    }
+}
+
+fn is_created_by_systemd(directory: &Path) -> bool {
+    CREATED_DIRECTORIES.iter().any(|(key, parent)| {
+        property(key).split_whitespace().any(|name| directory == Path::new(parent).join(name))
+    })
+}
+
+/// Checks the program of `command`, which is what `systemctl show` prints after `exec --`.
+pub(super) fn check_program(
+    command: &str,
+    variables: &BTreeMap<String, String>,
+    directory: &Path,
+    sandbox: &Sandbox,
+) -> ProgramCheck {
+    let first_word = command.split(' ').next().unwrap_or_default();
+    if first_word.contains('$') {
+        return ProgramCheck::Unknown;
+    }
+
+    let candidates: Vec<PathBuf> = if first_word.contains('/') {
+        // `systemctl show` omits the quotes, so the path may extend over several words.
+        let ends = command.match_indices(' ').map(|(index, _)| index).chain([command.len()]);
+        ends.map(|end| directory.join(command[..end].replace("$$", "$"))).collect()
+    } else {
+        let search_path = variables.get("PATH").map_or(DEFAULT_PATH, String::as_str);
+        env::split_paths(search_path).map(|entry| directory.join(entry).join(first_word)).collect()
+    };
+
+    let program = match candidates.into_iter().find(|file| file.is_file()) {
+        Some(file) => file,
+        None if first_word.contains('/') => directory.join(first_word),
+        // Another environment file may set PATH.
+        None if property("EnvironmentFiles").lines().count() > 1 => return ProgramCheck::Unknown,
+        None => {
+            return ProgramCheck::Failed(format!(
+                "program `{first_word}` not found in the service's PATH"
+            ));
+        }
+    };
+    sandbox.why_not_runnable(&program).map_or(ProgramCheck::Passed, ProgramCheck::Failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn finds_the_program_as_the_service_would() {
+        let directory = tempfile::tempdir().unwrap();
+        symlink("/bin/sh", directory.path().join("my worker")).unwrap();
+        let check = |command| {
+            check_program(command, &BTreeMap::new(), directory.path(), &Sandbox::default())
+        };
+
+        for command in ["sh -c true ;", "/bin/sh ;", "./my worker --all ;"] {
+            assert_eq!(check(command), ProgramCheck::Passed, "{command}");
+        }
+        assert_eq!(check("${VENV}/bin/python ;"), ProgramCheck::Unknown);
+        assert!(matches!(check("./worker ;"), ProgramCheck::Failed(_)));
+    }
+}
