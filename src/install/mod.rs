@@ -9,11 +9,13 @@
 //! | `launch` | checks the service's working directory and program |
 //! | `sandbox` | tests the access to files as the service would have it |
 //! | `account` | looks up users and groups |
+//! | `quoting` | quotes text for a unit file |
 
 mod account;
 mod command_line;
 mod launch;
 pub mod lock;
+mod quoting;
 pub mod restart;
 mod sandbox;
 pub mod setup;

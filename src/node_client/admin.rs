@@ -12,6 +12,7 @@ use super::{HttpError, failure, parse, raw_json, request};
 use crate::config::token::{self, Token};
 use crate::exit::{Exit, Failure};
 use crate::http::NO_EXPLANATION;
+use crate::terminal::text::shell_quoted;
 
 /// Sends an admin command, and returns both the raw JSON response and its parsed form. Pass `()`
 /// for an empty body.
@@ -125,14 +126,6 @@ fn absolute_command_line() -> String {
         words.push(shell_quoted(&argument.to_string_lossy()));
     }
     words.join(" ")
-}
-
-fn shell_quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-=:,@".contains(c));
-    if is_plain && !word.is_empty() {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Returns the command line without the options that select a node.

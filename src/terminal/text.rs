@@ -96,6 +96,15 @@ pub fn describe_lease_memory(memory: &str, reason: &str) -> String {
     format!("are remembered for {period} (`lease_memory: {memory}`), because {reason}")
 }
 
+/// Quotes a word for a command that the user may paste into a shell.
+pub fn shell_quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-=:,@".contains(c));
+    if is_plain && !word.is_empty() {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

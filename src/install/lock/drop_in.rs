@@ -1,12 +1,11 @@
 //! Renders the drop-in that makes an instance of `ringrift-lock@.service` run a command line.
-//!
-//! See systemd.syntax(7) for quoting, systemd.unit(5) for `%` and systemd.service(5) for `$`.
 
 use core::time::Duration;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
 use crate::exit::Failure;
+use crate::install::quoting::{as_text, join_arguments, quote};
 use crate::system::lock_unit::MARKER;
 
 /// The template's `TimeoutStopSec=`.
@@ -88,17 +87,7 @@ fn exec_start(command_line: &[OsString]) -> String {
         words.extend(command_line.iter().map(|word| escape_for_printf(word)));
     }
 
-    let quoted: Vec<_> = words.iter().map(|word| quote(&word.replace('$', "$$"))).collect();
-    quoted.join(" ")
-}
-
-/// Returns `word` if systemd considers it valid UTF-8, which excludes Unicode's noncharacters.
-fn as_text(word: &OsStr) -> Option<&str> {
-    word.to_str().filter(|text| !text.contains(is_noncharacter))
-}
-
-fn is_noncharacter(c: char) -> bool {
-    matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
+    join_arguments(&words)
 }
 
 /// Returns `path` if it suits `WorkingDirectory=`, which supports neither quotes nor escapes.
@@ -115,23 +104,4 @@ fn escape_for_printf(word: &OsStr) -> String {
         }
     }
     escaped
-}
-
-/// Protects one word from splitting, unescaping and specifier expansion.
-fn quote(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,=@+".contains(c));
-    if is_plain && !word.is_empty() {
-        return word.to_owned();
-    }
-
-    let mut escaped = String::new();
-    for c in word.chars() {
-        match c {
-            '"' | '\\' => escaped.extend(['\\', c]),
-            '%' => escaped += "%%",
-            _ if c.is_ascii_control() => escaped += &format!("\\x{:02x}", u32::from(c)),
-            _ => escaped.push(c),
-        }
-    }
-    format!("\"{escaped}\"")
 }
