@@ -69,6 +69,16 @@ pub struct SetupArgs {
     /// labels in RINGRIFT_LABELS, then the saved ones.
     #[arg(long, value_name = "KEY=VALUE", conflicts_with = "remove")]
     pub label: Vec<String>,
+    /// Run the node and COMMAND as this user, in their home directory
+    ///
+    /// COMMAND can then use that user's files, /tmp and devices such as GPUs. The user owns the
+    /// gossip key, so all of their processes can control the cluster. Default with COMMAND: the
+    /// account ringrift-p2p, in a sandbox.
+    #[arg(long, value_name = "NAME", conflicts_with = "remove")]
+    pub user: Option<String>,
+    /// Remove the saved COMMAND and user, and keep the node
+    #[arg(long, conflicts_with_all = ["user", "command", "remove"])]
+    pub no_command: bool,
     /// Print the steps without executing them
     #[arg(long)]
     pub dry_run: bool,
@@ -78,6 +88,12 @@ pub struct SetupArgs {
     /// With --remove, also delete the node's data, its configuration directory, and its user
     #[arg(long, requires = "remove")]
     pub purge: bool,
+    /// Command to run while this machine is the leader, after `--`
+    ///
+    /// The service runs it as `exec` does, so it must stay in the foreground. Pass it on every
+    /// machine that may lead. Default: the saved command and user.
+    #[arg(last = true, value_name = "COMMAND", conflicts_with = "remove")]
+    pub command: Vec<String>,
 }
 
 fn parse_voter_count(text: &str) -> Result<u8, String> {
@@ -100,6 +116,9 @@ impl From<SetupArgs> for SetupOptions {
             witness: args.witness,
             non_voting: args.non_voting,
             label: args.label,
+            user: args.user,
+            command: args.command,
+            no_command: args.no_command,
             dry_run: args.dry_run,
             remove: args.remove,
             purge: args.purge,

@@ -1,4 +1,6 @@
 //! Looks up the accounts that a unit may run as.
+//!
+//! Unlike a running node, the installer can wait for a directory service such as LDAP.
 
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use std::ffi::CString;
@@ -11,6 +13,12 @@ pub(super) fn find_user(name: &str) -> io::Result<User> {
         Err(_) => User::from_name(name),
     };
     found.ok().flatten().ok_or_else(|| io::Error::other(format!("user {name} does not exist")))
+}
+
+/// Returns a user's UID and primary GID.
+pub(super) fn uid_and_gid(name: &str) -> io::Result<(u32, u32)> {
+    let user = find_user(name)?;
+    Ok((user.uid.as_raw(), user.gid.as_raw()))
 }
 
 /// Finds a group by name or by GID, as `Group=` does.

@@ -34,6 +34,7 @@ use std::thread;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::descendants::{self, REAPER, exit_code};
+use super::home;
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::json_lines::{LineReader, to_line};
 
@@ -193,11 +194,13 @@ impl Reaper {
 
     fn start_program(&mut self, job: &Job) {
         let Some((program, arguments)) = job.command.split_first() else { return };
+        let mut command = Command::new(program);
+        // This can block on a network file system, so it precedes the check of the kill time.
+        home::enter(&mut command);
         if self.is_killing || self.kill_at <= SystemClock.now() {
             return;
         }
 
-        let mut command = Command::new(program);
         command.args(arguments).envs(job.environment.iter().map(|(key, value)| (key, value)));
         match spawn_with_default_priority(command.stdin(Stdio::null()).process_group(0)) {
             Ok(child) => self.program = Some(Pid::from_child(&child)),

@@ -15,9 +15,7 @@ use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::identify;
 use crate::config::local::{LocalNode, machine_id};
 use crate::config::local_addrs::machine_has;
-use crate::config::{
-    self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, SERVICE_USER, is_tailscale,
-};
+use crate::config::{self, BOOTSTRAP_MARKER, Config, DEFAULT_PORT, Env, is_tailscale};
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
 use crate::startup::role::Role;
@@ -79,7 +77,8 @@ impl<'a> Bootstrap<'a> {
                  join inherit it;\na configuration file of your own needs `cluster: {cluster}`.\n"
             );
         }
-        if is_tailscale(address) {
+        // Leader work gets the long lease without that setting.
+        if is_tailscale(address) && options.command.is_empty() {
             plan.notes += TAILSCALE_NOTE;
         }
 
@@ -163,10 +162,11 @@ fn plan_files(
     let role = member.role(None);
     role.check_programs(config).map_err(role_failure)?;
     local.witness = role == Role::Witness;
+    plan.new_config = Some(config.clone());
     plan.set_address(&mut local, config);
     plan.schedule_replacement(options.replace, layout, config);
 
-    let owner = layout.is_service().then_some(SERVICE_USER);
+    let owner = layout.file_owner();
     let key_file = DesiredFile { owner, ..DesiredFile::new(&layout.key_file, keys, 0o600) };
     plan.steps.extend(key_file.step(manifest)?);
     plan.steps.extend(local_files(layout, manifest, local, config)?);

@@ -10,7 +10,8 @@ use super::layout::is_read_only;
 use super::service::property;
 use super::steps::Step;
 use crate::config::scalar::strip_quotes;
-use crate::config::{SERVICE_USER, token, uid_and_gid};
+use crate::config::{SERVICE_USER, token};
+use crate::install::account::uid_and_gid;
 
 pub const PATH: &str = "/etc/default/ringrift-p2p";
 
@@ -61,7 +62,7 @@ pub fn exposed_token_warning(path: &Path) -> Option<String> {
 ///
 /// A client in a container gets this file with the admin token, but cannot look up the host's
 /// accounts.
-pub(super) fn record_node_user() -> Option<Step> {
+pub(super) fn record_node_user(chosen_user: Option<String>) -> Option<Step> {
     let path = Path::new(PATH);
     let text = match fs::read(path) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -69,7 +70,7 @@ pub(super) fn record_node_user() -> Option<Step> {
         Err(_) => return None,
     };
 
-    let mut user = property("User");
+    let mut user = chosen_user.unwrap_or_else(|| property("User"));
     if user.is_empty() || uid_and_gid(&user).is_err() {
         user = SERVICE_USER.to_owned();
     }

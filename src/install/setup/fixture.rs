@@ -40,6 +40,9 @@ pub(super) fn no_options() -> SetupOptions {
         non_voting: None,
         // Overrides any RINGRIFT_LABELS in the environment of the test.
         label: vec![String::new()],
+        user: None,
+        command: Vec::new(),
+        no_command: false,
         dry_run: false,
         remove: false,
         purge: false,

@@ -8,9 +8,11 @@ use super::environment_file;
 use super::layout::{
     BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit, is_read_only,
 };
+use super::service::property;
 use super::steps::{DesiredFile, Manifest, Step, checksum, command, write};
-use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
+use crate::config::{ADMIN_GROUP, SERVICE_USER};
 use crate::exit::Failure;
+use crate::install::account::uid_and_gid;
 
 const UNIT: &str = include_str!("../../../config/systemd/ringrift-p2p.service");
 const LOCK_UNIT: &str = include_str!("../../../config/systemd/ringrift-lock@.service");
@@ -88,14 +90,23 @@ pub(super) fn steps(
         }
     }
 
-    if layout.is_service() {
+    if let Some(owner) = layout.file_owner() {
         steps.extend(add_user());
-        if note.is_none() {
-            steps.extend(environment_file::record_node_user());
+        if note.is_none() || layout.chosen_user.is_some() {
+            steps.extend(environment_file::record_node_user(layout.chosen_user.clone()));
         }
-        steps.extend(make_directory_accessible(layout.directory()));
+        steps.extend(make_directory_accessible(layout.directory(), &owner));
     }
     Ok((steps, note))
+}
+
+/// Returns the text that the service's unit has once [`steps`] have been executed.
+pub(super) fn unit_text(layout: &Layout) -> String {
+    match layout.start_method {
+        StartMethod::SetupUnit => adapt_unit(UNIT, &layout.binary),
+        StartMethod::InstallScriptUnit if needs_upgrade(&layout.unit, UNIT) => UNIT.to_owned(),
+        _ => fs::read_to_string(property("FragmentPath")).unwrap_or_default(),
+    }
 }
 
 /// Returns whether the unit at `path` is missing, or is an unedited one from an earlier release.
@@ -134,9 +145,9 @@ fn add_user() -> Option<Step> {
 }
 
 /// Lets the service enter a configuration directory that was created under a strict umask.
-fn make_directory_accessible(directory: &Path) -> Option<Step> {
+fn make_directory_accessible(directory: &Path, owner: &str) -> Option<Step> {
     let metadata = fs::metadata(directory).ok()?;
-    let (user, group) = uid_and_gid(SERVICE_USER).ok().unzip();
+    let (user, group) = uid_and_gid(owner).ok().unzip();
     let can_enter = metadata.mode() & 0o001 != 0
         || (Some(metadata.gid()) == group && metadata.mode() & 0o010 != 0)
         || Some(metadata.uid()) == user;
@@ -146,7 +157,7 @@ fn make_directory_accessible(directory: &Path) -> Option<Step> {
 
     let directory = directory.to_owned();
     let mode = metadata.mode() & 0o7777 | 0o011;
-    Some(Step::new(format!("let {SERVICE_USER} enter {}", directory.display()), move |_| {
+    Some(Step::new(format!("let {owner} enter {}", directory.display()), move |_| {
         fs::set_permissions(directory, fs::Permissions::from_mode(mode))
     }))
 }

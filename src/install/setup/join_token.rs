@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::SystemTime;
 use std::{env, fs};
 
+use super::work::DropIn;
 use crate::config::scalar::trimmed;
 use crate::config::{self, Config, DEFAULT_PORT, Env};
 use crate::exit::Failure;
@@ -112,10 +113,18 @@ pub fn instructions(token: &Invitation, ttl: Duration) -> String {
     } else {
         humantime::format_duration(ttl).to_string()
     };
-    format!(
-        "copy this binary to it and run this within {ttl}:\n\n    sudo ./ringrift-p2p setup \
-         --join {token}\n"
-    )
+
+    let command = format!("sudo ./ringrift-p2p setup --join {token}");
+    match DropIn::installed() {
+        None => format!("copy this binary to it and run this within {ttl}:\n\n    {command}\n"),
+        Some(drop_in) => format!(
+            "copy this binary and your program to it, and run this within {ttl}:\n\n    \
+             {command} {}\n\n\
+             Put any other options directly after the token. A witness or a non-voting worker \
+             needs\nneither the program nor the rest of that line.\n",
+            drop_in.to_arguments()
+        ),
+    }
 }
 
 /// Returns the token for `setup`: the value of `--join`, standard input if that is `-`, or else

@@ -7,7 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::steps::Manifest;
-use crate::config::{self, Env};
+use crate::config::identity::identify;
+use crate::config::local_addrs::machine_has;
+use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::system::unit_file::starts_program;
@@ -52,6 +54,8 @@ pub(super) struct Layout {
     pub(super) manifest: PathBuf,
     pub(super) binary: PathBuf,
     pub(super) unit: PathBuf,
+    /// The user who is to run the service, if `setup` decides that. See `work`.
+    pub(super) chosen_user: Option<String>,
     env: Env,
 }
 
@@ -100,6 +104,7 @@ impl Layout {
             manifest,
             binary,
             unit,
+            chosen_user: None,
             env,
         })
     }
@@ -114,6 +119,7 @@ impl Layout {
             manifest: home.join("made-by-setup"),
             binary: home.join("ringrift-p2p"),
             unit: home.join(UNIT),
+            chosen_user: None,
             env: Env { home: Some(home.to_owned()), ..Env::default() },
         }
     }
@@ -123,6 +129,19 @@ impl Layout {
             self.start_method,
             StartMethod::SetupUnit | StartMethod::InstallScriptUnit | StartMethod::PackageUnit
         )
+    }
+
+    /// Returns the owner of the node's key and data, or `None` for the current user.
+    pub(super) fn file_owner(&self) -> Option<String> {
+        let user = self.chosen_user.as_deref().unwrap_or(SERVICE_USER);
+        self.is_service().then(|| user.to_owned())
+    }
+
+    /// Returns the installed configuration if it is valid, and this machine's name if that is known.
+    pub(super) fn installed_node(&self) -> Option<(Config, Option<NodeId>)> {
+        let config = config::load(&self.config).ok()?.config;
+        let name = identify(None, &self.env, &config, machine_has).ok();
+        Some((config, name))
     }
 
     /// Returns the path of the link that makes the binary act as the virtual IP helper, and the

@@ -28,6 +28,7 @@
 //! | `environment_file` | reads and amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
 //! | `member_options` | resolves the labels and the role, and plans `member.json` |
+//! | `work` | plans the command that runs on the leader, and its user |
 //! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
 //! | `join_token`, `keygen` | create join tokens and gossip keys |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
@@ -59,6 +60,7 @@ pub mod replace;
 pub mod service;
 pub mod steps;
 mod summary;
+mod work;
 
 use core::net::SocketAddr;
 use ringrift_wire::NodeId;
@@ -71,8 +73,10 @@ pub use self::options::SetupOptions;
 use self::plan::{Context, Plan};
 use self::procedure::Procedure;
 use self::reconfigure::Replacement;
-use self::steps::{Manifest, execute};
+use self::steps::{Manifest, Step, execute};
+use self::work::Work;
 use crate::config;
+use crate::config::local::LocalNode;
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
 use crate::terminal::print;
@@ -83,7 +87,7 @@ use crate::terminal::print;
 /// Exit status 64 if the machine's name or address cannot be determined, 69 if a step fails or a
 /// node is unreachable, and 75 if `setup` refuses to proceed, in which case nothing has changed.
 pub fn run(options: &SetupOptions) -> Result<(), Failure> {
-    let layout = Layout::find()?;
+    let mut layout = Layout::find()?;
     if layout.start_method != StartMethod::User {
         // The service's user must be able to enter the directories that are created, whatever
         // root's umask is.
@@ -102,10 +106,13 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         check_join_options(options)?;
     }
     let member = Member::resolve(options, &layout)?;
+    let saved_node = LocalNode::load(&layout.config)?;
+    let work = Work::resolve(options, member.role(saved_node.as_ref()), &layout, &manifest)?;
+    layout.chosen_user = work.as_ref().and_then(|work| work.user.clone());
 
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
     let context = Context { options, member: &member, layout: &layout, manifest: &manifest };
-    let mut plan = plan_configuration(context, token.as_ref())?;
+    let (mut plan, work_steps) = plan_with_work(context, token.as_ref(), work.as_ref())?;
     if let Some(step) = member.step(&layout, &manifest)? {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
@@ -117,7 +124,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
 
     let needs_restart = !plan.steps.is_empty();
     steps.append(&mut plan.steps);
-    steps.extend(service::start(&layout, !steps.is_empty()));
+    steps.extend(service::start(&layout, !steps.is_empty(), work_steps));
     let has_nothing_to_do = steps.is_empty() && plan.replaces.is_none();
     if has_nothing_to_do && let Some(note) = &package_note {
         return Err(Failure::refused(format!("{note}. Nothing has changed")));
@@ -126,7 +133,9 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     let started = SystemTime::now();
     execute(steps, &mut manifest, options.dry_run)?;
 
-    for warning in member.label_warnings(options, &layout) {
+    let mut warnings = member.label_warnings(options, &layout);
+    warnings.extend(work.into_iter().flat_map(|work| work.warnings));
+    for warning in warnings {
         eprintln!("warning: {warning}");
     }
     if options.dry_run {
@@ -147,6 +156,10 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     print(&format!("{up_to_date_note}{summary}"))
 }
 
+fn refuse(reason: &str) -> Failure {
+    Failure::refused(format!("{reason}. Nothing has changed"))
+}
+
 /// Refuses the options that apply only to the first machine of a cluster.
 fn check_join_options(options: &SetupOptions) -> Result<(), Failure> {
     if options.new_cluster {
@@ -161,6 +174,28 @@ fn check_join_options(options: &SetupOptions) -> Result<(), Failure> {
         ));
     }
     Ok(())
+}
+
+/// Plans the configuration, and returns it with the steps of `work`.
+fn plan_with_work(
+    context: Context<'_>,
+    token: Option<&Invitation>,
+    work: Option<&Work>,
+) -> Result<(Plan, Vec<Step>), Failure> {
+    let Context { layout, manifest, .. } = context;
+    let Some(work) = work else { return Ok((plan_configuration(context, token)?, Vec::new())) };
+
+    // An existing machine is checked first, because a rejoin stops its service.
+    let mut steps = Vec::new();
+    if let Some((config, name)) = layout.installed_node() {
+        steps = work.steps(layout, manifest, &config, name)?;
+    }
+
+    let plan = plan_configuration(context, token)?;
+    if let Some(config) = &plan.new_config {
+        steps = work.steps(layout, manifest, config, Some(plan.name))?;
+    }
+    Ok((plan, steps))
 }
 
 /// Chooses a procedure, performs the phases that its plan depends on, and returns that plan.

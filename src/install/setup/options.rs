@@ -19,6 +19,10 @@ pub struct SetupOptions {
     /// `None` keeps the saved setting.
     pub non_voting: Option<bool>,
     pub label: Vec<String>,
+    pub user: Option<String>,
+    /// If it is empty, the saved command is kept.
+    pub command: Vec<String>,
+    pub no_command: bool,
     pub dry_run: bool,
     pub remove: bool,
     pub purge: bool,

@@ -13,7 +13,8 @@ use super::replace;
 use super::steps::{Manifest, Step};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
-use crate::config::{Config, SERVICE_USER, in_tailscale_range, uid_and_gid};
+use crate::config::{Config, in_tailscale_range};
+use crate::install::account::uid_and_gid;
 
 /// The inputs that every planner reads.
 #[derive(Clone, Copy)]
@@ -30,13 +31,15 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// The machine that this one replaces.
     pub(super) replaces: Option<NodeId>,
+    /// The configuration of a machine that has none yet.
+    pub(super) new_config: Option<Config>,
     /// Text to print before the summary.
     pub(super) notes: String,
 }
 
 impl Plan {
     pub(super) const fn new(name: NodeId) -> Self {
-        Self { name, steps: Vec::new(), replaces: None, notes: String::new() }
+        Self { name, steps: Vec::new(), replaces: None, new_config: None, notes: String::new() }
     }
 
     /// Updates the NAT flag and the former addresses in `local` after its address has been chosen.
@@ -77,7 +80,7 @@ impl Plan {
 /// Returns the step that writes a marker file to the data directory, for the node to act on when it
 /// next starts.
 pub(super) fn marker_step(text: String, layout: &Layout, path: PathBuf, contents: String) -> Step {
-    let is_service = layout.is_service();
+    let owner = layout.file_owner();
     Step::new(text, move |_| {
         let directories: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
         let created: Vec<&Path> = directories.iter().copied().filter(|dir| !dir.exists()).collect();
@@ -98,8 +101,8 @@ pub(super) fn marker_step(text: String, layout: &Layout, path: PathBuf, contents
         let mut file = fs::File::create_new(&path)?;
         file.write_all(contents.as_bytes())?;
 
-        if is_service {
-            let (user, group) = uid_and_gid(SERVICE_USER)?;
+        if let Some(owner) = owner {
+            let (user, group) = uid_and_gid(&owner)?;
             fchown(&file, Some(user), Some(group))?;
             // Take ownership of the data directory, and of its parent only if it was just created.
             // An existing parent belongs to the administrator.

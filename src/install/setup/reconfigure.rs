@@ -15,7 +15,7 @@ use super::member_options::role_failure;
 use super::plan::{Context, Plan};
 use super::procedure::Procedure;
 use super::steps::DesiredFile;
-use super::{machine, rebuild};
+use super::{machine, rebuild, refuse};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::{IdentityError, identify};
 use crate::config::local::LocalNode;
@@ -67,10 +67,6 @@ fn name_from_data_dir(layout: &Layout, config: &Config) -> Option<NodeId> {
         (Some(only), None) => Some(*only),
         _ => None,
     }
-}
-
-fn refuse(reason: &str) -> Failure {
-    Failure::refused(format!("{reason}. Nothing has changed"))
 }
 
 impl<'a> ExistingMachine<'a> {

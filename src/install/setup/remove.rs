@@ -13,12 +13,10 @@ use std::{fs, io};
 use super::install::has_admin_group;
 use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit};
 use super::options::SetupOptions;
-use super::service;
 use super::steps::{Manifest, Step, command, execute, temporary_files};
-use crate::config::identity::identify;
+use super::{service, work};
 use crate::config::local::LocalNode;
-use crate::config::local_addrs::machine_has;
-use crate::config::{self, ADMIN_GROUP, Env, SERVICE_USER, uid_and_gid};
+use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
 use crate::exit::Failure;
 use crate::system::lock_unit::LockUnit;
 use crate::terminal::print;
@@ -46,6 +44,7 @@ pub(super) fn run(
         fs::remove_file(layout.directory())?;
     }
     if layout.is_service() {
+        let _in_use = fs::remove_dir(layout.unit.with_added_extension("d"));
         command(&["systemctl", "daemon-reload"], "")?;
     }
 
@@ -89,6 +88,8 @@ fn plan(layout: &Layout, manifest: &Manifest, data_dirs: &[PathBuf], purge: bool
 
     if purge {
         steps.extend(purged_paths(layout, data_dirs, owns_address_unit).into_iter().map(delete));
+    } else if layout.is_service() {
+        steps.extend(work::restore_owner(layout));
     }
     steps.extend(leftovers(layout, manifest, purge).into_iter().map(delete));
 
@@ -153,7 +154,7 @@ fn leftovers(layout: &Layout, manifest: &Manifest, purge: bool) -> BTreeSet<Path
 }
 
 /// Returns the step that deletes a file of the manifest, or sets it aside to preserve edits.
-fn dispose(file: &Path, layout: &Layout, manifest: &Manifest, purge: bool) -> Step {
+pub(super) fn dispose(file: &Path, layout: &Layout, manifest: &Manifest, purge: bool) -> Step {
     if purge || manifest.is_unmodified(file) || file == LocalNode::path(&layout.config) {
         delete(file.to_owned())
     } else {
@@ -315,9 +316,8 @@ fn data_dirs(layout: &Layout) -> Vec<PathBuf> {
 }
 
 fn configured_data_dir(layout: &Layout) -> Option<PathBuf> {
-    let config = config::load(&layout.config).ok()?.config;
-    let name = identify(None, &Env::from_process(), &config, machine_has).ok()?;
-    Some(layout.data_dir(Some(config.data_dir.as_deref()?), name))
+    let (config, name) = layout.installed_node()?;
+    Some(layout.data_dir(Some(config.data_dir.as_deref()?), name?))
 }
 
 /// Returns whether the service's user and settings belong to `setup`. A package that was installed

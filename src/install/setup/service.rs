@@ -59,14 +59,15 @@ fn runs_replaced_binary() -> bool {
     binary.is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
 
-/// Returns the steps that start the service, or restart it if its files have changed.
-pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
+/// Returns the steps that start the service, or restart it if its files have changed. They
+/// include `while_stopped`, for which the service is stopped first.
+pub(super) fn start(layout: &Layout, has_changed: bool, while_stopped: Vec<Step>) -> Vec<Step> {
     let mut steps = Vec::new();
     if !layout.is_service() {
         return steps;
     }
 
-    let must_restart = has_changed || runs_replaced_binary();
+    let must_restart = has_changed || !while_stopped.is_empty() || runs_replaced_binary();
     let is_running = control("is-active").is_ok();
     if !must_restart && is_running && control("is-enabled").is_ok() {
         return steps;
@@ -84,6 +85,11 @@ pub(super) fn start(layout: &Layout, has_changed: bool) -> Vec<Step> {
                 .map_err(|error| io::Error::other(error.message))
         }));
     }
+
+    if !while_stopped.is_empty() && property("ActiveState") != "inactive" {
+        steps.push(Step::new("stop the service", |_| control("stop")));
+    }
+    steps.extend(while_stopped);
 
     steps.push(Step::new("start the service", move |_| {
         command(&["systemctl", "daemon-reload"], "")?;

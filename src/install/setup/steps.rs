@@ -17,8 +17,8 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::config::uid_and_gid;
 use crate::exit::Failure;
+use crate::install::account::uid_and_gid;
 use crate::terminal::print;
 
 type Action = Box<dyn FnOnce(&mut Manifest) -> io::Result<()>>;
@@ -132,7 +132,7 @@ pub(super) struct DesiredFile {
     pub(super) bytes: Vec<u8>,
     pub(super) mode: u32,
     /// The file's owner, or `None` for the current user.
-    pub(super) owner: Option<&'static str>,
+    pub(super) owner: Option<String>,
     /// Replace the file even if it was edited.
     pub(super) overwrite: bool,
 }
@@ -171,21 +171,21 @@ impl DesiredFile {
         let verb = if exists { "replace" } else { "write" };
         Ok(Some(Step::new(format!("{verb} {}", path.display()), move |manifest| {
             if exists {
-                write(&path, &bytes, mode, owner, true)?;
+                write(&path, &bytes, mode, owner.as_deref(), true)?;
                 return manifest.insert(&path, &bytes);
             }
             // Record the file first, so that `--remove` finds it even if this run is interrupted.
             manifest.insert(&path, &bytes)?;
-            write(&path, &bytes, mode, owner, false)
+            write(&path, &bytes, mode, owner.as_deref(), false)
         })))
     }
 }
 
 /// Returns the step that changes a file's owner, or `None` if the owner is already correct.
-fn change_owner(path: PathBuf, mode: u32, owner: Option<&'static str>) -> Option<Step> {
+fn change_owner(path: PathBuf, mode: u32, owner: Option<String>) -> Option<Step> {
     let owner = owner?;
     if let Ok(metadata) = fs::metadata(&path)
-        && let Ok((user, _)) = uid_and_gid(owner)
+        && let Ok((user, _)) = uid_and_gid(&owner)
         && metadata.uid() == user
     {
         return None;
@@ -193,7 +193,7 @@ fn change_owner(path: PathBuf, mode: u32, owner: Option<&'static str>) -> Option
 
     let text = format!("change the owner of {} to {owner}", path.display());
     Some(Step::new(text, move |_| {
-        let (user, group) = uid_and_gid(owner)?;
+        let (user, group) = uid_and_gid(&owner)?;
         lchown(&path, Some(user), Some(group))?;
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))
     }))

@@ -1,0 +1,249 @@
+//! `setup [--user NAME] -- COMMAND`: makes the service run a command while its node is the leader.
+//!
+//! Like the other planners, this one changes nothing. Its steps run while the service is stopped, so
+//! that the node creates no file as its previous user, and an interrupted run is not mistaken for a
+//! complete one.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `drop_in` | renders and reads the drop-in |
+//! | `settings` | combines it with the unit and with the administrator's drop-ins |
+//! | `user_change` | finds what would stop working under another user |
+//! | `ownership` | hands the key and the data to that user |
+
+mod drop_in;
+mod ownership;
+mod settings;
+mod user_change;
+
+use ringrift_wire::NodeId;
+use std::path::{self, Path};
+
+pub use self::drop_in::DropIn;
+use self::settings::Settings;
+use super::install::unit_text;
+use super::layout::Layout;
+use super::options::SetupOptions;
+use super::refuse;
+use super::remove::dispose;
+use super::service::property;
+use super::steps::{DesiredFile, Manifest, Step};
+use crate::config::programs::locate;
+use crate::config::{Config, SERVICE_USER};
+use crate::exit::Failure;
+use crate::install::account::find_user;
+use crate::install::quoting::as_text;
+use crate::install::sandbox::Sandbox;
+use crate::startup::role::Role;
+
+/// The settings that no other drop-in may override. Overriding any other only draws a warning,
+/// because that can be deliberate.
+const ESSENTIAL_SETTINGS: [&str; 4] = ["ExecStart", "User", "Group", "WorkingDirectory"];
+
+/// The command and the user that the service is to have.
+pub(super) struct Work {
+    /// The text of the drop-in, or `None` if there is to be none.
+    text: Option<String>,
+    /// The user who will run the node, unless the administrator has chosen one.
+    pub(super) user: Option<String>,
+    is_new_user: bool,
+    sandbox: Sandbox,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Work {
+    /// Applies the command line to the installed drop-in. Returns `None` if `setup` has never run a
+    /// command on this machine and is not asked to, or if it has to leave the drop-in alone.
+    ///
+    /// # Errors
+    /// Exit status 64 if the user or the command is invalid, and 75 if they conflict with the
+    /// machine's state.
+    pub(super) fn resolve(
+        options: &SetupOptions,
+        role: Role,
+        layout: &Layout,
+        manifest: &Manifest,
+    ) -> Result<Option<Self>, Failure> {
+        let path = Path::new(drop_in::PATH);
+        let is_requested = options.user.is_some() || !options.command.is_empty();
+        let drop_in = if is_requested {
+            Some(requested_drop_in(options, role, layout)?)
+        } else if !layout.is_service() || !manifest.lists(path) {
+            return Ok(None);
+        } else if options.no_command || !path.exists() {
+            None
+        } else if manifest.is_unmodified(path) {
+            DropIn::installed()
+        } else {
+            return Ok(None);
+        };
+
+        let unit = unit_text(layout);
+        let text = match drop_in.as_ref().map(|drop_in| drop_in.render(&unit)) {
+            Some(None) if is_requested => {
+                return Err(refuse(
+                    "the service's unit has an `ExecStart=` that `setup` cannot extend: restore \
+                     the unit, or use `exec` there",
+                ));
+            }
+            Some(None) => return Ok(None),
+            Some(text) => text,
+            None => None,
+        };
+
+        let settings = Settings::read(unit, text.clone().unwrap_or_default());
+        let sandbox = Sandbox::new(|key| settings.value(key));
+        let user = drop_in.as_ref().and_then(|drop_in| drop_in.user.as_deref());
+        let user = user.unwrap_or(SERVICE_USER);
+
+        // An upgrade must not fail over a program that is being deployed, or a deliberate override.
+        let mut warnings = Vec::new();
+        if is_requested && let Some(drop_in) = &drop_in {
+            warnings = check_overrides(&settings)?;
+            check_program(drop_in, &sandbox)?;
+        }
+
+        let is_our_choice = settings.value("User") == user;
+        let is_new_user = is_our_choice && property("User") != user;
+        if is_new_user {
+            let is_installed = layout.config.exists() && property("LoadState") == "loaded";
+            let current = is_installed.then(|| Sandbox::new(property));
+            user_change::check_token(user, &sandbox, current.as_ref())?;
+        }
+
+        let user = is_our_choice.then(|| user.to_owned());
+        Ok(Some(Self { text, user, is_new_user, sandbox, warnings }))
+    }
+
+    /// Returns the steps that apply this to the node `name`, whose service must be stopped for them.
+    ///
+    /// # Errors
+    /// Exit status 75 if the node could not use `config` afterwards, or if the drop-in was edited.
+    pub(super) fn steps(
+        &self,
+        layout: &Layout,
+        manifest: &Manifest,
+        config: &Config,
+        name: Option<NodeId>,
+    ) -> Result<Vec<Step>, Failure> {
+        let path = Path::new(drop_in::PATH);
+        let mut steps = Vec::new();
+        if let Some(text) = &self.text {
+            if let Some(problem) = config.hooks.grace_error(&config.election) {
+                return Err(refuse(&format!(
+                    "{problem}; lower hooks.grace, or raise election.lease"
+                )));
+            }
+            // systemd shows the arguments to every user, and warns about a private file.
+            steps.extend(DesiredFile::new(path, text.as_str(), 0o644).step(manifest)?);
+        } else if path.exists() {
+            steps.push(dispose(path, layout, manifest, false));
+        }
+
+        if let Some(user) = &self.user {
+            let owned = ownership::owned_paths(layout, config, name);
+            if self.is_new_user {
+                user_change::check_config(user, &self.sandbox, config, &owned)?;
+            }
+            steps.extend(ownership::steps(&owned, user)?);
+        }
+        Ok(steps)
+    }
+}
+
+/// Returns the steps that give the data back to the service's own account before a removal.
+pub(super) fn restore_owner(layout: &Layout) -> Vec<Step> {
+    if DropIn::installed().is_none_or(|drop_in| drop_in.user.is_none()) {
+        return Vec::new();
+    }
+    let Some((config, name)) = layout.installed_node() else { return Vec::new() };
+
+    // A symbolic link must not prevent the removal, so its target is skipped.
+    let mut owned = ownership::owned_paths(layout, &config, name);
+    owned.retain(|path| ownership::untrusted_link(path).is_none());
+    ownership::steps(&owned, SERVICE_USER).unwrap_or_default()
+}
+
+/// Validates `--user` and the command. With `--user` alone, the installed command is kept.
+fn requested_drop_in(
+    options: &SetupOptions,
+    role: Role,
+    layout: &Layout,
+) -> Result<DropIn, Failure> {
+    if !layout.is_service() {
+        return Err(refuse(
+            "--user and a command need a service, which requires sudo and systemd. Without one, \
+             start the node with `ringrift-p2p exec -- COMMAND`",
+        ));
+    }
+    if role != Role::Ordinary {
+        return Err(usage(
+            "only the leader runs the command, and a witness or a non-voting machine never leads: \
+             omit --user and the command",
+        ));
+    }
+
+    let user = match &options.user {
+        Some(name) => {
+            Some(find_user(name).map_err(|error| usage(&format!("--user: {error}")))?.name)
+        }
+        None => None,
+    };
+    let Some((program, arguments)) = options.command.split_first() else {
+        return match DropIn::installed() {
+            Some(installed) => Ok(DropIn { user, ..installed }),
+            None => Err(usage("--user needs a command: add `-- COMMAND`")),
+        };
+    };
+
+    // The service has another PATH and another directory. Links are left for it to follow, because a
+    // deployment may change them, and because a virtualenv's Python depends on its link.
+    let program = locate(program.as_ref())
+        .map_err(|reason| usage(&format!("cannot run the command: {reason}")))?;
+    let program = path::absolute(program)?;
+
+    let mut command = Vec::new();
+    for word in [program.as_os_str()].into_iter().chain(arguments.iter().map(AsRef::as_ref)) {
+        let word = as_text(word).ok_or_else(|| usage("the command must be valid UTF-8"))?;
+        command.push(word.to_owned());
+    }
+    Ok(DropIn { command, user })
+}
+
+/// Fails if another drop-in overrides an essential setting. Returns a warning for any other.
+fn check_overrides(settings: &Settings) -> Result<Vec<String>, Failure> {
+    let mut conflicts = Vec::new();
+    let mut warnings = Vec::new();
+    for (key, path) in settings.overrides() {
+        let assignment = format!("`{key}=` in {}", path.display());
+        if ESSENTIAL_SETTINGS.contains(&key) {
+            conflicts.push(assignment);
+        } else {
+            warnings.push(format!("{assignment} overrides the value that `setup` has chosen"));
+        }
+    }
+
+    if !conflicts.is_empty() {
+        return Err(refuse(&format!(
+            "a drop-in would override that of `setup`: remove {}, and run the same command again",
+            conflicts.join(", ")
+        )));
+    }
+    Ok(warnings)
+}
+
+fn check_program(drop_in: &DropIn, sandbox: &Sandbox) -> Result<(), Failure> {
+    let Some(program) = drop_in.command.first() else { return Ok(()) };
+    let Some(reason) = sandbox.why_not_runnable(Path::new(program)) else { return Ok(()) };
+    Err(usage(&match &drop_in.user {
+        Some(user) => format!("{user} cannot run the command: {reason}"),
+        None => format!(
+            "cannot run the command in the service's sandbox: {reason}. If it needs a user's \
+             files, add `--user NAME`"
+        ),
+    }))
+}
+
+fn usage(reason: &str) -> Failure {
+    Failure::usage(format!("{reason}. Nothing has changed"))
+}

@@ -1,0 +1,92 @@
+//! Finds what would stop working if the node ran as another user.
+
+use rustix::fs::Access;
+use std::path::{Path, PathBuf};
+
+use super::refuse;
+use crate::config::token::{self, Token, TokenError};
+use crate::config::{Config, SERVICE_USER};
+use crate::exit::Failure;
+use crate::install::restart;
+use crate::install::sandbox::Sandbox;
+use crate::install::setup::environment_file;
+
+/// Fails if the node could not read its admin token in `sandbox`, or would find another one there
+/// than in its `current` sandbox.
+pub(super) fn check_token(
+    user: &str,
+    sandbox: &Sandbox,
+    current: Option<&Sandbox>,
+) -> Result<(), Failure> {
+    let variables = restart::variables().unwrap_or_default();
+    let file = restart::own_env(&variables, sandbox).token_file;
+    if let Some(reason) = file.and_then(|file| sandbox.why_hidden(&file)) {
+        return Err(refuse(&format!(
+            "the node would not start as {user}: {reason}. Move that token file"
+        )));
+    }
+    let token = find_token(sandbox).map_err(|error| {
+        refuse(&format!("the node would not start as {user}: {error}. Let {user} read that file"))
+    })?;
+
+    if let Some(current) = current
+        && find_token(current).is_ok_and(|current_token| current_token != token)
+    {
+        return Err(refuse(&format!(
+            "the node's admin token would change, because it depends on \
+             ~/.ringrift/cluster_auth_token of the node's user. Set {} in {}, or remove that file",
+            token::VARIABLE,
+            environment_file::PATH
+        )));
+    }
+    Ok(())
+}
+
+fn find_token(sandbox: &Sandbox) -> Result<Option<Token>, TokenError> {
+    let env = restart::own_env(&restart::variables().unwrap_or_default(), sandbox);
+    sandbox.run(|| token::find(&env))
+}
+
+/// Fails if the node could not use `config` in `sandbox`, even once `user` has the `owned` paths.
+pub(super) fn check_config(
+    user: &str,
+    sandbox: &Sandbox,
+    config: &Config,
+    owned: &[PathBuf],
+) -> Result<(), Failure> {
+    // The helper serves only root and its own user. Running it as this user instead would let that
+    // user's other processes control it.
+    if let Some(ip) = config.virtual_ip
+        && !["root", SERVICE_USER].contains(&user)
+    {
+        return Err(refuse(&format!(
+            "a node that runs as {user} cannot use the helper of the virtual IP {ip}, which has \
+             network privileges. Omit --user, or run the program with `lock --install`"
+        )));
+    }
+
+    let mut required: Vec<(&Path, Access)> = Vec::new();
+    required.extend(config.path.as_deref().map(|file| (file, Access::READ_OK)));
+    for parent in owned.iter().filter_map(|path| path.parent()) {
+        if !owned.iter().any(|path| parent.starts_with(path)) {
+            required.push((parent, Access::EXEC_OK));
+        }
+    }
+    for (path, mode) in required {
+        if let Some(reason) = sandbox.why_inaccessible(path, mode) {
+            return Err(refuse(&format!("the node would not start as {user}: {reason}")));
+        }
+    }
+
+    // A program that is missing altogether fails for every user alike.
+    for (key, program) in config.programs() {
+        let program = Path::new(program);
+        if program.is_absolute()
+            && program.exists()
+            && let Some(reason) = sandbox.why_not_runnable(program)
+        {
+            return Err(refuse(&format!("{user} cannot run {key}: {reason}")));
+        }
+    }
+    Ok(())
+}
