@@ -4,6 +4,7 @@ use std::fs;
 
 use support::bridge::bridged_hosts;
 use support::releases::current_binary;
+use support::systemd::coordinator::{self, SETUP_ARGUMENTS};
 use support::systemd::machine::{Machine, PREPARE};
 
 /// Makes dpkg behave as on a stock system, and derives `/tmp/old.deb`, in which the environment
@@ -85,5 +86,23 @@ fn upgrade_keeps_the_token_and_purge_names_the_key() {
         assert!(output.contains("/etc/ringrift/keys"), "{output}");
         machine.run("test ! -e /etc/default/ringrift-p2p; test ! -e /var/lib/ringrift-p2p");
         machine.assert_fails("systemctl is-active ringrift-p2p", "inactive");
+    });
+}
+
+#[test]
+#[ignore = "requires a package: dist/build && cargo test --test slow -- --ignored package"]
+fn packaged_node_keeps_its_command_until_it_is_purged() {
+    on_new_machine(|machine| {
+        coordinator::install(machine);
+        machine.run(INSTALL);
+        machine.run(&format!("ringrift-p2p setup --new-cluster {SETUP_ARGUMENTS}"));
+        machine.wait_until("curl -sf localhost:8000/health");
+
+        machine.run(INSTALL);
+        machine.wait_until("curl -sf localhost:8000/health");
+        assert_eq!(coordinator::save_count(machine), 1);
+
+        machine.run("dpkg -P ringrift-p2p; test ! -e /etc/systemd/system/ringrift-p2p.service.d");
+        assert_eq!(machine.run("stat -c %U /etc/ringrift/keys"), "ringrift-p2p");
     });
 }

@@ -1,5 +1,6 @@
 //! Boots a private systemd that cannot write to the host.
 
+pub mod coordinator;
 pub mod machine;
 
 use core::time::Duration;

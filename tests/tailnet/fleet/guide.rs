@@ -1,9 +1,10 @@
 //! Follows `docs/fleet.md`.
 
 use super::site::{Host, Role, Site};
-use support::documents::all_blocks;
+use support::documents::{all_blocks, recipe_in, text};
+use support::systemd::coordinator;
 
-const PAGE: &str = "docs/fleet.md";
+pub const PAGE: &str = "docs/fleet.md";
 
 pub const CONFIG: &str = "/etc/ringrift/distributed_hosts.yaml";
 pub const FIREWALL: &str = "/etc/ringrift.nft";
@@ -18,8 +19,23 @@ fn blocks<const N: usize>(language: &str) -> [String; N] {
 
 /// Builds the fleet from empty machines.
 pub fn follow() -> Site {
-    let [load_firewall, create, join, restart, inspect, join_worker, list_workers, monitor] =
-        blocks("sh");
+    // `coordinator::install` and the procedures run the other blocks.
+    let [
+        _,
+        _,
+        create,
+        restart,
+        join,
+        inspect,
+        join_worker,
+        list_workers,
+        find_coordinator,
+        monitor,
+        _,
+        _,
+        _,
+        _,
+    ] = blocks("sh");
     let [firewall] = blocks("nft");
     let [hosts, scrape_config] = blocks("yaml");
     let [last_report] = blocks("text");
@@ -31,32 +47,33 @@ pub fn follow() -> Site {
     site.boot("w1", Role::Worker, 30);
     site.boot("monitor", Role::Monitor, 10);
     for node in site.nodes() {
-        node.write(FIREWALL, &firewall);
-        node.run(&load_firewall);
+        install_firewall(node, &firewall);
+    }
+    for voter in site.voters() {
+        coordinator::install(voter);
     }
 
     let a = &site["a"];
     let instructions = a.run(&create);
     let token = instructions.split_whitespace().skip_while(|word| *word != "--join").nth(1);
     let join = join.replace("TOKEN", token.expect(&instructions));
+    assert!(instructions.contains(&join), "{instructions}");
+
+    let config = a.run(&format!("cat {CONFIG}"));
+    let old_hosts = "hosts:\n  a: {address: 100.64.0.1}\n";
+    assert!(config.contains(old_hosts), "{config}");
+    a.write(CONFIG, &config.replace(old_hosts, &hosts));
+    a.run(&restart);
+
     let reports: Vec<String> = site.voters().skip(1).map(|voter| voter.run(&join)).collect();
     assert!(reports[1].contains("The voters are a, b and c"), "{}", reports[1]);
     assert!(reports[3].contains(last_report.trim()), "{}", reports[3]);
 
-    for voter in site.voters() {
-        let config = voter.run(&format!("cat {CONFIG}"));
-        let old_hosts = "hosts:\n  a: {address: 100.64.0.1}\n";
-        assert!(config.contains(old_hosts), "{config}");
-        voter.write(CONFIG, &config.replace(old_hosts, &hosts));
-        install_coordinator(voter);
-    }
-    for voter in site.voters() {
-        voter.run(&restart);
-    }
     a.run(&inspect);
 
     site["w1"].run(&join_worker.replace("TOKEN", &a.run("ringrift-p2p invite --quiet")));
     site.wait_leader().wait_until(&format!("[ \"$({list_workers})\" = w1 ]"));
+    assert_eq!(site["w1"].run(&find_coordinator), "1");
 
     // Sample more often than the guide does, to see every alert that unlucky timing could raise.
     let server = &site["monitor"];
@@ -68,10 +85,20 @@ pub fn follow() -> Site {
     site
 }
 
-/// Installs the coordinator and its drop-in, as `systemctl edit` would.
-pub fn install_coordinator(voter: &Host) {
-    let [drop_in] = blocks("ini");
-    voter.install("coordinator", "while sleep 3600; do :; done");
-    voter.write("/etc/systemd/system/ringrift-p2p.service.d/override.conf", &drop_in);
-    voter.run("systemctl daemon-reload");
+/// Installs `rules` and their unit, and checks what a mistake in them does.
+pub fn install_firewall(host: &Host, rules: &str) {
+    let commands = recipe_in(&text(PAGE), "1. Set up the firewall", "sh");
+    host.run("nft add table inet other");
+    host.write(FIREWALL, &rules.replace("accept", "acept"));
+    host.assert_fails(&commands, "ringrift-firewall.service failed");
+
+    host.write(FIREWALL, rules);
+    host.run(&commands);
+    host.run("nft delete table inet other");
+}
+
+/// Returns the commands that stop the coordinator for maintenance, and that start it again.
+pub fn maintenance_commands() -> [String; 2] {
+    let [.., stop, start]: [String; 14] = blocks("sh");
+    [stop, start]
 }

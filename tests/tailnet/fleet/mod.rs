@@ -25,7 +25,9 @@ const VOTER_DOWN: &[&str] = &["NotScraped", "NodeAbsent"];
 /// A node that has just started or reconnected has yet to hear from the others.
 const REJOINING: &[&str] = &["Partitioned"];
 
-const STEPS: [Step; 12] = [
+const WORK_DOWN: &[&str] = &["LeaderUnhealthy", "Problem:unhealthy"];
+
+const STEPS: [Step; 15] = [
     Step { name: "a healthy fleet", run: procedures::measure_loss, alerts: &[] },
     Step { name: "check --net", run: procedures::check_network, alerts: &[] },
     Step { name: "packet loss", run: procedures::drop_packets, alerts: &[&["Problem:path_down"]] },
@@ -57,6 +59,17 @@ const STEPS: [Step; 12] = [
         name: "a network outage at the leader",
         run: procedures::cut_off_leader,
         alerts: &[ELECTION, VOTER_DOWN, REJOINING],
+    },
+    Step { name: "a good deployment", run: procedures::deploy_good_version, alerts: &[ELECTION] },
+    Step {
+        name: "maintenance",
+        run: procedures::stop_for_maintenance,
+        alerts: &[ELECTION, VOTER_DOWN, REJOINING, WORK_DOWN, &["VoterCannotTakeOver"]],
+    },
+    Step {
+        name: "a broken deployment",
+        run: procedures::deploy_broken_version,
+        alerts: &[ELECTION, WORK_DOWN],
     },
     Step { name: "a lost worker", run: procedures::lose_worker, alerts: &[&["NotScraped"]] },
     Step {

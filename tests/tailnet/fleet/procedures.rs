@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
-use super::guide::{CONFIG, FIREWALL, install_coordinator};
+use super::guide::{CONFIG, FIREWALL, PAGE, install_firewall, maintenance_commands};
 use super::instruments::{Instruments, WINDOW};
 use super::site::{Role, Site};
 use support::documents::{code_blocks, recipe_in, text};
+use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version, save_count};
 use support::wait_for;
 
 /// Returns the first shell block in a section of the manual.
@@ -107,8 +108,63 @@ pub fn type_runbook(site: &mut Site, _: &mut Instruments) {
 /// Forces a leadership change as the legacy runbook does. Each machine has its own PID namespace.
 pub fn kill_leader(site: &mut Site, _: &mut Instruments) {
     let first_term = term(site);
-    site.wait_leader().run("pkill -f p2p_orchestrator");
+    let leader = site.wait_leader();
+    let saves = save_count(leader);
+    leader.run("pkill -f p2p_orchestrator");
     wait_for("an election", || (term(site) > first_term).then_some(()));
+    assert_eq!(save_count(leader), saves + 1);
+}
+
+/// Deploys a version as the guide says, and checks that the previous one has saved its state.
+fn deploy(site: &Site, version: &str) {
+    let leader = site.wait_leader();
+    let saves = save_count(leader);
+    for voter in site.voters() {
+        coordinator::deploy(voter, version);
+    }
+    site["e"].run(&commands(PAGE, "Deploy a new version"));
+    assert_eq!(save_count(leader), saves + 1);
+}
+
+pub fn deploy_good_version(site: &mut Site, _: &mut Instruments) {
+    deploy(site, "2");
+    let leader = site.wait_leader();
+    assert_eq!(running_version(leader).unwrap(), "2");
+    let log = leader.run(&commands(PAGE, "Read the coordinator's log"));
+    assert!(log.contains("coordinator 2 started"), "{log}");
+}
+
+pub fn deploy_broken_version(site: &mut Site, instruments: &mut Instruments) {
+    deploy(site, "broken");
+    instruments.wait_alert("LeaderUnhealthy");
+    site["w1"].wait_until("! ringrift-p2p status --check");
+
+    for voter in site.voters() {
+        coordinator::deploy(voter, "2");
+    }
+    site.wait_leader();
+    for voter in site.voters() {
+        voter.run("ringrift-p2p resume");
+    }
+}
+
+pub fn stop_for_maintenance(site: &mut Site, _: &mut Instruments) {
+    let [stop, start] = maintenance_commands();
+    let leader = site.wait_leader();
+    let saves = save_count(leader);
+    for voter in site.voters().filter(|voter| voter.name != leader.name) {
+        voter.run(&stop);
+    }
+    assert_eq!(save_count(leader), saves);
+
+    leader.run(&stop);
+    assert_eq!(save_count(leader), saves + 1);
+    assert!(site.voters().all(|voter| running_version(voter).is_none()));
+    site["w1"].run("ringrift-p2p lock -w 30s maintenance -- true");
+
+    for voter in site.voters() {
+        voter.run(&start);
+    }
 }
 
 pub fn restart_nodes(site: &mut Site, _: &mut Instruments) {
@@ -132,7 +188,10 @@ pub fn reboot_leader(site: &mut Site, instruments: &mut Instruments) {
     let name = site.wait_leader().name;
     let script = commands("docs/operations.md", "Reboot a machine");
     site[name].run(script.strip_suffix("sudo reboot\n").expect(&script));
+    // The network namespace outlives the reboot.
+    site[name].run("nft delete table inet ringrift");
     site.reboot(name);
+    site[name].wait_until("nft list table inet ringrift");
 
     assert_ne!(site.wait_leader().name, name);
     instruments.wait_alert("Drained");
@@ -165,22 +224,24 @@ pub fn replace_lost_leader(site: &mut Site, instruments: &mut Instruments) {
     instruments.observe(4);
     instruments.check_dashboard(site, Some(leader));
 
+    // The new machine is not a node yet, so the rolling restart must leave it out.
+    let config = site["a"].run(&format!("cat {CONFIG}"));
+    let hosts = "\nhosts:\n  f: {address: [100.64.0.8, 198.18.0.8]}\n";
+    apply_config(site, &config.replace("\nhosts:\n", hosts));
+
     site.boot("f", Role::Voter, 40);
     let a = &site["a"];
     let new = &site["f"];
+    assert!(hosts.contains(&new.ip()));
     let firewall = a.run(&format!("cat {FIREWALL}")).replace(&old_address, &new.public_ip());
     for voter in site.voters() {
-        voter.write(FIREWALL, &firewall);
-        voter.run(&format!("nft -f {FIREWALL}"));
+        install_firewall(voter, &firewall);
     }
+    coordinator::install(new);
 
     let token = a.run("ringrift-p2p invite --quiet");
-    new.run(&commands("docs/operations.md", "Replace a machine").replace("TOKEN", &token));
-    install_coordinator(new);
-    new.run("systemctl restart ringrift-p2p");
-
-    let hosts = format!("\nhosts:\n  f: {{address: [{}, {}]}}\n", new.ip(), new.public_ip());
-    apply_config(site, &a.run(&format!("cat {CONFIG}")).replace("\nhosts:\n", &hosts));
+    let join = commands("docs/operations.md", "Replace a machine").replace("TOKEN", &token);
+    new.run(&format!("{} {SETUP_ARGUMENTS}", join.trim()));
     transfer_to(site, "f");
     wait_short_lease(site);
 }

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use support::delay::PacketDelay;
 use support::harness::needs;
 use support::net::Net;
+use support::systemd::coordinator::running_version;
 use support::systemd::machine::Machine;
 use support::tailnet::{Tailnet, binaries_dir, login_command};
 
@@ -154,7 +155,7 @@ impl Site {
 
     /// Returns the machine that runs the coordinator, if exactly one does.
     pub fn coordinator(&self) -> Option<&Host> {
-        let mut running = self.voters().filter(|voter| voter.try_run("pgrep -x coordinator").0);
+        let mut running = self.voters().filter(|voter| running_version(voter).is_some());
         match (running.next(), running.next()) {
             (Some(only), None) => Some(only),
             _ => None,

@@ -9,10 +9,10 @@ use support::bridge::bridged_hosts;
 use support::releases::released_binary;
 use support::systemd::machine::Machine;
 
-const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
+pub(super) const SETUP: &str = "/tmp/dist/ringrift-p2p setup";
 
 /// Creates the contents of `/tmp/dist`, with the binary under test.
-fn binaries() -> TempDir {
+pub(super) fn binaries() -> TempDir {
     require_tools();
     let directory = tempfile::tempdir().unwrap();
     fs::copy(PROGRAM, directory.path().join("ringrift-p2p")).unwrap();
@@ -20,7 +20,7 @@ fn binaries() -> TempDir {
 }
 
 /// Like [`binaries`], and adds `release` as `old`.
-fn binaries_with(release: &str) -> TempDir {
+pub(super) fn binaries_with(release: &str) -> TempDir {
     let directory = binaries();
     fs::copy(released_binary(release), directory.path().join("old")).unwrap();
     directory

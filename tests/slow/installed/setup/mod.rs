@@ -6,6 +6,7 @@ mod addresses;
 mod booted;
 mod capture;
 mod cluster;
+mod command;
 mod hosts;
 mod keys;
 mod machine;

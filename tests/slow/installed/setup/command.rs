@@ -1,0 +1,205 @@
+//! `setup [--user NAME] -- COMMAND`, and hand-written drop-ins for `exec`, under a real systemd.
+
+use super::booted::{SETUP, binaries_with};
+use super::{CONFIG, join_command};
+use support::bridge::bridged_hosts;
+use support::releases::PREVIOUS_RELEASE;
+use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version, save_count};
+use support::systemd::machine::Machine;
+use support::wait_for;
+
+const DROP_INS: &str = "/etc/systemd/system/ringrift-p2p.service.d";
+
+/// Boots machines that have the coordinator, and the previous release as `/tmp/dist/old`.
+fn on_machines<const N: usize>(test: impl FnOnce([Machine; N])) {
+    let binaries = binaries_with(PREVIOUS_RELEASE);
+    let (_bridge, nets) = bridged_hosts(2);
+    test(core::array::from_fn(|index| {
+        let machine = Machine::boot_with_disk(["a", "b"][index], &nets[index], binaries.path());
+        coordinator::install(&machine);
+        machine
+    }));
+}
+
+#[track_caller]
+fn wait_running(machine: &Machine) -> String {
+    wait_for("the coordinator to respond", || running_version(machine))
+}
+
+/// Asserts that the node, its key, its data and its recorded UID are those of `user`.
+#[track_caller]
+fn assert_node_belongs_to(machine: &Machine, user: &str) {
+    let owners = machine.run(
+        "{ find /etc/ringrift/keys /var/lib/ringrift-p2p /run/ringrift-p2p ! -type l -printf '%U\\n'
+           ps -o uid= $(systemctl show -p MainPID --value ringrift-p2p) | tr -d ' '
+           . /etc/default/ringrift-p2p; echo $RINGRIFT_NODE_USER
+         } | sort -u",
+    );
+    assert_eq!(owners, machine.run(&format!("id -u {user}")));
+    machine.run("ringrift-p2p check; ringrift-p2p reload-keys");
+}
+
+fn write_override(machine: &Machine, settings: &str) {
+    machine.run(&format!(
+        "mkdir -p {DROP_INS}; echo '[Service]\n{settings}' >{DROP_INS}/override.conf
+         systemctl daemon-reload"
+    ));
+}
+
+#[test(part = "systemd")]
+fn coordinator_saves_when_its_node_stops() {
+    on_machines(|[mut a, b]| {
+        let output = a.run(&format!("{SETUP} --new-cluster {SETUP_ARGUMENTS}"));
+        assert_eq!(wait_running(&a), "1");
+        b.run(&format!("cd /tmp/dist; {}", join_command(&output)));
+        assert_node_belongs_to(&b, "coordinator");
+        assert!(!b.run("ringrift-p2p invite --quiet").contains(' '));
+        assert!(a.run(SETUP).starts_with("Already up to date."));
+
+        // The next version needs longer than the lease and the unit's own stop timeout.
+        coordinator::deploy(&a, "2");
+        a.run("echo SAVE_SECONDS=7 >>/home/coordinator/.env; systemctl restart ringrift-p2p");
+        assert_eq!(save_count(&a), 1);
+        assert_eq!(wait_running(&a), "2");
+
+        a.power_off();
+        a.power_on();
+        assert_eq!(save_count(&a), 2);
+    });
+}
+
+#[test(part = "systemd")]
+fn command_survives_a_rollback_and_an_upgrade() {
+    on_machines(|[a]| {
+        a.run("/tmp/dist/old setup --new-cluster");
+        for command in [&format!("{SETUP} {SETUP_ARGUMENTS}"), "/tmp/dist/old setup", SETUP] {
+            a.run(command);
+            wait_running(&a);
+            assert_node_belongs_to(&a, "coordinator");
+            let settings = "systemctl show -p ProtectClock -p RemoveIPC --value ringrift-p2p";
+            assert_eq!(a.run(settings), "no\nno", "{command}");
+        }
+
+        a.run(&format!("{SETUP} --remove; test ! -e {DROP_INS}"));
+        assert_eq!(a.run("stat -c %U /var/lib/ringrift-p2p/a/votes"), "ringrift-p2p");
+    });
+}
+
+#[test(part = "systemd")]
+fn files_follow_the_user_but_links_do_not() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster"));
+        write_override(&a, "ReadWritePaths=/srv/data");
+        a.run(&format!(
+            "systemctl stop ringrift-p2p
+             cp -a /var/lib/ringrift-p2p /srv/data; echo 'data_dir: /srv/data' >>{CONFIG}
+             install -o ringrift-p2p /dev/null /srv/other
+             runuser -u ringrift-p2p -- ln -s /srv/other /srv/data/a/link"
+        ));
+
+        for (arguments, user) in [
+            (SETUP_ARGUMENTS, "coordinator"),
+            ("--user root", "root"),
+            ("--no-command", "ringrift-p2p"),
+        ] {
+            a.run(&format!("{SETUP} {arguments}"));
+            assert_node_belongs_to(&a, user);
+            let owners = a.run("stat -c %U /srv/data/a/votes /srv/other");
+            assert_eq!(owners, format!("{user}\nringrift-p2p"));
+            if user == "ringrift-p2p" {
+                assert_eq!(running_version(&a), None);
+            } else {
+                wait_running(&a);
+            }
+        }
+    });
+}
+
+#[test(part = "systemd")]
+fn program_gets_its_arguments_and_its_users_access() {
+    const ARGUMENTS: &str = r#"'a b' '' '$HOME' '%h' ';' "it's" '\' $'x\ny' --node z --follow"#;
+
+    on_machines(|[a]| {
+        a.install(
+            "probe",
+            r#"set -e; cat /dev/gpu; touch file; chgrp video file
+               { printf '[%s]' "$PWD" "$XDG_STATE_HOME" "$@"; } >/tmp/new; mv /tmp/new /tmp/seen
+               exec sleep 600"#,
+        );
+        a.run("mknod -m 660 /dev/gpu c 1 3; chgrp video /dev/gpu; usermod -aG video coordinator");
+
+        // The home directory appears only after the node has started.
+        a.run("mv /home/coordinator /home/late");
+        let output =
+            a.run(&format!("{SETUP} --new-cluster --user coordinator -- probe {ARGUMENTS}"));
+        assert!(output.contains("a is the leader"), "{output}");
+        a.run("mv /home/late /home/coordinator");
+
+        a.wait_until(&format!("printf '[%s]' /home/coordinator '' {ARGUMENTS} | cmp /tmp/seen"));
+        assert!(a.run(SETUP).starts_with("Already up to date."));
+        assert!(a.run("ringrift-p2p check").contains("a (voter)"));
+    });
+}
+
+#[test(part = "systemd")]
+fn refusals_change_nothing() {
+    const STATE: &str = "ls -lR --full-time /etc/ringrift /etc/systemd/system /etc/default
+                         systemctl show -p MainPID ringrift-p2p";
+
+    on_machines(|[a]| {
+        let assert_refused = |arguments: &str, expected: &str| {
+            let before = a.run(STATE);
+            a.assert_fails(&format!("{SETUP} {arguments}"), expected);
+            assert_eq!(a.run(STATE), before, "{arguments}");
+        };
+
+        a.run("mkdir /etc/ringrift");
+        write_override(&a, "ExecStart=\nExecStart=/usr/local/bin/ringrift-p2p run");
+        assert_refused(SETUP_ARGUMENTS, "`ExecStart=` in /etc/systemd");
+        a.run(&format!("rm -r {DROP_INS}; {SETUP} --new-cluster"));
+
+        assert_refused("--user nosuch -- true", "user nosuch does not exist");
+        assert_refused("--user coordinator", "needs a command");
+        assert_refused("--user nobody -- /home/coordinator/start", "Permission denied");
+        assert_refused("-- /home/coordinator/start", "add `--user NAME`");
+        assert_refused("-- nosuch", "not found");
+        assert_refused("--witness -- true", "never leads");
+
+        a.run("cd /etc/ringrift; mv keys real; ln -s real keys");
+        assert_refused(SETUP_ARGUMENTS, "symbolic link");
+        a.run(&format!("echo 'address: 10.77.0.100' >>{CONFIG}"));
+        assert_refused(SETUP_ARGUMENTS, "virtual IP");
+
+        a.run("cd /home/coordinator; mkdir .ringrift; echo secret >.ringrift/cluster_auth_token");
+        assert_refused(SETUP_ARGUMENTS, "admin token would change");
+        a.run(
+            "install -o ringrift-p2p -m 600 /etc/hostname /etc/token
+             echo RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=/etc/token >>/etc/default/ringrift-p2p",
+        );
+        assert_refused(SETUP_ARGUMENTS, "/etc/token");
+    });
+}
+
+#[test(part = "systemd")]
+fn check_judges_a_hand_written_drop_in_as_systemd_does() {
+    const EXEC: &str = "ExecStart=\nExecStart=@ringrift-p2p p2p_orchestrator exec -- ./start
+WorkingDirectory=/home/coordinator\nProtectHome=no";
+
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster"));
+        write_override(&a, EXEC);
+        a.assert_fails("ringrift-p2p check", "WorkingDirectory=");
+        write_override(&a, &format!("{EXEC}\nSupplementaryGroups=coordinator"));
+        a.run("ringrift-p2p check");
+        write_override(&a, &format!("{EXEC}\nUser=coordinator\nMemoryDenyWriteExecute=no"));
+        a.run("chown coordinator /etc/ringrift/keys; ringrift-p2p check");
+
+        a.run("cd /home/coordinator; mv start away");
+        a.assert_fails("ringrift-p2p check", "could not take over");
+        a.run("systemctl restart ringrift-p2p");
+        a.wait_until("ringrift-p2p leader");
+        a.wait_until("curl -s localhost:8770/status | grep 'cannot run the command of'");
+        a.run("cd /home/coordinator; mv away start");
+        wait_running(&a);
+    });
+}

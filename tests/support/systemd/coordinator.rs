@@ -1,0 +1,50 @@
+//! Installs a Python program as the coordinator of `docs/fleet.md`.
+
+use super::machine::Machine;
+use crate::documents::{code_blocks, text};
+
+/// The arguments of `setup` that run it.
+pub const SETUP_ARGUMENTS: &str = "--user coordinator -- /home/coordinator/start";
+
+/// Creates the account and the start script as the guide does, and deploys version 1.
+pub fn install(machine: &Machine) {
+    let blocks = code_blocks("docs/fleet.md", "sh");
+    let commands = blocks.iter().find(|block| block.contains("useradd"));
+    machine.run(commands.expect("the guide should create an account"));
+
+    machine.run(
+        "cd /home/coordinator
+         chmod 750 .
+         printf 'DATABASE=/home/coordinator/queue.db\\nSAVE_SECONDS=2\\n' >.env",
+    );
+    deploy(machine, "1");
+}
+
+/// Installs a version with a virtualenv of its own, and makes it the current one. The version
+/// `broken` fails at once.
+pub fn deploy(machine: &Machine, version: &str) {
+    let source = text("tests/support/systemd/coordinator.py");
+    machine.run(&format!(
+        "cd /home/coordinator
+         /usr/bin/python3 -m venv --without-pip {version}/venv
+         echo {version} >{version}/VERSION
+         cat >{version}/coordinator.py <<'END'\n{source}END
+         chown -R coordinator: {version}
+         ln -sfn {version} current"
+    ));
+}
+
+/// Returns the version that responds on `machine`, if any.
+pub fn running_version(machine: &Machine) -> Option<String> {
+    let (responds, version) = machine.try_run("curl -sf -m 2 localhost:8000/health");
+    responds.then_some(version)
+}
+
+/// Returns how often the coordinator has saved its state on `machine`.
+pub fn save_count(machine: &Machine) -> u32 {
+    let query = r#"/usr/bin/python3 -c "
+import sqlite3
+rows = sqlite3.connect('/home/coordinator/queue.db').execute('SELECT event FROM events')
+print(list(rows).count(('saved',)))""#;
+    machine.run(query).parse().expect("a count")
+}
