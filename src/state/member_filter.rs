@@ -7,6 +7,8 @@ use ringrift_proto::membership::Health;
 use ringrift_wire::Labels;
 use std::collections::BTreeMap;
 
+use super::query::Query;
+
 /// Matches the members that have all of `labels` and are in any of `states`. An empty list matches
 /// every member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,10 +21,11 @@ impl MemberFilter {
     /// Reads the `label` and `state` parameters of a URL query, and ignores any others.
     pub(crate) fn from_query(query: &str) -> Result<Self, String> {
         let mut filter = Self::default();
-        for parameter in query.split('&') {
-            match parameter.split_once('=').unwrap_or((parameter, "")) {
-                ("label", value) => filter.labels.push(decode(value)?.parse()?),
-                ("state", value) => filter.states.push(decode(value)?.parse()?),
+        for (name, value) in Query::new(Some(query)).parameters() {
+            let value = value.unwrap_or_default();
+            match name {
+                "label" => filter.labels.push(decode(value)?.parse()?),
+                "state" => filter.states.push(decode(value)?.parse()?),
                 _ => {}
             }
         }

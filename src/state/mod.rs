@@ -9,6 +9,7 @@ mod installation;
 pub mod leader_work;
 pub(crate) mod member_filter;
 mod node_info;
+pub(crate) mod query;
 pub(crate) mod services;
 mod snapshot;
 pub mod summary;

@@ -45,8 +45,8 @@ pub enum Topic {
 }
 
 impl Topic {
-    /// The query parameter that selects [`Topic::Faults`].
-    pub const ONLY_FAULTS: &str = "only=faults";
+    /// The value of the query parameter `only` that selects [`Topic::Faults`].
+    pub const FAULTS: &str = "faults";
 }
 
 /// The body of a response to a long poll.

@@ -96,7 +96,7 @@ impl Subscription {
     async fn fetch(&mut self, poll: Option<(u64, Duration)>) -> Result<PollResponse, FetchError> {
         let mut query = Vec::new();
         if self.topic == Topic::Faults {
-            query.push(Topic::ONLY_FAULTS.to_owned());
+            query.push(format!("only={}", Topic::FAULTS));
         }
         if let Some((version, wait)) = poll {
             query.push(format!("wait={}ms&after={version}", wait.as_millis()));

@@ -14,6 +14,7 @@ use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::history::{LocalHistory, MAX_BYTES, Timeline, TimelineResponse, merge, unix_ms};
+use crate::state::query::Query;
 
 const PATH: &str = "/election/status";
 
@@ -27,7 +28,7 @@ pub(in crate::http) fn requested_scope(uri: &Uri) -> Option<&str> {
     if uri.path() != PATH {
         return None;
     }
-    uri.query()?.split('&').find_map(|pair| pair.strip_prefix("timeline="))
+    Query::new(uri.query()).first("timeline")
 }
 
 impl Server {

@@ -18,6 +18,7 @@ use crate::config::scalar::parse_duration;
 use crate::http::response::HttpResponse;
 use crate::http::server::client::Client;
 use crate::http::server::state::Server;
+use crate::state::query::Query;
 
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
@@ -45,21 +46,17 @@ impl LongPoll {
     /// # Errors
     /// Returns a 400 response if `wait` or `after` is malformed.
     pub(in crate::http) fn parse(query: Option<&str>) -> Result<Option<Self>, HttpResponse> {
-        let Some(query) = query else { return Ok(None) };
-        let Ok(after) = parameter(query, "after").map(str::parse).transpose() else {
+        let query = Query::new(query);
+        let Ok(after) = query.first("after").map(str::parse).transpose() else {
             return Err(HttpResponse::bad_request("`after` must be a number, such as after=7"));
         };
 
-        let Some(wait) = parameter(query, "wait") else { return Ok(None) };
+        let Some(wait) = query.first("wait") else { return Ok(None) };
         let Some(duration) = parse_wait(wait) else {
             return Err(HttpResponse::bad_request("`wait` must be a duration, such as wait=30s"));
         };
         Ok(Some(Self { duration: duration.min(MAX_WAIT), after }))
     }
-}
-
-fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
-    query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
 fn parse_wait(text: &str) -> Option<Duration> {

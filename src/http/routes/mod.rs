@@ -35,6 +35,7 @@ use crate::diagnosis;
 use crate::peer::{COMMAND_PATH, invitation};
 use crate::state::NodeInfo;
 use crate::state::member_filter::MemberFilter;
+use crate::state::query::Query;
 use crate::telemetry::{Metrics, metrics};
 
 /// The handler of a request.
@@ -268,8 +269,7 @@ pub(super) fn action_at(path: &str) -> Option<Action> {
 /// Returns a 400 response if the name is invalid, so that the command is not run on this node by
 /// mistake.
 pub(super) fn target_node(parts: &Parts) -> Result<Option<NodeId>, HttpResponse> {
-    let query = parts.uri.query().unwrap_or_default();
-    let Some(name) = query.split('&').find_map(|pair| pair.strip_prefix("node=")) else {
+    let Some(name) = Query::new(parts.uri.query()).first("node") else {
         return Ok(None);
     };
     match name.parse() {
@@ -325,8 +325,7 @@ fn leader(request: &PageRequest<'_>) -> HttpResponse {
 
 /// Serves `GET /status`. Unknown query parameters are ignored.
 fn status_page(request: &PageRequest<'_>) -> HttpResponse {
-    let query = request.parts.uri.query().unwrap_or_default();
-    let mut values = query.split('&').filter_map(|pair| pair.strip_prefix("alive_only="));
+    let mut values = Query::new(request.parts.uri.query()).values("alive_only");
     let alive_only = match values.next_back().map(str::to_ascii_lowercase).as_deref() {
         None | Some("true" | "1") => true,
         Some("false" | "0") => false,

@@ -13,6 +13,7 @@ use crate::http::context::{RequestContext, seconds};
 use crate::http::response::HttpResponse;
 use crate::http::server::connections::ConnectionSlot;
 use crate::http::server::state::Server;
+use crate::state::query::Query;
 use crate::state::services::describe_all;
 use crate::state::summary::{PollResponse, Summary, SummaryResponse, Topic};
 
@@ -31,7 +32,7 @@ impl Server {
         slot: &ConnectionSlot,
     ) -> Result<HttpResponse, HttpResponse> {
         let only_faults =
-            uri.query().unwrap_or_default().split('&').any(|pair| pair == Topic::ONLY_FAULTS);
+            Query::new(uri.query()).values("only").any(|value| value == Topic::FAULTS);
         let topic = if only_faults { Topic::Faults } else { Topic::Summary };
         let poll = LongPoll::parse(uri.query())?;
         let known = poll.and_then(|poll| poll.after);
