@@ -1,6 +1,7 @@
 //! This node's local view of locks, learned from the requests that pass through it.
 
 use core::time::Duration;
+use ringrift_client::api::ErrorCode;
 use ringrift_client::attempt::Attempt;
 use ringrift_proto::locks::{LockCommand, MAX_LOCKS};
 use ringrift_proto::node::Refused;
@@ -114,15 +115,34 @@ impl Drop for AcquireGuard<'_> {
 }
 
 /// The reason why a lock request has no result.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Unavailable {
-    pub(super) code: &'static str,
-    pub(super) reason: String,
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Unavailable {
+    /// The leader has confirmed that the lock is free.
+    #[error("{}", Refused::NotHeld { lock: *.0 })]
+    NoHolder(LockName),
+    #[error("{0}")]
+    NoLeader(String),
+    #[error("{0}")]
+    NoAnswer(String),
+    #[error("{0}")]
+    Refused(Box<Refused>),
+}
+
+impl Unavailable {
+    /// Returns the `error_code` of the response.
+    pub(super) fn code(&self) -> &'static str {
+        match self {
+            Self::NoHolder(_) => ErrorCode::NoHolder.as_str(),
+            Self::NoLeader(_) => "NO_LEADER",
+            Self::NoAnswer(_) => "NO_ANSWER",
+            Self::Refused(why) => why.code(),
+        }
+    }
 }
 
 impl From<Refused> for Unavailable {
     fn from(why: Refused) -> Self {
-        Self { code: why.code(), reason: why.to_string() }
+        Self::Refused(Box::new(why))
     }
 }
 

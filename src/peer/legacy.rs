@@ -339,7 +339,7 @@ async fn switch_protocols(
 ) -> io::Result<Channel> {
     let (head, received) = upgrade::request(&mut stream, host, path, headers).await?;
     if head.line.status != 101 {
-        return Err(io::Error::other(head.line));
+        return Err(io::Error::other(head.line.into_refusal()));
     }
     Ok(Channel::plain(stream, received))
 }

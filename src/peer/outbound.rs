@@ -246,7 +246,7 @@ async fn complete_handshake(
     stream.set_nodelay(true)?;
     let (head, received) = upgrade::request(&mut stream, host, noise::PATH, &headers).await?;
     if head.line.status != 101 {
-        return Ok(Handshake::Declined(head.line));
+        return Ok(Handshake::Declined(head.line.into_refusal()));
     }
 
     let Some((session, reply)) = finish(initiator, &head) else {
@@ -262,7 +262,7 @@ async fn complete_handshake(
 }
 
 /// Returns the session and the responder's payload, if `head` has an authentic handshake message.
-fn finish(initiator: Initiator, head: &Head<Refusal>) -> Option<(Session, Vec<u8>)> {
+fn finish(initiator: Initiator, head: &Head<upgrade::StatusLine>) -> Option<(Session, Vec<u8>)> {
     let message = STANDARD.decode(head.header(HANDSHAKE_HEADER)?).ok()?;
     initiator.finish(&message).ok()
 }

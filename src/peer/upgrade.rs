@@ -21,6 +21,20 @@ pub struct Head<T> {
     headers: Vec<(String, String)>,
 }
 
+/// The first line of a response.
+#[derive(Debug)]
+pub struct StatusLine {
+    pub status: u16,
+    reason: String,
+}
+
+impl StatusLine {
+    /// Converts the status of a response that has declined an upgrade.
+    pub(super) fn into_refusal(self) -> Refusal {
+        Refusal { status: self.status, reason: self.reason.into() }
+    }
+}
+
 /// Parses a head. Returns it with its length, or `None` if more bytes are needed.
 type Parser<T> = fn(&[u8]) -> io::Result<Option<(Head<T>, usize)>>;
 
@@ -54,17 +68,16 @@ pub fn parse_request(bytes: &[u8]) -> io::Result<Option<(Head<String>, usize)>> 
     Ok(Some((Head::new(request.path.unwrap_or_default().to_owned(), request.headers), length)))
 }
 
-/// Parses a response head. Its status line is returned in the form of a `Refusal`, whatever the
-/// code.
+/// Parses a response head. Returns it with its length, or `None` if it is incomplete.
 ///
 /// # Errors
 /// Fails if the bytes are not an HTTP/1 response.
-pub fn parse_response(bytes: &[u8]) -> io::Result<Option<(Head<Refusal>, usize)>> {
+pub fn parse_response(bytes: &[u8]) -> io::Result<Option<(Head<StatusLine>, usize)>> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
     let mut response = httparse::Response::new(&mut headers);
     let Status::Complete(length) = response.parse(bytes).map_err(invalid)? else { return Ok(None) };
-    let reason = response.reason.unwrap_or_default().to_owned().into();
-    let line = Refusal { status: response.code.unwrap_or_default(), reason };
+    let reason = response.reason.unwrap_or_default().to_owned();
+    let line = StatusLine { status: response.code.unwrap_or_default(), reason };
     Ok(Some((Head::new(line, response.headers), length)))
 }
 
@@ -91,7 +104,7 @@ pub(super) async fn request(
     host: impl Display,
     path: &str,
     headers: &str,
-) -> io::Result<(Head<Refusal>, Vec<u8>)> {
+) -> io::Result<(Head<StatusLine>, Vec<u8>)> {
     let head = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");
     stream.write_all(head.as_bytes()).await?;
     read(stream, parse_response).await

@@ -124,7 +124,7 @@ fn response(context: &RequestContext<'_>, lock: LockName, holder: HolderResult) 
             }
             ("NOT_HOLDER", format!("{node} holds {lock}"))
         }
-        Err(unavailable) => (unavailable.code, unavailable.reason),
+        Err(unavailable) => (unavailable.code(), unavailable.to_string()),
     };
 
     body.error_code = Some(code.to_owned());

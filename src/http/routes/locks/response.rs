@@ -144,7 +144,7 @@ pub(super) fn conflict(refusal: &Refused) -> HttpResponse {
 
 /// Returns the response for a command that no leader has answered.
 pub(super) fn unavailable(error: Unavailable) -> HttpResponse {
-    operator::refused(StatusCode::SERVICE_UNAVAILABLE, error.code, error.reason)
+    operator::refused(StatusCode::SERVICE_UNAVAILABLE, error.code(), error.to_string())
 }
 
 pub(super) fn job_run(run: &Run) -> JobRun {

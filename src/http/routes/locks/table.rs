@@ -62,8 +62,8 @@ impl Server {
 fn respond(view: Result<impl Serialize, Unavailable>) -> HttpResponse {
     match view {
         Ok(view) => HttpResponse::json(StatusCode::OK, &view),
-        Err(Unavailable { code, reason }) => {
-            HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, code, reason)
+        Err(error) => {
+            HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, error.code(), error.to_string())
         }
     }
 }
@@ -85,12 +85,9 @@ impl Shared {
     ) -> Result<T, Unavailable> {
         if self.with_context(|context| context.view.is_leader) {
             self.wait_for_table().await;
-            return self.with_context(view).ok_or_else(|| Unavailable {
-                code: "NO_ANSWER",
-                reason:
-                    "the leader has not recovered the lock table from a majority of the voters yet"
-                        .to_owned(),
-            });
+            let reason =
+                "the leader has not recovered the lock table from a majority of the voters yet";
+            return self.with_context(view).ok_or_else(|| Unavailable::NoAnswer(reason.to_owned()));
         }
 
         let leader = self.with_context(|context| match context.view.leader {
@@ -121,7 +118,7 @@ impl Shared {
             Ok(Err(error)) => format!("is unreachable: {error}"),
             Err(_) => "did not respond".to_owned(),
         };
-        Err(Unavailable { code: "NO_ANSWER", reason: format!("the leader, {leader}, {problem}") })
+        Err(Unavailable::NoAnswer(format!("the leader, {leader}, {problem}")))
     }
 
     /// Waits briefly until the published status has the table, including every change already
@@ -155,7 +152,7 @@ impl Shared {
 fn no_leader(context: &RequestContext<'_>) -> Unavailable {
     let reason =
         context.no_leader_reason().unwrap_or_else(|| "the leader has just changed".to_owned());
-    Unavailable { code: "NO_LEADER", reason }
+    Unavailable::NoLeader(reason)
 }
 
 /// Returns the locks that are held, if this node leads.

@@ -3,9 +3,7 @@
 //! All local watchers of a lock share one long poll at the leader, which pushes each change.
 
 use core::time::Duration;
-use ringrift_client::api::ErrorCode;
 use ringrift_proto::locks::{LockCommand, MAX_WAIT};
-use ringrift_proto::node::Refused;
 use ringrift_proto::time::millis_u32;
 use ringrift_wire::{LockName, LockOp, LockResult, NodeId};
 use tokio::sync::watch;
@@ -50,12 +48,14 @@ impl Shared {
             Some(Ok(Holder { node, .. })) => {
                 last_holders.insert(lock, node);
             }
-            Some(Err(error)) if ErrorCode::from_name(error.code) == Some(ErrorCode::NoHolder) => {
+            Some(Err(error @ Unavailable::NoHolder(_))) => {
                 last_holders.remove(&lock);
-                return Err(error.reason);
+                return Err(error.to_string());
             }
             // While there is no leader, assume that the last known holder still has the lock.
-            Some(Err(error)) => return last_holders.get(&lock).copied().ok_or(error.reason),
+            Some(Err(error)) => {
+                return last_holders.get(&lock).copied().ok_or_else(|| error.to_string());
+            }
             None => {}
         }
         last_holders.get(&lock).copied().ok_or_else(|| "the leader did not respond".to_owned())
@@ -115,10 +115,10 @@ impl Shared {
         // leader ignores lock requests from a host that it does not trust.
         let table = self.lock_table(false).await?;
         let Some(info) = table.locks.iter().find(|info| info.base.lock == lock.as_str()) else {
-            return Err(no_holder(lock));
+            return Err(Unavailable::NoHolder(lock));
         };
         Ok(Holder {
-            node: info.base.holder.parse().map_err(|_| no_holder(lock))?,
+            node: info.base.holder.parse().map_err(|_| Unavailable::NoHolder(lock))?,
             token: info.base.token,
             remaining: Duration::try_from_secs_f64(info.base.seconds_left).unwrap_or_default(),
         })
@@ -153,17 +153,10 @@ impl Shared {
             LockResult::Held { by: node, token, left_ms, .. } => {
                 Ok(Holder { node, token, remaining: Duration::from_millis(left_ms.into()) })
             }
-            LockResult::Free => Err(no_holder(lock)),
+            LockResult::Free => Err(Unavailable::NoHolder(lock)),
             LockResult::Unsettled { for_ms } => Err(unsettled(lock, for_ms).into()),
             LockResult::Quarantined { for_ms } => Err(quarantined(lock, for_ms).into()),
             _ => return None,
         })
-    }
-}
-
-fn no_holder(lock: LockName) -> Unavailable {
-    Unavailable {
-        code: ErrorCode::NoHolder.as_str(),
-        reason: Refused::NotHeld { lock }.to_string(),
     }
 }
