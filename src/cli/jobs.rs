@@ -13,8 +13,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::target::TargetArgs;
 use crate::exit::Failure;
-use crate::http::recorded_user;
 use crate::node_client::{admin, parse};
+use crate::system::user_name::recorded_user;
 use crate::terminal::text::{or_dash, seconds};
 use crate::terminal::{Cell, ColorMode, Painter, Style, table_lines, with_header};
 

@@ -18,6 +18,10 @@ use super::scalar::strip_quotes;
 /// The environment variable that holds the read token.
 pub const READ_VARIABLE: &str = "RINGRIFT_READ_TOKEN";
 
+/// The `error` of a 401 response that only lacks the admin token. It is a protocol value: commands
+/// of every release replace it with their own advice.
+pub const NO_EXPLANATION: &str = "unauthorized";
+
 /// Tokens shorter than this draw a warning, since nothing limits the rate of guesses.
 const MIN_SAFE_LENGTH: usize = 20;
 

@@ -61,8 +61,6 @@ mod routes;
 mod server;
 mod shared;
 
-pub use access::NO_EXPLANATION;
-pub use access::logins::recorded_user;
 pub use feed::{Feed, feed};
 pub use routes::locks::candidate as candidate_from_report;
 pub use routes::routes;

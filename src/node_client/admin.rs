@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 
 use super::target::Target;
 use super::{HttpError, failure, parse, raw_json, request};
+use crate::config::token::NO_EXPLANATION;
 use crate::config::token::{self, Token};
 use crate::exit::{Exit, Failure};
-use crate::http::NO_EXPLANATION;
 use crate::terminal::text::shell_quoted;
 
 /// Sends an admin command, and returns both the raw JSON response and its parsed form. Pass `()`

@@ -7,6 +7,7 @@ pub(crate) mod lock_unit;
 pub mod scheduling;
 pub mod systemd;
 pub(crate) mod unit_file;
+pub(crate) mod user_name;
 
 use crate::config::token;
 

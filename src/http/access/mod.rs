@@ -35,14 +35,10 @@ use super::response::HttpResponse;
 use super::server::client::Client;
 use super::shared::Shared;
 use crate::config::Readers;
-use crate::config::token::{READ_VARIABLE, Token, VARIABLE};
+use crate::config::token::{NO_EXPLANATION, READ_VARIABLE, Token, VARIABLE};
 use crate::state::NodeInfo;
 use guard::is_proxied;
 use peer::{Peer, Privilege};
-
-/// The `error` of a 401 response that only lacks the admin token. It is a protocol value: commands
-/// of every release replace it with their own advice.
-pub const NO_EXPLANATION: &str = "unauthorized";
 
 /// The level that a route requires or a caller is granted. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,11 +10,11 @@ use ringrift_wire::{LockName, LockOp, LockResult};
 
 use super::request::parse_name;
 use super::response::{conflict, unavailable};
-use crate::http::access::logins::recorded_user;
 use crate::http::context::name;
 use crate::http::response::HttpResponse;
 use crate::http::routes::operator;
 use crate::http::server::state::Server;
+use crate::system::user_name::recorded_user;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
