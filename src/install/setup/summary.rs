@@ -248,6 +248,12 @@ fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
             "{name} is a standby: it can replace a voter that stays down, so install the same \
              software on it.\n"
         )
+    } else if cluster.is_standby && voters.len() > 1 && cluster.potential_voters == voters.len() + 1
+    {
+        format!(
+            "{name} will vote once another machine has joined, because the number of voters stays \
+             odd.\n"
+        )
     } else {
         String::new()
     };
@@ -264,6 +270,16 @@ mod tests {
         failure_tolerance: usize,
         joined: Option<&str>,
     ) -> String {
+        summary_with_target(3, voters, alive, failure_tolerance, joined)
+    }
+
+    fn summary_with_target(
+        target_size: usize,
+        voters: &[&str],
+        alive: &[&str],
+        failure_tolerance: usize,
+        joined: Option<&str>,
+    ) -> String {
         let names = |names: &[&str]| -> Vec<NodeId> {
             names.iter().map(|name| name.parse().unwrap()).collect()
         };
@@ -272,7 +288,7 @@ mod tests {
             leader: "a".to_owned(),
             voters,
             failure_tolerance,
-            target_size: 3,
+            target_size,
             potential_voters: alive.len(),
             alive,
             knows_all_peers: true,
@@ -283,6 +299,12 @@ mod tests {
                 .collect(),
         };
         describe(&cluster, joined.unwrap_or("a").parse().unwrap(), joined.is_some())
+    }
+
+    #[test]
+    fn fourth_of_five_learns_when_it_will_vote() {
+        let text = summary_with_target(5, &["a", "b", "c"], &["a", "b", "c", "d"], 1, Some("d"));
+        assert!(text.contains("\nd will vote once another machine has joined"), "{text}");
     }
 
     #[test]

@@ -67,6 +67,7 @@ pub fn follow() -> Site {
 
     let reports: Vec<String> = site.voters().skip(1).map(|voter| voter.run(&join)).collect();
     assert!(reports[1].contains("The voters are a, b and c"), "{}", reports[1]);
+    assert!(reports[2].contains("d will vote once"), "{}", reports[2]);
     assert!(reports[3].contains(last_report.trim()), "{}", reports[3]);
 
     a.run(&inspect);
