@@ -48,14 +48,19 @@ part_real_time() {
 
 # The release artifacts under systemd and in a container, and the alerts in a real Prometheus.
 part_package() {
-  need system_packages
-  command -v cargo-deb >/dev/null || run cargo install cargo-deb --locked
-  run rustup target add "$musl_target"
-  run dist/build
+  need system_packages release_artifacts
   run test "$(stat -c %s "target/$musl_target/release/ringrift-p2p")" -le $max_binary_bytes
   run pip install --quiet --target target/compose podman-compose
   # A test boots up to five hosts that each run apt. That load comes too late for the harness to hold other tests back.
   run_tests cargo test --test slow installed:: -- --ignored --skip '[old-releases]' --test-threads "$(nproc)"
+}
+
+# The release workflow's smoke test and the main process tests, with the static binary.
+part_static() {
+  local binary=$PWD/target/$musl_target/release/ringrift-p2p
+  need system_packages release_artifacts
+  run_tests unshare --net sh -ec 'ip link set lo up; dist/smoke-test "$0"' "$binary"
+  run_tests cargo test --config "target.'cfg(unix)'.runner = ['.ci/with-binary', '$binary']" --test processes
 }
 
 # A Ray cluster, and replacing every machine with Ansible and with `setup`.

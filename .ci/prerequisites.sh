@@ -74,3 +74,10 @@ provide_unoptimized_artifacts() {
   need test_binaries
   run dist/build --unoptimized
 }
+
+provide_release_artifacts() {
+  command -v cargo-deb >/dev/null || run cargo install cargo-deb --locked
+  command -v cargo-about >/dev/null || run cargo install cargo-about --locked --features cli
+  run rustup target add "$musl_target"
+  run dist/build
+}

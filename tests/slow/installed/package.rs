@@ -108,6 +108,7 @@ fn package_keeps_local_changes_and_purges_cleanly() {
         "/usr/share/doc/ringrift-p2p/examples/distributed_hosts.yaml",
         "/usr/share/doc/ringrift-p2p/docs/runbook.md",
         "/usr/share/doc/ringrift-p2p/CHANGELOG.md",
+        "/usr/share/doc/ringrift-p2p/LICENSE-THIRD-PARTY",
     ] {
         assert!(root.path(path).exists(), "{path}");
     }
