@@ -6,10 +6,10 @@ soak_seconds=${SOAK_SECONDS:-3600}
 # Licences, sources and known vulnerabilities of the dependencies.
 part_supply_chain() {
   conda_install cargo-deny cargo-deny
-  run cargo deny check licenses bans sources
+  run_tests cargo deny check licenses bans sources
   # If the advisory database is unreachable, report that and skip only this check.
   if cargo deny fetch db; then
-    run cargo deny check advisories
+    run_tests cargo deny check advisories
   else
     say 'cannot fetch the advisory database: NOT CHECKED for known vulnerabilities'
   fi
@@ -17,13 +17,13 @@ part_supply_chain() {
 
 # Builds each crate from its package.
 part_crates() {
-  run tests/packages
+  run_tests tests/packages
 }
 
 # Builds the manual as a book.
 part_book() {
   conda_install mdbook mdbook
-  run mdbook build
+  run_tests mdbook build
 }
 
 # Upgrades, rollbacks and mixed clusters with every release before the previous one.
@@ -49,7 +49,7 @@ part_real_time() {
 # The release artifacts under systemd and in a container, and the alerts in a real Prometheus.
 part_package() {
   need system_packages release_artifacts
-  run test "$(stat -c %s "target/$musl_target/release/ringrift-p2p")" -le $max_binary_bytes
+  run_tests test "$(stat -c %s "target/$musl_target/release/ringrift-p2p")" -le $max_binary_bytes
   run pip install --quiet --target target/compose podman-compose
   # A test boots up to five hosts that each run apt. That load comes too late for the harness to hold other tests back.
   run_tests cargo test --test slow installed:: -- --ignored --skip '[old-releases]' --test-threads "$(nproc)"
@@ -81,8 +81,8 @@ part_redis_reboots() {
 
 # 2,500 simulator seeds, and the largest exhaustive models.
 part_long_sweep() {
-  run .ci/sweep
-  run cargo test --profile sweep --test model -- --ignored exhaustive
+  run_tests .ci/sweep
+  run_tests cargo test --profile sweep --test model -- --ignored exhaustive
 }
 
 # The codec and the core election and membership state under Miri, if the nightly toolchain has it.
@@ -93,8 +93,8 @@ part_miri() {
   fi
   # Miri is slow, so property tests run few cases, and the tests that damage every byte of every sample are skipped.
   local miri=(env MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=4 cargo +nightly miri test)
-  run "${miri[@]}" -p ringrift-wire -- --skip non_minimal_integers --skip bit_flip --skip every_truncation
-  run "${miri[@]}" -p ringrift-proto --lib -- election::{safety,tally,lease} \
+  run_tests "${miri[@]}" -p ringrift-wire -- --skip non_minimal_integers --skip bit_flip --skip every_truncation
+  run_tests "${miri[@]}" -p ringrift-proto --lib -- election::{safety,tally,lease} \
     membership::{precedence,table,suspicion,local_health,probe_order} time:: rng::
 }
 

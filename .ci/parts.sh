@@ -56,7 +56,7 @@ part_lint() {
 # Half a minute of fuzzing the wire decoder. The tests only replay the corpus.
 part_fuzz() {
   need system_packages
-  run fuzz/run decode -max_total_time=30
+  run_tests fuzz/run decode -max_total_time=30
 }
 
 # The README's test command.
@@ -67,7 +67,7 @@ part_test() {
     exit 1
   }
   need system_packages
-  run_tests bash -c "$command"
+  run_tests bash -c "$command --no-fail-fast"
 }
 
 # Network and disk faults, the upgrade from the previous release, installation, recipes, clients and the web page.
@@ -85,7 +85,7 @@ part_flood() {
 # The model checks and 1,000 simulator seeds.
 part_sweep() {
   need sweep_binaries
-  run env SIM_RUNS="${SIM_RUNS:-$sweep_seeds}" .ci/sweep
+  run_tests env SIM_RUNS="${SIM_RUNS:-$sweep_seeds}" .ci/sweep
 }
 
 # Locks and jobs under one cycle of random faults.

@@ -17,12 +17,15 @@ run() {
   return $status
 }
 
-# Runs a test command. Fails if a test or a benchmark was skipped because a prerequisite is missing.
+# Runs a test command. If it fails, or skips a test or a benchmark because a prerequisite is missing, the remaining steps
+# still run, and the script fails at its end.
 run_tests() {
-  run "$@" 2>&1 | tee "$steps_dir/tests.log"
-  if grep -e 'ignored (needs ' -e '^not run: needs ' "$steps_dir/tests.log"; then
-    say 'these tests were skipped because of missing prerequisites'
-    exit 1
+  local log
+  log=$(mktemp -p "$steps_dir")
+  run "$@" 2>&1 | tee "$log" || echo "$*" >>"$steps_dir/failures"
+  grep -E '^test .* FAILED$' "$log" >>"$steps_dir/failures" || true
+  if grep -e 'ignored (needs ' -e '^not run: needs ' "$log"; then
+    echo "$*: skipped tests because of missing prerequisites" >>"$steps_dir/failures"
   fi
 }
 
@@ -31,7 +34,7 @@ start_background() {
   say "started in the background: $*"
   # Job control gives the step a process group, so that all its processes can be stopped.
   set -m
-  step_note=' (in the background)' run "$@" </dev/null >"$steps_dir/background.log" 2>&1 &
+  step_note=' (in the background)' run_tests "$@" </dev/null >"$steps_dir/background.log" 2>&1 &
   background_pid=$!
   set +m
 }
@@ -51,8 +54,14 @@ finish() {
   say 'durations, in minutes and seconds'
   cat "$steps_dir/summary"
   echo "$(minutes $SECONDS)  in total"
+  if [[ -s $steps_dir/failures ]]; then
+    say 'failures'
+    cat "$steps_dir/failures"
+    status=1
+  fi
   rm -rf "$steps_dir"
   if ((status == 0)); then say 'all checks passed'; else say 'FAILED'; fi
+  exit $status
 }
 trap finish EXIT
 trap 'exit 130' INT TERM
