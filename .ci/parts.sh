@@ -17,26 +17,24 @@ part_quick() {
 
 # Formatting and clippy for the Rust workspace.
 part_clippy() {
+  # Clippy links nothing, so tell libfuzzer-sys not to compile its C++ library.
+  local -x CUSTOM_LIBFUZZER_PATH=/nonexistent/libfuzzer.a
   run cargo fmt --all --check
   run cargo clippy --workspace --all-targets -- -D warnings
   # `--all-targets` leaves out the suites with `test = false`.
   run cargo clippy --workspace --test '*' -- -D warnings
 }
 
-# `clippy`, and the linters for the fuzzer, musl, the API docs, the workflows, Python, Ansible and the crates' packaging.
+# `clippy`, and the linters for musl, the API docs, the workflows, Python, Ansible and the crates' packaging.
 part_lint() {
   part_clippy
-  run cargo fmt --manifest-path fuzz/Cargo.toml --check
-  # Clippy links nothing, so tell libfuzzer-sys not to compile its C++ library.
-  run env CUSTOM_LIBFUZZER_PATH=/nonexistent/libfuzzer.a \
-    cargo clippy --manifest-path fuzz/Cargo.toml --target-dir target --locked -- -D warnings
   # The release artifacts use musl, for which `libc` has other types and fewer constants.
   if rustup target add "$musl_target"; then
     run cargo check --locked --package ringrift-p2p --package ringrift-p2p-address --bins --target "$musl_target"
   else
     say "cannot install the target $musl_target: NOT CHECKED that the static binaries build"
   fi
-  run env RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps
+  run env RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --exclude ringrift-p2p-fuzz --no-deps
   conda_install actionlint actionlint=1.7.12
   run actionlint
 
