@@ -749,9 +749,10 @@ impl Election {
         let (length, drift_ppm) = (self.cx.lease(), self.cx.params.clock_drift_ppm);
         let renewed_at = self.cx.safety.lease().map(|lease| lease.renewed_at(length, drift_ppm));
         if let Some(term) = self.cx.safety.expire(now) {
-            self.cx.auto_lease.record_lost_lease(renewed_at);
             self.cx.rank.record_lost_lease(now);
             self.end_leadership(now, term, LossCause::LeaseExpired);
+            // This resets the length of the lease, from which the time of the lapse is computed.
+            self.cx.auto_lease.record_lost_lease(renewed_at);
         } else if let Role::Leader(leader) = &mut self.role {
             leader.check_work(now, &mut self.cx);
         }

@@ -140,3 +140,30 @@ fn forwarded_trigger_times_out() {
     assert_eq!(net.now.since(sent_at), timeout);
     assert_eq!(net.leader(), Some(id("a")));
 }
+
+#[test]
+fn raised_lease_lapses_when_it_expires() {
+    let mut net = TestNetwork::with_leader(&["a", "b", "c"], |params| {
+        params.heartbeat_interval = Duration::from_secs(1);
+        params.lease = LeaseRange::auto(params.heartbeat_interval);
+        params.max_lease = params.lease.max;
+    });
+    let term = net.term();
+    let shortest = net.nodes[&id("a")].cx.lease();
+
+    // A stall that the lease survives raises it.
+    net.drop_if = |_, to, _| to == id("a");
+    net.run(shortest / 2);
+    net.drop_if = |_, _, _| false;
+    net.run(shortest);
+    assert!(net.nodes[&id("a")].cx.lease() > shortest);
+
+    net.drop_if = |_, _, _| true;
+    net.wait_for("the lease to expire", |net| net.leader().is_none());
+    let expired_at = net.now;
+    net.run(shortest);
+    let history = &net.nodes[&id("a")].cx.journal.history;
+    let election = history.iter().find(|election| election.term == term).unwrap();
+    let early_by = expired_at.since(election.lapsed_at.unwrap());
+    assert!(early_by < Duration::from_millis(20), "{early_by:?}");
+}
