@@ -13,8 +13,8 @@ use std::path::Path;
 use super::command_line;
 use super::launch::{self, ProgramCheck};
 use super::sandbox::Sandbox;
-use super::setup::environment_file;
 use super::setup::service::property;
+use super::setup::{environment_file, work};
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, SEARCH_PATHS, STATE_DIRECTORY};
 use crate::exit::Failure;
@@ -296,6 +296,7 @@ pub fn predict(
     }
     if let Some(service) = service {
         service.check_launch(env.is_root, &mut prediction);
+        prediction.program_errors.extend(work::virtual_ip_error(&config));
     }
 
     match startup_labels(&config, &env, service) {

@@ -60,7 +60,7 @@ pub mod replace;
 pub mod service;
 pub mod steps;
 mod summary;
-mod work;
+pub(super) mod work;
 
 use core::net::SocketAddr;
 use ringrift_wire::NodeId;

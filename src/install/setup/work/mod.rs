@@ -151,6 +151,11 @@ impl Work {
     }
 }
 
+/// Explains why the user of the installed drop-in could not hold the virtual IP of `config`.
+pub fn virtual_ip_error(config: &Config) -> Option<String> {
+    user_change::virtual_ip_error(&DropIn::installed()?.user?, config)
+}
+
 /// Returns the steps that give the data back to the service's own account before a removal.
 pub(super) fn restore_owner(layout: &Layout) -> Vec<Step> {
     if DropIn::installed().is_none_or(|drop_in| drop_in.user.is_none()) {

@@ -47,6 +47,21 @@ fn find_token(sandbox: &Sandbox) -> Result<Option<Token>, TokenError> {
     sandbox.run(|| token::find(&env))
 }
 
+/// Explains why a node of `user` could not hold the virtual IP of `config`, if it could not.
+///
+/// The helper serves only root and its own user. Running it as this user instead would let that
+/// user's other processes control it.
+pub(super) fn virtual_ip_error(user: &str, config: &Config) -> Option<String> {
+    let ip = config.virtual_ip?;
+    if ["root", SERVICE_USER].contains(&user) {
+        return None;
+    }
+    Some(format!(
+        "a node that runs as {user} cannot use the helper of the virtual IP {ip}, which has network \
+         privileges. Run `setup` without --user, or run the program with `lock --install`"
+    ))
+}
+
 /// Fails if the node could not use `config` in `sandbox`, even once `user` has the `owned` paths.
 pub(super) fn check_config(
     user: &str,
@@ -54,15 +69,8 @@ pub(super) fn check_config(
     config: &Config,
     owned: &[PathBuf],
 ) -> Result<(), Failure> {
-    // The helper serves only root and its own user. Running it as this user instead would let that
-    // user's other processes control it.
-    if let Some(ip) = config.virtual_ip
-        && !["root", SERVICE_USER].contains(&user)
-    {
-        return Err(refuse(&format!(
-            "a node that runs as {user} cannot use the helper of the virtual IP {ip}, which has \
-             network privileges. Omit --user, or run the program with `lock --install`"
-        )));
+    if let Some(error) = virtual_ip_error(user, config) {
+        return Err(refuse(&error));
     }
 
     let mut required: Vec<(&Path, Access)> = Vec::new();

@@ -138,6 +138,9 @@ fn program_gets_its_arguments_and_its_users_access() {
         a.wait_until(&format!("printf '[%s]' /home/coordinator '' {ARGUMENTS} | cmp /tmp/seen"));
         assert!(a.run(SETUP).starts_with("Already up to date."));
         assert!(a.run("ringrift-p2p check").contains("a (voter)"));
+
+        a.run(&format!("echo 'address: 10.77.0.100' >>{CONFIG}"));
+        a.assert_fails("ringrift-p2p check", "cannot use the helper of the virtual IP");
     });
 }
 
