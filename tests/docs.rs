@@ -15,7 +15,9 @@ use ringrift_p2p::internals::telemetry::events::{self, EventKind};
 use ringrift_p2p::internals::telemetry::{FAMILIES, Family, MetricType};
 use ringrift_proto::election::LossCause;
 use std::collections::BTreeSet;
-use support::documents::{anchor, column, diagnostics, file, has_anchor, rows, text, with_key};
+use support::documents::{
+    Markdown, anchor, column, diagnostics, file, has_anchor, rows, text, with_key,
+};
 
 /// Lists the files under a project directory that have this suffix.
 fn files(directory: &str, suffix: &str) -> Vec<String> {
@@ -38,18 +40,6 @@ fn documents() -> Vec<String> {
     top.iter().map(|&name| name.to_owned()).chain(files("docs", ".md")).collect()
 }
 
-/// Strips code blocks and code spans.
-fn prose(markdown: &str) -> String {
-    let mut fenced = false;
-    let lines = markdown.lines().filter(|line| {
-        let fence = line.trim_start().starts_with("```");
-        fenced ^= fence;
-        !fenced && !fence && !line.starts_with("    ")
-    });
-    let text = lines.collect::<Vec<_>>().join("\n");
-    text.split('`').step_by(2).collect::<Vec<_>>().join("`")
-}
-
 fn sorted(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut names: Vec<String> = names.collect();
     names.sort();
@@ -63,6 +53,15 @@ fn tables_are_read_by_their_header() {
     assert_eq!(column(text, "a"), ["0", "1", "3"]);
     assert_eq!(column(text, "c"), ["5"]);
     assert!(column(text, "x").is_empty());
+}
+
+#[test]
+fn code_is_read_by_section_and_language() {
+    let text = "\n## A\n1. [`x](y)`](z.md)\n   ```sh\n   one \\\n    two\n   ```\n## B\n```sh\nthree\n```\n";
+    let section = Markdown::new("sample", text.to_owned()).section("A");
+    assert_eq!(section.blocks("sh"), ["one \\\n two\n"]);
+    assert_eq!(section.code_lines(), ["x](y)", "one      two"]);
+    assert_eq!(section.links(), ["z.md"]);
 }
 
 #[test]
@@ -179,27 +178,11 @@ fn every_configuration_key_is_documented_once_with_its_default() {
     }
 }
 
-/// Returns the lines of all code blocks and code spans, with continuation lines joined.
-/// Skips the output in `console` blocks.
-fn code(markdown: &str) -> Vec<String> {
-    let joined = markdown.replace("\\\n", " ");
-    let mut blocks = joined.split("```");
-    let mut lines = Vec::new();
-    while let Some(text) = blocks.next() {
-        let spans = text.split('`').skip(1).step_by(2);
-        lines.extend(spans.map(|span| span.replace('\n', " ")));
-        let block = blocks.next().unwrap_or_default();
-        let is_input = |line: &&str| !block.starts_with("console") || line.contains("$ ");
-        lines.extend(block.lines().filter(is_input).map(ToOwned::to_owned));
-    }
-    lines
-}
-
 #[test]
 fn documented_commands_parse() {
     let mut count = 0;
     for document in documents() {
-        for line in code(&text(&document)) {
+        for line in Markdown::read(&document).code_lines() {
             // Quoted shell code is one argument.
             let line = ["--health", "--notify"].into_iter().fold(line, |line, option| {
                 match line.split_once(&format!("{option} '")).map(|(a, b)| (a, b.split_once('\'')))
@@ -339,19 +322,12 @@ fn every_page_is_in_the_book_and_the_index() {
     }
 }
 
-/// Returns the targets of all relative links.
-fn links(markdown: &str) -> Vec<String> {
-    let prose = prose(markdown);
-    let targets = prose.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
-    targets.filter(|target| !target.contains("://")).map(ToOwned::to_owned).collect()
-}
-
 #[test]
 fn links_resolve() {
     assert_eq!(anchor("## Files, signals, `exit` codes"), "files-signals-exit-codes");
     let mut count = 0;
     for document in documents() {
-        for link in links(&text(&document)) {
+        for link in Markdown::read(&document).links() {
             let (target, heading) = link.split_once('#').unwrap_or((&link, ""));
             let here = file(&document);
             let target = if target.is_empty() { here } else { here.parent().unwrap().join(target) };
@@ -372,47 +348,22 @@ fn links_resolve() {
 /// Installed alert rules and binaries keep pointing at these, whatever the headings are called now.
 #[test]
 fn links_in_released_alerts_and_messages_resolve() {
-    for link in [
-        "../SECURITY.md#proxies",
-        "http.md#access",
-        "http.md#admin-commands",
-        "migration.md#keep-the-old-program-for-its-jobs",
-        "networks.md#encrypt-a-running-cluster",
-        "networks.md#encrypt-the-gossip",
-        "operations.md#roll-back-to-020",
-        "operations.md#rolling-upgrade",
-        "operations.md#which-voter-leads",
-        "operations.md#while-some-nodes-run-020",
-        "recipes.md#redis",
-        "runbook.md#a-claim-fails",
-        "runbook.md#a-follower-hears-nobody",
-        "runbook.md#a-job-failed",
-        "runbook.md#a-lock-is-stuck",
-        "runbook.md#a-node-is-absent",
-        "runbook.md#a-node-is-down",
-        "runbook.md#a-service-could-not-fail-over",
-        "runbook.md#a-service-has-no-healthy-machine",
-        "runbook.md#a-shadow-disagrees",
-        "runbook.md#a-virtual-ip-is-unreachable",
-        "runbook.md#a-virtual-ip-keeps-lapsing",
-        "runbook.md#a-voter-could-not-take-over",
-        "runbook.md#another-leader",
-        "runbook.md#change-the-leader",
-        "runbook.md#clocks",
-        "runbook.md#locks-are-quarantined",
-        "runbook.md#no-leader",
-        "runbook.md#the-addresses-of-services-conflict",
-        "runbook.md#the-job-history-is-nearly-full",
-        "runbook.md#the-lock-table-cannot-be-written",
-        "runbook.md#the-options-of-services-conflict",
-        "runbook.md#the-state-of-the-work-is-not-known",
-        "runbook.md#the-vote-store-cannot-be-written",
-        "runbook.md#too-many-elections",
-        "runbook.md#two-leaders",
-        "runbook.md#work-queue-not-being-processed",
-        "tailscale.md#when-tailscale-fails",
-    ] {
-        let (page, fragment) = link.split_once('#').unwrap();
-        assert!(has_anchor(&text(&format!("docs/{page}")), fragment), "{link}");
+    for link in text("tests/fixtures/links.txt").lines() {
+        let (page, fragment) = link.split_once('#').unwrap_or((link, ""));
+        let page = text(page);
+        assert!(fragment.is_empty() || has_anchor(&page, fragment), "{link}");
+    }
+}
+
+/// The next release freezes these links too.
+#[test]
+fn links_in_the_alert_rules_are_recorded() {
+    let recorded = text("tests/fixtures/links.txt");
+    for rule in text("config/prometheus/alerts.yaml").split("- alert: ").skip(1) {
+        let link = rule_field(rule, "runbook").expect(rule);
+        assert!(
+            recorded.lines().any(|line| line == link),
+            "add {link} to tests/fixtures/links.txt"
+        );
     }
 }

@@ -3,6 +3,7 @@
 use ringrift_p2p::internals::config::{self, LoadedConfig, generate};
 use std::collections::BTreeMap;
 use std::path::Path;
+use support::documents::Markdown;
 
 use crate::{address, election_order, host, id, valid};
 
@@ -62,13 +63,10 @@ fn host_settings_survive_printing_and_joining() {
 
 #[test]
 fn documented_leases_can_be_appended() {
-    let manual = include_str!("../../docs/failover.md");
-    let (_, section) = manual.split_once("## Tuning").expect("find the examples");
-    let (section, _) = section.split_once("\n## ").expect("find the next section");
-    let examples: Vec<&str> =
-        section.split(['`', '\n']).filter(|text| text.starts_with("election.lease:")).collect();
-    assert_eq!(examples.len(), 2, "{section}");
-    for example in examples {
+    let mut examples = Markdown::read("docs/failover.md").section("Tuning").code_lines();
+    examples.retain(|line| line.starts_with("election.lease:"));
+    assert_eq!(examples.len(), 2, "{examples:?}");
+    for example in &examples {
         assert!(edited(example).config.election.lease.is_fixed(), "{example}");
     }
 }

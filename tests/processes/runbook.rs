@@ -18,7 +18,7 @@ fn runbook_commands_work() {
     cluster.start_all();
     cluster.wait_agreed(&[0, 1, 2, 3, 4]);
     cluster.wait_settled();
-    let blocks = documents::code_blocks("docs/runbook.md", "bash");
+    let blocks = documents::Markdown::read("docs/runbook.md").blocks("bash");
     assert!(blocks.len() > 10, "{blocks:#?}");
     let bin_dir = std::path::Path::new(env!("CARGO_BIN_EXE_ringrift-p2p")).parent();
     let bin_dir = bin_dir.unwrap().display();

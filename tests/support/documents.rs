@@ -84,32 +84,128 @@ pub fn has_anchor(page: &str, fragment: &str) -> bool {
         || page.lines().any(|line| line.starts_with('#') && anchor(line) == fragment)
 }
 
+/// A fenced code block, without the indentation of a list item that it is in.
+pub struct CodeBlock {
+    pub language: String,
+    pub code: String,
+}
+
+/// A Markdown page, or one of its sections.
+pub struct Markdown {
+    /// Identifies the text when a test fails.
+    name: String,
+    text: String,
+}
+
+impl Markdown {
+    pub fn new(name: &str, text: String) -> Self {
+        Self { name: name.to_owned(), text }
+    }
+
+    /// Reads a page in the repository.
+    #[track_caller]
+    pub fn read(page: &str) -> Self {
+        Self::new(page, text(page))
+    }
+
+    /// Returns the text below a second-level heading.
+    #[track_caller]
+    pub fn section(&self, heading: &str) -> Self {
+        let name = format!("\"{heading}\" in {}", self.name);
+        let Some((_, rest)) = self.text.split_once(&format!("\n## {heading}\n")) else {
+            panic!("there is no section {name}");
+        };
+        Self { name, text: rest.split("\n## ").next().unwrap_or_default().to_owned() }
+    }
+
+    /// Substitutes the test's own addresses or paths for the documented ones.
+    #[must_use]
+    pub fn replace(&self, from: &str, to: &str) -> Self {
+        Self::new(&self.name, self.text.replace(from, to))
+    }
+
+    /// Separates the running text from the fenced code blocks.
+    fn split(&self) -> (String, Vec<CodeBlock>) {
+        let mut running_text = String::new();
+        let mut blocks = Vec::new();
+        let mut lines = self.text.split_inclusive('\n');
+        while let Some(line) = lines.next() {
+            let Some(language) = line.trim().strip_prefix("```") else {
+                running_text += line;
+                continue;
+            };
+
+            let indentation = &line[..line.len() - line.trim_start().len()];
+            let mut code = String::new();
+            for line in lines.by_ref().take_while(|line| line.trim() != "```") {
+                code += line.strip_prefix(indentation).unwrap_or(line);
+            }
+            blocks.push(CodeBlock { language: language.to_owned(), code });
+        }
+        (running_text, blocks)
+    }
+
+    pub fn code_blocks(&self) -> Vec<CodeBlock> {
+        self.split().1
+    }
+
+    /// Returns the code of the blocks that are in `language`, of which there must be at least one.
+    #[track_caller]
+    pub fn blocks(&self, language: &str) -> Vec<String> {
+        let mut blocks = self.code_blocks();
+        blocks.retain(|block| block.language == language);
+        assert!(!blocks.is_empty(), "{} has no {language} block", self.name);
+        blocks.into_iter().map(|block| block.code).collect()
+    }
+
+    /// Returns the code of the first block in `language`.
+    #[track_caller]
+    pub fn block(&self, language: &str) -> String {
+        self.blocks(language).remove(0)
+    }
+
+    /// Returns the code of the first block in `language` that contains `text`.
+    #[track_caller]
+    pub fn block_with(&self, language: &str, text: &str) -> String {
+        let found = self.blocks(language).into_iter().find(|code| code.contains(text));
+        found.unwrap_or_else(|| panic!("{} has no {language} block with `{text}`", self.name))
+    }
+
+    /// Returns the code spans, and the lines of the code blocks with continuation lines joined. Skips
+    /// the output in `console` blocks.
+    pub fn code_lines(&self) -> Vec<String> {
+        let (running_text, blocks) = self.replace("\\\n", " ").split();
+        let spans = running_text.split('`').skip(1).step_by(2);
+        let mut lines: Vec<String> = spans.map(|span| span.replace('\n', " ")).collect();
+        for block in blocks {
+            for line in block.code.lines() {
+                if block.language != "console" || line.contains("$ ") {
+                    lines.push(line.to_owned());
+                }
+            }
+        }
+        lines
+    }
+
+    /// Returns the targets of all relative links.
+    pub fn links(&self) -> Vec<String> {
+        let (running_text, _) = self.split();
+        let prose = running_text.split('`').step_by(2).collect::<Vec<_>>().join("`");
+        let targets = prose.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+        targets.filter(|target| !target.contains("://")).map(ToOwned::to_owned).collect()
+    }
+}
+
 /// Returns the first code block in `language` below a heading of `docs/recipes.md`.
 #[track_caller]
 pub fn recipe(heading: &str, language: &str) -> String {
-    recipe_in(&text("docs/recipes.md"), heading, language)
+    Markdown::read("docs/recipes.md").section(heading).block(language)
 }
 
-/// Like [`recipe`], for another version of that page.
-#[track_caller]
-pub fn recipe_in(page: &str, heading: &str, language: &str) -> String {
-    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
-    let section = rest.split("\n## ").next().unwrap_or_default();
-    let (_, block) = section.split_once(&format!("```{language}\n")).expect(language);
-    block.split("```").next().unwrap_or_default().to_owned()
-}
-
-/// Returns the code blocks of a page that are in `language`.
-#[track_caller]
-pub fn code_blocks(page: &str, language: &str) -> Vec<String> {
-    let page = text(page);
-    let opening = format!("{language}\n");
-    let blocks = page.split("```").filter_map(|block| block.strip_prefix(&opening));
-    blocks.map(ToOwned::to_owned).collect()
-}
-
-/// Like [`code_blocks`], but checks their number, so that a new one cannot go untested.
+/// Returns a page's code blocks in `language`, and checks their number, so that a new one cannot go
+/// untested.
 #[track_caller]
 pub fn all_blocks<const N: usize>(page: &str, language: &str) -> [String; N] {
-    code_blocks(page, language).try_into().expect("the number of code blocks has changed")
+    let blocks = Markdown::read(page).blocks(language);
+    blocks.try_into().expect("the number of code blocks has changed")
 }

@@ -3,7 +3,7 @@
 //! In production, Tailscale's coordination server chooses the host of a Service. The test server
 //! cannot, so the test chooses the host itself.
 
-use support::documents::text;
+use support::documents::Markdown;
 use support::harness::needs;
 use support::tailnet::Mode::Kernel;
 use support::tailnet::Tailnet;
@@ -11,10 +11,8 @@ use support::tailnet::cluster::Cluster;
 
 /// Returns the recipe's first code block in `language`.
 fn recipe(language: &str) -> String {
-    let page = text("docs/tailscale.md");
-    let (_, section) = page.split_once("\n## One address for the leader\n").unwrap();
-    let (_, block) = section.split_once(&format!("```{language}\n")).expect(language);
-    block.split("```").next().unwrap_or_default().replace("sudo ", "")
+    let section = Markdown::read("docs/tailscale.md").section("One address for the leader");
+    section.block(language).replace("sudo ", "")
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use super::{ALL, ALL_FIVE, three_voters};
 use support::cluster::{Cluster, Timing, on_loopback};
+use support::documents::{Markdown, all_blocks};
 use support::harness::needs_root;
 use support::journal::{Journal, TICKER};
 use support::{NAMES, WAIT_TIMEOUT, poll_until, wait_for};
@@ -178,13 +179,6 @@ fn failed_command_restarts_in_same_term() {
     journal.check();
 }
 
-/// Returns the code blocks of `docs/hooks.md` that are written in `language`.
-fn documented_code_blocks(language: &str) -> Vec<String> {
-    let fence = format!("```{language}\n");
-    let blocks = include_str!("../../../docs/hooks.md").split(&fence).skip(1);
-    blocks.map(|block| block.split("```").next().unwrap_or_default().to_owned()).collect()
-}
-
 #[test]
 fn hooks_guide_examples_work() {
     let (mut cluster, journal) = journaled_cluster();
@@ -196,7 +190,7 @@ fn hooks_guide_examples_work() {
     std::fs::set_permissions(&worker_path, mode).expect("set permissions");
     std::fs::copy(cluster.config.path(), dir.join("distributed_hosts.yaml"))
         .expect("copy the configuration");
-    let [example] = <[String; 1]>::try_from(documented_code_blocks("sh")).expect("one command");
+    let [example] = all_blocks("docs/hooks.md", "sh");
     for node in ALL {
         let mut args = example.split_whitespace();
         assert_eq!(args.next(), Some("ringrift-p2p"));
@@ -210,7 +204,7 @@ fn hooks_guide_examples_work() {
     assert_eq!(cluster.status(leader).0["work"]["state"], "running");
     journal.check();
     // The hook and health check examples form a valid configuration.
-    let examples = documented_code_blocks("yaml").concat();
+    let examples = Markdown::read("docs/hooks.md").blocks("yaml").concat();
     let file = cluster.config.read();
     let loaded = ringrift_p2p::internals::config::parse(&format!("{file}{examples}"))
         .expect("expected a valid configuration");

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use support::config::KEY;
-use support::documents::text;
+use support::documents::Markdown;
 use support::harness::needs;
 use support::net::Net;
 use support::node::Node;
@@ -38,16 +38,16 @@ impl Sample {
 }
 
 fn samples() -> Vec<Sample> {
-    let page = text("docs/http.md").replace("\\\n", "");
-    let blocks = page.split("```").filter_map(|block| block.strip_prefix("console\n$ "));
-    blocks
-        .filter(|block| block.starts_with("curl -i"))
-        .map(|block| {
-            let (command, response) =
-                block.split_once('\n').expect("the output should contain a response");
-            Sample { command: command.to_owned(), response: response.to_owned() }
-        })
-        .collect()
+    let mut samples = Vec::new();
+    for block in Markdown::read("docs/http.md").replace("\\\n", "").blocks("console") {
+        if let Some(block) = block.strip_prefix("$ ")
+            && block.starts_with("curl -i")
+        {
+            let (command, response) = block.split_once('\n').expect("a command and its response");
+            samples.push(Sample { command: command.to_owned(), response: response.to_owned() });
+        }
+    }
+    samples
 }
 
 /// Checks that every field of `sample` exists in `actual` with the same type. Null matches any

@@ -1,11 +1,10 @@
 //! Runs the commands in `docs/operations.md` that move leadership.
 
 use super::{ALL, three_voters};
+use support::documents::Markdown;
 use support::node::Node;
 use support::process::{Process, program};
 use support::{NAMES, wait_for};
-
-const PAGE: &str = include_str!("../../../docs/operations.md");
 
 /// Replaces the guide's voters `a` and `b` with those of the test.
 fn substitute_names(line: &str) -> String {
@@ -19,11 +18,10 @@ fn substitute_names(line: &str) -> String {
 
 /// Returns the section's commands, each with its documented output.
 fn documented_commands() -> Vec<(String, String)> {
-    let section = PAGE.split("## Move leadership").nth(1).expect("the section exists");
-    let section = section.split("\n## ").next().expect("find the end of the section");
+    let section = Markdown::read("docs/operations.md").section("Move leadership");
     let mut commands: Vec<(String, String)> = Vec::new();
-    for block in section.split("```console\n").skip(1) {
-        for line in block.split("```").next().expect("expected a closing fence").lines() {
+    for block in section.blocks("console") {
+        for line in block.lines() {
             match (line.strip_prefix("$ "), commands.last_mut()) {
                 (Some(command), _) => commands.push((substitute_names(command), String::new())),
                 (None, Some((_, output))) => *output += &format!("{}\n", substitute_names(line)),

@@ -5,6 +5,7 @@ use std::process::{Output, Stdio};
 
 use super::{ALL, five_voters};
 use support::cluster::Cluster;
+use support::documents::Markdown;
 use support::harness::{needs, skip_for_lack_of};
 use support::net::Net;
 use support::process::Process;
@@ -28,9 +29,8 @@ const CHECKS: [(&str, Check); 9] = [
 
 /// Returns the lines of the page's shell blocks.
 fn commands() -> Vec<String> {
-    let blocks = include_str!("../../../docs/programs.md").split("```sh\n").skip(1);
-    let blocks = blocks.filter_map(|rest| Some(rest.split_once("\n```")?.0));
-    blocks.flat_map(str::lines).map(ToOwned::to_owned).collect()
+    let script = Markdown::read("docs/programs.md").blocks("sh").concat();
+    script.lines().map(ToOwned::to_owned).collect()
 }
 
 #[test]

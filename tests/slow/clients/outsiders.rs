@@ -5,11 +5,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use support::cluster::{Cluster, Host, PORT, Timing};
+use support::documents::Markdown;
 use support::harness::needs;
 use support::net::Net;
 use support::network::Network;
 use support::process::{Process, program};
-use support::{NAMES, documents, wait_for};
+use support::{NAMES, wait_for};
 
 const READ_TOKEN: &str = "a-read-token-for-this-test";
 
@@ -94,10 +95,7 @@ fn prometheus_discovers_and_scrapes_with_the_read_token() {
     needs(&["prometheus", "curl"]);
     let (cluster, outsider, _network) = leader_and_outsider();
     let dir = cluster.dir.path();
-    let page = documents::text("docs/http.md");
-    let blocks = page.split("```yaml\n").filter_map(|rest| Some(rest.split_once("```")?.0));
-    let mut blocks = blocks.filter(|block| block.starts_with("scrape_configs:"));
-    let jobs = blocks.find(|block| block.contains("http_sd_configs")).unwrap();
+    let jobs = Markdown::read("docs/http.md").block_with("yaml", "http_sd_configs");
     let jobs = jobs.replace("203.0.113.15", "198.51.100.1");
     let jobs = jobs.replace("/etc/prometheus", &dir.display().to_string());
     fs::write(dir.join("prometheus.yml"), format!("global: {{scrape_interval: 1s}}\n{jobs}"))

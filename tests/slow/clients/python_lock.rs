@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use support::cluster::{Cluster, Timing, on_loopback};
-use support::documents::{file, text};
+use support::documents::{Markdown, file, text};
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::network::Network;
@@ -267,9 +267,7 @@ fn pip_installs_a_typed_package_that_runs_the_documented_example() {
     assert_eq!(installed, ["ringrift_client", metadata]);
     assert!(site_packages.join("ringrift_client/py.typed").exists());
 
-    let page = text("docs/programs.md");
-    let mut blocks = page.split("```python\n").filter_map(|rest| rest.split_once("```"));
-    let (example, _) = blocks.find(|(code, _)| code.contains("with Lock(")).unwrap();
+    let example = Markdown::read("docs/programs.md").block_with("python", "with Lock(");
     let script = format!("def do_some_work(token): raise SystemExit(token is None)\n{example}");
     cluster.wait_agreed(&[0]);
     assert_succeeds(python(cluster.net(0)).env("PYTHONPATH", &site_packages).args(["-c", &script]));

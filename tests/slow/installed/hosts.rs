@@ -2,8 +2,9 @@
 //! five systemd hosts: three voters, an observer that joins them, and Debian's Prometheus. Each
 //! voter also runs a shadow, as in `docs/migration.md`.
 
-use super::{documented_commands, read_repo_file};
+use super::documented_commands;
 use support::bridge::{SUBNET_PREFIX, bridged_hosts};
+use support::documents::Markdown;
 use support::poll_until;
 use support::systemd::{SCRIPT_TIMEOUT, System};
 
@@ -63,11 +64,8 @@ wait_until 'prometheus_api alerts | jq -r ".data.alerts[].labels.alertname" | gr
 
 /// Returns the YAML block of a page that contains `line`.
 fn yaml_block(page: &str, line: &str) -> String {
-    let text = read_repo_file(page);
-    let mut blocks = text.split("\n```yaml\n").skip(1).filter_map(|rest| rest.split_once("\n```"));
-    let matching = blocks.find(|(block, _)| block.lines().any(|candidate| candidate == line));
-    let (block, _) = matching.unwrap_or_else(|| panic!("{page} has no {line}"));
-    block.replace("10.0.0.", SUBNET_PREFIX)
+    let block = Markdown::read(page).block_with("yaml", line);
+    block.trim_end().replace("10.0.0.", SUBNET_PREFIX)
 }
 
 /// Returns commands that insert the documented snippet into `prometheus.yml`, with the observer as

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use super::{documented_commands, read_repo_file};
 use support::bridge::{SUBNET_PREFIX, bridged_hosts};
+use support::documents::Markdown;
 use support::http::Client;
 use support::net::Net;
 use support::systemd::{SCRIPT_TIMEOUT, System};
@@ -192,9 +193,7 @@ fn wait_single_leader(systems: &[Option<System>], hosts: &[Net], excluded: Optio
 
 /// Boots three hosts that keep the legacy program for its jobs.
 fn boot_with_legacy(hosts: &[Net]) -> Vec<Option<System>> {
-    let page = read_repo_file(PAGE);
-    let yaml = page.split_once("```yaml\n").and_then(|(_, rest)| rest.split_once("```")).unwrap().0;
-    let yaml = yaml.replace("\n   ", "\n").replace("10.0.0.", SUBNET_PREFIX);
+    let yaml = Markdown::read(PAGE).block("yaml").replace("10.0.0.", SUBNET_PREFIX);
     // Without failback, only a fault or a command moves leadership.
     let yaml = yaml + "election.failback: false";
     let boot = |(host, name): (&Net, &str)| {

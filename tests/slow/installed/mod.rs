@@ -17,6 +17,7 @@ mod unit;
 
 use std::path::{Path, PathBuf};
 
+use support::documents::Markdown;
 use support::process::run_checked;
 
 /// Returns the path of a file in the repository.
@@ -34,11 +35,8 @@ fn read_repo_file(name: &str) -> String {
 /// commands are expected to find nothing.
 #[track_caller]
 fn documented_commands(page: &str, heading: &str) -> String {
-    let page = read_repo_file(page);
-    let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
-    let section = section.split("\n## ").next().unwrap_or_default();
-    let blocks = section.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
-    let lines = blocks.flat_map(str::lines).map(|line| line.trim().replace("sudo ", ""));
+    let script = Markdown::read(page).section(heading).blocks("sh").concat();
+    let lines = script.lines().map(|line| line.trim().replace("sudo ", ""));
     let lines = lines.map(|line| match line.starts_with("grep ") || line.starts_with("pgrep ") {
         true => format!("if {line}; then false; fi\n"),
         false => line + "\n",

@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use super::{read_repo_file, repo_path, run_checked};
 use support::cluster::{Timing, on_loopback};
-use support::documents::has_anchor;
+use support::documents::{Markdown, has_anchor};
 use support::harness::tool;
 
 /// Metric names inherited from other programs, which violate promtool's naming rules.
@@ -168,10 +168,7 @@ fn dashboard_queries_are_valid() {
 #[test]
 fn example_rule_fires_for_overdue_and_missing_jobs() {
     let mut promtool = tool("promtool");
-    let page = read_repo_file("docs/monitoring.md");
-    let (_, section) = page.split_once("## Overdue jobs").unwrap();
-    let rules = section.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next());
-    let rules = rules.unwrap();
+    let rules = &Markdown::read("docs/monitoring.md").section("Overdue jobs").block("yaml");
     assert!(metrics_of(rules).is_subset(&known_metrics()));
     let series = r#"ringrift_p2p_job_last_success_timestamp_seconds{name="backup",user="root"}"#;
     let tests = format!(
@@ -196,10 +193,8 @@ tests:
 #[test]
 fn example_rule_fires_for_a_lock_without_a_holder() {
     let mut promtool = tool("promtool");
-    let page = read_repo_file("docs/monitoring.md");
-    let (_, section) = page.split_once("## Locks without a holder").unwrap();
-    let rules = section.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next());
-    let rules = rules.unwrap();
+    let rules =
+        &Markdown::read("docs/monitoring.md").section("Locks without a holder").block("yaml");
     assert!(metrics_of(rules).is_subset(&known_metrics()));
     let tests = r#"rule_files: [rules.yaml]
 tests:

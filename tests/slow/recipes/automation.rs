@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use support::bridge::{Bridge, SUBNET_PREFIX, bridged_hosts};
-use support::documents::{file, text};
+use support::documents::{Markdown, file};
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::systemd::machine::Machine;
@@ -31,11 +31,8 @@ const JOB: &str = "ringrift-p2p once backup --within 1h -- echo ran 2>/dev/null"
 /// Returns the code blocks in `language` below a heading of the guide.
 #[track_caller]
 fn blocks(heading: &str, language: &str) -> Vec<String> {
-    let page = text("docs/automation.md").replace("10.0.0.", SUBNET_PREFIX);
-    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
-    let section = rest.split("\n## ").next().unwrap();
-    let fence = format!("```{language}\n");
-    section.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
+    let page = Markdown::read("docs/automation.md").replace("10.0.0.", SUBNET_PREFIX);
+    page.section(heading).blocks(language)
 }
 
 #[track_caller]

@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::fs;
 
 use support::bridge::bridged_hosts;
-use support::documents::text;
+use support::documents::Markdown;
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::systemd::machine::Machine;
@@ -21,11 +21,8 @@ systemctl enable --now nginx
 
 /// Returns the code blocks below a heading, with the addresses of the test's subnet.
 fn blocks(heading: &str) -> Vec<String> {
-    let page = text("docs/services.md").replace("10.0.0.", "10.99.0.");
-    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
-    let section = rest.split("\n## ").next().unwrap_or_default();
-    let blocks = section.split("```").skip(1).step_by(2);
-    blocks.filter_map(|block| Some(block.split_once('\n')?.1.to_owned())).collect()
+    let page = Markdown::read("docs/services.md").replace("10.0.0.", "10.99.0.");
+    page.section(heading).code_blocks().into_iter().map(|block| block.code).collect()
 }
 
 /// Waits until `holder` alone has the address, serves the client, and has run the right script.

@@ -1,6 +1,6 @@
 //! Runs the recipes for services and containers verbatim, under systemd and with an admin token.
 
-use support::documents::recipe;
+use support::documents::{Markdown, recipe};
 use support::harness::needs;
 use support::systemd::machine::{BUILD_IMAGE, Machine, Pair};
 
@@ -211,16 +211,14 @@ fn redis_recipe_keeps_existing_data() {
         );
     }
     b.run("redis-cli set existing 1");
-    let page = include_str!("../../../docs/redis.md");
-    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    let install = blocks.next().expect("the docs should have a block that installs Redis");
-    let commands = install.replace("sudo apt install", ": ");
-    let configure = blocks
-        .find(|block| block.contains("redis.yaml"))
-        .expect("the docs should have a block that installs redis.yaml");
-    pair.machines.iter().for_each(|machine| drop(machine.run(&(commands.clone() + configure))));
+    let page = Markdown::read("docs/redis.md");
+    let install = page.block("sh").replace("sudo apt install", ": ");
+    let configure = page.block_with("sh", "redis.yaml");
+    for machine in &pair.machines {
+        machine.run(&format!("{install}{configure}"));
+    }
     // Configuring again must be harmless, as on a machine that has inherited the settings.
-    a.run(configure);
+    a.run(&configure);
     a.wait_until(
         "[ \"$(redis-cli get existing)\" = 1 ] && [ \"$(redis-cli -p 16379 set new 2)\" = OK ]",
     );

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use support::cluster::{Cluster, Timing};
+use support::documents::text;
 use support::harness::{needs, needs_root};
 use support::network::Network;
 use support::process::Process;
@@ -54,7 +55,7 @@ fn start(cluster: &Cluster, node: usize) -> (Process, PathBuf) {
 fn cron_job_runs_once_across_machines() {
     needs_root();
     needs(&["cron", "faketime"]);
-    let page = include_str!("../../../docs/jobs.md");
+    let page = text("docs/jobs.md");
     assert!(
         RECIPE.lines().last().is_some_and(|line| page.contains(line)),
         "the docs differ from the example"

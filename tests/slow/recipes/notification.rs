@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 
 use support::cluster::{Timing, on_loopback};
-use support::documents::text;
+use support::documents::Markdown;
 use support::harness::needs;
 use support::{NAMES, WAIT_TIMEOUT, wait_for};
 
@@ -30,9 +30,7 @@ fn only_the_new_leader_calls_the_webhook() {
     let mut cluster = on_loopback(5, Timing::STEADY);
     let webhook = cluster.net(0).within(|| TcpListener::bind("127.0.0.1:9000")).expect("bind");
     webhook.set_nonblocking(true).expect("make the listener non-blocking");
-    let page = text("docs/events.md");
-    let (_, block) = page.split_once("```yaml\n").expect("find the example");
-    let (hook, _) = block.split_once("```").expect("find the end of the example");
+    let hook = Markdown::read("docs/events.md").block("yaml");
     let (before, after) = hook.split_once("https://chat.example.com").expect("find the URL");
     cluster.config.append(&format!("{before}http://127.0.0.1:9000{after}"));
 

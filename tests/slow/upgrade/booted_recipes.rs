@@ -5,7 +5,7 @@ use std::fs;
 use tempfile::TempDir;
 
 use support::bridge::{Bridge, bridged_hosts};
-use support::documents::recipe_in;
+use support::documents::Markdown;
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
@@ -21,7 +21,7 @@ const EXISTING_UNIT: &str = "printf '[Service]\\nType=notify\\nUser=myapp\\nExec
 /// A machine that an earlier release has set up, and that release's recipes.
 struct OldMachine {
     machine: Machine,
-    page: String,
+    page: Markdown,
     _network: (Bridge, Vec<Net>),
     _binaries: TempDir,
 }
@@ -31,6 +31,7 @@ impl OldMachine {
         needs_root();
         needs(&["nsenter", "pgrep", "systemd-analyze", "unshare"]);
         let page = fs::read_to_string(released_binary(&format!("{release}-recipes.md"))).unwrap();
+        let page = Markdown::new(release, page);
         let (binaries, network) = (tempfile::tempdir().unwrap(), bridged_hosts(1));
         fs::copy(released_binary(release), binaries.path().join("old")).unwrap();
         fs::copy(current_binary(), binaries.path().join("new")).unwrap();
@@ -42,7 +43,7 @@ impl OldMachine {
 
     #[track_caller]
     fn recipe(&self, heading: &str, language: &str) -> String {
-        recipe_in(&self.page, heading, language)
+        self.page.section(heading).block(language)
     }
 
     fn upgrade(&self) {

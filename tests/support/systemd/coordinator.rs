@@ -1,16 +1,14 @@
 //! Installs a Python program as the coordinator of `docs/fleet.md`.
 
 use super::machine::Machine;
-use crate::documents::{code_blocks, text};
+use crate::documents::{Markdown, text};
 
 /// The arguments of `setup` that run it.
 pub const SETUP_ARGUMENTS: &str = "--user coordinator -- /home/coordinator/start";
 
 /// Creates the account and the start script as the guide does, and deploys version 1.
 pub fn install(machine: &Machine) {
-    let blocks = code_blocks("docs/fleet.md", "sh");
-    let commands = blocks.iter().find(|block| block.contains("useradd"));
-    machine.run(commands.expect("the guide should create an account"));
+    machine.run(&Markdown::read("docs/fleet.md").block_with("sh", "useradd"));
 
     machine.run(
         "cd /home/coordinator

@@ -1,7 +1,7 @@
 //! Follows `docs/fleet.md`.
 
 use super::site::{Host, Role, Site};
-use support::documents::{all_blocks, recipe_in, text};
+use support::documents::{Markdown, all_blocks};
 use support::systemd::coordinator;
 
 pub const PAGE: &str = "docs/fleet.md";
@@ -88,7 +88,7 @@ pub fn follow() -> Site {
 
 /// Installs `rules` and their unit, and checks what a mistake in them does.
 pub fn install_firewall(host: &Host, rules: &str) {
-    let commands = recipe_in(&text(PAGE), "1. Set up the firewall", "sh");
+    let commands = Markdown::read(PAGE).block_with("sh", "ringrift-firewall");
     host.run("nft add table inet other");
     host.write(FIREWALL, &rules.replace("accept", "acept"));
     host.assert_fails(&commands, "ringrift-firewall.service failed");

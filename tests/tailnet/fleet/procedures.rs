@@ -5,13 +5,13 @@ use serde_json::Value;
 use super::guide::{CONFIG, FIREWALL, PAGE, install_firewall, maintenance_commands};
 use super::instruments::{Instruments, WINDOW};
 use super::site::{Role, Site};
-use support::documents::{code_blocks, recipe_in, text};
+use support::documents::Markdown;
 use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version, save_count};
 use support::wait_for;
 
 /// Returns the first shell block in a section of the manual.
 fn commands(page: &str, heading: &str) -> String {
-    recipe_in(&text(page), heading, "sh")
+    Markdown::read(page).section(heading).block("sh")
 }
 
 fn term(site: &Site) -> u64 {
@@ -98,7 +98,7 @@ pub fn measure_round_trips(site: &mut Site, instruments: &mut Instruments) {
 
 pub fn type_runbook(site: &mut Site, _: &mut Instruments) {
     let first_term = term(site);
-    for block in code_blocks("docs/runbook.md", "bash") {
+    for block in Markdown::read("docs/runbook.md").blocks("bash") {
         let output = site.wait_leader().run(&format!("set -o pipefail\n{block}"));
         assert!(!output.contains("leader: no"), "{block}\n{output}");
     }
