@@ -12,6 +12,7 @@ mod scale;
 mod testbed;
 
 use super::spread::SUMMARY_COLUMNS;
+use crate::peers::ETCDCTL;
 use crate::selection::is_selected;
 use support::etcd::Etcd;
 use support::harness::needs;
@@ -25,7 +26,9 @@ pub fn run() {
         println!("not run: locks need root, for network namespaces");
         return;
     }
-    if !Etcd::is_installed() {
+    if Etcd::is_installed() {
+        ETCDCTL.require();
+    } else {
         println!("without etcd, which is not installed: apt install etcd-server etcd-client");
     }
     let runs = setting("BENCH_RUNS", 20);

@@ -1,5 +1,6 @@
 //! The third-party programs that the benchmarks compare with, and how to install them.
 
+use support::harness::skip_for_lack_of;
 use support::net::Net;
 
 /// A program that must be in `PATH` to take part in a benchmark.
@@ -37,6 +38,13 @@ pub const SERF: Peer =
     Peer { program: "serf", version_argument: "version", installation: "apt install serf" };
 
 impl Peer {
+    /// Skips the rest of the benchmark unless the program is installed.
+    pub fn require(&self) {
+        if version_of(self.program, self.version_argument).is_none() {
+            skip_for_lack_of(&format!("{}: {}", self.program, self.installation));
+        }
+    }
+
     /// Returns the program's version. If it is missing, prints how to install it and returns
     /// `None`.
     pub fn find(&self) -> Option<String> {

@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use std::time::Instant;
 use std::{fs, thread};
 
+use crate::peers::ETCD;
 use crate::selection::is_selected;
 use support::node::Node;
 use support::process::Process;
@@ -226,7 +227,7 @@ pub fn run() {
 }
 
 fn run_failover() {
-    support::harness::needs(&["etcd"]);
+    ETCD.require();
     let runs = setting("BENCH_RUNS", 8);
     let changes = format!("leader changes in {OUTAGES} short outages");
     let mut report = Report::new("tailscale", &["cluster", "fresh, s", "disturbed, s", &changes]);

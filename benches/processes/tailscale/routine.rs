@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Instant;
 
 use super::{Contender, OBSERVATION_TIME, Trial};
+use crate::peers::SERF;
 use support::documents;
 use support::harness::needs;
 use support::process::Process;
@@ -110,7 +111,8 @@ fn detection_times(machines: &[Machine], agents: &[Process]) -> (f64, f64) {
 }
 
 pub fn run() {
-    needs(&["prometheus", "serf"]);
+    needs(&["prometheus"]);
+    SERF.require();
     let mut report =
         Report::new("tailscale-routine", &["in 20 routine events", "ringrift-p2p", "Serf"]);
     let contender = Contender::Ringrift { settings: SETTINGS, has_exec: false };

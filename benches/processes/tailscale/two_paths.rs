@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use super::routine::{EVENTS, Event, MACHINES, fired_alerts, node_deaths, start_prometheus};
 use super::{Contender, OBSERVATION_TIME, SETTLE_TIME, Trial};
+use crate::peers::ETCD;
 use crate::selection::is_selected;
 use support::delay::PacketDelay;
 use support::harness::needs;
@@ -204,7 +205,8 @@ pub fn run() {
 
 /// Runs the three contenders at the same time.
 fn compare(name: &'static str, is_far: bool) {
-    needs(&["etcd", "iptables", "prometheus"]);
+    needs(&["iptables", "prometheus"]);
+    ETCD.require();
     let mut report = Report::new(name, &["cluster", "what", "result"]);
     thread::scope(|scope| {
         for (cluster, thread) in [
