@@ -141,7 +141,7 @@ impl Journal {
                     assert_eq!(
                         latest_term,
                         Some(line.term),
-                        "line {index}: {line:?} belongs to a stale term"
+                        "work has overlapped: line {index}: {line:?} belongs to a stale term"
                     );
                     if (phase, kind) == ("begin", "lose") {
                         assert!(

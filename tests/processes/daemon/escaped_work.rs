@@ -1,6 +1,7 @@
 //! Leader work that escapes its process group, session or environment must still end with the
 //! leadership.
 
+use core::time::Duration;
 use ringrift_p2p::internals::work::descendants;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -149,12 +150,24 @@ fn killed_when_node_and_supervisor_freeze() {
     let (mut cluster, journal) = start_escaping_cluster(Timing::STEADY);
     let (leader, term) = wait_escaped(&cluster, &journal, 0);
     signal_by_name(&mut cluster, leader, Signal::STOP);
-    wait_for("another leader", || {
-        let lines = journal.lines();
-        lines.last().filter(|line| line.term > term).map(|_| ())
+    wait_for("the next leader's work", || {
+        let new_term_lines = journal.lines().iter().filter(|line| line.term > term).count();
+        (new_term_lines > 20).then_some(())
     });
+    journal.check();
+
+    // On a busy machine, the node may be so slow to wake up that its supervisor kills it. A service
+    // manager would then restart it.
     signal_by_name(&mut cluster, leader, Signal::CONT);
-    cluster.wait_agreed(&ALL);
+    wait_for("the frozen node to rejoin", || {
+        if let Some(status) = cluster.process(leader).wait_timeout(Duration::ZERO) {
+            let log = cluster.process(leader).log();
+            assert!(log.contains("did not stop its leader work in time"), "{status}: {log}");
+            cluster.wait_exit(leader);
+            start(&mut cluster, &journal, leader);
+        }
+        cluster.agreed(&ALL)
+    });
     journal.check();
 }
 
