@@ -46,6 +46,8 @@ pub struct Env {
     pub has_voters_variable: bool,
     /// Whether `RINGRIFT_PLANNED_SHUTDOWN` is 1.
     pub planned_shutdown: bool,
+    /// Whether `RINGRIFT_RUN_IN_HOME` is 1.
+    pub runs_in_home: bool,
     /// Whether the user is root.
     pub is_root: bool,
     /// `HOME`.
@@ -83,6 +85,7 @@ impl Env {
             has_voters_variable: variable("RINGRIFT_P2P_VOTERS").is_some(),
             planned_shutdown: variable("RINGRIFT_PLANNED_SHUTDOWN")
                 .is_some_and(|value| value == "1"),
+            runs_in_home: variable("RINGRIFT_RUN_IN_HOME").is_some_and(|value| value == "1"),
             is_root: rustix::process::geteuid().is_root(),
             home: absolute_path_value(variable("HOME")),
             state_home: absolute_path_value(variable("XDG_STATE_HOME")),

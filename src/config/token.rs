@@ -99,7 +99,12 @@ pub fn is_empty(env: &Env) -> bool {
 fn find_even_if_blank(env: &Env) -> Result<Option<Token>, TokenError> {
     // `ProtectHome=` hides all of /home from the service, whether or not its user has a directory
     // there. An unreadable token in a visible home directory is still an error.
-    let home = env.home.clone().filter(|home| home.exists());
+    let mut home = env.home.clone().filter(|home| home.exists());
+    // A home directory that is not mounted yet may be a closed mount point.
+    if env.runs_in_home {
+        home.take_if(|home| !home.join(".").exists());
+    }
+
     let sources = Sources { value: env.token.clone(), file: env.token_file.clone(), home };
     Ok(sources.find()?.map(Token))
 }

@@ -103,6 +103,7 @@ impl Service {
             labels: own.labels,
             node: node.map(str::to_owned),
             home: own.home,
+            runs_in_home: own.runs_in_home,
             state_home: Some("/var/lib".into()),
             ..shell_env.clone()
         }
@@ -183,25 +184,25 @@ impl Service {
         if let Some(key_file) = &config.gossip.key_file {
             errors.extend(self.hidden_path(key_file));
         }
-        if let Some(dir) = &config.data_dir
-            && !Self::can_write(dir)
-        {
-            errors.push(format!(
-                "the service cannot write to {0}: add `ReadWritePaths={0}` with `systemctl edit \
-                 ringrift-p2p`",
-                dir.display()
-            ));
+        if let Some(dir) = &config.data_dir {
+            errors.extend(self.sandbox.why_read_only(dir));
         }
         errors
     }
 
-    fn can_write(dir: &Path) -> bool {
-        let writable_paths = property("ReadWritePaths");
-        dir.starts_with(STATE_DIRECTORY)
-            || property("ProtectSystem") != "strict"
-            || writable_paths
-                .split_whitespace()
-                .any(|path| dir.starts_with(path.trim_start_matches(['-', '+'])))
+    /// Returns the setting with which the service keeps its files where `setup` does not look.
+    pub(super) fn location_override(&self) -> Option<&'static str> {
+        let usual_paths = [
+            ("--data-dir", STATE_DIRECTORY),
+            ("--config", SEARCH_PATHS[1]),
+            ("RINGRIFT_CONFIG", SEARCH_PATHS[1]),
+        ];
+        for (setting, usual_path) in usual_paths {
+            if self.value_of(setting).is_some_and(|path| !Path::new(path).starts_with(usual_path)) {
+                return Some(setting);
+            }
+        }
+        None
     }
 }
 

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use super::account::{find_group, find_user, groups_of};
-use crate::config::SERVICE_USER;
 use crate::config::programs::locate;
+use crate::config::{SERVICE_USER, STATE_DIRECTORY};
 
 /// The settings that hide directories from a service.
 const HIDING_SETTINGS: [(&str, [&str; 2]); 2] =
@@ -39,6 +39,8 @@ pub(super) struct Sandbox {
     ignores_permissions: bool,
     /// Each hidden directory, with the setting that hides it.
     hidden: Vec<(&'static str, &'static str)>,
+    /// The writable directories, or `None` if the file system is not read-only.
+    writable: Option<Vec<PathBuf>>,
     /// Whether the service has mounts of its own, so that its paths cannot be checked from outside.
     pub(super) has_own_mounts: bool,
 }
@@ -73,11 +75,17 @@ impl Sandbox {
             }
         }
 
+        let mut writable = vec![PathBuf::from(STATE_DIRECTORY)];
+        for path in setting("ReadWritePaths").split_whitespace() {
+            writable.push(path.trim_start_matches(['-', '+']).into());
+        }
+
         Self {
             user,
             groups: groups.iter().map(|group| Gid::from_raw(group.as_raw())).collect(),
             ignores_permissions: capabilities.to_lowercase().contains("cap_dac_"),
             hidden,
+            writable: (setting("ProtectSystem") == "strict").then_some(writable),
             has_own_mounts: MOUNT_SETTINGS.iter().any(|key| !setting(key).is_empty()),
         }
     }
@@ -137,6 +145,18 @@ impl Sandbox {
             }
         }
         None
+    }
+
+    /// Explains how to make `directory` writable, if the sandbox protects it.
+    pub(super) fn why_read_only(&self, directory: &Path) -> Option<String> {
+        if self.writable.as_ref()?.iter().any(|path| directory.starts_with(path)) {
+            return None;
+        }
+        Some(format!(
+            "the service cannot write to {0}: add `ReadWritePaths={0}` with `systemctl edit \
+             ringrift-p2p`",
+            directory.display()
+        ))
     }
 
     /// Explains why the service lacks this access to `path`, if it does.

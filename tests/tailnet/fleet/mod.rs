@@ -64,7 +64,7 @@ const STEPS: [Step; 15] = [
     Step {
         name: "maintenance",
         run: procedures::stop_for_maintenance,
-        alerts: &[ELECTION, VOTER_DOWN, REJOINING, WORK_DOWN, &["VoterCannotTakeOver"]],
+        alerts: &[ELECTION, VOTER_DOWN, REJOINING, WORK_DOWN],
     },
     Step {
         name: "a broken deployment",

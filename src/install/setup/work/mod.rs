@@ -109,6 +109,7 @@ impl Work {
             let is_installed = layout.config.exists() && property("LoadState") == "loaded";
             let current = is_installed.then(|| Sandbox::new(property));
             user_change::check_token(user, &sandbox, current.as_ref())?;
+            warnings.extend(user_change::home_token_warning(&sandbox));
         }
 
         let user = is_our_choice.then(|| user.to_owned());
@@ -143,6 +144,7 @@ impl Work {
         if let Some(user) = &self.user {
             let owned = ownership::owned_paths(layout, config, name);
             if self.is_new_user {
+                user_change::check_locations(config, name)?;
                 user_change::check_config(user, &self.sandbox, config, &owned)?;
             }
             steps.extend(ownership::steps(&owned, user)?);

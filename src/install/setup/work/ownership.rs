@@ -40,10 +40,12 @@ pub(super) fn owned_paths(layout: &Layout, config: &Config, name: Option<NodeId>
     paths
 }
 
-/// Returns whether `parent` has the same owner as `data_dir`, and contains nothing else.
+/// Returns whether `parent` is closed to other users, has the same owner as `data_dir`, and contains
+/// nothing else. Any other directory is the administrator's.
 fn is_dedicated_to(parent: &Path, data_dir: &Path) -> bool {
+    let is_private = fs::symlink_metadata(parent).is_ok_and(|parent| parent.mode() & 0o001 == 0);
     let has_one_entry = fs::read_dir(parent).is_ok_and(|entries| entries.count() == 1);
-    has_one_entry && !parent.is_symlink() && owner(parent) == owner(data_dir)
+    is_private && has_one_entry && owner(parent) == owner(data_dir)
 }
 
 fn owner(path: &Path) -> Option<u32> {
@@ -59,7 +61,8 @@ pub(super) fn steps(paths: &[PathBuf], user: &str) -> Result<Vec<Step>, Failure>
     let mut planned: Vec<&Path> = Vec::new();
     let mut steps = Vec::new();
     for path in paths {
-        if owner(path) == uid {
+        let previous_owner = fs::metadata(path)?.uid();
+        if Some(previous_owner) == uid {
             continue;
         }
         if let Some(link) = untrusted_link(path) {
@@ -77,7 +80,9 @@ pub(super) fn steps(paths: &[PathBuf], user: &str) -> Result<Vec<Step>, Failure>
         let text = format!("change the owner of {} to {user}", path.display());
         let real_path = fs::canonicalize(path)?;
         let user = user.to_owned();
-        steps.push(Step::new(text, move |_| hand_over(&real_path, &find_user(&user)?)));
+        steps.push(Step::new(text, move |_| {
+            hand_over(&real_path, previous_owner, &find_user(&user)?)
+        }));
     }
     Ok(steps)
 }
@@ -90,19 +95,19 @@ pub(super) fn untrusted_link(path: &Path) -> Option<&Path> {
     })
 }
 
-/// Gives `path` to `user`, along with everything below it that has the same owner.
-fn hand_over(path: &Path, user: &User) -> io::Result<()> {
+/// Gives `user` the files of `previous_owner` at and below `path`.
+fn hand_over(path: &Path, previous_owner: u32, user: &User) -> io::Result<()> {
     let mut file = open(CWD, "/")?;
     for component in path.iter().skip(1) {
         file = open(&file, component)?;
     }
-    hand_over_tree(&file, fstat(&file)?.st_uid, user)
+    hand_over_tree(&file, previous_owner, user)
 }
 
 fn hand_over_tree(file: &OwnedFd, previous_owner: u32, user: &User) -> io::Result<()> {
     // Anyone else's file may be a hard link.
     let status = fstat(file)?;
-    if status.st_uid != previous_owner {
+    if ![previous_owner, user.uid.as_raw()].contains(&status.st_uid) {
         return Ok(());
     }
 

@@ -8,7 +8,8 @@ use crate::install::setup::service::property;
 use crate::system::unit_file;
 
 /// The settings whose assignments add to the earlier ones.
-const LISTS: [&str; 5] = [
+const LISTS: [&str; 6] = [
+    "ReadWritePaths",
     "Environment",
     "SystemCallFilter",
     "SupplementaryGroups",

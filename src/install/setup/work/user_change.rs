@@ -1,5 +1,6 @@
 //! Finds what would stop working if the node ran as another user.
 
+use ringrift_wire::NodeId;
 use rustix::fs::Access;
 use std::path::{Path, PathBuf};
 
@@ -7,7 +8,7 @@ use super::refuse;
 use crate::config::token::{self, Token, TokenError};
 use crate::config::{Config, SERVICE_USER};
 use crate::exit::Failure;
-use crate::install::restart;
+use crate::install::restart::{self, Service};
 use crate::install::sandbox::Sandbox;
 use crate::install::setup::environment_file;
 
@@ -34,12 +35,27 @@ pub(super) fn check_token(
     {
         return Err(refuse(&format!(
             "the node's admin token would change, because it depends on \
-             ~/.ringrift/cluster_auth_token of the node's user. Set {} in {}, or remove that file",
+             ~/.ringrift/cluster_auth_token of the node's user. Set {} in {} to the token that you want",
             token::VARIABLE,
             environment_file::PATH
         )));
     }
     Ok(())
+}
+
+/// Returns a warning if the node would take its admin token from the user's home directory.
+pub(super) fn home_token_warning(sandbox: &Sandbox) -> Option<String> {
+    let env = restart::own_env(&restart::variables()?, sandbox);
+    if env.token.is_some() || env.token_file.is_some() || find_token(sandbox).ok()?.is_none() {
+        return None;
+    }
+    Some(format!(
+        "the node takes its admin token from {}/.ringrift, and has none if it starts before that \
+         directory is mounted. To avoid that, set {} in {}",
+        env.home?.display(),
+        token::VARIABLE,
+        environment_file::PATH
+    ))
 }
 
 fn find_token(sandbox: &Sandbox) -> Result<Option<Token>, TokenError> {
@@ -62,6 +78,22 @@ pub(super) fn virtual_ip_error(user: &str, config: &Config) -> Option<String> {
     ))
 }
 
+/// Fails unless `setup` knows where the node `name` keeps its key and its data.
+pub(super) fn check_locations(config: &Config, name: Option<NodeId>) -> Result<(), Failure> {
+    if let Some(setting) = Service::find().and_then(|service| service.location_override()) {
+        return Err(refuse(&format!(
+            "`setup` cannot hand the node's files to another user, because the service starts with \
+             {setting}: omit --user"
+        )));
+    }
+    if config.data_dir.is_some() && name.is_none() {
+        return Err(refuse(
+            "`setup` needs this node's name to find its data: first run it with only `--node NAME`",
+        ));
+    }
+    Ok(())
+}
+
 /// Fails if the node could not use `config` in `sandbox`, even once `user` has the `owned` paths.
 pub(super) fn check_config(
     user: &str,
@@ -71,6 +103,13 @@ pub(super) fn check_config(
 ) -> Result<(), Failure> {
     if let Some(error) = virtual_ip_error(user, config) {
         return Err(refuse(&error));
+    }
+
+    if let Some(directory) = &config.data_dir
+        && let Some(reason) =
+            sandbox.why_hidden(directory).or_else(|| sandbox.why_read_only(directory))
+    {
+        return Err(refuse(&format!("the node would not start as {user}: {reason}")));
     }
 
     let mut required: Vec<(&Path, Access)> = Vec::new();

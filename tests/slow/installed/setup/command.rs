@@ -89,7 +89,6 @@ fn command_survives_a_rollback_and_an_upgrade() {
 fn files_follow_the_user_but_links_do_not() {
     on_machines(|[a]| {
         a.run(&format!("{SETUP} --new-cluster"));
-        write_override(&a, "ReadWritePaths=/srv/data");
         a.run(&format!(
             "systemctl stop ringrift-p2p
              cp -a /var/lib/ringrift-p2p /srv/data; echo 'data_dir: /srv/data' >>{CONFIG}
@@ -102,7 +101,12 @@ fn files_follow_the_user_but_links_do_not() {
             ("--user root", "root"),
             ("--no-command", "ringrift-p2p"),
         ] {
-            a.run(&format!("{SETUP} {arguments}"));
+            let setup = format!("{SETUP} {arguments}");
+            if user == "ringrift-p2p" {
+                a.assert_fails(&setup, "ReadWritePaths=/srv/data");
+                write_override(&a, "ReadWritePaths=/srv/data");
+            }
+            a.run(&setup);
             assert_node_belongs_to(&a, user);
             let owners = a.run("stat -c %U /srv/data/a/votes /srv/other");
             assert_eq!(owners, format!("{user}\nringrift-p2p"));
@@ -133,7 +137,8 @@ fn program_gets_its_arguments_and_its_users_access() {
         let output =
             a.run(&format!("{SETUP} --new-cluster --user coordinator -- probe {ARGUMENTS}"));
         assert!(output.contains("a is the leader"), "{output}");
-        a.run("mv /home/late /home/coordinator");
+        a.run("mkdir -m 700 /home/coordinator; systemctl restart ringrift-p2p");
+        a.run("mv -T /home/late /home/coordinator");
 
         a.wait_until(&format!("printf '[%s]' /home/coordinator '' {ARGUMENTS} | cmp /tmp/seen"));
         assert!(a.run(SETUP).starts_with("Already up to date."));
@@ -172,6 +177,8 @@ fn refusals_change_nothing() {
         assert_refused(SETUP_ARGUMENTS, "symbolic link");
         a.run(&format!("echo 'address: 10.77.0.100' >>{CONFIG}"));
         assert_refused(SETUP_ARGUMENTS, "virtual IP");
+        a.run("echo RINGRIFT_OPTIONS=--data-dir /srv/a >>/etc/default/ringrift-p2p");
+        assert_refused(SETUP_ARGUMENTS, "--data-dir");
 
         a.run("cd /home/coordinator; mkdir .ringrift; echo secret >.ringrift/cluster_auth_token");
         assert_refused(SETUP_ARGUMENTS, "admin token would change");
