@@ -21,11 +21,12 @@ use crate::world::World;
 pub(super) const HOOK_DEADLINE: Nanos = 30 * SECOND;
 pub(super) const CHECK_INTERVAL: Nanos = 5 * SECOND;
 
-/// docs/hooks.md: the restart delays, the shortest run that is a recovery, and how long a failure as
-/// leader counts.
+/// docs/hooks.md: the restart delays, the shortest run that is a recovery, the first hold-down after a
+/// crash loop, and how long a failure as leader counts.
 const MIN_RESTART_DELAY: Nanos = 250 * MS;
 const MAX_RESTART_DELAY: Nanos = 30 * SECOND;
 const MIN_RECOVERY_TIME: Nanos = 30 * SECOND;
+const MIN_HOLD_DOWN: Nanos = 30 * SECOND;
 const PENALTY: Nanos = 600 * SECOND;
 
 #[derive(Clone, Copy, Debug)]
@@ -50,8 +51,6 @@ pub(super) struct Environment {
 #[derive(Default)]
 pub(super) struct Machine {
     pub(super) environment: Environment,
-    /// Until when a failure as leader may count against this machine.
-    pub(super) penalized_until: Nanos,
     runs: Runs,
     node: Option<Node>,
 }
@@ -65,6 +64,11 @@ struct Node {
     streak: Streak,
     next_check_at: Nanos,
     term: Option<Term>,
+    /// How many of the host's lost leaderships have been reported to `health`.
+    losses: u64,
+    /// The longest hold-down that the terms which have failed so far can have earned.
+    hold_down: Nanos,
+    barred_until: Nanos,
 }
 
 /// The work of one term.
@@ -77,6 +81,10 @@ struct Term {
     restart_delay: Nanos,
     /// The consecutive failures since the program last recovered.
     failures: usize,
+    /// When the check last passed, or else the start of the term.
+    passed_at: Nanos,
+    /// Whether the check may have failed for long enough to count.
+    has_failed_check: bool,
 }
 
 pub(super) struct Coordinator {
@@ -101,7 +109,7 @@ impl Coordinator {
             start_period,
         };
 
-        let lacking_rate = if chance(rng, 350) { 400 } else { 0 };
+        let lacking_rate = [0, 0, 250, 400][rng.below(4) as usize];
         let mut machines = Vec::new();
         for _ in &world.hosts {
             let mut machine = Machine::default();
@@ -129,6 +137,26 @@ impl Coordinator {
 
     pub(super) fn lacks_work(&self, host: usize) -> bool {
         self.machines[host].environment.lacks_work
+    }
+
+    /// Returns the failed runs on all machines that began after `since`, oldest first.
+    pub(super) fn failed_runs(&self, since: Nanos) -> Vec<Run> {
+        let mut runs = Vec::new();
+        for machine in &self.machines {
+            runs.extend(machine.runs.streak(since));
+        }
+        runs.sort_by_key(|run: &Run| run.ended_at);
+        runs
+    }
+
+    /// Returns how long a run on `leader` must last to end any report of earlier failures.
+    pub(super) fn recovery_time(&self, leader: usize) -> Nanos {
+        let mut time = self.machines[leader].recovery_time();
+        // A handover can overtake the summary that describes the last run.
+        for run in self.failed_runs(0).iter().rev().take(2) {
+            time = time.max(run.recovery_time(MIN_RECOVERY_TIME));
+        }
+        time
     }
 
     /// Restarts each node that lacks the work with it, as the warning advises.
@@ -172,7 +200,12 @@ impl Machine {
         self.term().is_some_and(|term| term.failures >= 3)
     }
 
-    pub(super) fn recovery_time(&self) -> Nanos {
+    /// Returns until when a failure as leader may keep this machine from relieving another one.
+    pub(super) fn barred_until(&self) -> Nanos {
+        self.node.as_ref().map_or(0, |node| node.barred_until)
+    }
+
+    fn recovery_time(&self) -> Nanos {
         self.runs.recovery_time(MIN_RECOVERY_TIME)
     }
 
@@ -181,22 +214,28 @@ impl Machine {
             self.node = None;
             return;
         };
-        if self.environment.lacks_work {
-            return;
-        }
         self.node.take_if(|node| node.epoch != process.epoch);
-        let node = self.node.get_or_insert_with(|| Node::new(process.epoch, info));
+        let has_work = !self.environment.lacks_work;
+        let node = self
+            .node
+            .get_or_insert_with(|| Node::new(process.epoch, world.losses[host], has_work, info));
+        if !has_work {
+            return node.report(world, host, info);
+        }
 
-        node.follow_leadership(world, host, self.environment, info);
+        node.follow_leadership(world, host, self.environment);
         node.run_hook(world, host, spec);
         self.run_program(world, host);
-        if self.term().is_some() && self.environment != Environment::default() {
-            self.penalized_until = world.now + PENALTY + HOOK_DEADLINE;
-        }
 
         let responds = self.responds(world.now, spec);
         if let Some(node) = &mut self.node {
             node.run_check(world, host, responds, info);
+            if spec.has_check
+                && let Some(term) = &mut node.term
+            {
+                term.has_failed_check |= self.environment.server == Server::Hangs
+                    || world.now >= term.passed_at + spec.start_period;
+            }
             node.report(world, host, info);
         }
     }
@@ -206,7 +245,7 @@ impl Machine {
         let recovery_time = self.recovery_time();
         let Some(Node { term: Some(term), status, .. }) = &mut self.node else { return };
         let Some(started_at) = term.run_starts_at else { return };
-        let run_time = now.saturating_sub(started_at);
+        let Some(run_time) = now.checked_sub(started_at) else { return };
         if term.failures >= 3 && run_time >= recovery_time {
             term.failures = 0;
         }
@@ -227,44 +266,37 @@ impl Machine {
 }
 
 impl Node {
-    fn new(epoch: u64, info: &NodeInfo) -> Self {
+    fn new(epoch: u64, losses: u64, has_work: bool, info: &NodeInfo) -> Self {
         let results = Arc::<CheckResults>::default();
         let check = info.config.health.as_ref().map(|check| (check, Arc::clone(&results)));
-        let command = Some("coordinator".to_owned());
+        let command = has_work.then(|| "coordinator".to_owned());
         Self {
             epoch,
-            status: WorkStatus { configured: true, command, ..WorkStatus::default() },
-            health: HealthTracker::new(check, true, None),
+            status: WorkStatus { configured: has_work, command, ..WorkStatus::default() },
+            health: HealthTracker::new(check, has_work, None),
             results,
             streak: Streak::default(),
             next_check_at: 0,
             term: None,
+            losses,
+            hold_down: 0,
+            barred_until: 0,
         }
     }
 
     /// Begins and ends the work of a term when the world does.
-    fn follow_leadership(
-        &mut self,
-        world: &World,
-        host: usize,
-        environment: Environment,
-        info: &NodeInfo,
-    ) {
+    fn follow_leadership(&mut self, world: &World, host: usize, environment: Environment) {
         let work = world.leader_work[host];
         let previous = core::mem::replace(&mut self.status.term, work.map(|work| work.term));
         self.status.is_stopping = work.is_some_and(|work| work.is_stopping());
         if previous != self.status.term || self.status.is_stopping {
-            self.term = None;
+            self.end_term(world.now);
             self.status.is_ready = false;
         }
         if previous == self.status.term {
             return;
         }
 
-        if let (Some(term), Some(cause)) = (previous, world.last_loss) {
-            let event = Event::LeadershipLost { term, cause };
-            self.health.on_event(local_time(world, host), &event, info.unhealthy.load().as_deref());
-        }
         if work.is_some() && !self.status.is_stopping {
             self.status.exits.begin_term();
             self.term = Some(Term {
@@ -273,7 +305,22 @@ impl Node {
                 run_starts_at: None,
                 restart_delay: 0,
                 failures: 0,
+                passed_at: world.now,
+                has_failed_check: false,
             });
+        }
+    }
+
+    /// Ends the work, and computes the bar that the manual allows for the way in which it has ended.
+    fn end_term(&mut self, now: Nanos) {
+        let Some(term) = self.term.take() else { return };
+        if term.failures >= 3 || term.has_failed_check {
+            self.hold_down = (2 * self.hold_down).clamp(MIN_HOLD_DOWN, PENALTY);
+        }
+        if term.failures >= 3 {
+            self.barred_until = now + self.hold_down;
+        } else if term.has_failed_check || term.hook_hangs {
+            self.barred_until = now + PENALTY;
         }
     }
 
@@ -285,7 +332,7 @@ impl Node {
         }
 
         if term.hook_hangs {
-            self.term = None;
+            self.end_term(world.now);
             world.feed(host, Input::Fact(Fact::GiveUp { cause: LossCause::WorkFailed }));
         } else {
             term.run_starts_at = Some(world.now);
@@ -298,6 +345,9 @@ impl Node {
         let Some(check) = &info.config.health else { return };
         if world.now >= self.next_check_at {
             self.next_check_at = world.now + CHECK_INTERVAL;
+            if passes && let Some(term) = &mut self.term {
+                term.passed_at = world.now;
+            }
             let result = if passes { Ok(()) } else { Err("timed out".to_owned()) };
             self.results.record(&mut self.streak, check.into(), local_time(world, host), result);
         }
@@ -305,6 +355,13 @@ impl Node {
 
     /// Publishes the state of the work and the voter's health, as the engine does.
     fn report(&mut self, world: &mut World, host: usize, info: &NodeInfo) {
+        if core::mem::replace(&mut self.losses, world.losses[host]) != self.losses
+            && let Some(cause) = world.last_loss
+        {
+            let event = Event::LeadershipLost { term: 0, cause };
+            self.health.on_event(local_time(world, host), &event, info.unhealthy.load().as_deref());
+        }
+
         let is_leader = world.leader() == Some(host);
         let problem = self.health.problem(local_time(world, host), is_leader, &self.status);
         self.status.check = self.health.work_check();

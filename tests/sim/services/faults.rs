@@ -6,6 +6,7 @@ use ringrift_proto::node::{Command, Fact, Input};
 use ringrift_proto::rng::Rng;
 use ringrift_wire::LockOp;
 
+use super::FAULT_SPAN;
 use super::coordinator::Spec;
 use super::provider::Mode;
 use super::service::{Kind, Server, Service};
@@ -80,7 +81,12 @@ pub(super) struct Faults {
 impl Faults {
     pub(super) fn new(site: &Site) -> Self {
         let mut rng = Rng::new(site.world.options.seed ^ 0xfa_0175);
-        let (host_rate, service_rate) = (between(&mut rng, 2, 12), between(&mut rng, 6, 20));
+        let mut host_rate = between(&mut rng, 2, 12);
+        let service_rate = between(&mut rng, 6, 20);
+        // Each fault of the cluster restarts the minutes that leader work has for its recovery.
+        if site.coordinator.is_some() && chance(&mut rng, 500) {
+            host_rate = 0;
+        }
         Self { rng, host_rate, service_rate, active: Vec::new() }
     }
 
@@ -89,11 +95,15 @@ impl Faults {
     pub(super) fn advance(&mut self, site: &mut Site) {
         let now = site.world.now;
         let mut rates = vec![self.service_rate; site.services.len()];
-        for (_, fault) in self.active.extract_if(.., |(until, _)| *until <= now) {
+        let repaired = Vec::from_iter(self.active.extract_if(.., |(until, _)| *until <= now));
+        for (_, fault) in repaired {
             if let Fault::Service { service, .. } = fault {
                 rates[service] = AFTERSHOCK_RATE;
             }
             set(site, fault, false);
+            if let Fault::Work { host, .. } = fault {
+                self.restore_work_faults(site, host);
+            }
         }
         if now < WARM_UP {
             return;
@@ -117,19 +127,54 @@ impl Faults {
             }
         }
 
+        if site.coordinator.is_some() && now == WARM_UP && chance(&mut self.rng, 300) {
+            self.break_all_but_one(site);
+        }
+
         // Leader work takes minutes to be judged, so its faults are rarer and last longer.
         if let Some(coordinator) = &site.coordinator
             && chance(&mut self.rng, self.service_rate / 3)
         {
             let kind = self.draw_work_fault(coordinator.spec);
-            let affected = match site.world.leader() {
-                Some(leader) if !chance(&mut self.rng, DEPLOY_RATE) => leader..leader + 1,
-                _ => 0..site.world.hosts.len(),
-            };
-            let length = 4 * self.draw_length();
-            for host in affected {
-                self.inject(site, Fault::Work { host, kind }, length);
+            self.inject_work_incident(site, kind);
+        }
+    }
+
+    /// Lets the program work on only one machine, as a missing secret does.
+    fn break_all_but_one(&mut self, site: &mut Site) {
+        let working = self.rng.below(site.world.options.voters as u64) as usize;
+        let kind = WorkFault::Server(Server::CrashesAfter(self.rng.below(3) * SECOND));
+        for host in (0..site.world.hosts.len()).filter(|&host| host != working) {
+            self.inject(site, Fault::Work { host, kind }, FAULT_SPAN);
+        }
+    }
+
+    /// Keeps a machine broken after the end of an outage that has overlapped with its own fault.
+    fn restore_work_faults(&self, site: &mut Site, repaired: usize) {
+        for &(_, fault) in &self.active {
+            if matches!(fault, Fault::Work { host, .. } if host == repaired) {
+                set(site, fault, true);
             }
+        }
+    }
+
+    fn inject_work_incident(&mut self, site: &mut Site, mut kind: WorkFault) {
+        let mut affected = Vec::from_iter(0..site.world.hosts.len());
+        let length = 4 * self.draw_length();
+        match (self.rng.below(8), site.world.leader()) {
+            (0..3, Some(leader)) => affected = vec![leader],
+            // A dependency is down.
+            (3..6, _) => {
+                let longest = [0, 30, 120][self.rng.below(3) as usize];
+                let run_time = self.rng.below(longest + 1) * SECOND;
+                kind = WorkFault::Server(Server::CrashesAfter(run_time));
+            }
+            // A deploy breaks every machine.
+            _ => {}
+        }
+
+        for host in affected {
+            self.inject(site, Fault::Work { host, kind }, length);
         }
     }
 

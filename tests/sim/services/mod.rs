@@ -15,6 +15,7 @@
 //! | `provider.rs` | the floating IP that claims move |
 //! | `monitor.rs` | what `status` reports on each node |
 //! | `faults.rs` | the faults that a seed draws, and their repair |
+//! | `outages.rs` | scripted outages of the leader's work, with their time limits |
 //! | `checkers/` | the properties |
 //!
 //! `SIM_RUNS` scales the number of seeds. `SERVICES_SEED=0x2a` runs one seed and prints its timeline.
@@ -23,6 +24,7 @@ mod checkers;
 mod coordinator;
 mod faults;
 mod monitor;
+mod outages;
 mod provider;
 mod runs;
 mod service;

@@ -17,6 +17,11 @@ impl Run {
     const fn length(self) -> Nanos {
         self.ended_at - self.started_at
     }
+
+    /// Returns how long a run must last to make up for this one.
+    pub(super) fn recovery_time(self, minimum: Nanos) -> Nanos {
+        (2 * self.length()).clamp(minimum, CRASH_WINDOW)
+    }
 }
 
 /// The runs that have ended, oldest first.
@@ -38,7 +43,7 @@ impl Runs {
     /// Returns how long a run must last to end the report of the latest failure.
     pub(super) fn recovery_time(&self, minimum: Nanos) -> Nanos {
         match self.0.iter().rfind(|run| run.has_failed) {
-            Some(run) => (2 * run.length()).clamp(minimum, CRASH_WINDOW),
+            Some(run) => run.recovery_time(minimum),
             None => minimum,
         }
     }

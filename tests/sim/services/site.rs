@@ -57,9 +57,20 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn new(seed: u64, workload: Workload, keep_timeline: bool) -> Self {
+        Self::with_options(seed, workload, keep_timeline, |_| {})
+    }
+
+    /// Creates a site, and lets `adjust` change the options that the seed has drawn.
+    pub(super) fn with_options(
+        seed: u64,
+        workload: Workload,
+        keep_timeline: bool,
+        adjust: impl FnOnce(&mut Options),
+    ) -> Self {
+        let three_voter_rate = if workload == Workload::LeaderWork { 500 } else { 750 };
         let mut rng = Rng::new(seed ^ 0x5e41_1ce5);
         let mut options = Options {
-            voters: if chance(&mut rng, 750) { 3 } else { 5 },
+            voters: if chance(&mut rng, three_voter_rate) { 3 } else { 5 },
             observers: 1,
             ineligible: rng.below(2) as usize,
             voter_changes: true,
@@ -71,6 +82,7 @@ impl Site {
             options.work_grace = SECOND;
             options.shortest_lease = Some(2_800 * MS);
         }
+        adjust(&mut options);
         let mut world = World::new(options, Mutation::None, false);
         let hosts = world.hosts.len();
         (0..hosts).for_each(|host| world.start(host));

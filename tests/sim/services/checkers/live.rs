@@ -2,7 +2,7 @@
 //! the service works within the documented time, counted from the latest fault or repair. Likewise,
 //! leader work and a program under a plain lock reach a machine on which they do not fail.
 
-use super::Timing;
+use super::{Timing, is_work_optional};
 use crate::options::{Nanos, SECOND};
 use crate::services::coordinator::{self, CHECK_INTERVAL, Coordinator, HOOK_DEADLINE};
 use crate::services::faults::MAX_CRASH_TIME;
@@ -97,12 +97,11 @@ impl Live {
         let voters = site.possible_leaders();
         let could_serve =
             site.has_writable_quorum() && voters.iter().any(|&host| could_lead(site, work, host));
-        // docs/hooks.md, "When the work counts as down": a leader that lacks the work stays.
-        let may_stay = site.world.leader().is_some_and(|leader| {
+        let is_served = site.world.leader().is_some_and(|leader| {
             let works = work.machines[leader].environment.server == Server::Works;
-            work.lacks_work(leader) || (works && work.worked_at == now)
+            works && work.worked_at == now
         });
-        if may_stay || !could_serve {
+        if is_served || is_work_optional(site, work) || !could_serve {
             self.due_at = now;
         }
 
@@ -137,11 +136,14 @@ fn could_lead(site: &Site, work: &Coordinator, host: usize) -> bool {
         && !site.world.is_drained(host)
         && !site.disk_failures.contains_key(&host)
         && machine.environment == coordinator::Environment::default()
-        && machine.penalized_until <= site.world.now
+        && machine.barred_until() <= site.world.now
 }
 
 /// Returns how long a voter takes to be elected, and then to bring the work up or to find it broken.
 fn trial_time(spec: coordinator::Spec, environment: coordinator::Environment) -> Nanos {
+    if environment.lacks_work {
+        return ELECTION;
+    }
     if environment.hook_hangs {
         return ELECTION + HOOK_DEADLINE;
     }

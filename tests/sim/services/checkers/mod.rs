@@ -13,6 +13,7 @@ use self::disks::Disks;
 use self::live::Live;
 use self::quiet::Quiet;
 use self::truthful::Truthful;
+use super::coordinator::Coordinator;
 use super::service::Service;
 use super::site::Site;
 use crate::options::Nanos;
@@ -68,4 +69,17 @@ impl Checkers {
         }
         Ok(())
     }
+}
+
+/// docs/hooks.md, "Voters that lack the work": a leader may lack work that fewer than half have.
+fn is_work_optional(site: &Site, work: &Coordinator) -> bool {
+    site.world.leader().is_some_and(|leader| work.lacks_work(leader))
+        && 2 * count_reporting_work(site, work) < site.possible_leaders().len()
+}
+
+/// Counts the possible leaders that have the work, and that can tell the leader so.
+fn count_reporting_work(site: &Site, work: &Coordinator) -> usize {
+    let mut hosts = site.possible_leaders();
+    hosts.retain(|&host| site.is_connected(host) && !work.lacks_work(host));
+    hosts.len()
 }

@@ -69,9 +69,8 @@ impl Quiet {
             self.proven_at = now;
         }
 
-        let has_recovered = leader.is_some_and(|leader| {
-            works_for > work.machines[leader].recovery_time() + CLEARING_DELAY
-        });
+        let has_recovered =
+            leader.is_some_and(|leader| works_for > work.recovery_time(leader) + CLEARING_DELAY);
         // A voter that lacks the work does not know its start period either.
         let start_period =
             if with_work < voters.len() { START_PERIOD } else { work.spec.start_period };

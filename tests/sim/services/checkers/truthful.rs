@@ -5,11 +5,11 @@
 use ringrift_client::api::Problem;
 use std::collections::BTreeMap;
 
-use super::Timing;
+use super::{Timing, count_reporting_work, is_work_optional};
 use crate::options::{Nanos, SECOND};
 use crate::services::coordinator::{CHECK_INTERVAL, Coordinator, HOOK_DEADLINE};
 use crate::services::monitor::FETCH_INTERVAL;
-use crate::services::service::{Kind, MOVE_GRACE, Service};
+use crate::services::service::{Kind, MOVE_GRACE, Server, Service};
 use crate::services::site::Site;
 
 /// docs/runbook.md, "What `status` cannot see": a renewal and a fetch of the summary take this long.
@@ -91,7 +91,8 @@ impl Truthful {
             allowance += 2 * CHECK_INTERVAL;
         }
 
-        let keeps_failing = now > self.stable_at + REPORT_DELAY;
+        let keeps_failing =
+            now > self.stable_at + REPORT_DELAY || has_failed_everywhere_for(site, work, allowance);
         for diagnosis in site.monitor.diagnoses.iter().filter(|diagnosis| diagnosis.is_current) {
             if diagnosis.with_code("no_quorum").next().is_some() {
                 continue;
@@ -126,9 +127,7 @@ impl Truthful {
         // docs/hooks.md, "When the work counts as down": the clock starts with the third failed check,
         // work that few voters have is optional, and a restart of a node may lose its count.
         let detection_time = if work.spec.has_check { 3 * CHECK_INTERVAL } else { SECOND };
-        let is_optional = leader.is_some_and(|leader| work.lacks_work(leader))
-            && 2 * count_reporting_work(site, work) < site.possible_leaders().len();
-        if now <= work.worked_at + detection_time || is_optional {
+        if now <= work.worked_at + detection_time || is_work_optional(site, work) {
             self.observed.clear();
         }
         self.observed.retain(|&host, _| now > site.monitor.restarted_at[host] + SECOND);
@@ -142,11 +141,21 @@ impl Truthful {
     }
 }
 
-/// Counts the possible leaders that have the work, and that can tell the leader so.
-fn count_reporting_work(site: &Site, work: &Coordinator) -> usize {
-    let mut hosts = site.possible_leaders();
-    hosts.retain(|&host| site.is_connected(host) && !work.lacks_work(host));
-    hosts.len()
+/// Returns whether the program fails in the same way on every machine, has kept failing on one leader
+/// since `allowance` ago, and has then failed on the next.
+fn has_failed_everywhere_for(site: &Site, work: &Coordinator, allowance: Nanos) -> bool {
+    let server = work.machines[0].environment.server;
+    let is_uniform = work.machines.iter().all(|machine| machine.environment.server == server);
+    if !is_uniform || !matches!(server, Server::CrashesAfter(_)) || is_work_optional(site, work) {
+        return false;
+    }
+
+    let runs = work.failed_runs(work.changed_at.unwrap_or(0).max(site.changed_at + SETTLING_TIME));
+    runs.windows(4).any(|runs| {
+        let on_first_host = runs.iter().take_while(|run| run.host == runs[0].host).count();
+        let due_at = runs[3].ended_at.max(runs[0].ended_at + allowance);
+        on_first_host == 3 && site.world.now > due_at + 2 * REPORT_DELAY
+    })
 }
 
 /// Checks that every follower that lacks the work is named in advance.
