@@ -17,12 +17,14 @@ use super::history::Journal;
 use super::leader_view::{LeaderHint, LeaderView};
 use super::peers::{PeerState, Peers};
 use super::preemption_limiter::PreemptionLimiter;
-use super::ranking::{Ineligible, OwnRank, rank};
+use super::ranking::{Ineligible, OwnRank, is_on_probation, rank};
 use super::record::Persisted;
 use super::retry::RetryPolicy;
 use super::safety::{self, Core};
 use super::store_health::StoreHealth;
-use super::{ElectionCause, Event, LastResponse, Output, Params, PeerHealth, Reply, limits};
+use super::{
+    ElectionCause, Event, LastResponse, Output, Params, PeerHealth, Reply, Succession, limits,
+};
 use crate::setup::Setup;
 use crate::stalls::{Outage, StallLog};
 use crate::tailscale::SharedLan;
@@ -53,6 +55,7 @@ pub(crate) struct Context {
     pub(crate) peers: Peers,
     pub(super) leader: LeaderView,
     pub(super) rank: OwnRank,
+    pub(super) succession: Succession,
     pub(super) gate: CampaignGate,
     pub(super) preemptions: PreemptionLimiter,
     pub(super) store: StoreHealth,
@@ -676,9 +679,12 @@ impl Context {
     }
 
     /// Returns whether another voter may preempt a working leader, which also requires it to be
-    /// healthy.
+    /// healthy and past its probation.
     pub(super) fn may_preempt(&self, id: NodeId, priority: Priority) -> bool {
-        priority.eligibility == Eligibility::Eligible && self.may_lead_next(id, priority)
+        priority.eligibility == Eligibility::Eligible
+            && !is_on_probation(priority)
+            && self.succession.allows_preemption_by(id)
+            && self.may_lead_next(id, priority)
     }
 
     /// Returns the possible successors, best first. Preemption must use the same order, or it would
@@ -695,13 +701,27 @@ impl Context {
         ranking.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Returns the possible successors that are known to be healthy, best first.
-    pub(super) fn healthy_targets(&self, now: Instant) -> Vec<NodeId> {
+    /// Returns the possible successors that would relieve this voter if it were unhealthy, best first.
+    pub(super) fn relief_targets(&self, now: Instant) -> Vec<NodeId> {
         let mut targets = self.transfer_targets(now);
-        targets.retain(|&id| {
-            self.priority_of(now, id).eligibility == Eligibility::Eligible && !self.is_unchecked(id)
+        targets.retain(|&id| self.succession.allows(id));
+
+        // Work that may fail is better than none, so a voter that lacks it settles for an unhealthy one.
+        if self.succession.equipped.is_empty() || targets.iter().any(|&id| self.is_healthy(now, id))
+        {
+            targets.retain(|&id| self.is_healthy(now, id));
+        }
+
+        // By rank alone, the two best voters could pass failing work back and forth.
+        targets.sort_by_key(|&id| {
+            (self.succession.turn_of(id), is_on_probation(self.priority_of(now, id)))
         });
         targets
+    }
+
+    /// Returns whether a voter is known to be healthy.
+    fn is_healthy(&self, now: Instant, id: NodeId) -> bool {
+        self.priority_of(now, id).eligibility == Eligibility::Eligible && !self.is_unchecked(id)
     }
 
     /// Returns whether a voter runs a health check whose result its current process has not

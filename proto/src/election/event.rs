@@ -218,7 +218,7 @@ reasons! {
         Preempted = "preemption": "a higher-priority voter took over",
         /// A gain hook or the `exec` command failed.
         WorkFailed = "work_failed": "its leader work failed",
-        Unhealthy = "unhealthy": "its health check or leader work failed, and another voter was healthy",
+        Unhealthy = "unhealthy": "it was unhealthy or lacked the leader work, and another voter could take over",
         /// Leader work had to be stopped before the lease expired.
         LeaseExpiring = "lease_thin": "its lease was about to expire",
         StoreFailed = "store_failed": "its vote store failed",
@@ -253,7 +253,7 @@ pub enum Targets {
     Any,
     /// Voters that may preempt the leader.
     Better,
-    /// Eligible voters that are healthy.
+    /// Eligible voters that are healthy, subject to the [`Succession`](super::Succession).
     Healthy,
     /// Eligible voters that keep up with the lock table.
     Current,

@@ -5,7 +5,7 @@ use core::time::Duration;
 use ringrift_wire::{Beacon, LockResult, Message, NodeId};
 
 use super::record::Persisted;
-use super::{Event, LossCause, PeerHealth, Refused, safety};
+use super::{Event, LossCause, PeerHealth, Refused, Succession, safety};
 use crate::locks::LockCommand;
 use crate::sender::Sender;
 use crate::time::Instant;
@@ -66,6 +66,8 @@ pub enum Fact {
     /// This voter's probation has started or ended. A voter on probation is healthy again after a
     /// recent failure as leader, and ranks between the other healthy voters and the unhealthy ones.
     SetProbation { is_on_probation: bool },
+    /// The leader work's restrictions on a successor have changed.
+    SetSuccession(Succession),
     /// A vote store check has completed or timed out.
     StoreChecked {
         /// An actionable description of the problem; `None` if the check passed.

@@ -305,7 +305,7 @@ impl LeaderState {
         let Some(transfer) = &self.transfer else { return Step::Continue };
         let mut targets = match transfer.cause.consequences().targets {
             Targets::Better => self.challengers.ready(now, cx, self.tenure()),
-            Targets::Healthy => cx.healthy_targets(now),
+            Targets::Healthy => cx.relief_targets(now),
             Targets::Current => cx
                 .transfer_targets(now)
                 .into_iter()
@@ -519,7 +519,8 @@ impl LeaderState {
             Some(LossCause::CommitsStalled)
         } else if cx.own_priority(now).eligibility == Eligibility::Unhealthy
             && now.since(self.since) >= HEALTH_GRACE
-            && !cx.healthy_targets(now).is_empty()
+            && !cx.succession.is_deferred
+            && !cx.relief_targets(now).is_empty()
         {
             Some(LossCause::Unhealthy)
         } else {

@@ -19,6 +19,8 @@ const LOSS_WINDOW: Duration = Duration::from_secs(3_600);
 const MAX_LOSSES: usize = 16;
 /// Upper bound on how long a voter is ineligible after its leader work fails.
 const MAX_WORK_BACKOFF: Duration = Duration::from_secs(30);
+/// What probation adds to the stability bucket. Losses and warming up add less.
+const PROBATION_PENALTY: u8 = 6;
 
 /// Returns a sort key for a voter. Lower is better, and earlier fields take precedence.
 #[must_use]
@@ -40,6 +42,10 @@ pub fn rank(priority: Priority, id: NodeId) -> impl Ord + Copy {
 pub(super) const fn settled(priority: Priority) -> Priority {
     // The lowest bit marks a recently started voter.
     Priority { ranks_last: false, stability: priority.stability & !1, ..priority }
+}
+
+pub(super) const fn is_on_probation(priority: Priority) -> bool {
+    priority.stability >= PROBATION_PENALTY
 }
 
 /// Why a voter may not lead.
@@ -119,7 +125,7 @@ impl OwnRank {
             1 | 2 => 2,
             _ => 4,
         };
-        if self.is_on_probation { loss_penalty + 6 } else { loss_penalty }
+        if self.is_on_probation { loss_penalty + PROBATION_PENALTY } else { loss_penalty }
     }
 
     pub(super) fn record_lost_lease(&mut self, now: Instant) {

@@ -37,6 +37,7 @@ use super::refused::{Refused, Seconds};
 use super::safety::{Core, CoreConfig, ReplyOutcome, micros};
 use super::status::ElectionStatus;
 use super::store_health::StoreHealth;
+use super::succession::Succession;
 use super::transfer::target::ReadinessCheck;
 use super::transfer::{AwaitedSuccessor, Step, Timeouts, head_start, send_timeout_now};
 use crate::sender::Sender;
@@ -137,6 +138,7 @@ impl Election {
             known_voters: Arc::default(),
             peers: Peers::new(params.max_rtt_budget()),
             leader: LeaderView::default(),
+            succession: Succession::default(),
             rank: OwnRank::new(&params),
             gate: CampaignGate::new(setup.rng_seed),
             preemptions: PreemptionLimiter::default(),
@@ -305,6 +307,7 @@ impl Election {
             Fact::GiveUp { cause } => self.start_transfer(now, cause, None, None),
             Fact::SetHealth { is_healthy } => self.cx.rank.is_unhealthy = !is_healthy,
             Fact::SetProbation { is_on_probation } => self.cx.rank.set_probation(is_on_probation),
+            Fact::SetSuccession(succession) => self.cx.succession = succession,
             Fact::StoreChecked { problem } => self.cx.store_checked(now, problem),
         }
     }

@@ -227,8 +227,10 @@ impl Transfer {
             &mut self.stage
             && self.named_target.is_none()
         {
-            let healthy = cx.healthy_targets(now);
-            let eligible = if healthy.is_empty() { cx.transfer_targets(now) } else { healthy };
+            let mut eligible = cx.relief_targets(now);
+            if eligible.is_empty() {
+                eligible = cx.transfer_targets(now);
+            }
             if let Some(&best) = eligible.iter().min_by_key(|id| lagging.contains(id))
                 && !eligible.contains(to)
             {

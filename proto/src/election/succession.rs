@@ -1,0 +1,41 @@
+//! What the state of the leader work means for the choice of a successor.
+//!
+//! A voter's priority does not say which work it has, or when that work last failed there. The driver
+//! knows both. This affects neither votes nor a transfer to a voter that the operator has named.
+
+use ringrift_wire::NodeId;
+use std::collections::BTreeSet;
+
+/// Restricts where and when a leader hands over of its own accord. The default restricts nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Succession {
+    /// If this voter lacks the work, the voters that have all of it. Only they relieve it, and they do
+    /// so even if they are unhealthy.
+    pub equipped: BTreeSet<NodeId>,
+    /// The voters that lack the work which is failing here.
+    pub lacking: BTreeSet<NodeId>,
+    /// The voters on which the work has already failed, earliest first.
+    pub tried: Vec<NodeId>,
+    /// The program has kept failing, but its current run may be the recovery.
+    pub is_deferred: bool,
+}
+
+impl Succession {
+    /// Returns whether `voter` has the work that it would need to relieve this one.
+    pub(super) fn allows(&self, voter: NodeId) -> bool {
+        if self.equipped.is_empty() {
+            !self.lacking.contains(&voter)
+        } else {
+            self.equipped.contains(&voter)
+        }
+    }
+
+    pub(super) fn allows_preemption_by(&self, voter: NodeId) -> bool {
+        !self.is_deferred && self.allows(voter) && !self.tried.contains(&voter)
+    }
+
+    /// Returns a sort key that puts untried voters first, and the latest failure last.
+    pub(super) fn turn_of(&self, voter: NodeId) -> Option<usize> {
+        self.tried.iter().position(|&id| id == voter)
+    }
+}
