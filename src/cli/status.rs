@@ -19,6 +19,7 @@ use super::target::{NamedArgs, ShowArgs};
 use super::{diagnose, leader_work, locks, services};
 use crate::exit::{Exit, Failure};
 use crate::node_client::NodeUrl;
+use crate::state::leader_work::WorkState;
 use crate::state::summary::{MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
 use crate::terminal::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
 use crate::terminal::{self, Cell, Painter, Style};
@@ -318,7 +319,13 @@ fn render_lease(
     };
     out.push_str(&line("lease", &lease));
 
+    // The setting is this node's own, and its default depends on this node's work.
+    let work = summary.and_then(|summary| summary.work.as_ref());
+    let lacks_work =
+        status.work.is_none() && work.is_some_and(|work| work.state != WorkState::Idle);
     if status.lease_mode() == Some(LeaseMode::Auto)
+        && status.voters.contains_key(&status.node_id)
+        && !lacks_work
         && let Some(memory) = lease_memory
     {
         out.push_str(&line("stalls", &describe_lease_memory(&memory.value, &memory.reason)));
