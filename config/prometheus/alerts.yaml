@@ -229,8 +229,8 @@ groups:
           unless increase(ringrift_p2p_work_failures_total[15m]) - increase(ringrift_p2p_lease_resignations_total[15m]) < 0.5
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} resigned because its leader work failed'
-          description: '`work.last_failure` in GET /status has the reason.'
+          summary: '{{ $labels.instance }} resigned because its leader work or health check failed'
+          description: 'The log of that node has the reason, and with leader work, so does `work.last_failure` in GET /status.'
           runbook: docs/runbook.md#work-queue-not-being-processed
       - alert: RingriftLeaderUnhealthy
         expr: max by (job) (ringrift_p2p_problem{problem="leader_unhealthy"}) == 1

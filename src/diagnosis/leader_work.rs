@@ -29,9 +29,27 @@ impl<'a> Problems<'a> {
         let is_unhealthy = match self.work_summary() {
             Some(work) if work.state == WorkState::Stopping => false,
             Some(_) => self.voter_summary(leader)?.faults.unhealthy.is_some(),
+            None if self.only_lacks_work(leader) => false,
             None => view.voter(leader)?.priority.eligibility == Eligibility::Unhealthy,
         };
         is_unhealthy.then_some(leader)
+    }
+
+    /// Says why an unhealthy leader has not handed over.
+    pub(super) fn reason_to_stay(&self) -> &'static str {
+        match self.work_summary() {
+            Some(work) if work.state == WorkState::Crashing => {
+                "while its program runs or no healthy voter can take over"
+            }
+            _ => "because no healthy voter can take over",
+        }
+    }
+
+    /// Returns whether a voter lacks the work and has reported no other fault. It then ranks as unhealthy,
+    /// but [`Self::check_missing_work`] has the better description.
+    pub(super) fn only_lacks_work(&self, id: NodeId) -> bool {
+        self.context.info.summary.work_placement.load().incomplete.contains(&id)
+            && self.voter_summary(id).is_none_or(|seen| seen.faults.unhealthy.is_none())
     }
 
     pub(super) fn check_work_outage(&mut self) {
@@ -54,13 +72,14 @@ impl<'a> Problems<'a> {
         let Some(work) = self.work_summary() else { return fix };
         match work.state {
             WorkState::Missing => format!(
-                "{}. Until then, transfer leadership to a voter that has the work",
+                "{}. Until then, start or resume a voter that has all of the work",
                 missing_work_remedy(leader)
             ),
             WorkState::Preparing => fix + ". If the hook needs longer, raise `hooks.deadline`",
             WorkState::Unhealthy => {
                 fix + ". If the work needs longer to start, raise `health.start_period`"
             }
+            WorkState::Crashing => fix + ". Once the cause is fixed, the work recovers by itself",
             _ => fix,
         }
     }

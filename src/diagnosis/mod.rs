@@ -606,15 +606,16 @@ impl<'a> Problems<'a> {
     /// Reports voters whose health check or leader work is failing.
     fn check_health(&mut self) {
         if let Some(leader) = self.unhealthy_leader() {
-            let text = format!(
-                "{leader} is unhealthy, but remains the leader because no healthy voter can take over"
-            );
+            let text =
+                format!("{leader} is unhealthy, but remains the leader {}", self.reason_to_stay());
             self.report_unhealthy(Kind::LeaderUnhealthy, &[leader], text);
         }
 
         let view = self.context.view;
         let others = self.voters_where(|voter| {
-            voter.priority.eligibility == Eligibility::Unhealthy && view.leader != Some(voter.id)
+            voter.priority.eligibility == Eligibility::Unhealthy
+                && view.leader != Some(voter.id)
+                && !self.only_lacks_work(voter.id)
         });
         if !others.is_empty() {
             let (are, they) =

@@ -3,9 +3,11 @@
 //! These types are part of the [summary](super::summary), so every field has a default.
 
 use core::time::Duration;
+use ringrift_proto::election::Succession;
 use ringrift_proto::time::Instant;
+use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::telemetry::work::{WorkCheck, WorkStatus};
 
@@ -30,6 +32,44 @@ pub struct WorkSummary {
     pub times_served: u64,
     /// The last report of each voter, including those that are unreachable.
     pub voters: BTreeMap<String, WorkSetup>,
+    /// Not from 0.8.0 or earlier.
+    pub failures: RecentFailures,
+}
+
+/// The failures that one leader passes on to the next.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecentFailures {
+    pub streak: Option<FailureStreak>,
+    /// The voters that have given up leadership as unhealthy, earliest first.
+    pub tried: Vec<String>,
+}
+
+/// The consecutive failed runs from which the program has yet to recover.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureStreak {
+    /// Where the latest run has failed.
+    pub node: String,
+    /// The time since the first failure.
+    pub seconds: f64,
+    /// How long a run must last to recover from the latest failure.
+    pub recovery_seconds: f64,
+    /// Whether the program has kept failing on one leader.
+    pub is_crash_loop: bool,
+    /// Whether it has then failed on another one too.
+    pub has_spread: bool,
+}
+
+/// What the other voters' work means for this voter's leadership.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkPlacement {
+    /// The restrictions that apply while the work is failing.
+    pub succession: Succession,
+    /// Whether the program has yet to recover from a crash loop, on this leader or an earlier one.
+    pub is_recovering: bool,
+    /// The voters that lack work which at least half of the possible leaders have.
+    pub incomplete: BTreeSet<NodeId>,
 }
 
 /// The first part of the work that does not function.
@@ -65,7 +105,7 @@ impl WorkState {
             Self::Stopping
         } else if !work.is_ready {
             Self::Preparing
-        } else if work.exits.is_backing_off(now) {
+        } else if work.exits.is_restarting() {
             Self::Restarting
         } else if work.describe_crash_loop(now).is_some() {
             Self::Crashing
@@ -88,6 +128,11 @@ pub struct WorkSetup {
 }
 
 impl WorkSetup {
+    /// Returns the part that a successor must have, however few voters do.
+    pub(crate) fn main_part(self) -> Option<WorkPart> {
+        WorkPart::ALL.into_iter().find(|&part| self.runs(part))
+    }
+
     /// Returns whether this voter may lead, and would then run `part`.
     pub(crate) const fn runs(self, part: WorkPart) -> bool {
         let has_part = match part {

@@ -22,7 +22,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use super::leader_work::{WorkOutage, WorkSetup, WorkSummary};
+use super::leader_work::{WorkOutage, WorkPlacement, WorkSetup, WorkSummary};
 
 /// The route at which a node serves its [`SummaryResponse`].
 pub const PATH: &str = "/summary";
@@ -185,6 +185,9 @@ impl Summary {
             }
             if let Some(seconds) = &mut work.unserved_seconds {
                 update(seconds, Trend::Rising);
+            }
+            if let Some(streak) = &mut work.failures.streak {
+                update(&mut streak.seconds, Trend::Rising);
             }
         }
 
@@ -536,6 +539,7 @@ pub struct SummaryFeed {
     pub enabled_locks: ArcSwap<Vec<String>>,
     /// This node's verdict on the leader's work, which outlasts the summaries of any one leader.
     pub work_outage: ArcSwapOption<WorkOutage>,
+    pub work_placement: ArcSwap<WorkPlacement>,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,
     faults_version: watch::Sender<u64>,
@@ -594,6 +598,7 @@ pub fn duration(seconds: f64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::leader_work::{FailureStreak, RecentFailures};
 
     /// Returns a summary in which every duration has been running for `elapsed` seconds.
     fn summary_after(elapsed: f64) -> Summary {
@@ -621,6 +626,10 @@ mod tests {
             work: Some(WorkSummary {
                 running_seconds: Some(rising),
                 unserved_seconds: Some(rising),
+                failures: RecentFailures {
+                    streak: Some(FailureStreak { seconds: rising, ..FailureStreak::default() }),
+                    tried: Vec::new(),
+                },
                 ..WorkSummary::default()
             }),
             table: Some(table),

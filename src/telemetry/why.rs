@@ -237,7 +237,7 @@ fn explain_rank(higher: &VoterStatus, lower: &VoterStatus) -> String {
     } else if is_healthy(higher) != is_healthy(lower) {
         "it is unhealthy; `ringrift-p2p status` on it shows why".to_owned()
     } else if higher_priority.stability != lower_priority.stability {
-        "it recently crashed, lost a lease or failed its health check as leader, or started less than ten minutes ago".to_owned()
+        "it recently crashed, lost a lease or failed as leader, or started less than ten minutes ago".to_owned()
     } else if higher_priority.centrality != lower_priority.centrality {
         "its connectivity to the other voters is worse".to_owned()
     } else if higher_priority.gpu != lower_priority.gpu {

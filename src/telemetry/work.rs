@@ -6,10 +6,13 @@ use ringrift_proto::locks::{CRASH_WINDOW, recovery_time};
 use ringrift_proto::time::Instant;
 
 /// The number of consecutive failures that count as a crash loop.
-const CRASH_LOOP_THRESHOLD: u32 = 3;
+pub(crate) const CRASH_LOOP_THRESHOLD: u32 = 3;
 
 /// The shortest run that shows a command to be stable.
 pub const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// A restart that is this late is waiting for a process of the previous run.
+const RESTART_OVERDUE_AFTER: Duration = Duration::from_secs(5);
 
 /// The exit status of `timeout`, with which people recycle a program.
 const TIMED_OUT: u8 = 124;
@@ -91,8 +94,8 @@ pub struct CommandExits {
     pub restarts: u64,
     /// The latest exit in this term.
     pub last: Option<CommandExit>,
-    /// When the current run of this term began, or the next one will.
-    pub run_starts_at: Option<Instant>,
+    /// When the current run of this term began. `None` between runs.
+    pub run_started_at: Option<Instant>,
     /// The number of consecutive runs in this term that have each failed within [`CRASH_WINDOW`].
     crashes: u32,
     /// The length of the latest run if it was such a failure. This outlasts the term, because a voter
@@ -105,13 +108,15 @@ pub struct CommandExit {
     pub code: u8,
     pub at: Instant,
     pub run_time: Duration,
+    /// When the next run is due.
+    pub restart_at: Instant,
 }
 
 impl CommandExits {
     /// Forgets the runs of the previous term.
     pub fn begin_term(&mut self) {
         self.last = None;
-        self.run_starts_at = None;
+        self.run_started_at = None;
         self.crashes = 0;
     }
 
@@ -136,14 +141,29 @@ impl CommandExits {
         }
 
         self.restarts += 1;
-        self.last = Some(CommandExit { code, at: now, run_time });
-        self.run_starts_at = Some(now + restart_delay);
+        self.last = Some(CommandExit { code, at: now, run_time, restart_at: now + restart_delay });
+        self.run_started_at = None;
     }
 
     /// Returns whether the command is waiting for its restart.
     #[must_use]
-    pub fn is_backing_off(&self, now: Instant) -> bool {
-        self.last.is_some() && self.run_starts_at.is_some_and(|at| now < at)
+    pub const fn is_restarting(&self) -> bool {
+        self.last.is_some() && self.run_started_at.is_none()
+    }
+
+    /// Returns whether the restart is held up by a process that cannot be killed.
+    pub(crate) fn is_restart_overdue(&self, now: Instant) -> bool {
+        self.is_restarting()
+            && self.last.is_some_and(|exit| now.since(exit.restart_at) >= RESTART_OVERDUE_AFTER)
+    }
+
+    pub(crate) const fn crashes(&self) -> u32 {
+        self.crashes
+    }
+
+    /// Returns the age of the current run, or zero if there is none.
+    pub(crate) fn run_time(&self, now: Instant) -> Duration {
+        self.run_started_at.map_or(Duration::ZERO, |at| now.since(at))
     }
 
     fn is_recovery(&self, run_time: Duration) -> bool {
@@ -165,8 +185,7 @@ impl WorkStatus {
     /// Returns whether the command has recovered from its latest failure, if it has had one.
     #[must_use]
     pub fn is_stable(&self, now: Instant) -> bool {
-        let run_time = self.exits.run_starts_at.map_or(Duration::ZERO, |at| now.since(at));
-        self.exits.is_recovery(run_time)
+        self.exits.is_recovery(self.exits.run_time(now))
     }
 }
 
@@ -194,6 +213,7 @@ mod tests {
         for &(code, seconds) in runs {
             work.exits.record(NOW, code, SECOND * seconds, Duration::ZERO);
         }
+        work.exits.run_started_at = Some(NOW);
         work
     }
 
@@ -222,7 +242,7 @@ mod tests {
             assert_eq!(times.map(|now| work.describe_crash_loop(now).is_some()), [true, false]);
 
             work.exits.begin_term();
-            work.exits.run_starts_at = Some(NOW);
+            work.exits.run_started_at = Some(NOW);
             assert_eq!(times.map(|now| work.is_stable(now)), [false, true]);
         }
     }
@@ -245,6 +265,8 @@ mod tests {
             message.contains("`./worker`") && message.contains(&describe_exit(127)),
             "{message}"
         );
+        assert!(work.describe_crash_loop(NOW + STABLE_AFTER * 2).is_some(), "no run has started");
+        work.exits.run_started_at = Some(NOW + second);
         assert!(work.describe_crash_loop(NOW + second + STABLE_AFTER / 2).is_some());
         assert_eq!(work.describe_crash_loop(NOW + second + STABLE_AFTER), None);
         work.exits.record(NOW, 1, STABLE_AFTER, second);

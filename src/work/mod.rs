@@ -41,7 +41,7 @@ use tokio::sync::mpsc;
 use crate::config::Hooks;
 use crate::process::reaper::Job;
 use crate::process::{SELF_EXE, descendants};
-use crate::telemetry::work::{CommandExits, WorkCheck, WorkStatus};
+use crate::telemetry::work::{CommandExits, Unhealthy, WorkCheck, WorkStatus};
 use crate::work::supervisor::{SupervisorMessage, WorkDeadline};
 use ringrift_proto::election::{Fact, LossCause};
 use ringrift_proto::time::Instant;
@@ -234,6 +234,11 @@ impl Work {
         }
     }
 
+    /// Records why the command or the health check has cost this node the leadership of `term`.
+    pub fn record_failure(&mut self, term: u64, why: &Unhealthy) {
+        self.failure = Some(format!("{why}, in term {term}"));
+    }
+
     /// Stops reporting the failures of the hooks and the command.
     pub fn forget_failures(&mut self) {
         self.exits.forget_failures();
@@ -372,7 +377,13 @@ impl Work {
                 if term == running_term =>
             {
                 self.stage = Stage::Running { term, is_prepared: true };
-                self.exits.run_starts_at = Some(now);
+                self.exits.run_started_at = Some(now);
+                None
+            }
+            (RunnerReport::CommandStarted { term }, Stage::Running { term: running_term, .. })
+                if term == running_term =>
+            {
+                self.exits.run_started_at = Some(now);
                 None
             }
             (

@@ -13,6 +13,8 @@
 //!    forward at any time. The stop is reported only once nothing is left, or the lease has
 //!    expired.
 //! 5. If less than the grace period is available, `on_lose` gets its share of the remaining time.
+//! 6. An exit of the command is reported even if one of its processes cannot be killed. The next run
+//!    waits for that process.
 
 use core::net::IpAddr;
 use core::ops::ControlFlow;
@@ -41,6 +43,9 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The maximum restart delay. The backoff resets once the command has run this long.
 const MAX_BACKOFF: Duration = STABLE_AFTER;
+
+/// How long the report of an exit waits for the command's remaining processes to be killed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request from the event loop to the runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +92,8 @@ pub enum RunnerReport {
     Prepared { term: u64 },
     /// The work of a term could not be started.
     Failed { term: u64, why: String },
+    /// A run of the command has begun.
+    CommandStarted { term: u64 },
     /// The command has exited and will be restarted.
     CommandRestarts {
         term: u64,
@@ -151,14 +158,26 @@ pub fn spawn(
     Ok((RunnerHandle { requests, stop_deadline: end_by, kill_at }, reports))
 }
 
-/// The state of the `exec` command, which is running or about to start.
+/// The state of the `exec` command.
 struct CommandState {
     term: u64,
     job: Job,
     restart: RestartPolicy,
+    phase: Phase,
+    /// The processes of the latest run, until all of them have exited.
     running: Option<RunningProgram>,
-    started: Instant,
     pause: Duration,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    /// The next run has yet to start.
+    Waiting,
+    Running {
+        since: Instant,
+    },
+    /// The command will not be restarted.
+    Finished,
 }
 
 struct Runner {
@@ -298,9 +317,13 @@ impl Runner {
         }
 
         let _ = self.reports.send(RunnerReport::Prepared { term });
-        self.command = command.map(|(job, restart)| {
-            let started = SystemClock.now();
-            CommandState { term, job, restart, running: None, started, pause: Duration::ZERO }
+        self.command = command.map(|(job, restart)| CommandState {
+            term,
+            job,
+            restart,
+            phase: Phase::Waiting,
+            running: None,
+            pause: Duration::ZERO,
         });
     }
 
@@ -361,34 +384,44 @@ async fn run_command(
     reports: &mpsc::UnboundedSender<RunnerReport>,
 ) {
     let Some(state) = command else { return core::future::pending().await };
-    let code = match &mut state.running {
-        None => {
+    let (code, ran) = match (state.phase, &mut state.running) {
+        (Phase::Finished, _) => return core::future::pending().await,
+        (Phase::Running { since }, Some(running)) => {
+            let code = running.exit_code().await;
+            let ran = SystemClock.now().since(since);
+            // Kill any processes that the command has left behind.
+            if tokio::time::timeout(CLEANUP_TIMEOUT, running.kill()).await.is_ok() {
+                state.running = None;
+            } else {
+                warn!(
+                    term = state.term,
+                    "cannot kill a process that the command has left behind; waiting for it"
+                );
+            }
+            (code, ran)
+        }
+        (_, previous) => {
             tokio::time::sleep(state.pause).await;
+            if let Some(previous) = previous {
+                previous.kill().await;
+            }
+
             match starter.start(&state.job) {
                 Ok(running) => {
                     info!(term = state.term, "command started");
                     state.running = Some(running);
-                    state.started = SystemClock.now();
+                    state.phase = Phase::Running { since: SystemClock.now() };
+                    let _ = reports.send(RunnerReport::CommandStarted { term: state.term });
                     return;
                 }
                 Err(error) => {
                     warn!(term = state.term, %error, "cannot start the command");
-                    127
+                    (127, Duration::ZERO)
                 }
             }
         }
-        Some(running) => {
-            let code = running.exit_code().await;
-            // Kill any processes that the command has left behind.
-            running.kill().await;
-            code
-        }
     };
 
-    let ran = match state.running.take() {
-        Some(_) => SystemClock.now().since(state.started),
-        None => Duration::ZERO,
-    };
     let should_restart = match state.restart {
         RestartPolicy::Always => true,
         RestartPolicy::OnFailure => code != 0,
@@ -397,10 +430,11 @@ async fn run_command(
     if !should_restart {
         info!(term = state.term, code, "command exited");
         let _ = reports.send(RunnerReport::CommandExited { term: state.term, code });
-        *command = None;
+        state.phase = Phase::Finished;
         return;
     }
 
+    state.phase = Phase::Waiting;
     state.pause = if ran >= MAX_BACKOFF { INITIAL_BACKOFF } else { state.pause * 2 };
     state.pause = state.pause.clamp(INITIAL_BACKOFF, MAX_BACKOFF);
     let CommandState { term, pause, .. } = *state;

@@ -10,7 +10,8 @@
 //! 2. Such a check may depend on the leader, as a replication check does. Only failures since a
 //!    leader's own election make it step down; otherwise a successor that has not caught up yet
 //!    would hand leadership straight back.
-//! 3. A leader-only check counts only while this node leads, and only after the start period.
+//! 3. A leader-only check counts only while this node leads, and only after the start period. A
+//!    restarted program gets that period again if its previous run had passed the check.
 //! 4. A failure as leader is remembered for ten minutes, or until `resume`. The voter is unhealthy
 //!    for that long unless its check passes again. It is then *on probation*: it ranks below the
 //!    other healthy voters, but takes over from an unhealthy leader.
@@ -18,21 +19,27 @@
 //!    circles. A voter that loses leadership to its check repeatedly is therefore *held down*: it
 //!    stays unhealthy for a time that doubles with each repetition. A check that also fails on a
 //!    follower rules out that cause, and resets the time.
+//! 6. No check can show a follower that its crash loop is over, so that voter is held down from the
+//!    first time, and is then on probation. As the leader, it is judged by its new runs alone.
+//! 7. A leader in a crash loop hands over only between runs, unless it has another problem too.
+//! 8. A voter that lacks the work advertises itself as unhealthy, so that voters of every release rank
+//!    it last and do not hand leadership back to it.
 
 use core::mem;
 use core::time::Duration;
-use ringrift_proto::election::{Event as ElectionEvent, Fact, LossCause};
+use ringrift_proto::election::{Fact, LossCause, Succession};
 use ringrift_proto::time::Instant;
 use std::sync::Arc;
 
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
+use crate::state::leader_work::WorkPlacement;
 use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkCheck, WorkStatus};
 
 /// How long a failure as leader counts.
 const FAILURE_MEMORY: Duration = Duration::from_secs(600);
-/// The hold-down after the second consecutive failure as leader. It doubles up to
-/// [`FAILURE_MEMORY`].
+/// The hold-down after a crash loop, or after the second consecutive failure of the check. It doubles up
+/// to [`FAILURE_MEMORY`].
 const MIN_HOLD_DOWN: Duration = Duration::from_secs(30);
 
 /// Combines check results and failures of leader work into this voter's health.
@@ -49,9 +56,10 @@ pub struct HealthTracker {
     /// The health that was last reported to the node.
     reported_healthy: Option<bool>,
     reported_on_probation: bool,
+    reported_succession: Succession,
 }
 
-/// The period after a lost leadership during which a passing check does not make a voter healthy.
+/// The period after a lost leadership during which a voter stays unhealthy, whatever its check says.
 #[derive(Clone, Copy, Debug)]
 struct HoldDown {
     since: Instant,
@@ -59,13 +67,11 @@ struct HoldDown {
 }
 
 impl HoldDown {
-    /// Starts a hold-down, which is empty unless the `previous` one ended recently.
-    fn after(previous: Option<Self>, now: Instant) -> Self {
+    /// Starts a hold-down, which has the length `first` unless there is a `previous` one.
+    fn after(previous: Option<Self>, now: Instant, first: Duration) -> Self {
         let length = match previous {
-            Some(previous) if now < previous.end() + FAILURE_MEMORY => {
-                (previous.length * 2).clamp(MIN_HOLD_DOWN, FAILURE_MEMORY)
-            }
-            _ => Duration::ZERO,
+            Some(previous) => (previous.length * 2).clamp(MIN_HOLD_DOWN, FAILURE_MEMORY),
+            None => first,
         };
         Self { since: now, length }
     }
@@ -85,10 +91,53 @@ struct Check {
 #[derive(Clone, Copy, Debug)]
 struct Leadership {
     since: Instant,
-    /// When the check first passed during this leadership.
+    /// Only later runs of the check count: this is the election, or the exit of a run that had passed.
+    checked_since: Instant,
+    start_period_from: Instant,
+    /// When the check first passed after `checked_since`.
     first_pass: Option<Instant>,
     /// Whether the check has failed `fall` times during this leadership without ever passing.
     is_failing: bool,
+    crash_loop: Option<CrashLoop>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CrashLoop {
+    /// The program has exited, or fails its check.
+    Failed,
+    /// The current run may be the recovery.
+    Retrying,
+}
+
+impl Leadership {
+    const fn new(now: Instant) -> Self {
+        Self {
+            since: now,
+            checked_since: now,
+            start_period_from: now,
+            first_pass: None,
+            is_failing: false,
+            crash_loop: None,
+        }
+    }
+
+    /// Records the check's first pass, and begins another start period when that run has exited.
+    fn follow_check(&mut self, check: &Check, work: &WorkStatus) {
+        if let Some(passed_at) = check.state.passed_at.load_full()
+            && *passed_at >= self.checked_since
+        {
+            self.first_pass.get_or_insert(*passed_at);
+        }
+
+        if check.only_leader
+            && let Some(exit) = work.exits.last
+            && self.first_pass.is_some_and(|passed_at| passed_at < exit.at)
+        {
+            self.first_pass = None;
+            self.checked_since = exit.at;
+            self.start_period_from = exit.restart_at;
+        }
+    }
 }
 
 impl HealthTracker {
@@ -136,18 +185,28 @@ impl HealthTracker {
         };
 
         self.remembered_failure.take_if(|(_, until)| *until <= now);
+        if self.remembered_failure.is_none() {
+            self.hold_down.take_if(|hold_down| hold_down.end() + FAILURE_MEMORY <= now);
+        }
+
         let is_passing = verdict.as_deref() == Some(&CheckStatus::Passing);
         let is_held_down = !is_leader && self.hold_down.is_some_and(|hold| now < hold.end());
         let remembered = match &self.remembered_failure {
             Some((Unhealthy::CheckFailing(_), _)) if is_passing => {
                 is_held_down.then_some(Unhealthy::HeldDown)
             }
-            // A passing check says nothing about leader work that kept crashing.
+            Some((Unhealthy::CrashLoop(_), _)) if !is_held_down && self.crash_loop().is_none() => {
+                None
+            }
             Some((why, _)) => Some(why.clone()),
             None => None,
         };
 
         current.or(remembered).or_else(|| self.address_problem())
+    }
+
+    fn crash_loop(&self) -> Option<CrashLoop> {
+        self.leadership?.crash_loop
     }
 
     /// Returns what the check says about the leader work, regardless of the start period.
@@ -192,7 +251,9 @@ impl HealthTracker {
 
         match failure {
             Some((why, failing_since)) => {
-                self.hold_down.take_if(|hold_down| hold_down.since <= failing_since);
+                if !matches!(self.remembered_failure, Some((Unhealthy::CrashLoop(_), _))) {
+                    self.hold_down.take_if(|hold_down| hold_down.since <= failing_since);
+                }
                 Some(why)
             }
             None if is_pending => Some(Unhealthy::CheckPending),
@@ -210,21 +271,14 @@ impl HealthTracker {
         work: &WorkStatus,
     ) -> Option<Unhealthy> {
         let check = self.check.as_ref();
-        let leadership = self.leadership.get_or_insert(Leadership {
-            since: now,
-            first_pass: None,
-            is_failing: false,
-        });
-        if let Some(check) = check
-            && let Some(passed_at) = check.state.passed_at.load_full()
-            && *passed_at >= leadership.since
-        {
-            leadership.first_pass.get_or_insert(*passed_at);
+        let leadership = self.leadership.get_or_insert(Leadership::new(now));
+        if let Some(check) = check {
+            leadership.follow_check(check, work);
         }
 
         let led_for = now.since(leadership.since);
         let is_passing = failure.is_none();
-        let mut lasting_failure = work.describe_crash_loop(now).map(Unhealthy::CrashLoop);
+        let mut lasting_failure = None;
         let mut current = None;
         if let Some((why, since)) = failure
             && let Some(check) = check
@@ -233,10 +287,14 @@ impl HealthTracker {
                 // Ignore failures that began before the first pass, even if `rise` has not been
                 // reached yet.
                 Some(first_pass_at) => since > first_pass_at,
-                None => check.only_leader && led_for >= check.start_period,
+                None => {
+                    let is_starting = now < leadership.start_period_from + check.start_period
+                        && !work.exits.is_restart_overdue(now);
+                    check.only_leader && !is_starting
+                }
             };
             if is_lasting {
-                lasting_failure.get_or_insert(why);
+                lasting_failure = Some(why);
             } else if leadership.first_pass.is_none()
                 && !check.only_leader
                 && since >= leadership.since
@@ -246,33 +304,61 @@ impl HealthTracker {
         }
         leadership.is_failing = current.is_some();
 
-        if !work.is_stopping {
-            if let Some(why) = lasting_failure {
-                self.remembered_failure = Some((why, now + FAILURE_MEMORY));
-            } else if led_for >= STABLE_AFTER && work.is_stable(now) && is_passing {
-                self.remembered_failure = None;
-            }
+        if work.is_stopping {
+            return current;
+        }
+
+        if let Some(description) = work.describe_crash_loop(now) {
+            let has_failed =
+                work.exits.is_restarting() || lasting_failure.is_some() || current.is_some();
+            leadership.crash_loop =
+                Some(if has_failed { CrashLoop::Failed } else { CrashLoop::Retrying });
+            lasting_failure = Some(Unhealthy::CrashLoop(description));
+        } else if work.term.is_some() {
+            leadership.crash_loop = None;
+        }
+
+        if let Some(why) = lasting_failure {
+            self.remembered_failure = Some((why, now + FAILURE_MEMORY));
+        } else if led_for >= STABLE_AFTER && work.is_stable(now) && is_passing {
+            self.remembered_failure = None;
         }
         current
     }
 
-    /// Remembers the current `problem` and starts a hold-down, if the problem has just cost this
-    /// node its leadership.
-    pub fn on_event(&mut self, now: Instant, event: &ElectionEvent, problem: Option<&Unhealthy>) {
-        if !matches!(event, ElectionEvent::LeadershipLost { cause: LossCause::Unhealthy, .. }) {
-            return;
+    /// Starts a hold-down if this node has lost its leadership to its check, or in a crash loop.
+    /// Returns the failure of the program or the check, if that was the cause.
+    pub fn on_lost(
+        &mut self,
+        now: Instant,
+        cause: LossCause,
+        problem: Option<&Unhealthy>,
+    ) -> Option<Unhealthy> {
+        let is_work_to_blame = cause == LossCause::Unhealthy
+            && self.address_problem().is_none()
+            && self.reported_succession.equipped.is_empty();
+
+        if self.crash_loop().is_some()
+            && let Some((_, until)) = &mut self.remembered_failure
+        {
+            let hold_down = HoldDown::after(self.hold_down, now, MIN_HOLD_DOWN);
+            self.hold_down = Some(hold_down);
+            *until = hold_down.end() + FAILURE_MEMORY;
+        } else if cause == LossCause::Unhealthy {
+            // Without this memory, a check that passes only on followers would move leadership around
+            // forever.
+            if self.leadership.is_some_and(|leadership| leadership.is_failing)
+                && let Some(why) = problem
+            {
+                self.remembered_failure = Some((why.clone(), now + FAILURE_MEMORY));
+            }
+            if is_work_to_blame && self.remembered_failure.is_some() {
+                self.hold_down = Some(HoldDown::after(self.hold_down, now, Duration::ZERO));
+            }
         }
 
-        // Without this memory, a check that passes only on followers would move leadership around
-        // forever.
-        if self.leadership.is_some_and(|leadership| leadership.is_failing)
-            && let Some(why) = problem
-        {
-            self.remembered_failure = Some((why.clone(), now + FAILURE_MEMORY));
-        }
-        if self.remembered_failure.is_some() && self.address_problem().is_none() {
-            self.hold_down = Some(HoldDown::after(self.hold_down, now));
-        }
+        let (why, _) = self.remembered_failure.as_ref()?;
+        is_work_to_blame.then(|| why.clone())
     }
 
     /// Clears the remembered failure.
@@ -283,7 +369,10 @@ impl HealthTracker {
 
     /// Records the current health, and returns the changes to report to the node. Without a check,
     /// the node initially assumes that it is healthy.
-    pub fn changes(&mut self, is_healthy: bool) -> Vec<Fact> {
+    pub fn changes(&mut self, is_healthy: bool, placement: &WorkPlacement) -> Vec<Fact> {
+        let succession = self.succession(is_healthy, placement);
+        let is_healthy = is_healthy && succession.equipped.is_empty();
+
         let mut changes = Vec::new();
         let is_on_probation = is_healthy && self.remembered_failure.is_some();
         if mem::replace(&mut self.reported_on_probation, is_on_probation) != is_on_probation {
@@ -294,7 +383,27 @@ impl HealthTracker {
         if self.reported_healthy.replace(is_healthy).or(assumed) != Some(is_healthy) {
             changes.push(Fact::SetHealth { is_healthy });
         }
+
+        if succession != self.reported_succession {
+            self.reported_succession.clone_from(&succession);
+            // The node acts on each fact at once, so it must never be unhealthy without the restrictions.
+            let index = if is_healthy { changes.len() } else { 0 };
+            changes.insert(index, Fact::SetSuccession(succession));
+        }
         changes
+    }
+
+    /// Returns the restrictions on a successor that apply in this voter's state.
+    fn succession(&self, is_healthy: bool, placement: &WorkPlacement) -> Succession {
+        let has_failed =
+            !is_healthy || self.remembered_failure.is_some() || placement.is_recovering;
+        // A leader that clients cannot reach leaves at once, for any healthy voter.
+        if has_failed && self.address_problem().is_none() {
+            let is_deferred = self.crash_loop() == Some(CrashLoop::Retrying);
+            Succession { is_deferred, ..placement.succession.clone() }
+        } else {
+            Succession { equipped: placement.succession.equipped.clone(), ..Succession::default() }
+        }
     }
 }
 
@@ -337,8 +446,7 @@ mod tests {
 
         fn resign(&mut self, cause: LossCause) {
             let problem = self.health.problem(self.now, true, &self.work);
-            let event = ElectionEvent::LeadershipLost { term: 1, cause };
-            self.health.on_event(self.now, &event, problem.as_ref());
+            self.health.on_lost(self.now, cause, problem.as_ref());
         }
 
         /// Advances time by `seconds`, and returns whether the voter is then unhealthy.
@@ -360,6 +468,30 @@ mod tests {
             self.resign(LossCause::Unhealthy);
         }
 
+        fn exit(&mut self) {
+            self.work.exits.record(self.now, 1, SECOND, SECOND);
+        }
+
+        fn restart(&mut self) {
+            self.work.exits.run_started_at = Some(self.now);
+        }
+
+        /// Leads until the program has failed three times.
+        fn enter_crash_loop(&mut self) {
+            self.work.term = Some(7);
+            self.work.exits.begin_term();
+            for _ in 0..3 {
+                assert!(!self.is_unhealthy_after(1, true));
+                self.exit();
+            }
+            assert!(self.is_unhealthy_after(0, true));
+        }
+
+        fn is_deferred_after(&mut self, seconds: u32) -> bool {
+            assert!(self.is_unhealthy_after(seconds, true));
+            self.health.succession(false, &WorkPlacement::default()).is_deferred
+        }
+
         /// Lets the check pass, and returns how many seconds the follower stays unhealthy.
         fn recover(&mut self) -> u32 {
             self.set_passing();
@@ -372,7 +504,7 @@ mod tests {
 
         fn is_on_probation_after(&mut self, seconds: u32, is_leader: bool) -> bool {
             let is_healthy = !self.is_unhealthy_after(seconds, is_leader);
-            self.health.changes(is_healthy);
+            self.health.changes(is_healthy, &WorkPlacement::default());
             self.health.reported_on_probation
         }
     }
@@ -554,17 +686,64 @@ mod tests {
     }
 
     #[test]
-    fn crash_loop_is_remembered_until_cleared() {
-        let mut harness = Harness { health: HealthTracker::default(), ..Harness::new(false) };
-        harness.work = WorkStatus { configured: true, term: Some(7), ..WorkStatus::default() };
-        for _ in 0..3 {
-            assert!(!harness.is_unhealthy_after(1, true));
-            harness.work.exits.record(harness.now, 1, SECOND, SECOND);
-        }
-        assert!(harness.is_unhealthy_after(0, true));
-        harness.work.term = None;
-        assert!(harness.is_unhealthy_after(599, false));
+    fn crash_loop_holds_down_from_the_first_time_and_ends_in_probation() {
+        let mut harness = Harness::new(false);
+        let hold_downs = [(); 7].map(|()| {
+            harness.enter_crash_loop();
+            harness.resign(LossCause::Unhealthy);
+            harness.set_failing();
+            assert!(harness.is_unhealthy_after(0, false));
+            harness.recover()
+        });
+        assert_eq!(hold_downs, [30, 60, 120, 240, 480, 600, 600]);
+        assert!(harness.is_on_probation_after(599, false));
+        assert!(!harness.is_on_probation_after(2, false));
+
+        harness.enter_crash_loop();
+        harness.resign(LossCause::Unhealthy);
         harness.health.forget_failure();
-        assert!(!harness.is_unhealthy_after(0, false));
+        assert_eq!(harness.recover(), 0, "after `resume`");
+    }
+
+    #[test]
+    fn crash_loop_spares_a_running_program_unless_there_is_another_problem() {
+        let mut harness = Harness::new(true);
+        harness.enter_crash_loop();
+        assert!(!harness.is_deferred_after(1));
+        harness.restart();
+        harness.set_passing();
+        assert!(harness.is_deferred_after(1));
+
+        harness.health.set_stranded(true);
+        assert!(!harness.is_deferred_after(1));
+        harness.health.set_stranded(false);
+        harness.set_failing();
+        assert!(!harness.is_deferred_after(1));
+    }
+
+    #[test]
+    fn only_a_run_that_has_passed_earns_another_start_period() {
+        let mut harness = Harness::new(true);
+        harness.is_unhealthy_after(1, true);
+        harness.set_passing();
+        harness.is_unhealthy_after(100, true);
+        for _ in 0..2 {
+            harness.exit();
+            harness.restart();
+            harness.set_failing();
+            assert!(!harness.is_unhealthy_after(30, true));
+        }
+        assert!(harness.is_unhealthy_after(1, true));
+    }
+
+    #[test]
+    fn blocked_restart_gets_no_start_period() {
+        let mut harness = Harness::new(true);
+        harness.is_unhealthy_after(1, true);
+        harness.set_passing();
+        harness.is_unhealthy_after(1, true);
+        harness.exit();
+        harness.set_failing();
+        assert!(harness.is_unhealthy_after(6, true));
     }
 }

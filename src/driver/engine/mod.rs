@@ -525,6 +525,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
         self.run_work_actions();
         self.tick_work();
+        // A crash loop hands over between two runs, and the next report may end that pause.
+        self.tick_health();
     }
 
     /// Withdraws the crash release, because the node is stopping cleanly and has released the
@@ -719,8 +721,15 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
     /// Passes an output of the node to the leader work and the health tracker.
     fn update_work(&mut self, now: Instant, output: &Output) {
-        if let Output::Notify(Event::Election(event)) = output {
-            self.health.on_event(now, event, self.handles.info.unhealthy.load().as_deref());
+        if let Output::Notify(Event::Election(ElectionEvent::LeadershipLost { term, cause })) =
+            *output
+            && let Some(why) =
+                self.health.on_lost(now, cause, self.handles.info.unhealthy.load().as_deref())
+        {
+            self.handles.metrics.totals.work_failures.add(1);
+            if let Some(work) = &mut self.work {
+                work.record_failure(term, &why);
+            }
         }
 
         let Some(work) = &mut self.work else {
@@ -835,7 +844,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.handles.info.unhealthy.store(problem.map(Arc::new));
         }
 
-        for fact in self.health.changes(is_healthy) {
+        let placement = self.handles.info.summary.work_placement.load();
+        for fact in self.health.changes(is_healthy, &placement) {
             self.handle(Input::Fact(fact));
         }
     }

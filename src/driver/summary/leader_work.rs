@@ -7,6 +7,9 @@
 //!
 //! The clock pauses while there is no quorum, and while there is a leader but no evidence from it.
 
+mod coverage;
+mod failures;
+
 use core::time::Duration;
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
@@ -14,11 +17,13 @@ use ringrift_wire::{Eligibility, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use self::coverage::Coverage;
+use self::failures::FailureTracker;
 use super::compile::{Condition, seconds};
 use super::outage::MIN_START_TIMEOUT;
 use crate::config::Config;
 use crate::state::NodeInfo;
-use crate::state::leader_work::{WorkOutage, WorkPart, WorkSetup, WorkState, WorkSummary};
+use crate::state::leader_work::{WorkOutage, WorkPlacement, WorkSetup, WorkState, WorkSummary};
 use crate::state::summary::{FIRST_SUMMARY_TIMEOUT, duration, truncate};
 use crate::telemetry::View;
 use crate::telemetry::work::{WorkCheck, WorkStatus, describe_exit};
@@ -35,6 +40,7 @@ pub struct WorkTracker {
     /// Holds while there is a leader, but no summary from it.
     uninformed: Condition,
     voters: BTreeMap<String, WorkSetup>,
+    failures: FailureTracker,
     /// See [`WorkSummary::times_served`].
     times_served: u64,
     was_served: bool,
@@ -96,10 +102,18 @@ impl WorkTracker {
         self.voters.retain(|name, _| status.voters.iter().any(|voter| voter.id.as_str() == name));
 
         let mut state = WorkState::of(&work, now);
-        let mut reason = describe_obstacle(state, &work, setup);
-        if let Some(part) = self.missing_part(status, setup) {
+        let mut reason = describe_obstacle(state, &work, setup, now);
+        if let Some(part) = Coverage::new(status, &self.voters, setup).missing_part(setup) {
             state = WorkState::Missing;
             reason = Some(format!("it lacks the {} that other voters have", part.noun()));
+        }
+
+        self.failures.lead(view, &work, state, elapsed);
+        let failing_for = self.failures.outage();
+        if failing_for.is_some() && state == WorkState::Serving {
+            state = WorkState::Crashing;
+            reason =
+                Some("its program has yet to recover from failures on several leaders".to_owned());
         }
         self.on_evidence(state);
 
@@ -112,12 +126,12 @@ impl WorkTracker {
             self.times_served += u64::from(!self.was_served);
         } else {
             self.clock.merge(fresh);
-            self.clock.unserved += elapsed;
+            self.clock.unserved =
+                (self.clock.unserved + elapsed).max(failing_for.unwrap_or_default());
         }
         self.was_served = is_served;
 
-        let is_running = work.is_ready && !work.exits.is_backing_off(now);
-        let started_at = if is_running { work.exits.run_starts_at } else { None };
+        let started_at = if work.is_ready { work.exits.run_started_at } else { None };
         let summary = WorkSummary {
             state,
             program: work.command.as_ref().map(truncate),
@@ -128,7 +142,9 @@ impl WorkTracker {
             allowance_seconds: seconds(self.clock.allowance),
             times_served: self.times_served,
             voters: self.voters.clone(),
+            failures: self.failures.summarize(),
         };
+        self.publish_placement(status, info);
         self.publish(info, describe_outage(status.node.as_str(), &summary));
         summary
     }
@@ -138,6 +154,7 @@ impl WorkTracker {
         let elapsed = self.step(view.now);
         self.times_served = 0;
         self.was_served = false;
+        self.failures.follow(view);
 
         let latest = info.summary.load();
         let reason = if let Some((summary, age)) = latest.get(view.leader, view.now) {
@@ -146,6 +163,7 @@ impl WorkTracker {
                 describe_outage(&summary.leader_id, work)
             } else {
                 self.expectation = Expectation::Nothing;
+                self.failures = FailureTracker::default();
                 None
             }
         } else if !view.quorum_ok {
@@ -160,6 +178,7 @@ impl WorkTracker {
             }
             info.summary.work_outage.load().is_some().then(|| "the leader is changing".to_owned())
         };
+        self.publish_placement(view.status, info);
         self.publish(info, reason);
     }
 
@@ -181,26 +200,10 @@ impl WorkTracker {
         is_new && !matches!(work.check, WorkCheck::Failing(_))
     }
 
-    /// Returns a part of the work that the leader lacks, although at least half of the voters that may
-    /// lead have it. Drained voters count, so that a drain does not change the verdict.
-    fn missing_part(&self, status: &Status, own: WorkSetup) -> Option<WorkPart> {
-        let mut setups = Vec::new();
-        for voter in &status.voters {
-            let setup = self.voters.get(voter.id.as_str()).copied().unwrap_or_default();
-            if !setup.never_leads && voter.priority.eligibility != Eligibility::NeverLeads {
-                setups.push(setup);
-            }
-        }
-
-        WorkPart::ALL.into_iter().find(|&part| {
-            let count = setups.iter().filter(|setup| setup.runs(part)).count();
-            !own.runs(part) && count > 0 && 2 * count >= setups.len()
-        })
-    }
-
     /// Sets the clock from the leader's account, which has this `age`.
     fn adopt(&mut self, work: &WorkSummary, age: Duration, elapsed: Duration) {
         self.on_evidence(work.state);
+        self.failures.adopt(&work.failures, age);
         if self.voters != work.voters {
             self.voters.clone_from(&work.voters);
         }
@@ -235,6 +238,21 @@ impl WorkTracker {
         }
     }
 
+    fn publish_placement(&self, status: &Status, info: &NodeInfo) {
+        let coverage = Coverage::new(status, &self.voters, info.work_setup());
+        let mut succession = coverage.succession(status.node);
+        succession.tried = self.failures.tried();
+
+        let placement = WorkPlacement {
+            succession,
+            is_recovering: self.failures.is_recovering(),
+            incomplete: coverage.incomplete(),
+        };
+        if **info.summary.work_placement.load() != placement {
+            info.summary.work_placement.store(Arc::new(placement));
+        }
+    }
+
     fn publish(&self, info: &NodeInfo, reason: Option<String>) {
         let published = &info.summary.work_outage;
         let is_due = self.expectation == Expectation::Work && self.clock.is_overdue();
@@ -261,7 +279,12 @@ fn allowance(config: &Config, lease: Duration) -> Duration {
 }
 
 /// Describes why the leader's own work is not served, as a clause in which "it" is the leader.
-fn describe_obstacle(state: WorkState, work: &WorkStatus, setup: WorkSetup) -> Option<String> {
+fn describe_obstacle(
+    state: WorkState,
+    work: &WorkStatus,
+    setup: WorkSetup,
+    now: Instant,
+) -> Option<String> {
     let last_exit = work.exits.last.map(|exit| describe_exit(exit.code)).unwrap_or_default();
     Some(match state {
         WorkState::Idle | WorkState::Serving => return None,
@@ -270,6 +293,11 @@ fn describe_obstacle(state: WorkState, work: &WorkStatus, setup: WorkSetup) -> O
         }
         WorkState::Preparing | WorkState::Missing | WorkState::Other => {
             "its work has not started".to_owned()
+        }
+        WorkState::Restarting if work.exits.is_restart_overdue(now) => {
+            format!(
+                "its program has ended with {last_exit}, and has left a process that cannot be killed"
+            )
         }
         WorkState::Restarting => format!("its program has ended with {last_exit}"),
         WorkState::Crashing => format!("its program keeps failing with {last_exit}"),

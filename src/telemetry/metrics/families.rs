@@ -353,7 +353,7 @@ families! {
     HISTOGRAM ringrift_p2p_fsync_seconds = |s| &s.metrics.writes,
         "Duration of a durable write to the vote store, or of a disk check.";
     COUNTER ringrift_p2p_work_failures_total = |s| &s.totals.work_failures,
-        "Times that this leader resigned because a hook failed or its lease was about to expire.";
+        "Times that this leader resigned because a hook, its program or its health check failed, or its lease was about to expire.";
     COUNTER ringrift_p2p_lease_resignations_total = |s| &s.totals.lease_resignations,
         "Times that this leader stopped its work because its lease was about to expire. These also count as work failures.";
     COUNTER ringrift_p2p_work_restarts_total = |s| &s.totals.work_restarts,

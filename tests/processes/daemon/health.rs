@@ -69,7 +69,7 @@ fn hung_worker_causes_failover() {
     for node in ALL {
         let mut command = program(cluster.net(node));
         let work = format!(
-            "while test ! -e {dir}/hang-$RINGRIFT_NODE_ID; do touch {pulse_file}; sleep 0.02; done; sleep 600"
+            "while test ! -e {dir}/hang-$RINGRIFT_NODE_ID; do touch {pulse_file}; sleep 0.02; done; trap '' TERM; sleep 600"
         );
         command.args(["exec", "--node", NAMES[node], "--", "sh", "-c", &work]);
         command.current_dir(cluster.dir.path());
@@ -84,6 +84,13 @@ fn hung_worker_causes_failover() {
     let ineligible_reason =
         |node: usize| cluster.status(node).0["voters"][NAMES[leader]]["ineligible"].clone();
     wait_for("a reason", || (ineligible_reason(next) == "unhealthy").then_some(()));
+    assert!(cluster.metric(leader, "ringrift_p2p_work_failures_total") >= 1.0);
+    let failure = cluster.status(leader).0["work"]["last_failure"].to_string();
+    assert!(failure.contains("health check"), "{failure}");
+    let log =
+        std::fs::read_to_string(format!("{dir}/{}.log", NAMES[leader])).expect("read the log");
+    assert!(log.contains("killing it"), "{log}");
+
     let resumed = cluster.request(leader, "POST", "/election/resume");
     assert_eq!(resumed.map(|response| response.status), Some(200));
     wait_for("the voter to be eligible again", || ineligible_reason(next).is_null().then_some(()));

@@ -9,7 +9,9 @@ use ringrift_p2p::internals::work::{
 use ringrift_proto::time::Instant;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::thread;
+use support::harness::{needs_root, tool};
 use tokio::sync::mpsc;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,7 +80,11 @@ impl Fixture {
         loop {
             match self.reports.try_recv() {
                 // Skip progress reports.
-                Ok(RunnerReport::Prepared { .. } | RunnerReport::HookFinished { .. }) => continue,
+                Ok(
+                    RunnerReport::Prepared { .. }
+                    | RunnerReport::CommandStarted { .. }
+                    | RunnerReport::HookFinished { .. },
+                ) => continue,
                 Ok(report) => return report,
                 Err(_) => {}
             }
@@ -460,4 +466,55 @@ fn store_directory_reveals_running_work() {
     fixture.stop_work(7, None, TIMEOUT);
     assert_eq!(fixture.next_report(), RunnerReport::Stopped { term: 7 });
     assert!(!descendants::is_work_running(fixture.dir.path()));
+}
+
+/// Traces a process until standard input ends. Its parent cannot reap it meanwhile, just as if it were
+/// stuck in the kernel.
+const TRACER: &str = "
+import ctypes, sys
+PTRACE_SEIZE = 0x4206
+assert ctypes.CDLL(None).ptrace(PTRACE_SEIZE, int(open('child').read()), None, None) == 0
+open('traced', 'w')
+sys.stdin.read()
+";
+
+#[test]
+fn stuck_child_delays_the_restart_and_the_stop_but_not_the_report() {
+    needs_root();
+    for (restart, is_stopped) in [
+        (RestartPolicy::Always, false),
+        (RestartPolicy::Always, true),
+        (RestartPolicy::Never, true),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.handle.kill_at.send_replace(SystemClock.now() + TIMEOUT * 4);
+        let command = format!(
+            "cd {}; sleep 1000 & echo $! > child; echo run; until rm traced 2>&-; do sleep 0.02; done; exit 3",
+            fixture.dir.path().display()
+        );
+        fixture.start_work(7, None, Some((&command, restart)));
+        fixture.wait_for_journal("run");
+        let mut python = tool("python3");
+        python.args(["-c", TRACER]).current_dir(fixture.dir.path()).stdin(Stdio::piped());
+        let mut tracer = python.spawn().unwrap();
+
+        match fixture.next_report() {
+            RunnerReport::CommandRestarts { code: 3, .. }
+            | RunnerReport::CommandExited { code: 3, .. } => {}
+            other => panic!("{other:?}"),
+        }
+        if is_stopped {
+            fixture.stop_work(7, None, Duration::from_millis(100));
+        }
+        thread::sleep(Duration::from_millis(600));
+        assert_eq!(fixture.reports.try_recv().ok(), None);
+
+        // This closes its standard input.
+        assert!(tracer.wait().unwrap().success());
+        if is_stopped {
+            assert_eq!(fixture.next_report(), RunnerReport::Stopped { term: 7 });
+        } else {
+            fixture.wait_for_journal("run\nrun");
+        }
+    }
 }

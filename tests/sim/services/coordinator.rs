@@ -5,7 +5,7 @@
 
 use ringrift_p2p::internals::health::{CheckResults, HealthTracker, Streak, WorkStatus};
 use ringrift_p2p::internals::http::NodeInfo;
-use ringrift_proto::election::{Event, LossCause};
+use ringrift_proto::election::LossCause;
 use ringrift_proto::node::{Fact, Input};
 use ringrift_proto::rng::Rng;
 use ringrift_proto::time::Instant;
@@ -246,6 +246,7 @@ impl Machine {
         let Some(Node { term: Some(term), status, .. }) = &mut self.node else { return };
         let Some(started_at) = term.run_starts_at else { return };
         let Some(run_time) = now.checked_sub(started_at) else { return };
+        status.exits.run_started_at.get_or_insert(local_time(world, host));
         if term.failures >= 3 && run_time >= recovery_time {
             term.failures = 0;
         }
@@ -337,7 +338,7 @@ impl Node {
         } else {
             term.run_starts_at = Some(world.now);
             self.status.is_ready = true;
-            self.status.exits.run_starts_at = Some(local_time(world, host));
+            self.status.exits.run_started_at = Some(local_time(world, host));
         }
     }
 
@@ -358,14 +359,13 @@ impl Node {
         if core::mem::replace(&mut self.losses, world.losses[host]) != self.losses
             && let Some(cause) = world.last_loss
         {
-            let event = Event::LeadershipLost { term: 0, cause };
-            self.health.on_event(local_time(world, host), &event, info.unhealthy.load().as_deref());
+            self.health.on_lost(local_time(world, host), cause, info.unhealthy.load().as_deref());
         }
 
         let is_leader = world.leader() == Some(host);
         let problem = self.health.problem(local_time(world, host), is_leader, &self.status);
         self.status.check = self.health.work_check();
-        for fact in self.health.changes(problem.is_none()) {
+        for fact in self.health.changes(problem.is_none(), &info.summary.work_placement.load()) {
             world.feed(host, Input::Fact(fact));
         }
 

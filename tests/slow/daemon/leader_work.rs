@@ -26,7 +26,7 @@ fn expect_outage(fixture: &Fixture, since: Instant, reason: &str) {
 }
 
 #[test]
-fn voter_without_the_command_is_a_warning_until_it_leads() {
+fn voter_without_the_command_leads_only_if_no_other_can() {
     let mut fixture = Fixture::new();
     let [first, second, lacking] = VOTERS;
     for node in [first, second] {
@@ -43,16 +43,56 @@ fn voter_without_the_command_is_a_warning_until_it_leads() {
     let (code, json) = fixture.run(OBSERVER, "status --check --json");
     assert!(code == Some(0) && !json.contains("hunter2"), "{json}");
 
+    assert!(fixture.problems(OBSERVER).iter().all(|problem| problem["code"] != "unhealthy"));
+
     let since = Instant::now();
-    fixture.cluster.transfer_to(lacking);
+    for node in [second, first] {
+        assert_eq!(fixture.run(node, "drain").0, Some(0));
+    }
     expect_outage(&fixture, since, "lacks the `exec` command");
     assert_eq!(fixture.roles()[0], lacking);
 
-    fixture.cluster.transfer_to(second);
+    assert_eq!(fixture.run(second, "resume").0, Some(0));
     fixture.wait_status(OBSERVER, &format!("running on {}", NAMES[second]));
     support::wait_for("a passing check", || {
         (fixture.run(OBSERVER, "status --check").0 == Some(0)).then_some(())
     });
+}
+
+#[test]
+fn crash_loop_avoids_the_voter_without_the_command_and_returns_to_a_repaired_one() {
+    let mut fixture = Fixture::new();
+    let [first, second, lacking] = VOTERS;
+    let markers = VOTERS.map(|node| fixture.cluster.dir.path().join(format!("broken-{node}")));
+    for node in [first, second] {
+        let script =
+            format!("until test -e {}; do sleep 0.1; done; exit 1", markers[node].display());
+        let options = Node::named(NAMES[node]).exec(&["sh", "-c", &script]);
+        fixture.cluster.start_with(node, fixture.cluster.command_of(node, options));
+    }
+    fixture.cluster.start(lacking);
+    fixture.cluster.start(OBSERVER);
+    fixture.cluster.transfer_to(first);
+    fixture.expect(&ALL, "cannot_take_over", &[NAMES[lacking]]);
+
+    let since = Instant::now();
+    for node in [second, first] {
+        fs::write(&markers[node], "").expect("create the file");
+    }
+    let problem = fixture.expect(&[second], "leader_unhealthy", &["On this node", "keeps failing"]);
+    assert!(fixture.cluster.metric(first, "ringrift_p2p_work_failures_total") >= 1.0);
+
+    fs::remove_file(&markers[first]).expect("remove the file");
+    let next = poll_until(Duration::from_secs(90), || {
+        std::thread::sleep(Duration::from_millis(500));
+        let [leader, ..] = fixture.roles();
+        (leader != second).then_some(leader)
+    });
+    assert_eq!(next, Some(first), "{}", fixture.dump(&ALL));
+    assert!(since.elapsed() >= Duration::from_secs(30));
+
+    fixture.apply_fix(second, &problem, "resume", "");
+    fixture.wait_status(OBSERVER, &format!("running on {}", NAMES[first]));
 }
 
 #[test]

@@ -238,3 +238,58 @@ fn work_is_missing_if_half_of_the_possible_leaders_have_it() {
         assert_eq!(node.lead(1, &address_only).state, expected, "{others:?}");
     }
 }
+
+#[test]
+fn successor_needs_the_main_part_and_whatever_half_of_the_voters_have() {
+    let none = WorkSetup::default();
+    let exec = WorkSetup { has_exec: true, ..none };
+    let hook = WorkSetup { has_on_gain: true, ..none };
+    let both = WorkSetup { has_on_gain: true, ..exec };
+    // The last voter has not reported.
+    for (own, others, equipped, lacking) in [
+        (none, [exec, exec, none], vec![], vec![]),
+        (none, [exec, exec, both], vec![1, 2, 3], vec![]),
+        (hook, [exec, both, both], vec![2, 3], vec![1]),
+        (exec, [none, hook, exec], vec![], vec![1, 2]),
+        (both, [exec, exec, hook], vec![], vec![3]),
+        (both, [exec, both, both], vec![], vec![1]),
+    ] {
+        let status = fixtures::leader();
+        let reports = VOTERS[1..].iter().map(ToString::to_string).zip(others).collect();
+        let succession = Coverage::new(&status, &reports, own).succession(status.node);
+        let ids =
+            |indices: Vec<usize>| indices.into_iter().map(|index| id(VOTERS[index])).collect();
+        assert_eq!(succession.equipped, ids(equipped), "{own:?} {others:?}");
+        assert_eq!(succession.lacking, ids(lacking), "{own:?} {others:?}");
+    }
+}
+
+#[test]
+fn failure_is_an_outage_only_if_it_continues_a_crash_loop() {
+    for (predecessor, run_time, code, expected) in [
+        (Eligibility::Unhealthy, 30, 1, Some(91)),
+        (Eligibility::Unhealthy, 30, 0, None),
+        (Eligibility::Unhealthy, 60, 1, None),
+        (Eligibility::Eligible, 30, 1, None),
+    ] {
+        let mut summary = Node::new().lead(1, &serving());
+        let streak = summary.failures.streak.insert(Default::default());
+        streak.node = VOTERS[1].to_owned();
+        streak.seconds = 60.0;
+        streak.recovery_seconds = 60.0;
+
+        let mut node = Node::new();
+        node.follow(1, &Situation::Summary(Some(summary)));
+        node.status.voters[1].priority.eligibility = predecessor;
+        let mut work = serving();
+        node.lead(run_time, &work);
+        assert_eq!(node.outage(), None);
+
+        work.exits.record(node.now, code, SECOND * run_time, Duration::ZERO);
+        work.exits.run_started_at = Some(node.now);
+        node.lead(1, &work);
+        assert_eq!(node.outage(), expected, "{predecessor:?} {run_time} {code}");
+        node.lead(59, &work);
+        assert_eq!(node.outage(), None);
+    }
+}

@@ -11,11 +11,9 @@ pub(super) fn info(work: &WorkStatus, context: &RequestContext<'_>) -> Option<Wo
         return None;
     }
 
-    let now = context.view.now;
-    let is_backing_off = work.exits.is_backing_off(now);
     let state = match (work.term, work.is_stopping) {
         (None, _) => "idle",
-        (Some(_), false) if is_backing_off => "restarting",
+        (Some(_), false) if work.exits.is_restarting() => "restarting",
         (Some(_), false) => "running",
         (Some(_), true) => "ending",
     };
