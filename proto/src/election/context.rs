@@ -678,13 +678,16 @@ impl Context {
         })
     }
 
-    /// Returns whether another voter may preempt a working leader, which also requires it to be
-    /// healthy and past its probation.
+    /// Returns whether another voter may preempt a working leader.
     pub(super) fn may_preempt(&self, id: NodeId, priority: Priority) -> bool {
+        self.is_fit_to_preempt(id, priority) && self.may_lead_next(id, priority)
+    }
+
+    /// Returns whether a voter is healthy, is past its probation, and can be expected to run the work.
+    pub(super) fn is_fit_to_preempt(&self, id: NodeId, priority: Priority) -> bool {
         priority.eligibility == Eligibility::Eligible
             && !is_on_probation(priority)
             && self.succession.allows_preemption_by(id)
-            && self.may_lead_next(id, priority)
     }
 
     /// Returns the possible successors, best first. Preemption must use the same order, or it would

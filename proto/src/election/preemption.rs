@@ -14,7 +14,7 @@
 //!    higher-priority voter is not ready or misses heartbeats. The next in priority does wait for a
 //!    higher-priority voter that is only waiting out its delay.
 
-use ringrift_wire::{Eligibility, NodeId, Priority};
+use ringrift_wire::{NodeId, Priority};
 use std::collections::BTreeMap;
 
 use super::context::Context;
@@ -190,9 +190,8 @@ impl Challengers {
         }
 
         let mut outranking = cx.better_voters(now);
-        outranking.retain(|&(id, priority)| {
-            !cx.peers.is_gone(id) && priority.eligibility == Eligibility::Eligible
-        });
+        outranking
+            .retain(|&(id, priority)| !cx.peers.is_gone(id) && cx.is_fit_to_preempt(id, priority));
 
         let responds = |&&(id, priority): &&(NodeId, Priority)| {
             let challenger = self.0.get(&id).copied().unwrap_or_default();
