@@ -515,6 +515,24 @@ mod tests {
     }
 
     #[test]
+    fn lease_memory_is_shown_only_on_voters() {
+        let memory = LeaseMemoryInfo {
+            value: "short".to_owned(),
+            reason: "the leader has no work".to_owned(),
+        };
+        for (node, is_shown) in [("a", true), ("worker", false)] {
+            let status = StatusResponse {
+                node_id: node.to_owned(),
+                lease_mode: "auto".to_owned(),
+                ..status()
+            };
+            let mut text = String::new();
+            render_lease(&mut text, &status, None, Some(&memory));
+            assert_eq!(text.contains("lease_memory"), is_shown, "{text}");
+        }
+    }
+
+    #[test]
     fn prints_leader_then_problems_then_details() {
         let problem = Problem {
             code: "voters_missing".to_owned(),
