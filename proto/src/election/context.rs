@@ -46,6 +46,8 @@ pub(crate) struct Context {
     pub(super) shared_lan: SharedLan,
     /// The nodes that Tailscale's outages do not cut off from this one.
     pub(super) second_paths: BTreeSet<NodeId>,
+    /// Whether this node is [stranded](crate::path_monitor).
+    pub(super) is_stranded: bool,
     /// The interval between membership probes.
     pub(super) probe_interval: Duration,
     pub(crate) started_at: Instant,

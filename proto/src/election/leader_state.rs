@@ -423,7 +423,9 @@ impl LeaderState {
             transfer.cause.consequences().is_planned || (is_shutdown && cx.params.planned_shutdown);
         let limit = if is_shutdown && !is_planned { SHUTDOWN_WORK_TIMEOUT } else { grace };
         let lease_end = cx.safety.lease().map_or(now, |lease| lease.ends_at);
-        let planned_grace = cx.params.planned_grace;
+        // Workers cannot renew their locks while a stranded leader waits for its work.
+        let is_urgent = cx.is_stranded && transfer.cause == LossCause::Unhealthy;
+        let planned_grace = if is_urgent { Duration::ZERO } else { cx.params.planned_grace };
         let by = if is_planned && planned_grace > grace {
             now + planned_grace
         } else {

@@ -135,6 +135,7 @@ impl Election {
         let mut cx = Context {
             shared_lan: SharedLan::default(),
             second_paths: BTreeSet::new(),
+            is_stranded: false,
             known_voters: Arc::default(),
             peers: Peers::new(params.max_rtt_budget()),
             leader: LeaderView::default(),
@@ -420,6 +421,10 @@ impl Election {
     /// Updates which nodes have a path outside Tailscale.
     pub(crate) fn set_second_paths(&mut self, nodes: BTreeSet<NodeId>) {
         self.cx.second_paths = nodes;
+    }
+
+    pub(crate) const fn set_stranded(&mut self, is_stranded: bool) {
+        self.cx.is_stranded = is_stranded;
     }
 
     /// Returns the shortest lease that default TTLs assume for `holder`.

@@ -435,6 +435,24 @@ fn planned_transfer_lets_work_outlast_lease() {
 }
 
 #[test]
+fn stranded_leader_gives_its_work_only_the_short_grace() {
+    for (is_stranded, grace) in [(false, LEASE * 3), (true, LEASE / 8)] {
+        let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |params| {
+            params.work_grace = LEASE / 8;
+            params.planned_grace = LEASE * 3;
+        });
+        net.with(id("a"), |election, now| {
+            election.set_stranded(is_stranded);
+            election.report(now, Fact::SetHealth { is_healthy: false });
+        });
+
+        net.wait_for("the request to stop work", |net| !net.end_work_requests.is_empty());
+        let (requested_at, .., deadline) = net.end_work_requests[0];
+        assert_eq!(deadline, requested_at + grace);
+    }
+}
+
+#[test]
 fn overdue_work_stops_lease_renewal() {
     let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |params| params.work_grace = LEASE * 10);
     let end = net.nodes[&id("a")].cx.safety.lease().unwrap().ends_at;
