@@ -6,6 +6,7 @@ use ringrift_proto::time::format_duration;
 use ringrift_wire::{Health, NodeId};
 
 use super::advice::{admin_command, can_administer, command, keepalived_hint};
+use super::paths::stranded_remedy;
 use super::work::join;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
@@ -218,7 +219,18 @@ impl Problems<'_> {
         );
 
         let others = service.candidates.iter().filter(|other| other.node != *holder);
-        let fix = match others.clone().next() {
+        let next = others.clone().next();
+        if let Some(next) = next
+            && is_healthy_name(&next.health)
+            && next.addresses.is_empty()
+            && let Ok(node) = next.node.parse()
+            && self.context.view.status.paths.stranded.contains_key(&node)
+        {
+            self.add(Kind::ServiceNoFailover, text, stranded_remedy(&[node]));
+            return;
+        }
+
+        let fix = match next {
             None => format!(
                 "Run the same lock command on another machine. Where it is already installed: `sudo systemctl start ringrift-lock@{lock}.service`"
             ),

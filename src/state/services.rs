@@ -147,6 +147,10 @@ impl<'a> Service<'a> {
         if !next.candidate.health.is_healthy() {
             return Err(Obstacle::Unhealthy);
         }
+        // A virtual IP does not depend on Tailscale.
+        if self.status.paths.stranded.contains_key(&next.node) && !has_address(next) {
+            return Err(Obstacle::Stranded);
+        }
 
         let mut survivors = self
             .status
@@ -300,6 +304,7 @@ impl<'a> Service<'a> {
 pub(crate) enum Obstacle {
     NoCandidate,
     Unhealthy,
+    Stranded,
     NoQuorum,
     NoLeader,
 }
@@ -309,6 +314,7 @@ impl Obstacle {
         match self {
             Self::NoCandidate => "no other machine is waiting for it",
             Self::Unhealthy => "no healthy machine is next in its queue",
+            Self::Stranded => "the next machine in its queue is cut off from the tailnet",
             Self::NoQuorum => "there is no quorum without its holder",
             Self::NoLeader => "no voter but its holder may lead",
         }

@@ -7,7 +7,7 @@ use ringrift_client::api::ServiceInfo;
 use ringrift_proto::locks::{ServiceStatus, TtlCause};
 use ringrift_proto::node::Status;
 use ringrift_proto::time::{Instant, format_duration};
-use ringrift_wire::LockName;
+use ringrift_wire::{LockName, NodeId};
 use std::collections::BTreeMap;
 
 use super::compile::{Condition, LeaderSetup};
@@ -261,12 +261,19 @@ fn explain_ttl<'a>(
     records: impl Iterator<Item = &'a ServiceStatus>,
     leader: LeaderSetup,
 ) -> Option<String> {
-    let extended = records.filter_map(|record| Some((record.lock, record.ttl?, record.ttl_cause?)));
-    let (lock, ttl, cause) = extended.min_by_key(|(_, ttl, _)| Reverse(*ttl))?;
+    let extended = records.filter_map(|record| Some((record, record.ttl?, record.ttl_cause?)));
+    let (record, ttl, cause) = extended.min_by_key(|(_, ttl, _)| Reverse(*ttl))?;
+    let lock = record.lock;
+    let needs_tailscale = record.holder.is_some_and(|holder| depends_on_tailscale(status, holder));
 
     let cause = match cause {
+        // This lease is only assumed for the holder. The leader's own is shorter.
+        TtlCause::Lease(lease) if needs_tailscale && lease > status.election.lease_length => {
+            "its holder depends on Tailscale alone, and must ride out its path changes and restarts"
+                .to_owned()
+        }
         // Any shorter lease would expire during Tailscale's routine outages.
-        TtlCause::Lease(lease) if status.election.is_over_tailscale => {
+        TtlCause::Lease(lease) if needs_tailscale || status.election.is_over_tailscale => {
             format!("it must outlast the leader's lease of {}", format_duration(lease))
         }
         TtlCause::Lease(lease) => format!(
@@ -286,6 +293,14 @@ fn explain_ttl<'a>(
 
     let ttl = format_duration(ttl);
     Some(format!("The TTL of {lock} is {ttl}, which is above the minimum because {cause}."))
+}
+
+/// Returns whether `holder` has no second path to the leader of a cluster on Tailscale.
+fn depends_on_tailscale(status: &Status, holder: NodeId) -> bool {
+    let mut voters = status.voter_set.voters().iter();
+    holder != status.node
+        && !status.paths.second_paths.contains(&holder)
+        && voters.any(|voter| status.shared_lan.is_tailscale(voter.address.ip()))
 }
 
 fn voter_round_trip(status: &Status) -> Duration {

@@ -97,6 +97,20 @@ fn failover_needs_a_leader_without_the_holder() {
 }
 
 #[test]
+fn stranded_waiter_is_a_successor_only_for_a_virtual_ip() {
+    let mut status = fixtures::leader();
+    status.paths.stranded.insert(id(VOTERS[1]), NOW);
+    let plain = service("web", &[Passing; 2]);
+    let with_address = with(plain.clone(), |_, entry| {
+        entry.candidate.addresses = Addresses::new(&[[10, 0, 0, 100].into()]).unwrap();
+    });
+
+    for (record, expected) in [(plain, 1), (with_address, 0)] {
+        assert_eq!(lasting(&status, &[record], LeaderSetup::default()).no_failover.count, expected);
+    }
+}
+
+#[test]
 fn gap_between_long_polls_changes_nothing() {
     let records = [service("down", &[Unable]), service("web", &[Passing; 2])];
     let in_gap = [service("web", &[Passing])];
@@ -361,5 +375,27 @@ fn no_shorter_lease_is_suggested_over_tailscale_alone() {
         status.election.is_over_tailscale = is_over_tailscale;
         let note = explain_ttl(&status, [&record].into_iter(), LeaderSetup::default()).unwrap();
         assert_eq!(note.contains("election.lease"), !is_over_tailscale, "{note}");
+    }
+}
+
+#[test]
+fn holder_without_a_second_path_gets_no_lease_advice() {
+    let holder = id(VOTERS[1]);
+    let mut record = service("web", &[Passing]);
+    record.holder = Some(holder);
+    record.ttl = Some(SECOND * 14);
+    record.ttl_cause = Some(TtlCause::Lease(SECOND * 11));
+
+    for (has_second_path, lease, blames_tailscale) in
+        [(false, 4, true), (false, 11, false), (true, 11, false)]
+    {
+        let mut status = fixtures::leader();
+        status.election.is_over_tailscale = false;
+        status.election.lease_length = SECOND * lease;
+        status.paths.second_paths.extend(has_second_path.then_some(holder));
+
+        let note = explain_ttl(&status, [&record].into_iter(), LeaderSetup::default()).unwrap();
+        assert_eq!(note.contains("election.lease"), has_second_path, "{note}");
+        assert_eq!(note.contains("Tailscale alone"), blames_tailscale, "{note}");
     }
 }
