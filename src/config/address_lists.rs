@@ -2,6 +2,7 @@
 
 use core::net::SocketAddr;
 use ringrift_proto::election::auto_lease::LeaseMemory;
+use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
@@ -28,13 +29,27 @@ impl Config {
 
     /// Returns whether the voters get the lease of a LAN while all their paths work.
     pub(super) fn expects_second_paths(&self) -> bool {
-        let mut voters = self.voters.iter().filter_map(|id| self.hosts.get(id));
-        self.gossip.requires_key() && !self.keeps_long_lease() && voters.all(Host::has_second_path)
+        self.gossip.requires_key()
+            && !self.keeps_long_lease()
+            && self.voters.iter().all(|id| self.hosts.get(id).is_some_and(Host::has_second_path))
     }
 
-    /// Returns warnings about settings that defeat the lists.
+    /// Returns a clause that names those of `voters` that have no list, if others have one.
     #[must_use]
-    pub fn address_list_warnings(&self) -> Vec<String> {
+    pub fn describe_missing_lists(&self, voters: &[NodeId]) -> Option<String> {
+        let mut missing = voters.to_vec();
+        missing.retain(|id| !self.hosts.get(id).is_some_and(Host::has_address_list));
+        if missing.is_empty() || missing.len() == voters.len() {
+            return None;
+        }
+
+        let verb = if missing.len() == 1 { "has" } else { "have" };
+        Some(format!("{} {verb} no address list", format_list(&missing)))
+    }
+
+    /// Returns warnings about settings that defeat the lists, given the current `voters`.
+    #[must_use]
+    pub fn address_list_warnings(&self, voters: &[NodeId]) -> Vec<String> {
         let mut warnings = Vec::new();
         let lists = self.address_lists();
         if !lists.is_empty() && !self.gossip.requires_key() {
@@ -42,6 +57,14 @@ impl Config {
                 "without a gossip key, nodes use one address of a list at a time, so the loss of a \
                  network can depose the leader; set `gossip.key_file`".to_owned(),
             );
+        }
+
+        if let Some(missing) = self.describe_missing_lists(voters) {
+            warnings.push(format!(
+                "{missing}, unlike the other voters. Such a voter depends on one network, and on \
+                 Tailscale it keeps the lease long; unless that is intended, check the names and \
+                 brackets under `hosts`"
+            ));
         }
 
         for (id, host) in &self.hosts {
@@ -100,12 +123,23 @@ mod tests {
             (LIST, "", 11_000, 1),
             (LIST, &format!("{KEY}\nelection: {{lease_memory: long}}"), 11_000, 0),
             (&format!("{LIST}, bind: tailscale"), KEY, 11_000, 1),
-            ("address: 198.18.0.2, tailscale_ip: 100.64.0.2", KEY, 11_000, 0),
+            ("address: 198.18.0.2, tailscale_ip: 100.64.0.2", KEY, 11_000, 1),
+            ("address: 100.64.0.2, 198.18.0.2", KEY, 11_000, 1),
         ] {
             let config = config(host, settings);
             assert_eq!(derived_params(&config, true).lease.min.as_millis(), lease_ms, "{host}");
-            assert_eq!(config.address_list_warnings().len(), warnings, "{host}");
+            assert_eq!(config.address_list_warnings(&config.voters).len(), warnings, "{host}");
         }
+    }
+
+    #[test]
+    fn voter_that_is_not_under_hosts_is_named_and_keeps_the_lease_long() {
+        let mut config = config(LIST, KEY);
+        config.voters.push("c".parse().unwrap());
+        assert_eq!(derived_params(&config, true).lease.min.as_secs(), 11);
+        assert!(config.describe_missing_lists(&config.voters).unwrap().starts_with("c has"));
+        assert_eq!(config.describe_missing_lists(&config.voters[..1]), None, "b has yet to join");
+        assert_eq!(config.describe_missing_lists(&config.voters[2..]), None, "no voter has a list");
     }
 
     #[test]

@@ -228,10 +228,16 @@ impl Host {
         Self::defaults(address, port, http.bind, wait, HostPriority::Unnumbered)
     }
 
+    /// Returns whether `address` is a list of several.
+    #[must_use]
+    pub const fn has_address_list(&self) -> bool {
+        self.listed_fallbacks > 0
+    }
+
     /// Returns the entries of `address` if it is a list of several, and otherwise nothing.
     #[must_use]
     pub fn address_list(&self) -> Vec<IpAddr> {
-        if self.listed_fallbacks == 0 {
+        if !self.has_address_list() {
             return Vec::new();
         }
         let fallbacks = self.more_addresses.iter().copied().take(self.listed_fallbacks);
@@ -369,26 +375,36 @@ fn addresses(section: &mut Section<'_>) -> (Option<Address>, Vec<IpAddr>) {
     };
     section.take("address");
 
-    if let Some(ips) = ip_list(list)
-        && ips.len() <= MAX_ADDRESSES
-        && let Some((first, fallbacks)) = ips.split_first()
-    {
-        return (Some(Address::Ip(*first)), fallbacks.to_vec());
+    if list.is_empty() || list.len() > MAX_ADDRESSES {
+        section.error("address", "invalid address list", "list 1 to 8 IP addresses");
+        return (None, Vec::new());
     }
 
-    let remedy = "list 1 to 8 IP addresses; a host name cannot be part of a list";
-    section.error("address", "invalid address list", remedy);
-    (None, Vec::new())
+    let mut ips = Vec::new();
+    for entry in list.iter() {
+        match list_entry(entry) {
+            Ok(ip) => ips.push(ip),
+            Err(problem) => {
+                let remedy = "list the host's IP addresses, separated by commas, without a port or a prefix length";
+                section.error("address", problem, remedy);
+            }
+        }
+    }
+
+    let mut ips = ips.into_iter();
+    (ips.next().map(Address::Ip), ips.collect())
 }
 
-/// Parses a list, or returns `None` unless each entry is a unicast IP address.
-fn ip_list(list: &[Node]) -> Option<Vec<IpAddr>> {
-    let mut ips = Vec::new();
-    for entry in list {
-        let Ok(Address::Ip(ip)) = address::read(entry.value.text()?) else { return None };
-        ips.push(ip);
+/// Parses an entry of an address list, which must be a unicast IP address.
+fn list_entry(entry: &Node) -> Result<IpAddr, String> {
+    let text = entry.value.text().ok_or("an entry of the list is not an IP address")?;
+    match address::read(text) {
+        Ok(Address::Ip(ip)) => Ok(ip),
+        Ok(Address::Name(name)) => {
+            Err(format!("`{name}` is not an IP address, and a host name cannot be part of a list"))
+        }
+        Err((problem, _)) => Err(problem),
     }
-    Some(ips)
 }
 
 /// Takes an IP address or a host name. An empty string counts as missing.
@@ -520,6 +536,16 @@ mod tests {
             let counts: Vec<_> =
                 hosts.map(|host| (host.address_list().len(), host.more_addresses.len())).collect();
             assert_eq!(counts, [(0, 1), (2, 2)], "{text}");
+        }
+    }
+
+    #[test]
+    fn malformed_list_entry_is_named() {
+        for entry in ["10.1.0.1/32", "10.1.0.1:8770", "10.1.0.1 10.2.0.1", "0.0.0.0", "a.example"] {
+            let text = format!("voters: [a]\nhosts:\n  a: {{address: [10.0.0.1, {entry}]}}\n");
+            let error = parse(&text).unwrap_err().to_string();
+            assert!(error.contains(entry), "{error}");
+            assert_eq!(error.contains("part of a list"), entry == "a.example", "{error}");
         }
     }
 

@@ -247,7 +247,7 @@ fn warnings(
 ) -> Vec<String> {
     let config = &loaded.config;
     let mut warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
-    warnings.extend(config.address_list_warnings());
+    warnings.extend(config.address_list_warnings(&cluster.voters));
 
     let may_vote = me.is_some_and(|me| cluster.may_vote(config, me));
     let program_errors = match prediction {

@@ -250,11 +250,19 @@ fn lease_reason(context: &RequestContext<'_>) -> Option<String> {
             format!("a pause of {length:.1} s at {at}")
         }
         LeaseCause::RoundTrips => "the round-trip times to the other voters".to_owned(),
-        LeaseCause::Tailscale => {
-            "Tailscale, whose path changes and restarts would otherwise depose the leader"
-                .to_owned()
-        }
+        LeaseCause::Tailscale => tailscale_lease_reason(context),
     })
+}
+
+/// Explains Tailscale's long lease, and names the voters whose address lists would shorten it.
+fn tailscale_lease_reason(context: &RequestContext<'_>) -> String {
+    let reason = "Tailscale, whose path changes and restarts would otherwise depose the leader";
+    let config = &context.info.config;
+    let voters: Vec<_> = context.voters().map(|voter| voter.id).collect();
+    match config.describe_missing_lists(&voters) {
+        Some(missing) if !config.keeps_long_lease() => format!("{reason} ({missing})"),
+        _ => reason.to_owned(),
+    }
 }
 
 fn leader_lost(context: &RequestContext<'_>) -> Option<LostLeader> {
