@@ -116,6 +116,12 @@ part_fleet() {
   run_tests cargo test --test tailnet fleet -- --ignored --nocapture
 }
 
+# Missing, misspelt and outdated address lists on real Tailscale, compared with no lists.
+part_wrong_lists() {
+  need system_packages tailnet_binaries
+  run_tests cargo test --test tailnet wrong_lists -- --ignored --nocapture
+}
+
 # Twenty path changes and restarts of tailscaled while work runs.
 part_tailnet_soak() {
   need system_packages tailnet_binaries

@@ -95,7 +95,7 @@ part_lock_faults() {
 # Real Tailscale in network namespaces.
 part_tailnet() {
   need system_packages tailnet_binaries
-  run_tests cargo test --test tailnet -- --ignored --skip soak --skip fleet --test-threads 6
+  run_tests cargo test --test tailnet -- --ignored --skip soak --skip fleet --skip wrong_lists --test-threads 6
 }
 
 # Installation, the recipes and the upgrade from the previous release, under a private systemd.

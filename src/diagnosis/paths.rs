@@ -1,5 +1,6 @@
 //! Reports the listed addresses at which a live host cannot be reached.
 
+use core::net::IpAddr;
 use ringrift_proto::node::format_list;
 use ringrift_proto::path_monitor::DownPath;
 use ringrift_wire::NodeId;
@@ -9,6 +10,10 @@ use super::{Kind, Problems};
 impl Problems<'_> {
     pub(super) fn check_paths(&mut self) {
         let status = self.context.view.status;
+        for (&id, &actual) in &status.paths.outdated {
+            self.check_outdated_list(id, actual);
+        }
+
         let stranded: Vec<NodeId> = status.paths.stranded.keys().copied().collect();
         if !stranded.is_empty() {
             let verb = if stranded.len() == 1 { "is" } else { "are" };
@@ -51,6 +56,29 @@ impl Problems<'_> {
             let fix = "Give every machine the same `hosts`. Behind NAT, list the translated address, and keep the port unchanged";
             self.add(Kind::PathDown, text, fix.to_owned());
         }
+    }
+
+    fn check_outdated_list(&mut self, id: NodeId, actual: IpAddr) {
+        let view = self.context.view;
+        // Until the host responds there, it may be the voter set that is outdated.
+        let responds = view.is_reachable(id)
+            && view.status.listed_address(id).is_some_and(|address| address.ip() == actual);
+        if id != view.status.node && !responds {
+            return;
+        }
+        let Some(host) = self.context.info.config.hosts.get(&id) else { return };
+
+        let text = format!(
+            "The address list of {id} starts with {}, but its Tailscale address is {actual}",
+            host.address
+        );
+        let mut corrected = vec![actual.to_string()];
+        corrected.extend(host.address_list().iter().skip(1).map(ToString::to_string));
+        let fix = format!(
+            "On every machine, set `address: [{}]` for {id} under `hosts`, and restart the nodes one at a time",
+            corrected.join(", ")
+        );
+        self.add(Kind::PathDown, text, fix);
     }
 }
 

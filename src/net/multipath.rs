@@ -5,9 +5,10 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_proto::node::Status;
-use ringrift_proto::path_monitor::{Action, PathMonitor, PathReport};
+use ringrift_proto::path_monitor::{Action, ClusterView, PathMonitor, PathReport};
 use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -73,10 +74,10 @@ impl Multipath {
         }
 
         let previous = self.monitor.report().clone();
-        let voters: Vec<NodeId> = status.voters.iter().map(|voter| voter.id).collect();
+        let cluster = self.cluster_view(status);
         // The system's generator does not fail once it has worked, as it did at startup.
         let nonce = || probe::marked_nonce(entropy::random_u64().unwrap_or_default());
-        for action in self.monitor.next_round(now, &voters, &status.shared_lan, nonce) {
+        for action in self.monitor.next_round(now, &cluster, nonce) {
             match action {
                 Action::Probe { to, nonce } => _ = self.send(&Probe::Request.encode(nonce), to),
                 Action::Connect { host, at } => self.connect(host, at),
@@ -92,6 +93,25 @@ impl Multipath {
             report.second_paths.clear();
         }
         Some(report)
+    }
+
+    fn cluster_view(&self, status: &Status) -> ClusterView {
+        let mut voters = BTreeMap::new();
+        for voter in &status.voters {
+            let listed = status.voter_set.get(voter.id).map(|listed| listed.address);
+            voters.insert(voter.id, status.pending_moves.get(&voter.id).copied().or(listed));
+        }
+
+        ClusterView {
+            own_address: self.peers.dialer().address.get(),
+            voters,
+            lan: status.shared_lan.clone(),
+            has_key: self.peers.requires_key(),
+        }
+    }
+
+    pub(super) const fn monitor(&self) -> &PathMonitor {
+        &self.monitor
     }
 
     /// Returns the reply to a request, or `None` if it is one of this node's own.

@@ -96,7 +96,15 @@ impl PeerTransport {
 
     /// Returns the canonical address of the host that has `address`.
     pub fn canonical_address(&self, address: SocketAddr) -> SocketAddr {
-        self.hosts.canonical(address)
+        let corrected = self.multipath.monitor().corrected_address(address);
+        corrected.unwrap_or_else(|| self.hosts.canonical(address))
+    }
+
+    /// Returns the addresses of `host` to which datagrams may be sent. The first always qualifies.
+    fn usable_addresses(&self, host: SocketAddr) -> Vec<SocketAddr> {
+        let mut addresses = self.hosts.addresses_of(host);
+        addresses.retain(|&address| self.multipath.monitor().allows(address));
+        addresses
     }
 
     /// Returns the UDP address to use for a host: the first of its addresses from which a datagram
@@ -107,7 +115,7 @@ impl PeerTransport {
             return host;
         }
 
-        let addresses = self.hosts.addresses_of(host);
+        let addresses = self.usable_addresses(host);
         let times = addresses.iter().filter_map(|address| self.last_received_at.get(address));
         let Some(&latest) = times.max() else { return addresses.first().copied().unwrap_or(host) };
         for address in addresses {
@@ -132,8 +140,8 @@ impl PeerTransport {
         let is_unresponsive = self.paths.is_unresponsive(now, host);
 
         let mut is_sent = false;
-        for other in self.hosts.addresses_of(host).into_iter().filter(|other| *other != current) {
-            // Even an unconfirmed address is tried once the host is unresponsive. Requests also go
+        for other in self.usable_addresses(host).into_iter().filter(|other| *other != current) {
+            // Every usable address is tried once the host is unresponsive. Requests also go
             // to the canonical address, so that it is used again once it recovers.
             is_sent |= if is_unresponsive || (kind.is_request() && other == host) {
                 self.socket.send(datagram, other).is_ok()
@@ -319,7 +327,7 @@ impl DatagramSink for PeerTransport {
                     if self.paths.is_expendable(now, to, Kind::Ping)
                         && self.socket.is_congested() => {}
                 Action::Test(to, nonce) => {
-                    for address in self.hosts.addresses_of(to) {
+                    for address in self.usable_addresses(to) {
                         let _lost = self.socket.send(&Probe::Request.encode(nonce), address);
                     }
                 }

@@ -173,6 +173,18 @@ impl Peers {
             || status.members.iter().any(|member| member.address == Some(address))
     }
 
+    /// Returns the addresses at which a gossip stream to the host at `address` may be opened.
+    ///
+    /// That excludes the [restricted](ringrift_proto::path_monitor::PathReport::restricted) ones. A
+    /// stream could outlast their confirmation, and until then they get every datagram over UDP.
+    #[must_use]
+    pub fn stream_addresses(&self, address: SocketAddr) -> Vec<SocketAddr> {
+        let status = self.status.load();
+        let mut addresses = self.dialer.hosts.addresses_of(address);
+        addresses.retain(|address| !status.paths.restricted.contains(address));
+        addresses
+    }
+
     /// Returns the revocation of a connection that was authenticated with this key.
     fn revocation(&self, key: KeyId) -> Revocation {
         Revocation::new(vec![key], self.key_ids.subscribe())

@@ -4,10 +4,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use core::fmt::Display;
 use core::net::SocketAddr;
+use core::time::Duration;
 use ringrift_wire::{Key, KeyId, NodeId};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::hello::{Hello, Reply};
 use super::noise::{self, HANDSHAKE_HEADER, Initiator, Session};
@@ -17,6 +19,10 @@ use super::upgrade::{self, Head, invalid};
 use super::{Channel, Peers, Protocol, Purpose, Refusal, StreamOrigin};
 use crate::config::{PlaintextPolicy, Service};
 use crate::system::entropy;
+
+/// The timeout for each round trip of a stream's confirmation. A host behind NAT waits it out once.
+/// A limit on the total would mistake a distant voter for such a host, and reject its votes.
+const CONFIRM_STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member that is about to be dialled.
 #[derive(Clone, Copy, Debug)]
@@ -84,12 +90,16 @@ impl Peers {
         nonce: u64,
         to: SocketAddr,
     ) -> io::Result<bool> {
-        let stream = self.dialer.connect(address).await?;
+        let stream = timeout(CONFIRM_STEP_TIMEOUT, self.dialer.connect(address)).await??;
         if protocol == Protocol::Legacy {
-            return super::legacy::confirm_stream(stream, address, nonce, to).await;
+            let confirmation = super::legacy::confirm_stream(stream, address, nonce, to);
+            return timeout(CONFIRM_STEP_TIMEOUT, confirmation).await?;
         }
+
         let hello = self.hello(None, Purpose::ConfirmStream { nonce, to });
-        Ok(matches!(self.handshake(stream, address, &hello).await, Ok(Handshake::Complete(_))))
+        let handshake =
+            timeout(CONFIRM_STEP_TIMEOUT, self.handshake(stream, address, &hello)).await?;
+        Ok(matches!(handshake, Ok(Handshake::Complete(_))))
     }
 
     /// Tests whether `node` accepts connections at exactly this address.

@@ -60,7 +60,7 @@ fn bind_tailscale_waits_for_the_daemon_and_keeps_localhost_but_not_the_lan() {
 }
 
 /// Registers the machine as a new one, and returns the address that Tailscale assigns to it.
-fn register_again(machine: &mut Machine) -> String {
+pub(crate) fn register_again(machine: &mut Machine) -> String {
     let old_ip = machine.run("tailscale ip -4");
     machine.stop_tailscaled();
     machine.run("rm -r /var/lib/tailscale");

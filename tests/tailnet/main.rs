@@ -1,7 +1,7 @@
 //! Tests on real Tailscale. They need root and Go, so they run only on request:
 //!
 //! ```sh
-//! tests/tailnet/build && cargo test --test tailnet -- --ignored --skip soak --skip fleet
+//! tests/tailnet/build && cargo test --test tailnet -- --ignored --skip soak --skip fleet --skip wrong_lists
 //! ```
 
 #![cfg(test)]
@@ -17,5 +17,6 @@ mod service;
 mod two_paths;
 mod userspace;
 mod work;
+mod wrong_lists;
 
 support::main!();

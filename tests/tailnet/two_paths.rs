@@ -58,6 +58,16 @@ fn work_continues_without_tailscale_on_any_voter() {
         assert_eq!(member(&site.voters[voter], "a").unwrap()["state"], "alive");
     }
     assert_eq!(site.start_count(), starts, "{}", site.voters.logs());
+
+    // Restarted nodes have to confirm their second paths again.
+    for voter in 0..3 {
+        site.voters.stop(voter);
+        // Behind NAT, no listed address is left to identify the machine.
+        site.voters[voter].run("hostname >/etc/ringrift/node-id");
+    }
+    let starts = site.voters.starts().len();
+    site.voters.start_all();
+    site.voters.wait("the leader's work", || (site.voters.starts().len() > starts).then_some(()));
 }
 
 #[test]

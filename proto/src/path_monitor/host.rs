@@ -13,6 +13,10 @@ const NEVER: u32 = u32::MAX;
 /// For this many rounds, a TCP connection shows that the first address works.
 const TCP_VALIDITY: u32 = RECENT + 2;
 
+/// For this many rounds, a valid datagram vouches for the echoes from its address. That is too short
+/// for forged echoes to strand anybody.
+const DATAGRAM_VALIDITY: u32 = LASTING - 2 * RECENT;
+
 /// One address of a host.
 #[derive(Clone, Debug)]
 pub(super) struct Path {
@@ -23,6 +27,8 @@ pub(super) struct Path {
     answer: Answer,
     answer_age: u32,
     echo_age: u32,
+    /// The age of the last datagram from this address, over any transport.
+    datagram_age: u32,
     outage: Outage,
 }
 
@@ -35,6 +41,7 @@ impl Path {
             answer: Answer::default(),
             answer_age: NEVER,
             echo_age: NEVER,
+            datagram_age: NEVER,
             outage: Outage::default(),
         }
     }
@@ -84,13 +91,11 @@ impl Path {
     }
 }
 
-/// Another host that has an address list.
+/// Another host that has an address list, or a voter without one.
 #[derive(Clone, Debug)]
 pub(super) struct Host {
     /// In the order of the list.
     pub(super) paths: Vec<Path>,
-    /// The age of its last datagram, over any transport.
-    pub(super) datagram_age: u32,
     /// The age of the last TCP connection to its first address.
     pub(super) tcp_age: u32,
     pub(super) stranded_since: Option<Instant>,
@@ -99,7 +104,17 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn new(addresses: &[SocketAddr]) -> Self {
         let paths = addresses.iter().copied().map(Path::new).collect();
-        Self { paths, datagram_age: NEVER, tcp_age: NEVER, stranded_since: None }
+        Self { paths, tcp_age: NEVER, stranded_since: None }
+    }
+
+    pub(super) fn on_datagram(&mut self, from: SocketAddr) {
+        if let Some(path) = self.paths.iter_mut().find(|path| path.address == from) {
+            path.datagram_age = 0;
+        }
+    }
+
+    fn is_alive(&self) -> bool {
+        self.answer(RECENT).is_some() || self.paths.iter().any(|path| path.datagram_age < RECENT)
     }
 
     /// Returns the latest answer on any path, if it is younger than `max_age`.
@@ -133,9 +148,13 @@ impl Host {
         if self.is_reached_over_tcp() && self.paths.first().is_some_and(|path| path.is_tailscale) {
             return true;
         }
-        self.paths.iter().any(|path| {
-            path.is_tailscale && path.answer_age < max_age && path.answer.came_over_tailscale
-        })
+
+        let mut paths = self.paths.iter().filter(|path| path.is_tailscale);
+        if self.is_unknown() {
+            paths.any(|path| path.echo_age < max_age && path.datagram_age < DATAGRAM_VALIDITY)
+        } else {
+            paths.any(|path| path.answer_age < max_age && path.answer.came_over_tailscale)
+        }
     }
 
     /// Returns whether the host cannot answer, but echoes probes at its Tailscale address.
@@ -157,7 +176,7 @@ impl Host {
                 path.answer.is_authentic = false;
                 path.outage = Outage::default();
             }
-        } else if self.datagram_age < RECENT || self.answer(RECENT).is_some() {
+        } else if self.is_alive() {
             // The paths of a lost host keep their state, so that its loss leaves the lease short.
             let has_tcp = self.is_reached_over_tcp() || self.connects_over_tcp();
             for (index, path) in self.paths.iter_mut().enumerate() {
@@ -167,11 +186,11 @@ impl Host {
     }
 
     pub(super) fn begin_round(&mut self) {
-        self.datagram_age = self.datagram_age.saturating_add(1);
         self.tcp_age = self.tcp_age.saturating_add(1);
         for path in &mut self.paths {
             path.answer_age = path.answer_age.saturating_add(1);
             path.echo_age = path.echo_age.saturating_add(1);
+            path.datagram_age = path.datagram_age.saturating_add(1);
         }
     }
 }

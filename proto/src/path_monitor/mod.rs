@@ -1,7 +1,7 @@
 //! Monitors the *paths* between hosts whose `address` is a list: one for each address.
 //!
-//! The driver sends the probes and reports the replies. Nothing here affects safety, or stops a
-//! datagram that [`crate::paths`] would send.
+//! The driver sends the probes and reports the replies. Nothing here affects safety, and only
+//! rule 6 stops a datagram that [`crate::paths`] would send.
 //!
 //! # Rules
 //!
@@ -16,20 +16,30 @@
 //!    although a peer reaches somebody. If the whole tailnet fails, nobody is stranded. Only the
 //!    node itself decides this, and TCP counts, because userspace mode has no UDP.
 //! 5. A path is down only while its host is alive.
+//! 6. With a key, voters on the tailnet bypass Tailscale only over paths that are confirmed as in
+//!    rule 2. Any other path would renew the lease of a leader that gets no answers, and so cannot
+//!    tell that it is stranded.
+//! 7. A list is *outdated* if it starts with a Tailscale address other than its host's. Such a voter
+//!    counts as having no list, or its second path would make the dead address seem alive.
+//! 8. A voter without a list is probed at its Tailscale address, because it may be the only one that
+//!    a peer can reach in rule 4.
 //!
 //! A verdict takes ten seconds of failure, and ends after ten seconds of steady replies.
 
 mod host;
+mod lists;
 mod outage;
 #[cfg(test)]
 mod tests;
 
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use ringrift_wire::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::host::{Host, Path};
+pub use self::lists::ClusterView;
+use self::lists::Lists;
 use self::outage::Outage;
 use crate::tailscale::SharedLan;
 use crate::time::Instant;
@@ -92,14 +102,19 @@ pub struct PathReport {
     pub down: Vec<DownPath>,
     /// Whether a path over Tailscale is down, and none works.
     pub is_off_tailnet: bool,
+    /// The real Tailscale address of each host whose list is outdated, which may include this one.
+    pub outdated: BTreeMap<NodeId, IpAddr>,
+    /// The addresses that get datagrams only while they are confirmed (rule 6).
+    pub restricted: BTreeSet<SocketAddr>,
 }
 
 /// The paths from this node to the other hosts that have an address list.
 #[derive(Clone, Debug)]
 pub struct PathMonitor {
     me: NodeId,
-    /// Empty unless this node has a list itself.
-    lists: BTreeMap<NodeId, Vec<SocketAddr>>,
+    lists: Lists,
+    /// The addresses of each recognized host. Empty unless this node has a usable list itself.
+    in_effect: BTreeMap<NodeId, Vec<SocketAddr>>,
     owners: BTreeMap<SocketAddr, NodeId>,
     /// The hosts that are being probed.
     hosts: BTreeMap<NodeId, Host>,
@@ -113,20 +128,12 @@ pub struct PathMonitor {
 impl PathMonitor {
     /// Creates the monitor of the node `me`, given the addresses of all hosts that have a list.
     #[must_use]
-    pub fn new(me: NodeId, mut lists: BTreeMap<NodeId, Vec<SocketAddr>>) -> Self {
-        if !lists.contains_key(&me) {
-            lists.clear();
-        }
-
-        let mut owners = BTreeMap::new();
-        for (&id, addresses) in &lists {
-            owners.extend(addresses.iter().map(|&address| (address, id)));
-        }
-
+    pub fn new(me: NodeId, configured: BTreeMap<NodeId, Vec<SocketAddr>>) -> Self {
         Self {
             me,
-            lists,
-            owners,
+            lists: Lists { me, configured },
+            in_effect: BTreeMap::new(),
+            owners: BTreeMap::new(),
             hosts: BTreeMap::new(),
             lan: SharedLan::default(),
             tailnet: Outage::default(),
@@ -145,24 +152,23 @@ impl PathMonitor {
     /// Returns when [`PathMonitor::next_round`] is due.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        (self.lists.len() > 1).then_some(self.next_round_at)
+        (!self.lists.configured.is_empty()).then_some(self.next_round_at)
     }
 
     /// Ends the current round, and returns the actions of the next. `nonce` must be unpredictable.
     pub fn next_round(
         &mut self,
         now: Instant,
-        voters: &[NodeId],
-        lan: &SharedLan,
+        cluster: &ClusterView,
         mut nonce: impl FnMut() -> u64,
     ) -> Vec<Action> {
         self.next_round_at = now + ROUND;
         self.round = self.round.wrapping_add(1);
-        self.lan = lan.clone();
-        self.select_hosts(voters);
+        self.lan = cluster.lan.clone();
+        self.select_hosts(cluster);
         self.hosts.values_mut().for_each(|host| host.end_round(now));
         self.tailnet.record(!self.is_cut_off());
-        self.report = self.compile_report(now);
+        self.report = self.compile_report(now, cluster);
 
         let mut actions = Vec::new();
         for (&id, host) in &mut self.hosts {
@@ -175,7 +181,7 @@ impl PathMonitor {
             host.begin_round();
             for path in &mut host.paths {
                 let nonce = nonce();
-                path.is_tailscale = lan.is_tailscale(path.address.ip());
+                path.is_tailscale = cluster.lan.is_tailscale(path.address.ip());
                 path.on_probe_sent(nonce);
                 actions.push(Action::Probe { to: path.address, nonce });
             }
@@ -188,6 +194,10 @@ impl PathMonitor {
     #[must_use]
     pub fn answer(&self, source: SocketAddr) -> Option<(NodeId, Answer)> {
         let id = *self.owners.get(&source)?;
+        if !self.has_list(id) {
+            return None;
+        }
+
         let answer = Answer {
             is_authentic: false,
             came_over_tailscale: self.lan.is_tailscale(source.ip()),
@@ -207,6 +217,8 @@ impl PathMonitor {
 
     /// Records a reply. The nonce identifies the path, because a host may reply from another address.
     pub fn on_reply(&mut self, host: NodeId, nonce: u64, reply: Reply) {
+        // A host may have a list in its own file only.
+        let reply = if self.has_list(host) { reply } else { Reply::Echo };
         if let Some(host) = self.hosts.get_mut(&host) {
             host.paths.iter_mut().for_each(|path| path.on_reply(nonce, reply));
         }
@@ -222,7 +234,7 @@ impl PathMonitor {
     /// Records a valid datagram, which shows that its host is alive.
     pub fn on_datagram(&mut self, from: SocketAddr) {
         if let Some(host) = self.owners.get(&from).and_then(|id| self.hosts.get_mut(id)) {
-            host.datagram_age = 0;
+            host.on_datagram(from);
         }
     }
 
@@ -230,6 +242,25 @@ impl PathMonitor {
     #[must_use]
     pub fn takes_copies(&self, address: SocketAddr) -> bool {
         self.path(address).is_some_and(Path::takes_copies)
+    }
+
+    /// Returns whether datagrams may be sent to `address` (rule 6).
+    #[must_use]
+    pub fn allows(&self, address: SocketAddr) -> bool {
+        !self.report.restricted.contains(&address) || self.takes_copies(address)
+    }
+
+    /// Returns a host's real Tailscale address, if `source` is a later address of its outdated list.
+    #[must_use]
+    pub fn corrected_address(&self, source: SocketAddr) -> Option<SocketAddr> {
+        for (id, &ip) in &self.report.outdated {
+            if let Some((_, later)) = self.lists.configured.get(id)?.split_first()
+                && later.contains(&source)
+            {
+                return Some(SocketAddr::new(ip, source.port()));
+            }
+        }
+        None
     }
 
     /// Returns whether the latest probes of `address` have been answered.
@@ -243,14 +274,25 @@ impl PathMonitor {
         host.paths.iter().find(|path| path.address == address)
     }
 
+    fn has_list(&self, id: NodeId) -> bool {
+        self.in_effect.get(&id).is_some_and(|addresses| addresses.len() > 1)
+    }
+
     fn is_on_tailnet(&self) -> bool {
         self.hosts.values().any(|host| host.is_on_tailnet(RECENT))
     }
 
-    /// Applies rule 1.
-    fn select_hosts(&mut self, voters: &[NodeId]) {
-        for (&id, addresses) in &self.lists {
-            if id != self.me && (voters.contains(&self.me) || voters.contains(&id)) {
+    /// Applies rule 1, and forgets the hosts whose addresses have changed.
+    fn select_hosts(&mut self, cluster: &ClusterView) {
+        let in_effect = self.lists.in_effect(cluster);
+        self.hosts.retain(|id, _| in_effect.get(id) == self.in_effect.get(id));
+        self.in_effect = in_effect;
+
+        self.owners.clear();
+        let is_voter = cluster.voters.contains_key(&self.me);
+        for (&id, addresses) in &self.in_effect {
+            self.owners.extend(addresses.iter().map(|&address| (address, id)));
+            if id != self.me && (is_voter || cluster.voters.contains_key(&id)) {
                 self.hosts.entry(id).or_insert_with(|| Host::new(addresses));
             } else {
                 self.hosts.remove(&id);
@@ -260,7 +302,7 @@ impl PathMonitor {
 
     /// Returns whether the current round is evidence that this node is stranded (rule 4).
     fn is_cut_off(&self) -> bool {
-        let own_address = self.lists.get(&self.me).and_then(|list| list.first());
+        let own_address = self.in_effect.get(&self.me).and_then(|list| list.first());
         if !own_address.is_some_and(|address| self.lan.is_tailscale(address.ip())) {
             return false;
         }
@@ -268,7 +310,7 @@ impl PathMonitor {
             return false;
         }
 
-        // An echo may be forged, so it can keep work in place, but cannot bring it back.
+        // An echo may be forged, so on its own it can keep work in place, but cannot bring it back.
         if !self.tailnet.is_lasting() && self.hosts.values().any(Host::echoes_on_tailnet) {
             return false;
         }
@@ -279,8 +321,12 @@ impl PathMonitor {
             .any(|answer| answer.is_on_tailnet)
     }
 
-    fn compile_report(&self, now: Instant) -> PathReport {
-        let mut report = PathReport::default();
+    fn compile_report(&self, now: Instant, cluster: &ClusterView) -> PathReport {
+        let mut report = PathReport {
+            outdated: self.lists.outdated(cluster),
+            restricted: self.lists.restricted(cluster),
+            ..PathReport::default()
+        };
         if self.tailnet.is_lasting() {
             let since = self.report.stranded.get(&self.me).copied().unwrap_or(now);
             report.stranded.insert(self.me, since);

@@ -1,5 +1,7 @@
 //! Five monitors on a tailnet and a public network, in virtual time.
 
+use core::ops::Range;
+
 use super::*;
 use crate::rng::Rng;
 
@@ -29,6 +31,18 @@ enum Link {
     /// A NAT rewrites the source port.
     Translated,
 }
+
+/// A mistake in a host's list.
+#[derive(Clone, Copy, Debug)]
+enum Slip {
+    Missing,
+    Misspelt,
+    /// The address in this network is not the host's.
+    WrongAddress(usize),
+}
+
+const SLIPS: [Slip; 4] =
+    [Slip::Missing, Slip::Misspelt, Slip::WrongAddress(TAILNET), Slip::WrongAddress(PUBLIC)];
 
 struct Mesh {
     seed: u64,
@@ -67,6 +81,38 @@ impl Mesh {
         mesh
     }
 
+    fn view_of(&self, host: usize) -> ClusterView {
+        let voters = (0..HOSTS).filter(|&voter| self.voters.contains(&id(voter)));
+        ClusterView {
+            own_address: address(host, TAILNET),
+            voters: voters.map(|voter| (id(voter), Some(address(voter, TAILNET)))).collect(),
+            lan: SharedLan::default(),
+            has_key: self.has_key,
+        }
+    }
+
+    /// Restarts the monitors of `files` with a slip in the list of `host`.
+    fn make_slip(&mut self, slip: Slip, host: usize, files: Range<usize>) {
+        for file in files {
+            let mut lists = self.monitors[file].lists.configured.clone();
+            let mut list = lists.remove(&id(host)).unwrap();
+            match slip {
+                Slip::Missing => {}
+                Slip::Misspelt => _ = lists.insert(format!("x{host}").parse().unwrap(), list),
+                Slip::WrongAddress(network) => {
+                    list[network] = address(HOSTS + host, network);
+                    lists.insert(id(host), list);
+                }
+            }
+            self.monitors[file] = PathMonitor::new(id(file), lists);
+        }
+        self.run(3);
+    }
+
+    fn may_bypass_tailscale(&self, from: usize, to: usize) -> bool {
+        self.monitors[from].allows(address(to, PUBLIC))
+    }
+
     fn any_host(&mut self) -> usize {
         self.rng.below(HOSTS as u64) as usize
     }
@@ -83,9 +129,9 @@ impl Mesh {
         for _ in 0..seconds * 2 {
             self.now = self.now + ROUND;
             for host in 0..HOSTS {
-                let lan = SharedLan::default();
+                let cluster = self.view_of(host);
                 let nonce = || self.rng.next_u64();
-                for action in self.monitors[host].next_round(self.now, &self.voters, &lan, nonce) {
+                for action in self.monitors[host].next_round(self.now, &cluster, nonce) {
                     self.perform(host, action);
                 }
             }
@@ -96,7 +142,9 @@ impl Mesh {
     fn perform(&mut self, from: usize, action: Action) {
         let (Action::Probe { to, .. } | Action::Connect { at: to, .. }) = action;
         let mut endpoints = (0..HOSTS).flat_map(|host| [(host, TAILNET), (host, PUBLIC)]);
-        let (peer, network) = endpoints.find(|&(host, net)| address(host, net) == to).unwrap();
+        let Some((peer, network)) = endpoints.find(|&(host, net)| address(host, net) == to) else {
+            return;
+        };
         let Action::Probe { nonce, .. } = action else {
             if self.links[from][network] == Link::Up
                 && matches!(self.links[peer][network], Link::Up | Link::InboundTcp)
@@ -121,14 +169,18 @@ impl Mesh {
         }
         self.monitors[peer].on_datagram(source);
         let reply = match self.monitors[peer].answer(source) {
-            Some((_, answer)) if self.legacy != Some(peer) => {
+            // An answer's tag covers the name of the prober.
+            Some((prober, answer)) if prober == id(from) && self.legacy != Some(peer) => {
                 Reply::Answer(Answer { is_authentic: self.has_key, ..answer })
             }
             _ => Reply::Echo,
         };
         if self.delivers(peer, from, network) {
             self.last_answers.insert((from, to), (nonce, reply));
-            self.monitors[from].on_reply(id(peer), nonce, reply);
+            self.monitors[from].on_datagram(to);
+            if let Some(host) = self.monitors[from].awaited_host(to, nonce) {
+                self.monitors[from].on_reply(host, nonce, reply);
+            }
         }
     }
 
@@ -256,7 +308,7 @@ fn flapping_second_path_does_not_count() {
 fn peers_may_list_their_tailscale_address_last() {
     for link in [Link::Up, Link::InboundTcp] {
         let mut mesh = Mesh::new(0);
-        let mut lists = mesh.monitors[0].lists.clone();
+        let mut lists = mesh.monitors[0].lists.configured.clone();
         lists.values_mut().skip(1).for_each(|list| list.reverse());
         mesh.monitors = (0..HOSTS).map(|host| PathMonitor::new(id(host), lists.clone())).collect();
         mesh.links[0][TAILNET] = link;
@@ -330,4 +382,82 @@ fn workers_probe_only_voters() {
         mesh.reports().map(|report| report.second_paths.len()).collect::<Vec<_>>(),
         [1, 1, 1, 1, 4]
     );
+}
+
+#[test]
+fn voter_with_a_wrong_list_never_bypasses_tailscale() {
+    for slip in SLIPS {
+        for files in [0..HOSTS, 1..HOSTS] {
+            for mut mesh in (0..SEEDS).map(Mesh::new) {
+                mesh.make_slip(slip, 0, files.clone());
+                mesh.links[0][TAILNET] = mesh.any_fault();
+                mesh.run_checking(15, |mesh| {
+                    assert!((1..HOSTS).all(|peer| !mesh.may_bypass_tailscale(0, peer)), "{slip:?}");
+                    // Together with lost answers, forged echoes suspend a path until its next answer.
+                    assert!(mesh.has_forger || mesh.may_bypass_tailscale(1, 2), "{slip:?}");
+                });
+            }
+        }
+    }
+}
+
+#[test]
+fn correct_lists_bypass_tailscale_one_round_after_a_restart() {
+    let mut mesh = Mesh::new(0);
+    mesh.links = [[Link::Down, Link::Up]; HOSTS];
+    mesh.monitors[0] = PathMonitor::new(id(0), mesh.monitors[0].lists.configured.clone());
+    mesh.run_checking(30, |mesh| assert!(mesh.may_bypass_tailscale(0, 1)));
+}
+
+#[test]
+fn only_voters_on_the_tailnet_with_a_key_lose_the_fallback() {
+    let mesh = Mesh::new(0);
+    let is_restricted = |edit: fn(&mut ClusterView)| {
+        let mut cluster = mesh.view_of(0);
+        edit(&mut cluster);
+        mesh.monitors[0].lists.restricted(&cluster).contains(&address(1, PUBLIC))
+    };
+    assert!(is_restricted(|_| {}));
+    assert!(!is_restricted(|cluster| cluster.has_key = false));
+    assert!(!is_restricted(|cluster| _ = cluster.voters.remove(&id(0))));
+    assert!(!is_restricted(|cluster| _ = cluster.voters.remove(&id(1))));
+    assert!(!is_restricted(|cluster| cluster.own_address = address(0, PUBLIC)));
+    assert!(!is_restricted(|cluster| _ = cluster.voters.insert(id(1), Some(address(1, PUBLIC)))));
+    assert!(!is_restricted(
+        |cluster| cluster.lan = SharedLan::from_iter([address(1, TAILNET).ip()])
+    ));
+}
+
+#[test]
+fn outdated_list_is_reported_and_its_second_path_stands_for_the_real_address() {
+    let mut mesh = Mesh::new(0);
+    mesh.make_slip(Slip::WrongAddress(TAILNET), 1, 0..HOSTS);
+    mesh.run(15);
+    for monitor in &mesh.monitors {
+        let report = monitor.report();
+        assert_eq!(report.outdated, [(id(1), address(1, TAILNET).ip())].into());
+        assert!(report.down.is_empty() && !report.second_paths.contains(&id(1)));
+        assert_eq!(monitor.corrected_address(address(1, PUBLIC)), Some(address(1, TAILNET)));
+        assert_eq!(monitor.corrected_address(address(2, PUBLIC)), None);
+    }
+}
+
+#[test]
+fn wrong_lists_of_other_voters_neither_cause_nor_hide_stranding() {
+    for slip in SLIPS {
+        for mut mesh in (0..SEEDS).map(Mesh::new) {
+            (2..HOSTS).for_each(|host| mesh.make_slip(slip, host, 0..HOSTS));
+            mesh.links = [[Link::Down, Link::Up]; HOSTS];
+            mesh.run_checking(15, |mesh| mesh.assert_stranded(&[]));
+
+            mesh.links = [[Link::Up; 2]; HOSTS];
+            mesh.run(3);
+            mesh.links[0][TAILNET] = Link::Down;
+            // Forged echoes can keep work in place.
+            mesh.has_forger = false;
+            mesh.run(13);
+            let stranded = &mesh.monitors[1].report().stranded;
+            assert!(stranded.keys().eq([&id(0)]), "{slip:?}, seed {}", mesh.seed);
+        }
+    }
 }

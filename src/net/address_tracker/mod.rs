@@ -25,6 +25,7 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeSet;
 
 pub use self::observer::Observer;
+use crate::config::shared_range::may_be_own_tailscale_address;
 use crate::config::{Address, Config, in_tailscale_range};
 
 /// Where a node's address comes from, which determines whether it may change.
@@ -35,6 +36,9 @@ pub enum Origin {
     /// The node keeps advertising this configured address. Only its entry in the voter set follows
     /// the machine, so that other nodes can still find a leader that has moved.
     Configured(IpAddr),
+    /// The node's address list starts with this Tailscale address. If it is wrong, the second path
+    /// hides that from the peers, so the node has to tell them.
+    TailscaleList(IpAddr),
     /// The node's host name resolved to this address at startup.
     Resolved(IpAddr),
     /// `setup` has saved this address.
@@ -60,10 +64,13 @@ impl Origin {
             };
         }
 
-        match config.hosts.get(&me).map(|host| &host.address) {
-            Some(Address::Ip(_)) => Self::Configured(ip),
-            Some(Address::Name(_)) => Self::Resolved(ip),
-            None => Self::Guessed,
+        let Some(host) = config.hosts.get(&me) else { return Self::Guessed };
+        match host.address {
+            Address::Ip(_) if host.has_address_list() && may_be_own_tailscale_address(ip) => {
+                Self::TailscaleList(ip)
+            }
+            Address::Ip(_) => Self::Configured(ip),
+            Address::Name(_) => Self::Resolved(ip),
         }
     }
 }
@@ -180,14 +187,19 @@ impl AddressTracker {
     fn choose(&self, machine: &mut impl Machine) -> Option<IpAddr> {
         let may_be_translated = match self.origin {
             Origin::Fixed => return None,
-            Origin::Configured(ip) | Origin::Resolved(ip) | Origin::Saved(ip)
+            Origin::Configured(ip)
+            | Origin::TailscaleList(ip)
+            | Origin::Resolved(ip)
+            | Origin::Saved(ip)
                 if machine.has(ip) =>
             {
                 return Some(ip);
             }
             Origin::Resolved(_) if self.was_tailscale.is_none() => return None,
             Origin::Configured(_) => self.was_tailscale.is_none(),
-            Origin::Resolved(_) | Origin::Saved(_) | Origin::Guessed => false,
+            Origin::TailscaleList(_) | Origin::Resolved(_) | Origin::Saved(_) | Origin::Guessed => {
+                false
+            }
         };
 
         let replacement = self.replacement(machine)?;
@@ -241,13 +253,21 @@ impl AddressTracker {
 
         match foreign {
             // The address has changed before startup.
-            Some(old) if is_same_network(old.ip(), current.ip()) && machine.has(current.ip()) => {
+            Some(old) if self.shares_network_with(old.ip()) && machine.has(current.ip()) => {
                 Some(current)
             }
             // An earlier announcement must not overwrite a translated address.
             Some(translated) if self.announced.is_some() => Some(translated),
             None if self.announced.is_some() || !self.former.is_empty() => Some(current),
             Some(_) | None => None,
+        }
+    }
+
+    fn shares_network_with(&self, ip: IpAddr) -> bool {
+        match self.origin {
+            // Tailscale assigns addresses from its whole range.
+            Origin::TailscaleList(own) => in_tailscale_range(ip) && ip.is_ipv4() == own.is_ipv4(),
+            _ => is_same_network(ip, self.current.ip()),
         }
     }
 }

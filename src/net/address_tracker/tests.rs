@@ -173,3 +173,17 @@ fn only_an_untranslated_address_from_setup_counts_as_saved() {
     assert_eq!(origin(Some(LocalNode::new(me, LAN))), Origin::Saved(LAN));
     assert_eq!(origin(Some(LocalNode { nat: true, ..LocalNode::new(me, LAN) })), Origin::Fixed);
 }
+
+#[test]
+fn host_with_a_list_announces_its_real_tailscale_address() {
+    // The voter set is outdated, and in the first case the list is too.
+    for first in [TAILNET, NEW_TAILNET] {
+        let tracker = &mut start(Origin::TailscaleList(first), first);
+        assert_eq!(update(tracker, machine(&[PUBLIC], &[PUBLIC]), TAILNET), None);
+
+        let machine =
+            FakeMachine { tailscale_ip: Some(NEW_TAILNET), ..machine(&[PUBLIC, NEW_TAILNET], &[]) };
+        assert_eq!(update(tracker, machine, TAILNET), Some(NEW_TAILNET));
+        assert_eq!(tracker.advertised_ip(), NEW_TAILNET);
+    }
+}

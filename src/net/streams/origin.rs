@@ -16,22 +16,19 @@
 //!    tailnet. With a key, only members can name an address, so one that is being challenged is
 //!    dialled too. A worker without UDP could not otherwise be admitted by the other workers.
 //! 4. A nonce is confirmed only once, so an eavesdropper gains nothing by replaying it.
-//! 5. A host with several addresses is dialled at all of them, since any can fail.
+//! 5. A host with several addresses is dialled at all that may carry a stream, since any can fail.
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::config::in_tailscale_range;
 use crate::peer::dial::at_any_address;
 use crate::peer::{Channel, Incoming, Peers, Protocol, Purpose, Refusal, StreamOrigin};
 use crate::system::entropy;
-
-/// The timeout for confirming a stream.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The head start of the claimed address over the stream's source address.
 const CLAIMED_HEAD_START: Duration = Duration::from_millis(200);
@@ -57,7 +54,7 @@ impl Origins {
             return Err(io::Error::other("not a member's address"));
         }
 
-        at_any_address(self.peers.dialer().hosts.addresses_of(to), |address| {
+        at_any_address(self.peers.stream_addresses(to), |address| {
             let this = Arc::clone(self);
             async move { this.dial_at(address).await }
         })
@@ -150,8 +147,7 @@ impl Origins {
                 confirm_at(&peers, protocol, address, nonce, reached).await.map(|()| address)
             }
         };
-        let confirmed =
-            timeout(CONFIRM_TIMEOUT, at_any_address(addresses, call_back)).await.ok()?.ok()?;
+        let confirmed = at_any_address(addresses, call_back).await.ok()?;
         Some(self.canonical_address(confirmed))
     }
 }

@@ -42,3 +42,21 @@ fn step_down_completes_at_one_second_rtt() {
     assert_ne!(next, scene.leader);
     assert_eq!(printed, Some(format!("{} leads in term {term}\n", NAMES[next])));
 }
+
+/// Such a round trip looks like blocked UDP, so the voters open streams, which must be confirmed.
+#[test]
+fn slow_streams_do_not_look_like_forgery() {
+    let network = Network::slow(3, Duration::ZERO..Duration::ZERO);
+    let scene = Scene::on(network, 3, Timing { heartbeat_ms: 250, lease_ms: 6_000 });
+    let one_way = Duration::from_millis(550);
+    scene.network.set_delay(one_way..one_way);
+
+    let mut has_used_tcp = false;
+    let rejecting_node = poll_until(Duration::from_secs(15), || {
+        has_used_tcp |= scene.cluster.metric(scene.leader, "ringrift_p2p_peers_by_tcp") > 0.0;
+        (0..3)
+            .find(|&node| scene.cluster.metric(node, "ringrift_p2p_foreign_addresses_total") > 0.0)
+    });
+    assert_eq!(rejecting_node, None);
+    assert!(has_used_tcp);
+}
