@@ -20,6 +20,16 @@ const CORRECT: &str = "c: {address: [100.64.0.3, 198.18.0.3]}";
 const MISTYPED: &str = "c: {address: [100.99.0.3, 198.18.0.3]}";
 const NO_LIST: &str = "c has no address list";
 
+/// How the voters get their lists. The strings are the entries for `c`.
+#[derive(Clone, Copy)]
+enum Lists {
+    None,
+    /// From the first machine, when they join.
+    Inherited(&'static str),
+    /// By an edit of each voter's file in the running cluster.
+    Added([&'static str; 3]),
+}
+
 /// When `c` gets a new Tailscale address.
 #[derive(Clone, Copy)]
 enum NewAddress {
@@ -30,8 +40,7 @@ enum NewAddress {
 
 struct Slip {
     name: &'static str,
-    /// The entry for `c` in each voter's file, or `None` if no voter has a list.
-    entries: Option<[&'static str; 3]>,
+    lists: Lists,
     new_address: NewAddress,
     /// The leader, whose Tailscale fails in the end.
     leader: usize,
@@ -41,17 +50,17 @@ struct Slip {
 
 const NO_LISTS: Slip = Slip {
     name: "no lists",
-    entries: None,
+    lists: Lists::None,
     new_address: NewAddress::WhileRunning,
     leader: C,
     report: "because of Tailscale",
 };
 
 const fn slip(name: &'static str, entries: [&'static str; 3], report: &'static str) -> Slip {
-    Slip { name, entries: Some(entries), new_address: NewAddress::Never, leader: C, report }
+    Slip { name, lists: Lists::Added(entries), new_address: NewAddress::Never, leader: C, report }
 }
 
-const SLIPS: [Slip; 10] = [
+const SLIPS: [Slip; 11] = [
     slip("missing", [""; 3], NO_LIST),
     Slip { leader: A, ..slip("missing for a follower", [""; 3], NO_LIST) },
     slip("only in its own file", ["", "", CORRECT], NO_LIST),
@@ -63,6 +72,13 @@ const SLIPS: [Slip; 10] = [
         "c at 198.18.0.33",
     ),
     slip("mistyped", [MISTYPED; 3], "[100.64.0.3, 198.18.0.3]"),
+    Slip {
+        name: "mistyped before joining",
+        lists: Lists::Inherited(MISTYPED),
+        new_address: NewAddress::Never,
+        leader: C,
+        report: "[100.64.0.3, 198.18.0.3]",
+    },
     slip("mistyped in one file", [MISTYPED, CORRECT, CORRECT], "[100.64.0.3, 198.18.0.3]"),
     Slip {
         new_address: NewAddress::WhileRunning,
@@ -81,18 +97,30 @@ struct Outcome {
     work_moves_in_time: bool,
 }
 
-/// Replaces `hosts` on one voter at a time.
-fn add_lists(cluster: &mut Cluster, entries: [&str; 3]) {
-    for (node, entry) in entries.into_iter().enumerate() {
-        let hosts = format!(
-            "hosts:\n  a: {{address: [100.64.0.1, 198.18.0.1]}}\n  b: {{address: [100.64.0.2, 198.18.0.2]}}\n  {entry}"
-        );
-        cluster[node]
-            .run(&format!("sed -i '/^hosts:/d; /^  [abc]: /d' {FILE}; echo '{hosts}' >>{FILE}"));
-        cluster.stop(node);
-        cluster.start(node);
-        cluster.wait_leader();
+fn write_lists(machine: &Machine, entry: &str) {
+    let hosts = format!(
+        "hosts:\n  a: {{address: [100.64.0.1, 198.18.0.1]}}\n  b: {{address: [100.64.0.2, 198.18.0.2]}}\n  {entry}"
+    );
+    machine.run(&format!("sed -i '/^hosts:/d; /^  [abc]: /d' {FILE}; echo '{hosts}' >>{FILE}"));
+}
+
+fn start_cluster(lists: Lists) -> Cluster {
+    let mut cluster = Cluster::unconfigured(&[Kernel; 3]).with_exec();
+    cluster.tailnet.machines.iter().for_each(Machine::publish_port);
+    match lists {
+        Lists::None => cluster.set_up(),
+        Lists::Inherited(entry) => cluster.set_up_with(|first| write_lists(first, entry)),
+        Lists::Added(entries) => {
+            cluster.set_up();
+            for (node, entry) in entries.into_iter().enumerate() {
+                write_lists(&cluster[node], entry);
+                cluster.stop(node);
+                cluster.start(node);
+                cluster.wait_leader();
+            }
+        }
     }
+    cluster
 }
 
 fn gives_address(machine: &Machine, route: &str, ip: &str) -> bool {
@@ -120,13 +148,7 @@ fn addresses_settle(cluster: &Cluster, leader: usize) -> bool {
 }
 
 fn run_trial(slip: &Slip) -> Outcome {
-    let mut cluster = Cluster::unconfigured(&[Kernel; 3]).with_exec();
-    cluster.tailnet.machines.iter().for_each(Machine::publish_port);
-    cluster.set_up();
-    if let Some(entries) = slip.entries {
-        add_lists(&mut cluster, entries);
-    }
-
+    let mut cluster = start_cluster(slip.lists);
     cluster.make_leader(slip.leader);
     match slip.new_address {
         NewAddress::Never => {}

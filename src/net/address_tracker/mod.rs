@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 
 pub use self::observer::Observer;
 use crate::config::shared_range::may_be_own_tailscale_address;
-use crate::config::{Address, Config, in_tailscale_range};
+use crate::config::{Address, Config, Host, in_tailscale_range};
 
 /// Where a node's address comes from, which determines whether it may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +52,18 @@ impl Origin {
     /// `node.json`.
     #[must_use]
     pub fn of(config: &Config, me: NodeId, ip: IpAddr, saved_ip: Option<IpAddr>) -> Self {
+        let has_list = config.hosts.get(&me).is_some_and(Host::has_address_list);
+        match Self::of_first_address(config, me, ip, saved_ip) {
+            Self::Configured(ip) | Self::Saved(ip)
+                if has_list && may_be_own_tailscale_address(ip) =>
+            {
+                Self::TailscaleList(ip)
+            }
+            origin => origin,
+        }
+    }
+
+    fn of_first_address(config: &Config, me: NodeId, ip: IpAddr, saved_ip: Option<IpAddr>) -> Self {
         if let Some(local) = &config.local
             && local.address == ip
         {
@@ -64,13 +76,10 @@ impl Origin {
             };
         }
 
-        let Some(host) = config.hosts.get(&me) else { return Self::Guessed };
-        match host.address {
-            Address::Ip(_) if host.has_address_list() && may_be_own_tailscale_address(ip) => {
-                Self::TailscaleList(ip)
-            }
-            Address::Ip(_) => Self::Configured(ip),
-            Address::Name(_) => Self::Resolved(ip),
+        match config.hosts.get(&me).map(|host| &host.address) {
+            Some(Address::Ip(_)) => Self::Configured(ip),
+            Some(Address::Name(_)) => Self::Resolved(ip),
+            None => Self::Guessed,
         }
     }
 }
@@ -239,7 +248,7 @@ impl AddressTracker {
     /// if it should leave its entry alone.
     fn address_to_announce(
         &self,
-        machine: &impl Machine,
+        machine: &mut impl Machine,
         listed: Option<SocketAddr>,
     ) -> Option<SocketAddr> {
         let current = self.current;
@@ -253,9 +262,7 @@ impl AddressTracker {
 
         match foreign {
             // The address has changed before startup.
-            Some(old) if self.shares_network_with(old.ip()) && machine.has(current.ip()) => {
-                Some(current)
-            }
+            Some(old) if self.has_replaced(machine, old.ip()) => Some(current),
             // An earlier announcement must not overwrite a translated address.
             Some(translated) if self.announced.is_some() => Some(translated),
             None if self.announced.is_some() || !self.former.is_empty() => Some(current),
@@ -263,12 +270,18 @@ impl AddressTracker {
         }
     }
 
-    fn shares_network_with(&self, ip: IpAddr) -> bool {
-        match self.origin {
-            // Tailscale assigns addresses from its whole range.
-            Origin::TailscaleList(own) => in_tailscale_range(ip) && ip.is_ipv4() == own.is_ipv4(),
-            _ => is_same_network(ip, self.current.ip()),
+    /// Returns whether the current address supersedes `old`, which could otherwise be a translation
+    /// of it.
+    fn has_replaced(&self, machine: &mut impl Machine, old: IpAddr) -> bool {
+        let current = self.current.ip();
+        // Tailscale assigns addresses from its whole range.
+        if matches!(self.origin, Origin::TailscaleList(_))
+            && in_tailscale_range(old)
+            && machine.tailscale_ip(old) == Some(current)
+        {
+            return true;
         }
+        is_same_network(old, current) && machine.has(current)
     }
 }
 

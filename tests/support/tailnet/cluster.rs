@@ -53,12 +53,21 @@ impl Cluster {
 
     /// Runs `setup` on the first machine and `setup --join` on the others, and starts each node.
     pub fn set_up(&mut self) {
+        self.set_up_with(|_| {});
+    }
+
+    /// Like [`Cluster::set_up`], but lets `edit` change the first machine's file, which the others
+    /// inherit.
+    pub fn set_up_with(&mut self, edit: impl Fn(&Machine)) {
         self.is_set_up = true;
         let mut join_option = String::new();
         for node in 0..self.nodes.len() {
             let proxy = if self[node].mode == Mode::Userspace { PROXY } else { "" };
             let output =
                 self[node].run(&format!("ALL_PROXY={proxy} ringrift-p2p setup {join_option}"));
+            if node == 0 {
+                edit(&self[0]);
+            }
             self.start(node);
             if node == 0 {
                 let (_, rest) = output.split_once("--join ").unwrap();
