@@ -537,7 +537,8 @@ mod tests {
         let problem = Problem {
             code: "voters_missing".to_owned(),
             severity: "warning".to_owned(),
-            text: "c has been offline for 1 min 15 s. If one more voter fails, no leader can be elected."
+            text: "c has been offline for 1 min 15 s. If one more voter fails, no leader can be \
+                   elected."
                 .to_owned(),
             fix: Some("Start ringrift-p2p on c: `sudo systemctl start ringrift-p2p`".to_owned()),
         };

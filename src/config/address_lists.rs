@@ -54,8 +54,9 @@ impl Config {
         let lists = self.address_lists();
         if !lists.is_empty() && !self.gossip.requires_key() {
             warnings.push(
-                "without a gossip key, nodes use one address of a list at a time, so the loss of a \
-                 network can depose the leader; set `gossip.key_file`".to_owned(),
+                "without a gossip key, nodes use one address of a list at a time, so the loss of \
+                 a network can depose the leader; set `gossip.key_file`"
+                    .to_owned(),
             );
         }
 

@@ -157,8 +157,8 @@ pub fn warnings(env: &Env) -> Vec<String> {
             && token.0.as_str().len() < MIN_SAFE_LENGTH
         {
             warnings.push(format!(
-                "the {kind} token is shorter than {MIN_SAFE_LENGTH} characters and may be guessed: generate one with \
-                 `openssl rand -hex 16`"
+                "the {kind} token is shorter than {MIN_SAFE_LENGTH} characters and may be \
+                 guessed: generate one with `openssl rand -hex 16`"
             ));
         }
     }

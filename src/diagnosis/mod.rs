@@ -362,20 +362,18 @@ impl<'a> Problems<'a> {
         let is_isolated = view.peers.total() > 0 && view.peers.reachable() == 0;
         let is_offline = is_isolated && self.context.info.tailscale.load().outage.is_some();
         let is_rescuing = matches!(view.status.rescue, Some(RescueStatus::InProgress(_)));
-        let fix = if is_offline
-            || is_rescuing
-            || self.without_unreadable(missing.clone()).is_empty()
-        {
-            None
-        } else if is_isolated {
-            Some(
-                "This node cannot reach any other, so check this machine's network: `ip -brief address`, \
-                 `ringrift-p2p check --net`"
-                    .to_owned(),
-            )
-        } else {
-            Some(unreachable_remedy(self.context, &missing) + &restore_hint)
-        };
+        let fix =
+            if is_offline || is_rescuing || self.without_unreadable(missing.clone()).is_empty() {
+                None
+            } else if is_isolated {
+                Some(
+                    "This node cannot reach any other, so check this machine's network: `ip \
+                     -brief address`, `ringrift-p2p check --net`"
+                        .to_owned(),
+                )
+            } else {
+                Some(unreachable_remedy(self.context, &missing) + &restore_hint)
+            };
         self.add(Kind::NoQuorum, sentence(self.context, &view.status.no_leader_reason), fix);
     }
 

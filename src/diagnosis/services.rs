@@ -232,11 +232,13 @@ impl Problems<'_> {
 
         let fix = match next {
             None => format!(
-                "Run the same lock command on another machine. Where it is already installed: `sudo systemctl start ringrift-lock@{lock}.service`"
+                "Run the same lock command on another machine. Where it is already installed: \
+                 `sudo systemctl start ringrift-lock@{lock}.service`"
             ),
             Some(next) if is_healthy_name(&next.health) => {
-                "Start or resume the other voters, or add one if there are fewer than three. To list them: `ringrift-p2p voters`"
-                .to_owned()
+                "Start or resume the other voters, or add one if there are fewer than three. To \
+                 list them: `ringrift-p2p voters`"
+                    .to_owned()
             }
             Some(_) => {
                 text += &format!(": {}", faults(others.clone()));

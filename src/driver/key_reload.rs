@@ -119,9 +119,8 @@ fn reload_keyring(config: &Config) -> Result<(GossipConfig, Arc<Keyring>), Strin
 
     match read_keyring(&gossip).map_err(|error| error.to_string())? {
         Some((keyring, _)) => Ok((gossip, keyring)),
-        None => Err(
-            "the configuration no longer sets `gossip.key_file`; restart the node to disable encryption"
-                .to_owned(),
-        ),
+        None => Err("the configuration no longer sets `gossip.key_file`; restart the node to \
+                     disable encryption"
+            .to_owned()),
     }
 }

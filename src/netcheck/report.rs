@@ -322,7 +322,8 @@ impl Report<'_> {
         let lease = self.config.max_lease();
         match &self.local.disk {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => advice.push(format!(
-                "cannot test the disk of the vote store: {error}; run this command with sudo, or as the node's user"
+                "cannot test the disk of the vote store: {error}; run this command with sudo, or \
+                 as the node's user"
             )),
             Err(error) => advice.push(format!(
                 "cannot write the vote store: {error}; set data_dir to a writable directory"

@@ -37,8 +37,8 @@ impl View<'_> {
             return "this node is non-voting (`--non-voting`), and only voters can lead".to_owned();
         }
         let Some(local_voter) = status.voters.iter().find(|voter| voter.is_self) else {
-            return "this node is not a voter, and only voters can lead; `ringrift-p2p voters` lists \
-                    the voters and their standbys"
+            return "this node is not a voter, and only voters can lead; `ringrift-p2p voters` \
+                    lists the voters and their standbys"
                 .to_owned();
         };
 

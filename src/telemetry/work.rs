@@ -41,7 +41,8 @@ impl fmt::Display for Unhealthy {
             Self::CheckFailing(error) => write!(f, "its health check is failing: {error}"),
             Self::Stranded => f.write_str("it is cut off from the tailnet"),
             Self::HeldDown => f.write_str(
-                "its health check is passing again, but it stays unhealthy for up to ten minutes after repeated failures as leader",
+                "its health check is passing again, but it stays unhealthy for up to ten minutes \
+                 after repeated failures as leader",
             ),
             Self::CrashLoop(description) => {
                 write!(f, "{description} (a program that ends on purpose must exit with status 0)")

@@ -225,8 +225,8 @@ impl Session {
         self.attempt = Attempt::new((self.attempt.id() + 1) % ATTEMPT_LIMIT);
 
         let mut retry = acquisition.retry(
-            "released the lock to another client, because the round trip to the leader is too slow \
-             for its TTL; use a longer TTL"
+            "released the lock to another client, because the round trip to the leader is too \
+             slow for its TTL; use a longer TTL"
                 .to_owned(),
         );
         let limit = acquisition.limits.wait.unwrap_or(Duration::MAX);

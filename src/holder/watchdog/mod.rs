@@ -293,7 +293,8 @@ async fn release(
     let name = &session.config().name;
     if !is_recorded && has_finished {
         warnings.print(format!(
-            "job {name} finished, but the leader has not confirmed the report; another machine may run it again"
+            "job {name} finished, but the leader has not confirmed the report; another machine \
+             may run it again"
         ));
     } else if !is_recorded && !remaining().is_zero() {
         warnings.print(format!(

@@ -40,7 +40,8 @@ impl Warnings {
         if is_short && !self.has_reported_limit {
             self.has_reported_limit = true;
             self.print(format!(
-                "the TTL of {} is limited to {} and its grace period to {}, because {node} runs ringrift-p2p 0.2.0",
+                "the TTL of {} is limited to {} and its grace period to {}, because {node} runs \
+                 ringrift-p2p 0.2.0",
                 config.name,
                 format_duration(*ttl),
                 format_duration(*grace),
@@ -58,7 +59,8 @@ impl Warnings {
         let Grant { ttl, grace, max_outage, .. } = *grant;
         let remedy = if ttl >= MAX_TTL { "shorten --grace" } else { "raise or omit --ttl" };
         self.print(format!(
-            "with a TTL of {} and a grace period of {}, {} tolerates an outage of only {}, so a leader failure may stop the command; {remedy}",
+            "with a TTL of {} and a grace period of {}, {} tolerates an outage of only {}, so a \
+             leader failure may stop the command; {remedy}",
             format_duration(ttl),
             format_duration(grace),
             config.name,

@@ -247,14 +247,17 @@ impl Caller {
     fn admin_refusal(&self, group: &str) -> HttpResponse {
         let join_command = format!("sudo usermod -aG {group} \"$USER\"");
         let (code, remedy) = match self.privilege {
-            Some(Privilege::NoSuchGroup) => {
-                (ErrorCode::NotAdmin, format!("To create and join it, run `sudo groupadd --system {group} && {join_command}`"))
-            }
+            Some(Privilege::NoSuchGroup) => (
+                ErrorCode::NotAdmin,
+                format!(
+                    "To create and join it, run `sudo groupadd --system {group} && {join_command}`"
+                ),
+            ),
             Some(_) => (ErrorCode::NotAdmin, format!("To join it, run `{join_command}`")),
             None => (
                 ErrorCode::Unidentified,
-                "The node cannot identify users over TCP: use the `ringrift-p2p` command, which connects through the \
-                 Unix socket, or send the admin token"
+                "The node cannot identify users over TCP: use the `ringrift-p2p` command, which \
+                 connects through the Unix socket, or send the admin token"
                     .to_owned(),
             ),
         };

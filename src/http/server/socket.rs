@@ -36,8 +36,9 @@ impl Listeners {
             match bind_abstract(&name) {
                 Ok(listener) => self.unix.push(listener),
                 Err(error) => warnings.push(format!(
-                    "cannot bind the Unix socket @{name}: {error}. Local clients fall back to TCP, where the \
-                     node cannot identify the user of a job; `ss -xlp` shows which process has the name"
+                    "cannot bind the Unix socket @{name}: {error}. Local clients fall back to \
+                     TCP, where the node cannot identify the user of a job; `ss -xlp` shows which \
+                     process has the name"
                 )),
             }
         }
