@@ -30,7 +30,13 @@ for chapter in chapters(book.get("items", book.get("sections", []))):
     text = chapter["content"]
     if chapter["path"] == "start.md":
         # This page includes the README, whose links are relative to the repository root.
-        text = re.sub(r"\]\((?!https?:|#|docs/)", f"]({REPOSITORY}", text).replace("](docs/", "](")
-    text = text.replace("](../README.md", "](start.md")
-    chapter["content"] = text.replace("](../", f"]({REPOSITORY}")
+        text = re.sub(r"\]\((?!https?:|#|docs/)", f"]({REPOSITORY}", text)
+        # The index is not a page of the book.
+        text = text.replace("](docs/README.md", f"]({REPOSITORY}docs/README.md")
+        text = text.replace("](docs/", "](")
+
+    # From a page in a subfolder, the first "../" only leads back to docs/.
+    to_docs = "../" * chapter["path"].count("/")
+    text = text.replace(f"]({to_docs}../README.md", f"]({to_docs}start.md")
+    chapter["content"] = text.replace(f"]({to_docs}../", f"]({REPOSITORY}")
 json.dump(book, sys.stdout)
