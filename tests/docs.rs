@@ -36,7 +36,15 @@ fn files(directory: &str, suffix: &str) -> Vec<String> {
 }
 
 fn documents() -> Vec<String> {
-    let top = ["README.md", "SECURITY.md", "CONTRIBUTING.md", "CHANGELOG.md", "benches/README.md"];
+    let top = [
+        "README.md",
+        "SECURITY.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "ARCHITECTURE.md",
+        "benches/README.md",
+        "tests/README.md",
+    ];
     top.iter().map(|&name| name.to_owned()).chain(files("docs", ".md")).collect()
 }
 
@@ -68,7 +76,7 @@ fn code_is_read_by_section_and_language() {
 fn every_route_is_documented_once() {
     let served = http::routes().filter(|(method, _)| *method != "HEAD");
     let served = sorted(served.map(|(method, path)| format!("`{method} {path}`")));
-    assert_eq!(column(&text("docs/http.md"), "route"), served);
+    assert_eq!(column(&text("docs/reference/api.md"), "route"), served);
 }
 
 /// Asserts that the block between `header` and the next empty line equals `generated`. With
@@ -88,14 +96,14 @@ fn assert_generated(document: &str, header: &str, generated: &str) {
 fn problem_list_is_current() {
     let all = http::problem_codes().map(|(code, meaning)| format!("- `{code}`: {meaning}\n"));
     let header = "<!-- generated: problems -->\n\n";
-    assert_generated("docs/http.md", header, &all.collect::<String>());
+    assert_generated("docs/reference/api.md", header, &all.collect::<String>());
 }
 
 #[test]
 fn loss_cause_table_is_current() {
     let row = |cause: LossCause| format!("| `{}` | {cause} |\n", cause.as_str());
     let header = "| cause | meaning |\n|---|---|\n";
-    assert_generated("docs/hooks.md", header, &LossCause::ALL.map(row).concat());
+    assert_generated("docs/reference/configuration.md", header, &LossCause::ALL.map(row).concat());
 }
 
 #[test]
@@ -110,7 +118,7 @@ fn every_exit_status_is_documented_once() {
         Exit::Refused,
     ];
     let codes = all.map(|exit| exit.code().to_string());
-    assert_eq!(column(&text("docs/operations.md"), "exit status"), codes);
+    assert_eq!(column(&text("docs/reference/configuration.md"), "exit status"), codes);
 }
 
 #[test]
@@ -120,13 +128,17 @@ fn event_table_is_current() {
         format!("| `{}` | {} | {} |\n", kind.name, fields.join(", "), kind.meaning)
     };
     let header = "| event | fields | meaning |\n|---|---|---|\n";
-    assert_generated("docs/events.md", header, &events::kinds().map(row).collect::<String>());
+    assert_generated(
+        "docs/reference/events.md",
+        header,
+        &events::kinds().map(row).collect::<String>(),
+    );
 }
 
 /// Only keys declared with `group!` are generated. The other rows are written by hand.
 #[test]
 fn configuration_tables_are_current() {
-    let page = text("docs/configuration.md");
+    let page = text("docs/reference/configuration.md");
     let mut lines: Vec<String> = page.lines().map(ToOwned::to_owned).collect();
     let mut previous_row = None;
     for [key, default, meaning] in config::documented_keys() {
@@ -147,14 +159,14 @@ fn configuration_tables_are_current() {
     }
     let updated = lines.join("\n") + "\n";
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(file("docs/configuration.md"), &updated).unwrap();
+        std::fs::write(file("docs/reference/configuration.md"), &updated).unwrap();
     }
     assert!(page == updated, "the tables are out of date: run UPDATE=1 cargo test --test docs");
 }
 
 #[test]
 fn every_configuration_key_is_documented_once_with_its_default() {
-    let rows = rows(&text("docs/configuration.md"), "key");
+    let rows = rows(&text("docs/reference/configuration.md"), "key");
     let keys: Vec<&str> = rows.iter().map(|row| row[0].trim_matches('`')).collect();
     assert_eq!(keys.len(), keys.iter().collect::<BTreeSet<_>>().len(), "a key is listed twice");
     let plain = config::parse("voters: [a]").unwrap().config;
@@ -218,12 +230,18 @@ fn documented_metrics_exist() {
         ["ringrift_p2p", "ringrift_p2p_", "ringrift_wire", "ringrift_proto", "ringrift_client"];
     // So do the playbook's variables.
     let playbook = text("examples/playbook.yml");
+    let legacy_names = text("src/compat/names.rs");
     let mut count = 0;
     for document in documents() {
         let text = text(&document);
         let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
         for metric in words.filter(|word| word.starts_with("ringrift_") && !other.contains(word)) {
             if document == "docs/automation.md" && playbook.contains(metric) {
+                continue;
+            }
+            if document == "docs/reference/compatibility.md"
+                && legacy_names.contains(&format!("\"{metric}\""))
+            {
                 continue;
             }
             assert!(known.contains(metric), "{document} names {metric}, which does not exist");
@@ -246,7 +264,7 @@ fn metric_list_is_current() {
         format!("- `{name}{labels}`{kind}:\n  {help}\n")
     };
     let list: String = FAMILIES.iter().map(row).collect();
-    assert_generated("docs/metrics.md", "<!-- generated: metrics -->\n\n", &list);
+    assert_generated("docs/reference/metrics.md", "<!-- generated: metrics -->\n\n", &list);
 }
 
 /// Returns the value of a key in the text of one alert rule.
@@ -264,21 +282,24 @@ fn alert_table_matches_the_rules() {
         let duration = rule_field(rule, "for").unwrap_or("at once");
         let runbook = rule_field(rule, "runbook").expect(name);
         let link = runbook.strip_prefix("docs/").map_or(format!("../{runbook}"), str::to_owned);
-        format!("[`{name}`]({link}) | {severity} | {duration}")
+        format!("[`{name}`](../{link}) | {severity} | {duration}")
     }));
-    let table = rows(&text("docs/monitoring.md"), "alert");
+    let table = rows(&text("docs/reference/metrics.md"), "alert");
     let documented = sorted(table.iter().map(|row| row[..3].join(" | ")));
     for row in &shipped {
-        assert!(documented.contains(row), "docs/monitoring.md lacks the row {row}");
+        assert!(documented.contains(row), "docs/reference/metrics.md lacks the row {row}");
     }
     assert_eq!(documented, shipped);
 }
 
 #[test]
-fn readme_repeats_the_failover_table() {
-    let (readme, manual) = (text("README.md"), text("docs/failover.md"));
-    assert!(!rows(&manual, "failure").is_empty());
-    assert_eq!(rows(&readme, "failure"), rows(&manual, "failure"));
+fn readme_agrees_with_the_failover_table() {
+    let mut expected = rows(&text("docs/failover.md"), "set-up");
+    assert!(!expected.is_empty());
+    for row in &mut expected {
+        row.truncate(2);
+    }
+    assert_eq!(rows(&text("README.md"), "set-up"), expected);
 }
 
 #[test]
@@ -312,13 +333,26 @@ fn every_page_is_in_the_book_and_the_index() {
     let index = text("docs/README.md");
     for document in files("docs", ".md") {
         let page = document.trim_start_matches("docs/");
-        if matches!(page, "SUMMARY.md" | "README.md") {
+        // The last two only point to where those pages are now.
+        if matches!(page, "SUMMARY.md" | "README.md" | "configuration.md" | "proof.md") {
             continue;
         }
 
         let link = format!("]({page})");
         assert!(summary.contains(&link), "the book lacks {page}");
         assert!(page == "start.md" || index.contains(&link), "the index lacks {page}");
+    }
+}
+
+#[test]
+fn every_page_is_in_the_package() {
+    let manifest = text("Cargo.toml");
+    for document in documents() {
+        let directory = document.rsplit_once('/').map_or("", |(directory, _)| directory);
+        let is_listed = [format!("[\"{document}\""), format!("[\"{directory}/*.md\"")]
+            .iter()
+            .any(|asset| manifest.contains(asset));
+        assert!(is_listed, "the Debian package lacks {document}");
     }
 }
 

@@ -29,18 +29,18 @@ group! {
         /// How long a leader may act after a quorum last acknowledged it: `auto`, or a fixed
         /// duration of at least two heartbeat intervals.
         lease: LeaseRange = lease(ms(20)..=HOUR), or LeaseRange::auto(HEARTBEAT);
-        /// How long a stall [lengthens an automatic lease](#choosing-the-lease): `short` (up to
+        /// How long a stall [lengthens an automatic lease](timing.md#choosing-the-lease): `short` (up to
         /// 2.8 s, for a minute) or `long` (up to 10 s, for weeks).
         lease_memory: LeaseMemory = lease_memory(), or LeaseMemory::Short, "`long` with leader work, ports forwarded to the leader or a `peer_timeout`; otherwise `short`";
         /// Time limit for one election round.
         election_timeout: Duration = short_duration(ms(50)..=HOUR), or seconds(30);
         /// Maximum difference between the clock rates of any two voters, in percent or ppm.
         clock_drift_ppm as "clock_drift": u32 = ratio_ppm(CLOCK_DRIFT_RANGE), or 10_000, to_value ppm, "`1%`";
-        /// Whether a higher-ranked voter [preempts](operations.md#which-voter-leads) a healthy
+        /// Whether a higher-ranked voter [preempts](../operations.md#which-voter-leads) a healthy
         /// leader. `setup` sets it to `false`.
         failback: bool = boolean(), or true;
         /// How long a voter must outrank the leader before it
-        /// [preempts](operations.md#which-voter-leads) it.
+        /// [preempts](../operations.md#which-voter-leads) it.
         preempt_delay: Duration = duration(ms(10)..=DAY), or seconds(60);
         /// Minimum time between two preemptions.
         preempt_min_interval: Duration = duration(ms(10)..=DAY), or minutes(5);

@@ -14,11 +14,11 @@ group! {
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct GossipConfig = "gossip" {
         /// Absolute path of the file that holds the [encryption
-        /// keys](networks.md#encrypt-the-gossip). If unset, gossip is not encrypted.
+        /// keys](../networks.md#encrypt-the-gossip). If unset, gossip is not encrypted.
         key_file: Option<PathBuf> = key_file();
         /// How a node with keys treats unencrypted gossip: `deny` rejects it, `accept` accepts it,
         /// and `send` also sends unencrypted. Used to [enable encryption on a running
-        /// cluster](networks.md#encrypt-a-running-cluster).
+        /// cluster](../networks.md#encrypt-a-running-cluster).
         plaintext: PlaintextPolicy = choice(PlaintextPolicy::from_keyword, "use `send`, `accept` or `deny`"), "deny";
     }
 }

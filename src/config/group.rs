@@ -1,7 +1,7 @@
 //! The [`group!`] macro, which declares a configuration section.
 //!
 //! Each entry gives a key's description, field, parser and default. The macro derives the struct,
-//! the list of known keys, parsing, serialization and the key's row in docs/configuration.md:
+//! the list of known keys, parsing, serialization and the key's row in docs/reference/configuration.md:
 //!
 //! ```text
 //! /// Time limit for one election round.

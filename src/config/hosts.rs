@@ -53,7 +53,7 @@ group! {
         /// Failure domain: a label shared by hosts that can fail together. A standby is never
         /// promoted if that would newly give its zone a majority of the voters.
         zone: Option<String> = zone();
-        /// GPU model, as free text. Hosts with a GPU [rank](operations.md#which-voter-leads) above
+        /// GPU model, as free text. Hosts with a GPU [rank](../operations.md#which-voter-leads) above
         /// those without, which outweighs a numeric `priority`.
         gpu: Option<String> = gpu();
     }

@@ -18,15 +18,15 @@ group! {
         port: Option<u16> = integer(1..=u16::MAX), "the host's `port`";
         /// Address that the HTTP API listens on: `loopback`, `all`, `tailscale` or an IP address.
         bind: Option<Bind> = bind_or_keyword(), "the host's `bind`";
-        /// [Clients that may read the API](http.md#access), in addition to this machine and cluster
+        /// [Clients that may read the API](../http.md#access), in addition to this machine and cluster
         /// members: a list of IP addresses, networks and `private`, or `all`. `setup` sets it to
         /// `[private]`.
         readers: Option<Readers> = readers(), "anyone";
-        /// Restricts [admin commands](http.md#admin-commands) to root, the node's own user and
+        /// Restricts [admin commands](../http.md#admin-commands) to root, the node's own user and
         /// members of this Unix group. `setup` sets it to `ringrift-admin`.
         admin_group: Option<String> = group_name(), "any local user";
         /// Whether TCP connections from localhost count as local. Set it to `false` if a
-        /// [proxy](../SECURITY.md#proxies) on the machine relays remote clients.
+        /// [proxy](../../SECURITY.md#proxies) on the machine relays remote clients.
         trust_localhost: Option<bool> = trust_localhost(), "trusted";
     }
 }

@@ -51,7 +51,7 @@ pub fn known_keys() -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the rows of the key table in docs/configuration.md: key, default and description.
+/// Returns the rows of the key table in docs/reference/configuration.md: key, default and description.
 pub fn documented_keys() -> impl Iterator<Item = [String; 3]> {
     GROUPS.into_iter().flat_map(|(group, keys)| {
         keys.iter().map(move |key| {

@@ -1,6 +1,6 @@
 //! Declares how each protocol event appears in the log, in `GET /events` and in the terminal.
 //!
-//! Each entry of the `events!` table gives the event's name and its description for docs/events.md.
+//! Each entry of the `events!` table gives the event's name and its description for docs/reference/events.md.
 //! Each of its arms gives the log level, the static log message, the fields, and a human-readable
 //! sentence.
 //!

@@ -477,8 +477,8 @@ impl Work {
         Some(self.job("on_lose", argv, term, None, Some(self.me), cause))
     }
 
-    /// Builds a job with the hook environment. `docs/hooks.md` lists these variables, and the help
-    /// in `src/cli/exec.rs` some of them.
+    /// Builds a job with the hook environment. `docs/reference/configuration.md` lists these variables,
+    /// and the help in `src/cli/exec.rs` some of them.
     fn job(
         &self,
         hook: &str,

@@ -376,7 +376,7 @@ impl World {
         }
         let mut disk = self.new_disk(host);
         // A copied store that runs at the original's recorded address cannot be told from the
-        // original. docs/proof.md lists this case as an exception, so it is not simulated.
+        // original. docs/design/proof.md lists this case as an exception, so it is not simulated.
         let all: Vec<usize> = (0..self.hosts.len()).collect();
         let (id, voters) = (self.hosts[original].id, self.newest_voters(&all));
         let is_at_recorded_address =

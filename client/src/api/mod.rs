@@ -8,7 +8,7 @@
 //! | `GET /members` | [`ExtendedMembersResponse`], which extends [`MembersResponse`] |
 //! | `GET /health`, `GET /ready`, `GET /leader` | [`HealthResponse`], [`ReadyResponse`], [`LeaderResponse`] |
 //! | `GET /sd` | a list of [`TargetGroup`] |
-//! | `GET /events` | [`StateEvent`] for the `state` and `reset` events; for the others, see `docs/events.md` |
+//! | `GET /events` | [`StateEvent`] for the `state` and `reset` events; for the others, see `docs/reference/events.md` |
 //! | `POST /election/trigger` | [`TriggerRequest`], [`TriggerResponse`] |
 //! | `POST /election/transfer` | [`TransferTarget`], [`OperatorResponse`] |
 //! | `POST /election/step_down`, `drain`, `resume` | [`OperatorResponse`] |

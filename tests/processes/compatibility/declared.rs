@@ -27,7 +27,7 @@ pub(super) fn items() -> Surface {
     add("commands", lines);
     add("configuration", keys());
     add("events", events());
-    add("exit_codes", column(&text("docs/operations.md"), "exit status"));
+    add("exit_codes", column(&text("docs/reference/configuration.md"), "exit status"));
     add("environment", environment_variables(&mut program));
     add("client", client());
     items
@@ -91,7 +91,7 @@ pub(super) fn is_understood(line: &str) -> bool {
 /// Returns every documented configuration key and its default.
 fn keys() -> Vec<String> {
     let mut keys = Vec::new();
-    for row in rows(&text("docs/configuration.md"), "key") {
+    for row in rows(&text("docs/reference/configuration.md"), "key") {
         let key = row[0].trim_matches('`');
         let default = row[1].strip_prefix('`').and_then(|cell| cell.strip_suffix('`'));
         let default = default.filter(|cell| !cell.contains('`'));
@@ -123,7 +123,7 @@ pub(super) fn is_read(item: &str) -> bool {
 
 /// Returns the documented fields of each event.
 fn events() -> Vec<String> {
-    let page = text("docs/events.md");
+    let page = text("docs/reference/events.md");
     let rows = rows(&page, "event");
     let fields =
         |cell: &str| cell.split('`').skip(1).step_by(2).map(ToOwned::to_owned).collect::<Vec<_>>();
@@ -142,9 +142,15 @@ fn events() -> Vec<String> {
 
 /// Returns every environment variable that the docs or the help mention.
 fn environment_variables(program: &mut Command) -> Vec<String> {
-    let pages = ["docs/configuration.md", "docs/hooks.md", "docs/http.md", "docs/networks.md"]
-        .map(text)
-        .concat();
+    let pages = [
+        "docs/reference/configuration.md",
+        "docs/reference/api.md",
+        "docs/hooks.md",
+        "docs/http.md",
+        "docs/networks.md",
+    ]
+    .map(text)
+    .concat();
     let helps = program
         .get_subcommands_mut()
         .map(|subcommand| subcommand.render_long_help().to_string())

@@ -20,8 +20,8 @@ use support::documents::file;
 /// A set of items, each prefixed with its topic: `metrics: ringrift_p2p_term gauge`.
 type Surface = BTreeSet<String>;
 
-/// The prefixes of items that were removed on purpose, with the reason. CHANGELOG.md lists them for
-/// users.
+/// The prefixes of items that were removed on purpose, with the reason. docs/upgrade-notes.md lists
+/// them for users.
 const REMOVED: [(&str, &str); 14] = [
     ("commands: voters plan", "replaced by one command per change, which its error names"),
     ("commands: work", "a hidden, internal command"),
@@ -42,7 +42,7 @@ const REMOVED: [(&str, &str); 14] = [
     ("metrics: ringrift_p2p_sent_bytes_total kind=", RENAMED_MESSAGE_KINDS),
 ];
 
-const RENAMED_MESSAGE_KINDS: &str = "renamed to match docs/protocol.md";
+const RENAMED_MESSAGE_KINDS: &str = "renamed to match docs/design/protocol.md";
 
 fn fixtures() -> PathBuf {
     file("tests/fixtures")

@@ -1,4 +1,4 @@
-//! Sends the sample requests of `docs/http.md` to a cluster, in page order, and compares the
+//! Sends the sample requests of `docs/reference/api.md` to a cluster, in page order, and compares the
 //! responses with the samples.
 
 use serde_json::Value;
@@ -39,7 +39,7 @@ impl Sample {
 
 fn samples() -> Vec<Sample> {
     let mut samples = Vec::new();
-    for block in Markdown::read("docs/http.md").replace("\\\n", "").blocks("console") {
+    for block in Markdown::read("docs/reference/api.md").replace("\\\n", "").blocks("console") {
         if let Some(block) = block.strip_prefix("$ ")
             && block.starts_with("curl -i")
         {
@@ -179,7 +179,7 @@ fn routes_have_samples() {
         let has_sample = samples.iter().any(|sample| sample.requests(method, path));
         assert!(
             has_sample || WITHOUT_SAMPLE.contains(&path),
-            "docs/http.md has no sample of {method} {path}"
+            "docs/reference/api.md has no sample of {method} {path}"
         );
     }
 }

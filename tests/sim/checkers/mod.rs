@@ -1,4 +1,4 @@
-//! Invariant checkers, one per module. `docs/proof.md` defines the numbered invariants.
+//! Invariant checkers, one per module. `docs/design/proof.md` defines the numbered invariants.
 //!
 //! | Module | Invariant |
 //! |---|---|

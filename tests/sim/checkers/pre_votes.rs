@@ -1,4 +1,4 @@
-//! Invariant I6 of `docs/proof.md`: a minority cannot raise the term.
+//! Invariant I6 of `docs/design/proof.md`: a minority cannot raise the term.
 //!
 //! 1. A voter campaigns only while it leads, or after a quorum including itself has recently
 //!    granted its pre-vote.

@@ -2,7 +2,7 @@
 
 use crate::options::{Nanos, SECOND};
 
-/// docs/runbook.md, "A program keeps failing".
+/// docs/reference/timing.md, "Failing programs under a lock".
 const CRASH_WINDOW: Nanos = 300 * SECOND;
 
 #[derive(Clone, Copy, Debug)]

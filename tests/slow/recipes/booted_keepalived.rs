@@ -20,8 +20,8 @@ systemctl enable --now nginx
 ";
 
 /// Returns the code blocks below a heading, with the addresses of the test's subnet.
-fn blocks(heading: &str) -> Vec<String> {
-    let page = Markdown::read("docs/services.md").replace("10.0.0.", "10.99.0.");
+fn blocks(page: &str, heading: &str) -> Vec<String> {
+    let page = Markdown::read(page).replace("10.0.0.", "10.99.0.");
     page.section(heading).code_blocks().into_iter().map(|block| block.code).collect()
 }
 
@@ -46,7 +46,7 @@ fn keepalived_pair_is_migrated_and_restored() {
     needs_root();
     needs(&["curl", "keepalived", "nginx", "nsenter", "setpriv", "systemd-analyze", "unshare"]);
     let [config, disable, install, move_to_b, uninstall, enable] =
-        blocks("Migrate from keepalived").try_into().unwrap();
+        blocks("docs/keepalived.md", "Migrate two servers").try_into().unwrap();
     let binaries = tempfile::tempdir().unwrap();
     fs::copy(env!("CARGO_BIN_EXE_ringrift-p2p"), binaries.path().join("ringrift-p2p")).unwrap();
     let (hub, nets) = bridged_hosts(3);
@@ -77,7 +77,7 @@ fn keepalived_pair_is_migrated_and_restored() {
     for server in [&b, &a] {
         server.run(&format!("{disable}rm /dev/shm/state"));
     }
-    let [without_root] = blocks("Run without root").try_into().unwrap();
+    let [without_root] = blocks("docs/services.md", "Run without root").try_into().unwrap();
     b.run(&format!(
         "useradd myapp; cd /etc/systemd/system; mkdir ringrift-lock@web.service.d
          echo '{without_root}' >ringrift-lock@web.service.d/override.conf"

@@ -1,4 +1,4 @@
-//! The failover notification in `docs/events.md`.
+//! The failover notification in `docs/monitoring.md`.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
@@ -30,7 +30,7 @@ fn only_the_new_leader_calls_the_webhook() {
     let mut cluster = on_loopback(5, Timing::STEADY);
     let webhook = cluster.net(0).within(|| TcpListener::bind("127.0.0.1:9000")).expect("bind");
     webhook.set_nonblocking(true).expect("make the listener non-blocking");
-    let hook = Markdown::read("docs/events.md").block("yaml");
+    let hook = Markdown::read("docs/monitoring.md").block_with("yaml", "on_leader_change");
     let (before, after) = hook.split_once("https://chat.example.com").expect("find the URL");
     cluster.config.append(&format!("{before}http://127.0.0.1:9000{after}"));
 

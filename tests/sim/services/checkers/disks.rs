@@ -6,7 +6,7 @@ use ringrift_proto::election::LossCause;
 use crate::options::{Nanos, SECOND};
 use crate::services::site::Site;
 
-/// docs/timing.md, "Several faults at once": a voter that has just booted abstains for 11 s. The rest
+/// docs/reference/timing.md, "Several faults at once": a voter that has just booted abstains for 11 s. The rest
 /// covers the detection of the failure, and one search for a successor.
 const HANDOVER_TIMEOUT: Nanos = 25 * SECOND;
 
@@ -22,7 +22,7 @@ impl Disks {
     /// `loss` is why a leader has resigned since the last call.
     pub(super) fn check(&mut self, site: &Site, loss: Option<LossCause>) -> Result<(), String> {
         let now = site.world.now;
-        // docs/operations.md, "Disk failures and wear": a failure counts once a probe has found it.
+        // docs/reference/limits.md, "Disk failures and wear": a failure counts once a probe has found it.
         if site.can_elect(|host| {
             site.is_connected(host)
                 && site.disk_failures.get(&host).is_none_or(|&known_at| now <= known_at)

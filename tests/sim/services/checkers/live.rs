@@ -10,13 +10,13 @@ use crate::services::provider::Mode;
 use crate::services::service::{Environment, Kind, Machine, START_PERIOD, Server, Service};
 use crate::services::site::Site;
 
-/// docs/timing.md, "Several faults at once": the slowest election, and the lease that may precede it.
+/// docs/reference/timing.md, "Several faults at once": the slowest election, and the lease that may precede it.
 const ELECTION: Nanos = 14 * SECOND;
 
 /// docs/failover.md: three checks or a restart of the unit, and then the renewals of a handover.
 const HANDOVER: Nanos = 6 * SECOND;
 
-/// docs/timing.md, "Claims".
+/// docs/reference/timing.md, "Claims".
 const MAX_RETRY_DELAY: Nanos = 30 * SECOND;
 const REPEAT_INTERVAL: Nanos = 300 * SECOND;
 
@@ -129,7 +129,7 @@ fn gets_a_turn(service: &Service, machine: &Machine) -> bool {
     service.machines.iter().filter(|other| ranks[other.host] < ranks[machine.host]).count() < 2
 }
 
-/// docs/hooks.md, "Health checks": a voter that has failed as the leader relieves no other for a while.
+/// docs/reference/timing.md, "Health checks of voters": a voter that has failed as the leader relieves no other for a while.
 fn could_lead(site: &Site, work: &Coordinator, host: usize) -> bool {
     let machine = &work.machines[host];
     site.is_connected(host)
@@ -173,14 +173,14 @@ fn documented_delay(site: &Site, service: &Service, since: Nanos) -> Nanos {
     let penalty =
         able.map(|machine| machine.penalized_until.saturating_sub(since)).min().unwrap_or(0);
     match (spec.kind, holder.environment.server) {
-        // docs/timing.md, "Services with a command": a program is known to be broken only once it has
+        // docs/reference/timing.md, "Services with a command": a program is known to be broken only once it has
         // been tried, and keeps the lock while the others have failed recently too.
         (Kind::Program, Server::Hangs | Server::CrashesAfter(_)) => {
             let trials =
                 service.machines.len() as Nanos * (START_PERIOD + HANDOVER + spec.stop_time);
             trials + penalty
         }
-        // docs/timing.md, "Claims": a failing claim does not move the lock to a penalized machine, and
+        // docs/reference/timing.md, "Claims": a failing claim does not move the lock to a penalized machine, and
         // a failed repeat moves nothing at all.
         (Kind::FloatingIp, Server::Works) if holder.environment.has_wrong_credentials => {
             if holder.has_claimed() { Nanos::MAX - since } else { penalty + spec.start_timeout }
@@ -189,7 +189,7 @@ fn documented_delay(site: &Site, service: &Service, since: Nanos) -> Nanos {
         (Kind::FloatingIp, Server::Works) if service.is_misdirected() => {
             REPEAT_INTERVAL + spec.start_timeout
         }
-        // docs/timing.md, "Claims": a call from before the repair has to end, and the retry has a delay.
+        // docs/reference/timing.md, "Claims": a call from before the repair has to end, and the retry has a delay.
         (Kind::FloatingIp, Server::Works)
             if tenure.has_failed_call
                 || tenure.call.is_some_and(|(_, since)| since <= service.changed_at) =>

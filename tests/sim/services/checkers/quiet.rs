@@ -58,7 +58,7 @@ impl Quiet {
     ) -> Result<(), String> {
         let now = site.world.now;
         let leader = site.world.leader();
-        // docs/hooks.md, "When the work counts as down": work that few voters have is optional.
+        // docs/hooks.md, "Voters that lack the work": work that few voters have is optional.
         let voters = site.possible_leaders();
         let with_work = voters.iter().filter(|&&host| !work.lacks_work(host)).count();
         if leader.is_none_or(|leader| !work.lacks_work(leader)) || 2 * with_work >= voters.len() {

@@ -12,7 +12,7 @@ use crate::services::monitor::FETCH_INTERVAL;
 use crate::services::service::{Kind, MOVE_GRACE, Server, Service};
 use crate::services::site::Site;
 
-/// docs/runbook.md, "What `status` cannot see": a renewal and a fetch of the summary take this long.
+/// docs/reference/limits.md, "What `status` cannot see": a renewal and a fetch of the summary take this long.
 const REPORT_DELAY: Nanos = 2 * SECOND + FETCH_INTERVAL;
 
 /// The same section: how long a change of the cluster may take to show on every node.
@@ -82,7 +82,7 @@ impl Truthful {
             return Ok(());
         }
 
-        // docs/hooks.md, "When the work counts as down".
+        // docs/reference/timing.md, "The allowance of leader work".
         let mut allowance = self.lease + MOVE_GRACE + work.spec.start_period;
         if work.spec.hook_time.is_some() {
             allowance += HOOK_DEADLINE;
@@ -124,7 +124,7 @@ impl Truthful {
             self.stable_at = now;
         }
 
-        // docs/hooks.md, "When the work counts as down": the clock starts with the third failed check,
+        // docs/reference/timing.md, "The allowance of leader work": the clock starts with the third failed check,
         // work that few voters have is optional, and a restart of a node may lose its count.
         let detection_time = if work.spec.has_check { 3 * CHECK_INTERVAL } else { SECOND };
         if now <= work.worked_at + detection_time || is_work_optional(site, work) {
