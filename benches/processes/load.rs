@@ -123,7 +123,8 @@ fn floods(report: &mut Report, name: &str, encrypted: bool) {
         report.line(json!({
             "flood": name, "at": role, "sent_per_second": under_load.sent, "leader_changes":
             under_load.counts.changes, "acknowledged_ratio": ratio, "suspicions": under_load.counts.suspicions,
-            "cpu_cores": under_load.cpu, "dropped_per_second": under_load.dropped, "resident_growth_megabytes": under_load.resident_growth_mb,
+            "cpu_cores": under_load.cpu, "dropped_per_second": under_load.dropped,
+            "resident_growth_megabytes": under_load.resident_growth_mb,
             "status_milliseconds": under_load.response_ms, "status_ratio": latency_ratio,
         }));
         report.row([

@@ -92,7 +92,10 @@ impl<'a> Notifier<'a> {
         self.queue.send_modify(|queue| {
             queue.push_back(cause);
             if queue.len() > MAX_QUEUED {
-                warn!(target: log_targets::NOTIFY, lock = %self.config.name, "skipping two notifications, because they lag");
+                warn!(
+                    target: log_targets::NOTIFY, lock = %self.config.name,
+                    "skipping two notifications, because they lag"
+                );
                 queue.drain(1..3);
             }
         });

@@ -60,29 +60,29 @@ impl HookRunner {
         loop {
             let remaining = SystemClock.now().until(kill_time);
             tokio::select! {
-                            biased;
-                            code = running.exit_code() => {
-                                self.leftovers.push(running);
-                                if code == 0 {
-                                    info!(hook = name, term, "hook succeeded");
-                                    return HookResult::Succeeded;
-                                }
-                                warn!(hook = name, term, code, "hook failed");
-                                return HookResult::Failed(format!("the {name} hook exited with status {code}"));
-                            }
-                            () = tokio::time::sleep(remaining) => {
-                                warn!(hook = name, term, "hook killed at its deadline");
-            running.kill().await;
-                                return HookResult::Failed(format!("the {name} hook was killed at its deadline"));
-                            }
-                            // The deadline was brought forward.
-                            changed = self.stop_deadline.changed() => {
-                                if changed.is_err() {
-                                    return HookResult::Interrupted;
-                                }
-                                kill_time = kill_time.min(kill_at(SystemClock.now(), self.end_by(), grace));
-                            }
-                        }
+                biased;
+                code = running.exit_code() => {
+                    self.leftovers.push(running);
+                    if code == 0 {
+                        info!(hook = name, term, "hook succeeded");
+                        return HookResult::Succeeded;
+                    }
+                    warn!(hook = name, term, code, "hook failed");
+                    return HookResult::Failed(format!("the {name} hook exited with status {code}"));
+                }
+                () = tokio::time::sleep(remaining) => {
+                    warn!(hook = name, term, "hook killed at its deadline");
+                    running.kill().await;
+                    return HookResult::Failed(format!("the {name} hook was killed at its deadline"));
+                }
+                // The deadline was brought forward.
+                changed = self.stop_deadline.changed() => {
+                    if changed.is_err() {
+                        return HookResult::Interrupted;
+                    }
+                    kill_time = kill_time.min(kill_at(SystemClock.now(), self.end_by(), grace));
+                }
+            }
         }
     }
 
@@ -151,33 +151,33 @@ impl HookRunner {
             }
 
             tokio::select! {
-                            biased;
-                            code = running.exit_code() => {
-                                self.leftovers.retain(|running| !running.has_exited());
-                                self.leftovers.push(running);
-                                if code == 0 {
-                                    info!(hook = name, "hook succeeded");
-                                    return HookResult::Succeeded;
-                                }
-                                let why = format!("the {name} hook exited with status {code}");
-                                warn!(hook = name, why, "hook failed");
-                                return HookResult::Failed(why);
-                            }
-                            () = &mut expiry => {
-                                warn!(hook = name, "hook killed at its deadline");
-            running.kill().await;
-                                let reason = format!("the {name} hook was killed at its deadline");
-                                return HookResult::Failed(reason);
-                            }
-                            () = is_stale.notified() => {
-                                let stale_deadline = tokio::time::Instant::now() + STALE_HOOK_TIMEOUT;
-                                let end = expiry.deadline().min(stale_deadline);
-                                expiry.as_mut().reset(end);
-                            }
-                            changed = self.stop_deadline.changed() => if changed.is_err() {
-                                return HookResult::Interrupted;
-                            },
-                        }
+                biased;
+                code = running.exit_code() => {
+                    self.leftovers.retain(|running| !running.has_exited());
+                    self.leftovers.push(running);
+                    if code == 0 {
+                        info!(hook = name, "hook succeeded");
+                        return HookResult::Succeeded;
+                    }
+                    let why = format!("the {name} hook exited with status {code}");
+                    warn!(hook = name, why, "hook failed");
+                    return HookResult::Failed(why);
+                }
+                () = &mut expiry => {
+                    warn!(hook = name, "hook killed at its deadline");
+                    running.kill().await;
+                    let reason = format!("the {name} hook was killed at its deadline");
+                    return HookResult::Failed(reason);
+                }
+                () = is_stale.notified() => {
+                    let stale_deadline = tokio::time::Instant::now() + STALE_HOOK_TIMEOUT;
+                    let end = expiry.deadline().min(stale_deadline);
+                    expiry.as_mut().reset(end);
+                }
+                changed = self.stop_deadline.changed() => if changed.is_err() {
+                    return HookResult::Interrupted;
+                },
+            }
         }
     }
 }

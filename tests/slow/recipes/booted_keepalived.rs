@@ -1,4 +1,4 @@
-//! Follows the migration from keepalived in `docs/services.md` verbatim, under systemd.
+//! Follows the migration from keepalived in `docs/keepalived.md` verbatim, under systemd.
 
 use core::time::Duration;
 use std::fs;

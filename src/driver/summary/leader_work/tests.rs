@@ -17,6 +17,7 @@ struct Node {
 }
 
 /// What a node that does not lead knows of the leader.
+#[expect(clippy::large_enum_variant, reason = "a test has only a few of these")]
 enum Situation {
     Summary(Option<WorkSummary>),
     NoSummary,
