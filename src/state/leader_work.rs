@@ -55,6 +55,8 @@ pub struct FailureStreak {
     pub seconds: f64,
     /// How long a run must last to recover from the latest failure.
     pub recovery_seconds: f64,
+    /// Whether more than one run has failed.
+    pub is_repeated: bool,
     /// Whether the program has kept failing on one leader.
     pub is_crash_loop: bool,
     /// Whether it has then failed on another one too.

@@ -12,7 +12,7 @@ pub struct Succession {
     /// If this voter lacks the work, the voters that have all of it. Only they relieve it, and they do
     /// so even if they are unhealthy.
     pub equipped: BTreeSet<NodeId>,
-    /// The voters that lack the work which is failing here.
+    /// The voters that lack the required work, or the work that is failing here.
     pub lacking: BTreeSet<NodeId>,
     /// The voters on which the work has already failed, earliest first.
     pub tried: Vec<NodeId>,

@@ -230,6 +230,9 @@ impl Transfer {
             let mut eligible = cx.relief_targets(now);
             if eligible.is_empty() {
                 eligible = cx.transfer_targets(now);
+                if eligible.iter().any(|&id| cx.succession.allows(id)) {
+                    eligible.retain(|&id| cx.succession.allows(id));
+                }
             }
             if let Some(&best) = eligible.iter().min_by_key(|id| lagging.contains(id))
                 && !eligible.contains(to)

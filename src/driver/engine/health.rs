@@ -395,15 +395,18 @@ impl HealthTracker {
 
     /// Returns the restrictions on a successor that apply in this voter's state.
     fn succession(&self, is_healthy: bool, placement: &WorkPlacement) -> Succession {
-        let has_failed =
-            !is_healthy || self.remembered_failure.is_some() || placement.is_recovering;
         // A leader that clients cannot reach leaves at once, for any healthy voter.
-        if has_failed && self.address_problem().is_none() {
-            let is_deferred = self.crash_loop() == Some(CrashLoop::Retrying);
-            Succession { is_deferred, ..placement.succession.clone() }
-        } else {
-            Succession { equipped: placement.succession.equipped.clone(), ..Succession::default() }
+        let equipped = placement.succession.equipped.clone();
+        if self.address_problem().is_some() {
+            return Succession { equipped, ..Succession::default() };
         }
+
+        if !is_healthy || self.remembered_failure.is_some() || placement.is_recovering {
+            let is_deferred = self.crash_loop() == Some(CrashLoop::Retrying);
+            return Succession { is_deferred, ..placement.succession.clone() };
+        }
+        // A voter of 0.8.0 that lacks the work advertises itself as healthy, and would attract a failback.
+        Succession { equipped, lacking: placement.incomplete.clone(), ..Succession::default() }
     }
 }
 
@@ -507,6 +510,14 @@ mod tests {
             self.health.changes(is_healthy, &WorkPlacement::default());
             self.health.reported_on_probation
         }
+    }
+
+    #[test]
+    fn healthy_leader_avoids_voters_that_lack_required_work() {
+        let incomplete = ["b".parse().unwrap()].into();
+        let placement = WorkPlacement { incomplete, ..WorkPlacement::default() };
+        let succession = HealthTracker::default().succession(true, &placement);
+        assert_eq!(succession.lacking, placement.incomplete);
     }
 
     #[test]

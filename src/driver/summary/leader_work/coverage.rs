@@ -66,10 +66,10 @@ impl Coverage {
             let Some(setup) = setup else { continue };
             let has_main_part = own.main_part().is_none_or(|part| setup.runs(part));
             let has_required_parts = self.missing_part(setup).is_none();
-            if !has_main_part || (is_complete && !has_required_parts) {
-                succession.lacking.insert(id);
-            } else if !is_complete && has_required_parts {
+            if !is_complete && has_required_parts {
                 succession.equipped.insert(id);
+            } else if !has_main_part || (is_complete && !has_required_parts) {
+                succession.lacking.insert(id);
             }
         }
         succession

@@ -114,8 +114,11 @@ impl FailureTracker {
         self.predecessor = None;
         self.recent.tried.retain(|name| name != id.as_str());
         self.recent.tried.push(id.to_string());
+
+        // After one failure long ago, it has left for another reason, such as a lost carrier.
         if let Some(streak) = &mut self.recent.streak
             && streak.node == id.as_str()
+            && (streak.is_repeated || duration(streak.seconds) < STABLE_AFTER)
         {
             streak.is_crash_loop = true;
         }
@@ -138,6 +141,7 @@ impl FailureTracker {
 
         let streak = self.recent.streak.get_or_insert_default();
         streak.has_spread |= streak.is_crash_loop && streak.node != node.as_str();
+        streak.is_repeated |= exits.crashes() > 1;
         streak.is_crash_loop |= exits.crashes() >= CRASH_LOOP_THRESHOLD;
         streak.node = node.to_string();
         streak.recovery_seconds = seconds(recovery_time(exit.run_time, STABLE_AFTER));

@@ -266,16 +266,28 @@ fn successor_needs_the_main_part_and_whatever_half_of_the_voters_have() {
 }
 
 #[test]
+fn leader_with_other_work_hands_over_to_the_required_work() {
+    let hook = WorkSetup { has_on_gain: true, ..WorkSetup::default() };
+    let exec = WorkSetup { has_exec: true, ..WorkSetup::default() };
+    let status = fixtures::leader();
+    let reports = VOTERS[1..].iter().map(|name| (name.to_string(), exec)).collect();
+    let succession = Coverage::new(&status, &reports, hook).succession(status.node);
+    assert_eq!(succession.equipped.len(), VOTERS.len() - 1);
+}
+
+#[test]
 fn failure_is_an_outage_only_if_it_continues_a_crash_loop() {
-    for (predecessor, run_time, code, expected) in [
-        (Eligibility::Unhealthy, 30, 1, Some(91)),
-        (Eligibility::Unhealthy, 30, 0, None),
-        (Eligibility::Unhealthy, 60, 1, None),
-        (Eligibility::Eligible, 30, 1, None),
+    for (predecessor, is_repeated, run_time, code, expected) in [
+        (Eligibility::Unhealthy, true, 30, 1, Some(91)),
+        (Eligibility::Unhealthy, true, 30, 0, None),
+        (Eligibility::Unhealthy, true, 60, 1, None),
+        (Eligibility::Unhealthy, false, 30, 1, None),
+        (Eligibility::Eligible, true, 30, 1, None),
     ] {
         let mut summary = Node::new().lead(1, &serving());
         let streak = summary.failures.streak.insert(Default::default());
         streak.node = VOTERS[1].to_owned();
+        streak.is_repeated = is_repeated;
         streak.seconds = 60.0;
         streak.recovery_seconds = 60.0;
 
