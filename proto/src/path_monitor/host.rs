@@ -178,7 +178,11 @@ impl Host {
             }
         } else if self.is_alive() {
             // The paths of a lost host keep their state, so that its loss leaves the lease short.
-            let has_tcp = self.is_reached_over_tcp() || self.connects_over_tcp();
+            // A connection from the host excuses only Tailscale, which userspace mode may be unable to
+            // dial. It must not hide a first address that is mistyped beyond Tailscale's range.
+            let starts_with_tailscale = self.paths.first().is_some_and(|path| path.is_tailscale);
+            let has_tcp =
+                self.is_reached_over_tcp() || (starts_with_tailscale && self.connects_over_tcp());
             for (index, path) in self.paths.iter_mut().enumerate() {
                 path.outage.record(path.answer_age == 0 || (index == 0 && has_tcp));
             }
