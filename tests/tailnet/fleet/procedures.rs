@@ -33,7 +33,7 @@ fn wait_short_lease(site: &Site) {
 
 /// Applies a configuration with the manual's rolling restart.
 fn apply_config(site: &Site, config: &str) {
-    let script = commands("docs/reference/configuration.md", "Change a setting");
+    let script = commands("docs/operations.md", "Change a setting");
     let remote_script = script.split('\'').nth(1).expect("the argument of ssh");
     for node in site.nodes() {
         node.write("edited.yaml", config);

@@ -59,8 +59,8 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
 
     // The documented procedure refuses the file with the unreachable hook, and applies it once the
     // hook is corrected.
-    let procedure = documented_commands("docs/reference/configuration.md", "Change a setting")
-        .replace("a b c", "a");
+    let procedure =
+        documented_commands("docs/operations.md", "Change a setting").replace("a b c", "a");
     let procedure = format!("ssh() {{ bash -c \"$2\"; }}; umask 027; cd /root\n{procedure}");
     a.run(&format!("{procedure} cmp {CONFIG} distributed_hosts.yaml || touch kept"));
     a.run("ls /root/kept; sed -i 's,/root/hook,/bin/true,' /root/distributed_hosts.yaml");
