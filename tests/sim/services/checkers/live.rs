@@ -2,7 +2,7 @@
 //! the service works within the documented time, counted from the latest fault or repair. Likewise,
 //! leader work and a program under a plain lock reach a machine on which they do not fail.
 
-use super::{Timing, is_work_optional};
+use super::{Timing, count_reporting_work, is_work_optional};
 use crate::options::{Nanos, SECOND};
 use crate::services::coordinator::{self, CHECK_INTERVAL, Coordinator, HOOK_DEADLINE};
 use crate::services::faults::MAX_CRASH_TIME;
@@ -24,6 +24,10 @@ const REPEAT_INTERVAL: Nanos = 300 * SECOND;
 pub(super) struct Live {
     /// When the service should begin to recover, at the latest.
     due_at: Nanos,
+    /// Since when every possible leader has been connected to a leader, without a restart.
+    complete_since: Nanos,
+    /// Whether every running voter has learned that at least half of them have the work.
+    is_work_known: bool,
 }
 
 impl Live {
@@ -88,6 +92,28 @@ impl Live {
         Ok(())
     }
 
+    /// Updates `is_work_known`. An unreachable voter keeps counting towards the half, until a restart
+    /// loses its report.
+    fn track_reports(&mut self, site: &Site, work: &Coordinator) {
+        let now = site.world.now;
+        let voters = site.possible_leaders();
+        let has_restarted = voters.iter().any(|&host| {
+            site.world.hosts[host].process.is_some()
+                && now < site.monitor.restarted_at[host] + SECOND
+        });
+        let is_complete =
+            site.world.leader().is_some() && voters.iter().all(|&host| site.is_connected(host));
+        if has_restarted || !is_complete {
+            self.complete_since = now;
+        }
+
+        if has_restarted {
+            self.is_work_known = false;
+        } else if now > self.complete_since + ELECTION {
+            self.is_work_known = 2 * count_reporting_work(site, work) >= voters.len();
+        }
+    }
+
     pub(super) fn check_leader_work(
         &mut self,
         site: &Site,
@@ -101,7 +127,9 @@ impl Live {
             let works = work.machines[leader].environment.server == Server::Works;
             works && work.worked_at == now
         });
-        if is_served || is_work_optional(site, work) || !could_serve {
+        self.track_reports(site, work);
+        let is_optional = is_work_optional(site, work) && !self.is_work_known;
+        if is_served || is_optional || !could_serve {
             self.due_at = now;
         }
 
