@@ -304,7 +304,9 @@ impl HealthTracker {
         }
         leadership.is_failing = current.is_some();
 
-        if work.is_stopping {
+        // Work that this node has stopped is bound to fail its check until the leadership ends.
+        let has_stopped = work.configured && work.term.is_none();
+        if work.is_stopping || has_stopped {
             return current;
         }
 
@@ -314,7 +316,7 @@ impl HealthTracker {
             leadership.crash_loop =
                 Some(if has_failed { CrashLoop::Failed } else { CrashLoop::Retrying });
             lasting_failure = Some(Unhealthy::CrashLoop(description));
-        } else if work.term.is_some() {
+        } else {
             leadership.crash_loop = None;
         }
 
@@ -693,6 +695,8 @@ mod tests {
         harness.is_unhealthy_after(1, true);
         harness.work.is_stopping = true;
         harness.set_failing();
+        assert!(!harness.is_unhealthy_after(15, true));
+        harness.work = WorkStatus { configured: true, ..WorkStatus::default() };
         assert!(!harness.is_unhealthy_after(15, true) && !harness.is_unhealthy_after(1, false));
     }
 
