@@ -293,7 +293,8 @@ fn failure_is_an_outage_only_if_it_continues_a_crash_loop() {
 
         let mut node = Node::new();
         node.follow(1, &Situation::Summary(Some(summary)));
-        node.status.voters[1].priority.eligibility = predecessor;
+        let voter = node.status.voters.iter_mut().find(|voter| voter.id == id(VOTERS[1]));
+        voter.unwrap().priority.eligibility = predecessor;
         let mut work = serving();
         node.lead(run_time, &work);
         assert_eq!(node.outage(), None);
