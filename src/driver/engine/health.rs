@@ -359,6 +359,9 @@ impl HealthTracker {
             }
         }
 
+        // This node may be elected again before its health is next evaluated.
+        self.leadership = None;
+
         let (why, _) = self.remembered_failure.as_ref()?;
         is_work_to_blame.then(|| why.clone())
     }
@@ -749,6 +752,17 @@ mod tests {
             assert!(!harness.is_unhealthy_after(30, true));
         }
         assert!(harness.is_unhealthy_after(1, true));
+    }
+
+    #[test]
+    fn immediate_reelection_begins_another_start_period() {
+        let mut harness = Harness::new(true);
+        harness.is_unhealthy_after(1, true);
+        harness.set_passing();
+        harness.is_unhealthy_after(100, true);
+        harness.resign(LossCause::LeaseExpiring);
+        harness.set_failing();
+        assert!(!harness.is_unhealthy_after(30, true));
     }
 
     #[test]
