@@ -147,12 +147,24 @@ fn leader_without_the_work_hands_over_to_a_barred_voter() {
     let mut fleet = Fleet::start(PLAIN, &[4]);
     fleet.set(&VOTERS, FAILS_AT_ONCE);
     fleet.run(10);
+    fleet.site.world.operate(3, Operation::Transfer(4));
+    fleet.wait(5, "transfer", |fleet| fleet.leaders.contains(&4));
+    fleet.set(&VOTERS, Server::Works);
+
+    fleet.wait(10, "recovery", Fleet::is_served);
+    fleet.hold(60, Fleet::is_served);
+}
+
+#[test]
+fn drain_prefers_a_barred_voter_to_one_without_the_work() {
+    let mut fleet = Fleet::start(PLAIN, &[4]);
+    fleet.set(&VOTERS, FAILS_AT_ONCE);
+    fleet.run(10);
     fleet.set(&VOTERS[..3], Server::Works);
     fleet.site.world.operate(3, Operation::Drain);
 
     fleet.wait(10, "recovery", Fleet::is_served);
-    fleet.hold(60, Fleet::is_served);
-    assert!(fleet.leaders.contains(&4), "{:?}", fleet.leaders);
+    assert!(!fleet.leaders.contains(&4), "{:?}", fleet.leaders);
 }
 
 #[test]

@@ -25,7 +25,7 @@ const VOTER_DOWN: &[&str] = &["NotScraped", "NodeAbsent"];
 /// A node that has just started or reconnected has yet to hear from the others.
 const REJOINING: &[&str] = &["Partitioned"];
 
-const WORK_DOWN: &[&str] = &["LeaderUnhealthy", "Problem:unhealthy"];
+const WORK_DOWN: &[&str] = &["LeaderUnhealthy", "Problem:unhealthy", "WorkFails"];
 
 const STEPS: [Step; 15] = [
     Step { name: "a healthy fleet", run: procedures::measure_loss, alerts: &[] },
@@ -85,7 +85,7 @@ const STEPS: [Step; 15] = [
 ];
 
 #[test]
-#[ignore = "takes ten minutes: .ci/run fleet"]
+#[ignore = "takes twelve minutes: .ci/run fleet"]
 fn instruments_match_the_operations() {
     let mut site = guide::follow();
     let mut instruments = Instruments::on(&site["monitor"]);
