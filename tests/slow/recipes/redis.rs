@@ -21,7 +21,9 @@ use support::cluster::{Cluster, Timing};
 use support::harness::needs;
 use support::net::Net;
 use support::network::Network;
+use support::node::Node;
 use support::process::Process;
+use support::releases::{current_binary, released_binary};
 use support::watch::stale;
 use support::{NAMES, wait_for};
 
@@ -309,8 +311,23 @@ fn write_until_stopped(
 
 #[test]
 fn redis_fails_over_with_its_data() {
+    survive_faults(Cluster::supervised_command);
+}
+
+#[test(part = "old-releases")]
+fn redis_fails_over_beside_0_8_0() {
+    survive_faults(|cluster, node| {
+        let binary = if node == 1 { released_binary("0.8.0") } else { current_binary() };
+        let mut command = Node::named(NAMES[node]).command(cluster.net(node).command(binary));
+        command.current_dir(cluster.dir.path());
+        command
+    });
+}
+
+/// Starts each node with `command`, and checks the writes across every kind of fault.
+fn survive_faults(command: fn(&Cluster, usize) -> Command) {
     needs(&["curl", "jq", "redis-server"]);
-    let mut deployment = Deployment::start(Cluster::supervised_command, &[]);
+    let mut deployment = Deployment::start(command, &[]);
     let watch = deployment.cluster.watch();
     let (stop, next_sequence) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let start_writer = |&node: &usize| {
