@@ -15,7 +15,8 @@ fn commands(page: &str, heading: &str) -> String {
 }
 
 fn term(site: &Site) -> u64 {
-    site.wait_leader().status()["term"].as_u64().unwrap()
+    // A leader that is stopping may exit between the two requests.
+    wait_for("the term", || site.wait_leader().status()["term"].as_u64())
 }
 
 fn transfer_to(site: &Site, name: &str) {
