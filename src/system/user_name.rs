@@ -9,7 +9,7 @@ const ESCAPE_PREFIX: &str = "x--";
 /// How much of an overlong name is kept. The rest of its 63 bytes holds a digest.
 const TRUNCATED_LENGTH: usize = 29;
 
-/// Interprets an operator's `text`, which is either a recorded name or the login that it stands for.
+/// Interprets an operator's `text`, which is either a recorded name or the corresponding login.
 #[must_use]
 pub fn recorded_user(text: &str) -> UserName {
     text.parse().unwrap_or_else(|_| recorded_name(text))
