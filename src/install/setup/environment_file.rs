@@ -7,10 +7,9 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use super::layout::is_read_only;
-use super::service::property;
 use super::steps::Step;
 use crate::config::scalar::strip_quotes;
-use crate::config::{SERVICE_USER, token};
+use crate::config::token;
 use crate::install::account::uid_and_gid;
 
 pub const PATH: &str = "/etc/default/ringrift-p2p";
@@ -58,11 +57,11 @@ pub fn exposed_token_warning(path: &Path) -> Option<String> {
     ))
 }
 
-/// Returns the step that records the UID of the service, unless the administrator has named a user.
+/// Returns the step that records the UID of the service's `user`, unless the administrator has named one.
 ///
 /// A client in a container gets this file with the admin token, but cannot look up the host's
 /// accounts.
-pub(super) fn record_node_user(chosen_user: Option<String>) -> Option<Step> {
+pub(super) fn record_node_user(user: String) -> Option<Step> {
     let path = Path::new(PATH);
     let text = match fs::read(path) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -70,10 +69,6 @@ pub(super) fn record_node_user(chosen_user: Option<String>) -> Option<Step> {
         Err(_) => return None,
     };
 
-    let mut user = chosen_user.unwrap_or_else(|| property("User"));
-    if user.is_empty() || uid_and_gid(&user).is_err() {
-        user = SERVICE_USER.to_owned();
-    }
     let uid = uid_and_gid(&user).ok().map(|(uid, _)| uid);
     if !needs_record(&text, uid) || is_read_only(path) {
         return None;

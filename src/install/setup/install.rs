@@ -93,7 +93,7 @@ pub(super) fn steps(
     if let Some(owner) = layout.file_owner() {
         steps.extend(add_user());
         if note.is_none() || layout.chosen_user.is_some() {
-            steps.extend(environment_file::record_node_user(layout.chosen_user.clone()));
+            steps.extend(environment_file::record_node_user(owner.clone()));
         }
         steps.extend(make_directory_accessible(layout.directory(), &owner));
     }

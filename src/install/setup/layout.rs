@@ -6,11 +6,13 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::service::property;
 use super::steps::Manifest;
 use crate::config::identity::identify;
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
+use crate::install::account::find_user;
 use crate::node_client::target::local;
 use crate::system::unit_file::starts_program;
 
@@ -133,8 +135,13 @@ impl Layout {
 
     /// Returns the owner of the node's key and data, or `None` for the current user.
     pub(super) fn file_owner(&self) -> Option<String> {
-        let user = self.chosen_user.as_deref().unwrap_or(SERVICE_USER);
-        self.is_service().then(|| user.to_owned())
+        if !self.is_service() {
+            return None;
+        }
+
+        // The setting is empty until the unit is installed, and may name a dynamic user.
+        let user = self.chosen_user.clone().unwrap_or_else(|| property("User"));
+        Some(if find_user(&user).is_ok() { user } else { SERVICE_USER.to_owned() })
     }
 
     /// Returns the installed configuration if it is valid, and this machine's name if that is known.

@@ -104,6 +104,13 @@ impl Work {
         }
 
         let is_our_choice = settings.value("User") == user;
+        if is_our_choice && user != SERVICE_USER && find_user(user).is_err() {
+            return Err(refuse(&format!(
+                "cannot find the service's user, {user}. A static binary cannot see LDAP or SSSD \
+                 accounts. If the account was deleted, pass `--user NAME` or `--no-command`"
+            )));
+        }
+
         let is_new_user = is_our_choice && property("User") != user;
         if is_new_user {
             let is_installed = layout.config.exists() && property("LoadState") == "loaded";

@@ -191,6 +191,35 @@ fn refusals_change_nothing() {
 }
 
 #[test(part = "systemd")]
+fn node_keeps_running_if_its_user_cannot_be_found() {
+    const MAIN_PID: &str = "systemctl show -p MainPID ringrift-p2p";
+
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster {SETUP_ARGUMENTS}"));
+        let pid = a.run(MAIN_PID);
+        a.run("sed -i /^coordinator:/d /etc/passwd");
+        a.assert_fails(SETUP, "cannot find the service's user");
+        assert_eq!(a.run(MAIN_PID), pid);
+
+        a.run(&format!("{SETUP} --no-command"));
+        assert_node_belongs_to(&a, "ringrift-p2p");
+    });
+}
+
+#[test(part = "systemd")]
+fn new_files_belong_to_the_user_of_a_hand_written_drop_in() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster"));
+        a.run("systemctl stop ringrift-p2p; rm -r /var/lib/ringrift-p2p/a");
+        a.run("chown coordinator: /etc/ringrift/keys /var/lib/ringrift-p2p");
+        write_override(&a, "User=coordinator\nGroup=coordinator");
+
+        a.run(&format!("cd /etc/ringrift; rm {CONFIG} keys node.json; {SETUP} --new-cluster"));
+        assert_node_belongs_to(&a, "coordinator");
+    });
+}
+
+#[test(part = "systemd")]
 fn check_judges_a_hand_written_drop_in_as_systemd_does() {
     const EXEC: &str = "ExecStart=\nExecStart=@ringrift-p2p p2p_orchestrator exec -- ./start
 WorkingDirectory=/home/coordinator\nProtectHome=no";
