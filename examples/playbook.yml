@@ -69,11 +69,17 @@
         state: directory
         mode: "0755"
 
+    # After `setup --user`, the node must be able to read its key as that user.
+    - name: Find the service's user
+      ansible.builtin.systemd:
+        name: ringrift-p2p
+      register: ringrift_unit
+
     - name: Write the gossip key
       ansible.builtin.copy:
         content: "{{ ringrift_gossip_key | trim }}\n"
         dest: /etc/ringrift/keys
-        owner: ringrift-p2p
+        owner: "{{ ringrift_unit.status.User | default('ringrift-p2p', true) }}"
         mode: "0600"
         validate: grep -qixE '[0-9a-f]{64}' %s
       no_log: true

@@ -152,6 +152,9 @@ fn playbook_installs_booted_machines_and_reruns_without_changes() {
     let key = a.run("grep -xE '[0-9a-f]{64}' /etc/ringrift/keys");
     assert!(!output.contains(&key), "the key was logged");
 
+    // The playbook must not take the key away from another user.
+    c.run("ringrift-p2p setup --user admin -- sleep infinity");
+
     let pids = [&a, &b, &c].map(node_pid);
     let output = controller.run(&commands("Apply a change"));
     assert_eq!(unchanged(&output), ["a", "b", "c"], "{output}");
