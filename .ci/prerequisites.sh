@@ -78,6 +78,7 @@ provide_unoptimized_artifacts() {
 provide_release_artifacts() {
   command -v cargo-deb >/dev/null || run cargo install cargo-deb --locked
   command -v cargo-about >/dev/null || run cargo install cargo-about --locked --features cli
+  [[ -e /usr/share/doc/musl/copyright ]] || apt_install musl
   run rustup target add "$musl_target"
   run dist/build
 }

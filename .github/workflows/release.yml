@@ -15,6 +15,7 @@ jobs:
       - run: rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
       - run: cargo install cargo-deb --locked
       - run: cargo install cargo-about --locked --features cli
+      - run: sudo apt-get update && sudo apt-get install --yes musl
       - run: dist/build
       - uses: actions/upload-artifact@v6
         with:

@@ -109,6 +109,7 @@ fn package_keeps_local_changes_and_purges_cleanly() {
         "/usr/share/doc/ringrift-p2p/docs/runbook.md",
         "/usr/share/doc/ringrift-p2p/CHANGELOG.md",
         "/usr/share/doc/ringrift-p2p/LICENSE-THIRD-PARTY",
+        "/usr/share/doc/ringrift-p2p/LICENSE-MUSL",
     ] {
         assert!(root.path(path).exists(), "{path}");
     }
