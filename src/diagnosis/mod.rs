@@ -707,6 +707,14 @@ impl<'a> Problems<'a> {
             if is_fresh || !self.is_steadily_alive(row.reporter) {
                 continue;
             }
+
+            // A voter's first row reaches nobody. Tailscale can hold it back until a handshake has
+            // completed, so that it replaces the later rows, which took the second path.
+            let reaches_nobody = row.links.iter().all(|(_, link)| link.is_none());
+            if reaches_nobody && row.reporter != view.status.node {
+                continue;
+            }
+
             for &(peer, link) in &row.links {
                 if link.is_none() && self.is_steadily_alive(peer) {
                     pairs.insert([row.reporter.min(peer), row.reporter.max(peer)]);
@@ -911,7 +919,7 @@ mod tests {
     use crate::telemetry::fixtures::{self, NOW};
     use ringrift_client::api::ProblemCode;
     use ringrift_proto::membership::Health;
-    use ringrift_proto::node::status::{ReachabilityRow, Status};
+    use ringrift_proto::node::status::{LinkQuality, ReachabilityRow, Status};
 
     /// Returns the text of each problem with this code that names `node`.
     fn texts(status: &Status, code: &str, node: NodeId) -> Vec<String> {
@@ -999,6 +1007,29 @@ mod tests {
         }
     }
 
+    /// Returns a link from `reporter` that works, to a voter other than this node.
+    fn working_link(status: &Status, reporter: NodeId) -> (NodeId, Option<LinkQuality>) {
+        let peer = status.voters.iter().find(|voter| !voter.is_self && voter.id != reporter);
+        (peer.unwrap().id, Some(LinkQuality { round_trip: Duration::ZERO, loss: 0 }))
+    }
+
+    #[test]
+    fn delayed_first_row_is_not_reported_as_unconnected() {
+        let mut status = fixtures::leader();
+        let id = other_live_voter(&status);
+        let (peer, link) = working_link(&status, id);
+        let received_at = NOW - Duration::from_secs(30);
+        for (link, expected) in [(None, 0), (link, 1)] {
+            status.reachability = vec![ReachabilityRow {
+                reporter: id,
+                received_at,
+                stable_since: received_at,
+                links: vec![(status.node, None), (peer, link)],
+            }];
+            assert_eq!(texts(&status, "voters_unconnected", id).len(), expected);
+        }
+    }
+
     #[test]
     fn voter_that_has_just_returned_is_not_reported_as_unconnected() {
         let mut status = fixtures::leader();
@@ -1015,7 +1046,7 @@ mod tests {
                 reporter: id,
                 received_at,
                 stable_since: received_at,
-                links: vec![(status.node, None)],
+                links: vec![(status.node, None), working_link(&status, id)],
             },
         ];
         assert_eq!(texts(&status, "voters_unconnected", id).len(), 1);
