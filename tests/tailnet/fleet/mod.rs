@@ -25,6 +25,8 @@ const VOTER_DOWN: &[&str] = &["NotScraped", "NodeAbsent"];
 /// A node that has just started or reconnected has yet to hear from the others.
 const REJOINING: &[&str] = &["Partitioned"];
 
+const TAILSCALE_DOWN: &[&str] = &["Problem:tailscale_down", "Problem:path_down"];
+
 const WORK_DOWN: &[&str] = &["LeaderUnhealthy", "Problem:unhealthy", "WorkFails"];
 
 const STEPS: [Step; 15] = [
@@ -46,14 +48,15 @@ const STEPS: [Step; 15] = [
     Step {
         name: "an update of Tailscale",
         run: procedures::update_tailscale,
-        // The outages at the two ends of a path follow so closely that they add up.
-        alerts: &[&["NotScraped", "Problem:tailscale_down", "Problem:path_down"]],
+        // The outages at the two ends of a path follow so closely that they add up. So do those of
+        // the voters from which the worker, which has only Tailscale, fetches the summary.
+        alerts: &[TAILSCALE_DOWN, &["NotScraped", "SummaryMissing"]],
     },
     Step {
         name: "a drain and a reboot",
         run: procedures::reboot_leader,
         // At boot, the node can start before Tailscale has connected.
-        alerts: &[ELECTION, VOTER_DOWN, REJOINING, &["Drained", "Problem:tailscale_down"]],
+        alerts: &[ELECTION, VOTER_DOWN, REJOINING, TAILSCALE_DOWN, &["Drained"]],
     },
     Step {
         name: "a network outage at the leader",

@@ -197,6 +197,11 @@ pub fn reboot_leader(site: &mut Site, instruments: &mut Instruments) {
     assert_ne!(site.wait_leader().name, name);
     instruments.wait_alert("Drained");
     site[name].run("ringrift-p2p resume");
+
+    // Tailscale can take 20 s to reach a peer again, which the next step must not be blamed for.
+    for node in site.nodes() {
+        site[name].wait_until(&format!("curl -sf -m 1 {}:8770/ready", node.ip()));
+    }
 }
 
 pub fn cut_off_leader(site: &mut Site, instruments: &mut Instruments) {
