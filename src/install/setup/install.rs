@@ -12,7 +12,7 @@ use super::service::property;
 use super::steps::{DesiredFile, Manifest, Step, checksum, command, write};
 use crate::config::{ADMIN_GROUP, SERVICE_USER};
 use crate::exit::Failure;
-use crate::install::account::uid_and_gid;
+use crate::install::account::{find_group, uid_and_gid};
 
 const UNIT: &str = include_str!("../../../config/systemd/ringrift-p2p.service");
 const LOCK_UNIT: &str = include_str!("../../../config/systemd/ringrift-lock@.service");
@@ -95,7 +95,7 @@ pub(super) fn steps(
         if note.is_none() || layout.chosen_user.is_some() {
             steps.extend(environment_file::record_node_user(owner.clone()));
         }
-        steps.extend(make_directory_accessible(layout.directory(), &owner));
+        steps.extend(make_directory_accessible(layout, &owner));
     }
     Ok((steps, note))
 }
@@ -145,11 +145,17 @@ fn add_user() -> Option<Step> {
 }
 
 /// Lets the service enter a configuration directory that was created under a strict umask.
-fn make_directory_accessible(directory: &Path, owner: &str) -> Option<Step> {
+fn make_directory_accessible(layout: &Layout, owner: &str) -> Option<Step> {
+    let directory = layout.directory();
     let metadata = fs::metadata(directory).ok()?;
     let (user, group) = uid_and_gid(owner).ok().unzip();
+
+    // A hand-written `User=` leaves the unit's `Group=` in effect.
+    let is_unit_group = layout.chosen_user.is_none()
+        && find_group(&property("Group")) == Some(metadata.gid().into());
+    let is_in_group = is_unit_group || Some(metadata.gid()) == group;
     let can_enter = metadata.mode() & 0o001 != 0
-        || (Some(metadata.gid()) == group && metadata.mode() & 0o010 != 0)
+        || (is_in_group && metadata.mode() & 0o010 != 0)
         || Some(metadata.uid()) == user;
     if can_enter {
         return None;

@@ -212,10 +212,14 @@ fn new_files_belong_to_the_user_of_a_hand_written_drop_in() {
         a.run(&format!("{SETUP} --new-cluster"));
         a.run("systemctl stop ringrift-p2p; rm -r /var/lib/ringrift-p2p/a");
         a.run("chown coordinator: /etc/ringrift/keys /var/lib/ringrift-p2p");
-        write_override(&a, "User=coordinator\nGroup=coordinator");
+        write_override(&a, "User=coordinator");
 
         a.run(&format!("cd /etc/ringrift; rm {CONFIG} keys node.json; {SETUP} --new-cluster"));
         assert_node_belongs_to(&a, "coordinator");
+
+        // The service still has the unit's group.
+        a.run("chgrp ringrift-p2p /etc/ringrift; chmod 750 /etc/ringrift");
+        assert!(a.run(SETUP).starts_with("Already up to date."));
     });
 }
 
