@@ -71,6 +71,7 @@ fn datagrams_of_later_releases_round_trip() {
         ("0.6.0", 53),
         ("0.7.0", 55),
         ("0.8.0", 55),
+        ("0.9.0", 55),
     ];
     for (release, count) in releases {
         let recorded = datagrams_in(&super::fixture(release, "datagrams.txt"));
