@@ -121,6 +121,12 @@ impl Failure {
     pub(crate) fn refused(message: impl Into<String>) -> Self {
         Self::new(Exit::Refused, message)
     }
+
+    /// Tells the user that the command failed before it changed anything.
+    pub(crate) fn nothing_changed(mut self) -> Self {
+        self.message += ". Nothing has changed";
+        self
+    }
 }
 
 impl From<io::Error> for Failure {

@@ -54,8 +54,9 @@ impl DropIn {
             let path = as_literal(path.as_os_str()).ok_or_else(|| {
                 Failure::usage(
                     "systemd does not accept the name of the current directory: run this from \
-                     another one. Nothing has changed",
+                     another one",
                 )
+                .nothing_changed()
             })?;
             let prefix = if *is_required { "" } else { "-" };
             text += &format!("WorkingDirectory={prefix}{}\n", path.replace('%', "%%"));
@@ -63,7 +64,7 @@ impl DropIn {
 
         if let Some(search_path) = &self.search_path {
             let search_path = as_text(search_path).ok_or_else(|| {
-                Failure::usage("systemd requires PATH to be valid UTF-8. Nothing has changed")
+                Failure::usage("systemd requires PATH to be valid UTF-8").nothing_changed()
             })?;
             text += &format!("Environment={}\n", quote(&format!("PATH={search_path}")));
         }

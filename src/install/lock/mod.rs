@@ -109,7 +109,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
 }
 
 fn refuse(reason: &str) -> Failure {
-    Failure::refused(format!("{reason}. Nothing has changed"))
+    Failure::refused(reason).nothing_changed()
 }
 
 fn systemctl(arguments: &[&str]) -> Result<(), Failure> {

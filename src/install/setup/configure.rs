@@ -40,9 +40,8 @@ impl<'a> Bootstrap<'a> {
         let Context { options, member, .. } = context;
         let name = machine::name(options.node.as_deref())?;
         if options.replace.is_some() {
-            return Err(Failure::usage(
-                "--replace needs a cluster to join: add `--join TOKEN`. Nothing has changed",
-            ));
+            return Err(Failure::usage("--replace needs a cluster to join: add `--join TOKEN`")
+                .nothing_changed());
         }
         member.role(None).check_bootstrap().map_err(role_failure)?;
 
@@ -217,11 +216,11 @@ pub(super) fn bootstrap_step(layout: &Layout, name: NodeId) -> Result<Step, Fail
     if directory.join("votes").exists() {
         return Err(Failure::refused(format!(
             "{name} already has a vote store in {}. To rejoin its cluster, run `setup --join` with \
-             a token from that cluster. To bootstrap a new one, first delete the data with {}. \
-             Nothing has changed",
+             a token from that cluster. To bootstrap a new one, first delete the data with {}",
             directory.display(),
             layout.setup_hint("--remove --purge")
-        )));
+        ))
+        .nothing_changed());
     }
 
     let text = format!("mark {name} to bootstrap a cluster");

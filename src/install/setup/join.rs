@@ -152,20 +152,21 @@ fn send_once(
         let addr = url.authority();
         let ip = url.host().trim_matches(['[', ']']).parse::<IpAddr>().ok();
         if ip.is_some_and(machine_has) && addr.ends_with(&format!(":{DEFAULT_PORT}")) {
-            last_error = Some(Failure::refused(format!(
-                "the token points to {}, which is this machine's own address. {ADDRESS_HINT}. \
-                 Nothing has changed",
-                url.host()
-            )));
+            last_error = Some(
+                Failure::refused(format!(
+                    "the token points to {}, which is this machine's own address. {ADDRESS_HINT}",
+                    url.host()
+                ))
+                .nothing_changed(),
+            );
             continue;
         }
 
         match request(&url, &Method::POST, invitation::PATH, handshake.body.clone(), None) {
             Ok((StatusCode::OK, body)) => {
                 return handshake.open_response(&body).ok_or_else(|| {
-                    Failure::refused(format!(
-                        "the server at {addr} does not recognize this token. Nothing has changed"
-                    ))
+                    Failure::refused(format!("the server at {addr} does not recognize this token"))
+                        .nothing_changed()
                 });
             }
             Ok((StatusCode::NOT_FOUND, _)) => {
@@ -177,7 +178,7 @@ fn send_once(
                 let refusal = parse::<ErrorResponse>(&body).map_err(|error| {
                     failure(&addr, &HttpError::InvalidResponse(error.to_string()))
                 })?;
-                return Err(Failure::refused(format!("{}. Nothing has changed", refusal.error)));
+                return Err(Failure::refused(refusal.error).nothing_changed());
             }
             Err(error) => last_error = Some(unreachable_failure(&addr, ip, &error)),
         }
@@ -194,14 +195,15 @@ fn unreachable_failure(addr: &str, ip: Option<IpAddr>, error: &HttpError) -> Fai
 
     let may_be_nat = matches!(error, HttpError::Timeout(_)) && ip.is_some_and(is_private);
     let advice = if may_be_nat {
-        format!(" That is a private address. {ADDRESS_HINT}.")
+        format!(". That is a private address. {ADDRESS_HINT}")
     } else {
         String::new()
     };
     Failure::unavailable(format!(
         "cannot reach {addr}: {reason}. Check that the node is running there and that its port is \
-         open for TCP and UDP.{advice} Nothing has changed"
+         open for TCP and UDP{advice}"
     ))
+    .nothing_changed()
 }
 
 /// Sends `greeting` on every incoming connection until the returned thread is dropped. The inviting

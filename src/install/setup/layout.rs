@@ -81,8 +81,9 @@ impl Layout {
         let manifest = config_dir.join("made-by-setup");
         if !manifest.exists() && system_dir.join("made-by-setup").exists() {
             return Err(Failure::refused(
-                "this machine was set up by root: run the command with sudo. Nothing has changed",
-            ));
+                "this machine was set up by root: run the command with sudo",
+            )
+            .nothing_changed());
         }
 
         let unit = Path::new("/etc").join(UNIT);
@@ -233,10 +234,10 @@ fn detect_service_unit(unit: &Path) -> Result<StartMethod, Failure> {
         Ok(StartMethod::PackageUnit)
     } else {
         Err(Failure::refused(format!(
-            "{} starts a different program under the same service name: remove it first. Nothing \
-             has changed",
+            "{} starts a different program under the same service name: remove it first",
             unit.display()
-        )))
+        ))
+        .nothing_changed())
     }
 }
 

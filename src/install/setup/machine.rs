@@ -139,7 +139,7 @@ pub(super) fn reserve_ports(address: IpAddr) -> Result<(UdpSocket, TcpListener),
     let tailscale_ip = in_tailscale_range(address).then_some(address);
     tailscale::userspace::bind_gossip(ip, (address, DEFAULT_PORT).into(), tailscale_ip)
         .and_then(|udp| Ok((udp, ports::bind_tcp(ip, DEFAULT_PORT)?)))
-        .map_err(|error| Failure::unavailable(format!("{error}. Nothing has changed")))
+        .map_err(|error| Failure::unavailable(error.to_string()).nothing_changed())
 }
 
 #[cfg(test)]

@@ -95,17 +95,16 @@ impl Member {
 /// Converts `error` to the message and the exit status with which `setup` reports it.
 pub(super) fn role_failure(error: RoleError) -> Failure {
     match error {
-        RoleError::NonVotingWitness => Failure::usage(format!(
-            "{error}: use --witness=false or --non-voting=false. Nothing has changed"
-        )),
+        RoleError::NonVotingWitness => {
+            Failure::usage(format!("{error}: use --witness=false or --non-voting=false"))
+                .nothing_changed()
+        }
         RoleError::NonVotingReplacement | RoleError::NoCluster { .. } => {
-            Failure::usage(format!("{error}. Nothing has changed"))
+            Failure::usage(error.to_string()).nothing_changed()
         }
         RoleError::NonVotingVoter(_)
         | RoleError::NoOtherLeader(_)
-        | RoleError::BrokenProgram { .. } => {
-            Failure::refused(format!("{error}. Nothing has changed"))
-        }
+        | RoleError::BrokenProgram { .. } => Failure::refused(error.to_string()).nothing_changed(),
     }
 }
 

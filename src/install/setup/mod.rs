@@ -127,7 +127,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     steps.extend(service::start(&layout, !steps.is_empty(), work_steps));
     let has_nothing_to_do = steps.is_empty() && plan.replaces.is_none();
     if has_nothing_to_do && let Some(note) = &package_note {
-        return Err(Failure::refused(format!("{note}. Nothing has changed")));
+        return Err(Failure::refused(note).nothing_changed());
     }
 
     let started = SystemTime::now();
@@ -157,21 +157,23 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
 }
 
 fn refuse(reason: &str) -> Failure {
-    Failure::refused(format!("{reason}. Nothing has changed"))
+    Failure::refused(reason).nothing_changed()
 }
 
 /// Refuses the options that apply only to the first machine of a cluster.
 fn check_join_options(options: &SetupOptions) -> Result<(), Failure> {
     if options.new_cluster {
         return Err(Failure::usage(
-            "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN. Nothing has changed",
-        ));
+            "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN",
+        )
+        .nothing_changed());
     }
     if options.voters.is_some() {
         return Err(Failure::usage(
             "--voters is only for the first machine: one that has a join token inherits the \
-             number. Nothing has changed",
-        ));
+             number",
+        )
+        .nothing_changed());
     }
     Ok(())
 }

@@ -70,8 +70,9 @@ pub(super) fn joiner_address(inviter: &str, has_proxy: bool) -> Result<Option<Ip
     if own_ip.is_some() && !has_proxy {
         return Err(Failure::usage(format!(
             "Tailscale runs in userspace mode here, so {inviter} is reachable only through its \
-             proxy: {PROXY_HINT}. Nothing has changed"
-        )));
+             proxy: {PROXY_HINT}"
+        ))
+        .nothing_changed());
     }
     Ok(own_ip)
 }

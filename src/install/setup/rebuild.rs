@@ -63,9 +63,10 @@ pub(super) fn check_for_gossip(
         "an existing cluster is contacting this machine from {}, and a second one would grant the \
          same locks again. If this machine was rebuilt, rejoin its cluster: run \
          `{sudo}ringrift-p2p invite` on a member, and repeat this command with `--join TOKEN`. To \
-         found a separate cluster anyway, add `--new-cluster`. Nothing has changed",
+         found a separate cluster anyway, add `--new-cluster`",
         senders.join(", ")
-    )))
+    ))
+    .nothing_changed())
 }
 
 async fn collect_senders(socket: UdpSocket, senders: &mut BTreeSet<IpAddr>) -> io::Result<()> {
@@ -111,9 +112,10 @@ pub(super) fn check_leftover_data(
     let Some(status) = fetch_status(token, keys, options.proxy.as_deref()) else {
         return Err(Failure::refused(format!(
             "cannot tell whether the data in {} belongs to the cluster, because the inviting node \
-             did not report its voters. Repeat this command. Nothing has changed",
+             did not report its voters. Repeat this command",
             directory.display()
-        )));
+        ))
+        .nothing_changed());
     };
     if status.voter_node_ids == [name.as_str()] {
         return Ok(());
@@ -121,9 +123,10 @@ pub(super) fn check_leftover_data(
 
     Err(Failure::refused(format!(
         "{} holds the data of a separate cluster, which could take over the one that {name} is \
-         joining. Delete that directory, and repeat this command. Nothing has changed",
+         joining. Delete that directory, and repeat this command",
         directory.display()
-    )))
+    ))
+    .nothing_changed())
 }
 
 #[cfg(test)]

@@ -63,14 +63,10 @@ fn check_removable(
     // node that was configured by hand.
     let is_empty = manifest.files().next().is_none();
     if is_empty && (!options.purge || layout.config.exists() || running.is_some()) {
-        return Err(Failure::refused(
-            "`setup` has not installed anything here. Nothing has changed",
-        ));
+        return Err(Failure::refused("`setup` has not installed anything here").nothing_changed());
     }
     if options.purge && running.is_some() && !layout.is_service() {
-        return Err(Failure::refused(
-            "the node is still running: stop it first. Nothing has changed",
-        ));
+        return Err(Failure::refused("the node is still running: stop it first").nothing_changed());
     }
 
     if let Some(node) = running
@@ -286,7 +282,7 @@ fn confirm_quorum_loss(name: &str, dry_run: bool) -> Result<(), Failure> {
     let _declined = io::stdin().read_line(&mut reply);
     match reply.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::refused("cancelled. Nothing has changed")),
+        _ => Err(Failure::refused("cancelled").nothing_changed()),
     }
 }
 

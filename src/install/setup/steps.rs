@@ -162,9 +162,10 @@ impl DesiredFile {
             Ok(_) | Err(_) => {
                 return Err(Failure::refused(format!(
                     "{} exists, but was not written by `setup` or has been modified: move it away \
-                     and run the same command again. Nothing has changed",
+                     and run the same command again",
                     path.display()
-                )));
+                ))
+                .nothing_changed());
             }
         };
 

@@ -259,5 +259,5 @@ fn check_program(drop_in: &DropIn, sandbox: &Sandbox) -> Result<(), Failure> {
 }
 
 fn usage(reason: &str) -> Failure {
-    Failure::usage(format!("{reason}. Nothing has changed"))
+    Failure::usage(reason).nothing_changed()
 }
