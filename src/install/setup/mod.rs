@@ -74,7 +74,7 @@ use self::plan::{Context, Plan};
 use self::procedure::Procedure;
 use self::reconfigure::Replacement;
 use self::steps::{Manifest, Step, execute};
-use self::work::Work;
+use self::work::WorkPlan;
 use crate::config;
 use crate::config::local::LocalNode;
 use crate::exit::Failure;
@@ -107,7 +107,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     }
     let member = Member::resolve(options, &layout)?;
     let saved_node = LocalNode::load(&layout.config)?;
-    let work = Work::resolve(options, member.role(saved_node.as_ref()), &layout, &manifest)?;
+    let work = WorkPlan::resolve(options, member.role(saved_node.as_ref()), &layout, &manifest)?;
     layout.chosen_user = work.as_ref().and_then(|work| work.user.clone());
 
     let (mut steps, package_note) = install::steps(&layout, &manifest)?;
@@ -182,7 +182,7 @@ fn check_join_options(options: &SetupOptions) -> Result<(), Failure> {
 fn plan_with_work(
     context: Context<'_>,
     token: Option<&Invitation>,
-    work: Option<&Work>,
+    work: Option<&WorkPlan>,
 ) -> Result<(Plan, Vec<Step>), Failure> {
     let Context { layout, manifest, .. } = context;
     let Some(work) = work else { return Ok((plan_configuration(context, token)?, Vec::new())) };

@@ -41,7 +41,7 @@ use crate::startup::role::Role;
 const ESSENTIAL_SETTINGS: [&str; 4] = ["ExecStart", "User", "Group", "WorkingDirectory"];
 
 /// The command and the user that the service is to have.
-pub(super) struct Work {
+pub(super) struct WorkPlan {
     /// The text of the drop-in, or `None` if there is to be none.
     text: Option<String>,
     /// The user who will run the node, unless the administrator has chosen one.
@@ -51,7 +51,7 @@ pub(super) struct Work {
     pub(super) warnings: Vec<String>,
 }
 
-impl Work {
+impl WorkPlan {
     /// Applies the command line to the installed drop-in. Returns `None` if `setup` has never run a
     /// command on this machine and is not asked to, or if it has to leave the drop-in alone.
     ///
