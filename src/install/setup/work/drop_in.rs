@@ -5,6 +5,7 @@
 
 use std::fs;
 
+use crate::config::SERVICE_USER;
 use crate::install::quoting::{join_arguments, split_arguments};
 use crate::system::unit_file;
 use crate::terminal::text::shell_quoted;
@@ -69,6 +70,11 @@ impl DropIn {
             command: split_arguments(command)?,
             user: user.map(|(_, name)| name.to_owned()),
         })
+    }
+
+    /// Returns the account that runs the node and the command.
+    pub(super) fn account(&self) -> &str {
+        self.user.as_deref().unwrap_or(SERVICE_USER)
     }
 
     /// Returns the text of the file, or `None` if `unit` does not start the node with `run`. The

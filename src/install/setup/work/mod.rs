@@ -6,11 +6,13 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | `action` | decides whether to write, remove or leave the drop-in |
 //! | `drop_in` | renders and reads the drop-in |
 //! | `settings` | combines it with the unit and with the administrator's drop-ins |
 //! | `user_change` | finds what would stop working under another user |
 //! | `ownership` | hands the key and the data to that user |
 
+mod action;
 mod drop_in;
 mod ownership;
 mod settings;
@@ -19,6 +21,7 @@ mod user_change;
 use ringrift_wire::NodeId;
 use std::path::{self, Path};
 
+use self::action::{Action, FileState};
 pub use self::drop_in::DropIn;
 use self::settings::Settings;
 use super::install::unit_text;
@@ -42,7 +45,9 @@ const ESSENTIAL_SETTINGS: [&str; 4] = ["ExecStart", "User", "Group", "WorkingDir
 
 /// The command and the user that the service is to have.
 pub(super) struct WorkPlan {
-    /// The text of the drop-in, or `None` if there is to be none.
+    /// `None` if there is to be no drop-in.
+    drop_in: Option<DropIn>,
+    /// The text of `drop_in`.
     text: Option<String>,
     /// The user who will run the node, unless the administrator has chosen one.
     pub(super) user: Option<String>,
@@ -64,63 +69,80 @@ impl WorkPlan {
         layout: &Layout,
         manifest: &Manifest,
     ) -> Result<Option<Self>, Failure> {
-        let path = Path::new(drop_in::PATH);
-        let is_requested = options.user.is_some() || !options.command.is_empty();
-        let drop_in = if is_requested {
-            Some(requested_drop_in(options, role, layout)?)
-        } else if !layout.is_service() || !manifest.lists(path) {
-            return Ok(None);
-        } else if options.no_command || !path.exists() {
-            None
-        } else if manifest.is_unmodified(path) {
-            DropIn::installed()
-        } else {
-            return Ok(None);
+        let saved = DropIn::installed();
+        let action = Action::choose(options, FileState::read(layout, manifest), saved.as_ref());
+        let drop_in = match &action {
+            Action::Leave => return Ok(None),
+            Action::Remove => None,
+            Action::Refresh(saved) => Some(saved.clone()),
+            Action::Install => Some(requested_drop_in(options, role, layout, saved.as_ref())?),
         };
 
         let unit = unit_text(layout);
-        let text = match drop_in.as_ref().map(|drop_in| drop_in.render(&unit)) {
-            Some(None) if is_requested => {
+        let text = drop_in.as_ref().and_then(|drop_in| drop_in.render(&unit));
+        match (&action, &text) {
+            (Action::Install, None) => {
                 return Err(refuse(
                     "the service's unit has an `ExecStart=` that `setup` cannot extend: restore \
                      the unit, or use `exec` there",
                 ));
             }
-            Some(None) => return Ok(None),
-            Some(text) => text,
-            None => None,
-        };
-
-        let settings = Settings::read(unit, text.clone().unwrap_or_default());
-        let sandbox = Sandbox::new(|key| settings.value(key));
-        let user = drop_in.as_ref().and_then(|drop_in| drop_in.user.as_deref());
-        let user = user.unwrap_or(SERVICE_USER);
-
-        // An upgrade must not fail over a program that is being deployed, or a deliberate override.
-        let mut warnings = Vec::new();
-        if is_requested && let Some(drop_in) = &drop_in {
-            warnings = check_overrides(&settings)?;
-            check_program(drop_in, &sandbox)?;
+            (Action::Refresh(_), None) => return Ok(None),
+            _ => {}
         }
 
+        let settings = Settings::read(unit, text.clone().unwrap_or_default());
+        let mut plan = Self::new(drop_in, text, &settings, &property("User"));
+
+        // An upgrade must not fail over a program that is being deployed, or a deliberate override.
+        if action == Action::Install
+            && let Some(drop_in) = &plan.drop_in
+        {
+            plan.warnings = check_overrides(&settings)?;
+            check_program(drop_in, &plan.sandbox)?;
+        }
+
+        plan.check_user(layout)?;
+        if plan.is_new_user {
+            plan.warnings.extend(user_change::home_token_warning(&plan.sandbox));
+        }
+        Ok(Some(plan))
+    }
+
+    fn new(
+        drop_in: Option<DropIn>,
+        text: Option<String>,
+        settings: &Settings,
+        current_user: &str,
+    ) -> Self {
+        let user = drop_in.as_ref().map_or(SERVICE_USER, DropIn::account);
         let is_our_choice = settings.value("User") == user;
-        if is_our_choice && user != SERVICE_USER && find_user(user).is_err() {
+        Self {
+            user: is_our_choice.then(|| user.to_owned()),
+            is_new_user: is_our_choice && current_user != user,
+            drop_in,
+            text,
+            sandbox: Sandbox::new(|key| settings.value(key)),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Fails if the chosen user does not exist, or would not have the node's admin token.
+    fn check_user(&self, layout: &Layout) -> Result<(), Failure> {
+        let Some(user) = &self.user else { return Ok(()) };
+        if user != SERVICE_USER && find_user(user).is_err() {
             return Err(refuse(&format!(
                 "cannot find the service's user, {user}. A static binary cannot see LDAP or SSSD \
                  accounts. If the account was deleted, pass `--user NAME` or `--no-command`"
             )));
         }
-
-        let is_new_user = is_our_choice && property("User") != user;
-        if is_new_user {
-            let is_installed = layout.config.exists() && property("LoadState") == "loaded";
-            let current = is_installed.then(|| Sandbox::new(property));
-            user_change::check_token(user, &sandbox, current.as_ref())?;
-            warnings.extend(user_change::home_token_warning(&sandbox));
+        if !self.is_new_user {
+            return Ok(());
         }
 
-        let user = is_our_choice.then(|| user.to_owned());
-        Ok(Some(Self { text, user, is_new_user, sandbox, warnings }))
+        let is_installed = layout.config.exists() && property("LoadState") == "loaded";
+        let current = is_installed.then(|| Sandbox::new(property));
+        user_change::check_token(user, &self.sandbox, current.as_ref())
     }
 
     /// Returns the steps that apply this to the node `name`, whose service must be stopped for them.
@@ -183,6 +205,7 @@ fn requested_drop_in(
     options: &SetupOptions,
     role: Role,
     layout: &Layout,
+    saved: Option<&DropIn>,
 ) -> Result<DropIn, Failure> {
     if !layout.is_service() {
         return Err(refuse(
@@ -204,8 +227,8 @@ fn requested_drop_in(
         None => None,
     };
     let Some((program, arguments)) = options.command.split_first() else {
-        return match DropIn::installed() {
-            Some(installed) => Ok(DropIn { user, ..installed }),
+        return match saved {
+            Some(saved) => Ok(DropIn { user, command: saved.command.clone() }),
             None => Err(usage("--user needs a command: add `-- COMMAND`")),
         };
     };
