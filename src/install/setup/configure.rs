@@ -157,15 +157,15 @@ fn plan_files(
     text: String,
     keys: String,
 ) -> Result<Plan, Failure> {
-    let Context { options, member, layout, manifest } = context;
+    let Context { options, member, layout, manifest, .. } = context;
     let role = member.role(None);
     role.check_programs(config).map_err(role_failure)?;
     local.witness = role == Role::Witness;
     plan.new_config = Some(config.clone());
     plan.set_address(&mut local, config);
-    plan.schedule_replacement(options.replace, layout, config);
+    plan.schedule_replacement(options.replace, context, config);
 
-    let owner = layout.file_owner();
+    let owner = context.file_owner();
     let key_file = DesiredFile { owner, ..DesiredFile::new(&layout.key_file, keys, 0o600) };
     plan.steps.extend(key_file.step(manifest)?);
     plan.steps.extend(local_files(layout, manifest, local, config)?);
@@ -211,7 +211,8 @@ pub(super) fn local_files(
 }
 
 /// Returns the step that lets the node bootstrap a cluster on its first start.
-pub(super) fn bootstrap_step(layout: &Layout, name: NodeId) -> Result<Step, Failure> {
+pub(super) fn bootstrap_step(context: Context<'_>, name: NodeId) -> Result<Step, Failure> {
+    let layout = context.layout;
     let directory = layout.data_dir(None, name);
     if directory.join("votes").exists() {
         return Err(Failure::refused(format!(
@@ -224,7 +225,7 @@ pub(super) fn bootstrap_step(layout: &Layout, name: NodeId) -> Result<Step, Fail
     }
 
     let text = format!("mark {name} to bootstrap a cluster");
-    Ok(marker_step(text, layout, directory.join(BOOTSTRAP_MARKER), String::new()))
+    Ok(marker_step(text, context, directory.join(BOOTSTRAP_MARKER), String::new()))
 }
 
 #[cfg(test)]
@@ -246,7 +247,7 @@ mod tests {
     fn bootstrap(fixture: &Fixture, options: &SetupOptions) -> Result<Plan, Failure> {
         fixture.plan(options, |context| {
             let bootstrap = Bootstrap::new(context)?;
-            let marker = bootstrap_step(context.layout, bootstrap.name)?;
+            let marker = bootstrap_step(context, bootstrap.name)?;
             bootstrap.plan(marker)
         })
     }

@@ -90,6 +90,7 @@ impl Fixture {
             member: &member,
             layout: &self.layout,
             manifest: &manifest,
+            chosen_user: None,
         });
         assert_eq!(self.contents(), before);
         result

@@ -8,8 +8,9 @@ use super::environment_file;
 use super::layout::{
     BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit, is_read_only,
 };
+use super::plan::Context;
 use super::service::property;
-use super::steps::{DesiredFile, Manifest, Step, checksum, command, write};
+use super::steps::{DesiredFile, Step, checksum, command, write};
 use crate::config::{ADMIN_GROUP, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::account::{find_group, uid_and_gid};
@@ -33,10 +34,8 @@ const RELEASED_UNITS: [&str; 8] = [
 ];
 
 /// Returns the installation steps, and a note if the service will keep running a different binary.
-pub(super) fn steps(
-    layout: &Layout,
-    manifest: &Manifest,
-) -> Result<(Vec<Step>, Option<String>), Failure> {
+pub(super) fn steps(context: Context<'_>) -> Result<(Vec<Step>, Option<String>), Failure> {
+    let Context { layout, manifest, .. } = context;
     let mut steps = Vec::new();
     if layout.start_method == StartMethod::User {
         return Ok((steps, None));
@@ -90,12 +89,12 @@ pub(super) fn steps(
         }
     }
 
-    if let Some(owner) = layout.file_owner() {
+    if let Some(owner) = context.file_owner() {
         steps.extend(add_user());
-        if note.is_none() || layout.chosen_user.is_some() {
+        if note.is_none() || context.chosen_user.is_some() {
             steps.extend(environment_file::record_node_user(owner.clone()));
         }
-        steps.extend(make_directory_accessible(layout, &owner));
+        steps.extend(make_directory_accessible(context, &owner));
     }
     Ok((steps, note))
 }
@@ -145,13 +144,13 @@ fn add_user() -> Option<Step> {
 }
 
 /// Lets the service enter a configuration directory that was created under a strict umask.
-fn make_directory_accessible(layout: &Layout, owner: &str) -> Option<Step> {
-    let directory = layout.directory();
+fn make_directory_accessible(context: Context<'_>, owner: &str) -> Option<Step> {
+    let directory = context.layout.directory();
     let metadata = fs::metadata(directory).ok()?;
     let (user, group) = uid_and_gid(owner).ok().unzip();
 
     // A hand-written `User=` leaves the unit's `Group=` in effect.
-    let is_unit_group = layout.chosen_user.is_none()
+    let is_unit_group = context.chosen_user.is_none()
         && find_group(&property("Group")) == Some(metadata.gid().into());
     let is_in_group = is_unit_group || Some(metadata.gid()) == group;
     let can_enter = metadata.mode() & 0o001 != 0

@@ -56,8 +56,6 @@ pub(super) struct Layout {
     pub(super) manifest: PathBuf,
     pub(super) binary: PathBuf,
     pub(super) unit: PathBuf,
-    /// The user who is to run the service, if `setup` decides that. See `work`.
-    pub(super) chosen_user: Option<String>,
     env: Env,
 }
 
@@ -107,7 +105,6 @@ impl Layout {
             manifest,
             binary,
             unit,
-            chosen_user: None,
             env,
         })
     }
@@ -122,7 +119,6 @@ impl Layout {
             manifest: home.join("made-by-setup"),
             binary: home.join("ringrift-p2p"),
             unit: home.join(UNIT),
-            chosen_user: None,
             env: Env { home: Some(home.to_owned()), ..Env::default() },
         }
     }
@@ -134,14 +130,15 @@ impl Layout {
         )
     }
 
-    /// Returns the owner of the node's key and data, or `None` for the current user.
-    pub(super) fn file_owner(&self) -> Option<String> {
+    /// Returns the owner of the node's key and data, or `None` for the current user. `chosen_user` is
+    /// the user who is to run the service, if `setup` decides that.
+    pub(super) fn file_owner(&self, chosen_user: Option<&str>) -> Option<String> {
         if !self.is_service() {
             return None;
         }
 
         // The setting is empty until the unit is installed, and may name a dynamic user.
-        let user = self.chosen_user.clone().unwrap_or_else(|| property("User"));
+        let user = chosen_user.map_or_else(|| property("User"), str::to_owned);
         Some(if find_user(&user).is_ok() { user } else { SERVICE_USER.to_owned() })
     }
 

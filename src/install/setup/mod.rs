@@ -35,6 +35,7 @@
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
 //! | `service` | controls the systemd service, and reads its errors |
 //! | `replace` | takes the place of another machine |
+//! | `report` | tells the user the outcome |
 //! | `summary` | waits until the cluster has settled, and describes it |
 //! | `remove` | undoes all of this |
 
@@ -57,13 +58,12 @@ mod rebuild;
 mod reconfigure;
 mod remove;
 pub mod replace;
+mod report;
 pub mod service;
 pub mod steps;
 mod summary;
 pub(super) mod work;
 
-use core::net::SocketAddr;
-use ringrift_wire::NodeId;
 use rustix::fs::Mode;
 use std::time::SystemTime;
 
@@ -73,9 +73,9 @@ pub use self::options::SetupOptions;
 use self::plan::{Context, Plan};
 use self::procedure::Procedure;
 use self::reconfigure::Replacement;
+use self::report::Report;
 use self::steps::{Manifest, Step, execute};
 use self::work::WorkPlan;
-use crate::config;
 use crate::config::local::LocalNode;
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
@@ -87,7 +87,7 @@ use crate::terminal::print;
 /// Exit status 64 if the machine's name or address cannot be determined, 69 if a step fails or a
 /// node is unreachable, and 75 if `setup` refuses to proceed, in which case nothing has changed.
 pub fn run(options: &SetupOptions) -> Result<(), Failure> {
-    let mut layout = Layout::find()?;
+    let layout = Layout::find()?;
     if layout.start_method != StartMethod::User {
         // The service's user must be able to enter the directories that are created, whatever
         // root's umask is.
@@ -108,12 +108,30 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     let member = Member::resolve(options, &layout)?;
     let saved_node = LocalNode::load(&layout.config)?;
     let work = WorkPlan::resolve(options, member.role(saved_node.as_ref()), &layout, &manifest)?;
-    layout.chosen_user = work.as_ref().and_then(|work| work.user.clone());
+    let context = Context {
+        options,
+        member: &member,
+        layout: &layout,
+        manifest: &manifest,
+        chosen_user: work.as_ref().and_then(|work| work.user.as_deref()),
+    };
+    let (steps, report) = plan_changes(context, token.as_ref(), work.as_ref())?;
 
-    let (mut steps, package_note) = install::steps(&layout, &manifest)?;
-    let context = Context { options, member: &member, layout: &layout, manifest: &manifest };
-    let (mut plan, work_steps) = plan_with_work(context, token.as_ref(), work.as_ref())?;
-    if let Some(step) = member.step(&layout, &manifest)? {
+    let started = SystemTime::now();
+    execute(steps, &mut manifest, options.dry_run)?;
+    report.print(options, &member, &layout, started)
+}
+
+/// Returns all the steps, and what to tell the user afterwards.
+fn plan_changes(
+    context: Context<'_>,
+    token: Option<&Invitation>,
+    work: Option<&WorkPlan>,
+) -> Result<(Vec<Step>, Report), Failure> {
+    let Context { options, member, layout, manifest, .. } = context;
+    let (mut steps, package_note) = install::steps(context)?;
+    let (mut plan, work_steps) = plan_with_work(context, token, work)?;
+    if let Some(step) = member.step(layout, manifest)? {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
     }
@@ -124,36 +142,21 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
 
     let needs_restart = !plan.steps.is_empty();
     steps.append(&mut plan.steps);
-    steps.extend(service::start(&layout, !steps.is_empty(), work_steps));
-    let has_nothing_to_do = steps.is_empty() && plan.replaces.is_none();
-    if has_nothing_to_do && let Some(note) = &package_note {
-        return Err(Failure::refused(note).nothing_changed());
+    steps.extend(service::start(layout, !steps.is_empty(), work_steps));
+    let is_up_to_date = steps.is_empty() && plan.replaces.is_none();
+    if is_up_to_date && let Some(note) = &package_note {
+        return Err(refuse(note));
     }
 
-    let started = SystemTime::now();
-    execute(steps, &mut manifest, options.dry_run)?;
-
-    let mut warnings = member.label_warnings(options, &layout);
-    warnings.extend(work.into_iter().flat_map(|work| work.warnings));
-    for warning in warnings {
-        eprintln!("warning: {warning}");
-    }
-    if options.dry_run {
-        let replace = plan.replaces.map(|old| format!("replace {old} with {}\n", plan.name));
-        return print(&format!("{}Dry run: nothing has changed.\n", replace.unwrap_or_default()));
-    }
-    print_notes(options, &plan, package_note.as_deref())?;
-
-    let running = layout.running_node();
-    let runs_under_planned_name =
-        running.as_ref().is_some_and(|node| node.node_id == plan.name.as_str());
-    let summary = if layout.is_service() || (runs_under_planned_name && !needs_restart) {
-        summary::settle(&layout, &plan, token.is_some(), started)?
-    } else {
-        start_manually(&layout, plan.name, running.is_some(), token.is_none())?
+    let report = Report {
+        plan,
+        warnings: work.map(|work| work.warnings.clone()).unwrap_or_default(),
+        package_note,
+        has_join_token: token.is_some(),
+        needs_restart,
+        is_up_to_date,
     };
-    let up_to_date_note = if has_nothing_to_do { "Already up to date.\n" } else { "" };
-    print(&format!("{up_to_date_note}{summary}"))
+    Ok((steps, report))
 }
 
 fn refuse(reason: &str) -> Failure {
@@ -188,15 +191,16 @@ fn plan_with_work(
     let Some(work) = work else { return Ok((plan_configuration(context, token)?, Vec::new())) };
 
     // An existing machine is checked first, because a rejoin stops its service.
-    let mut steps = Vec::new();
     if let Some((config, name)) = layout.installed_node() {
-        steps = work.steps(layout, manifest, &config, name)?;
+        work.check(layout, &config, name)?;
+        let steps = work.steps(layout, manifest, &config, name)?;
+        return Ok((plan_configuration(context, token)?, steps));
     }
 
     let plan = plan_configuration(context, token)?;
-    if let Some(config) = &plan.new_config {
-        steps = work.steps(layout, manifest, config, Some(plan.name))?;
-    }
+    let Some(config) = &plan.new_config else { return Ok((plan, Vec::new())) };
+    work.check(layout, config, Some(plan.name))?;
+    let steps = work.steps(layout, manifest, config, Some(plan.name))?;
     Ok((plan, steps))
 }
 
@@ -207,7 +211,7 @@ fn plan_configuration(context: Context<'_>, token: Option<&Invitation>) -> Resul
         Procedure::Bootstrap(bootstrap) => {
             let (socket, _) = machine::reserve_ports(bootstrap.address)?;
             // Refuse a leftover vote store before spending seconds on listening.
-            let marker = configure::bootstrap_step(layout, bootstrap.name)?;
+            let marker = configure::bootstrap_step(context, bootstrap.name)?;
             rebuild::check_for_gossip(socket, options, layout)?;
             bootstrap.plan(marker)
         }
@@ -252,57 +256,10 @@ fn plan_configuration(context: Context<'_>, token: Option<&Invitation>) -> Resul
     }
 }
 
-/// Prints what the user should know once the steps have been executed.
-fn print_notes(
-    options: &SetupOptions,
-    plan: &Plan,
-    package_note: Option<&str>,
-) -> Result<(), Failure> {
-    print(&plan.notes)?;
-    if options.replace == Some(plan.name) {
-        eprintln!(
-            "warning: wipe the old {} before it starts again. Because it has the same name, it would take \
-             this machine's place whenever this one is down.",
-            plan.name
-        );
-    }
-    if let Some(note) = package_note {
-        print(&format!("Note: {note}.\n"))?;
-    }
-    Ok(())
-}
-
 /// Tells the user if `--replace` has nothing to replace.
 fn report_skipped(replacement: Replacement) -> Result<(), Failure> {
     match replacement {
         Replacement::NotAMember(old) => print(&format!("{old} is not a member of the cluster.\n")),
         Replacement::NotRequested | Replacement::Pending(_) => Ok(()),
     }
-}
-
-/// Returns instructions for starting the node on a machine without a service.
-fn start_manually(
-    layout: &Layout,
-    name: NodeId,
-    is_running: bool,
-    should_invite: bool,
-) -> Result<String, Failure> {
-    let action = if is_running {
-        "Its node is still running with the previous settings. Stop it, then start it again"
-    } else {
-        "No service was installed, so start the node manually"
-    };
-    let mut text = format!("{name} is set up. {action}:\n\n    {} run\n", layout.command());
-
-    let mut config = config::load(&layout.config)?.config;
-    config.merge_local_node(name);
-    if should_invite
-        && let Some(host) = config.hosts.get(&name)
-        && let Some(ip) = host.address.ip()
-    {
-        text += "\nOnce it is running, you can add a machine: ";
-        let token = join_token::token(&config, SocketAddr::new(ip, host.http_port))?;
-        text += &join_token::default_instructions(&token);
-    }
-    Ok(text)
 }

@@ -23,6 +23,15 @@ pub(super) struct Context<'a> {
     pub(super) member: &'a Member,
     pub(super) layout: &'a Layout,
     pub(super) manifest: &'a Manifest,
+    /// The user who is to run the service, if `setup` decides that. See `work`.
+    pub(super) chosen_user: Option<&'a str>,
+}
+
+impl Context<'_> {
+    /// Returns the owner of the node's key and data, or `None` for the current user.
+    pub(super) fn file_owner(&self) -> Option<String> {
+        self.layout.file_owner(self.chosen_user)
+    }
 }
 
 /// The steps that configure this machine, and the actions that follow them.
@@ -66,21 +75,27 @@ impl Plan {
     pub(super) fn schedule_replacement(
         &mut self,
         old: Option<NodeId>,
-        layout: &Layout,
+        context: Context<'_>,
         config: &Config,
     ) {
         let Some(old) = old.filter(|old| *old != self.name) else { return };
         self.replaces = Some(old);
-        let path = layout.data_dir(config.data_dir.as_deref(), self.name).join(replace::MARKER);
+        let path =
+            context.layout.data_dir(config.data_dir.as_deref(), self.name).join(replace::MARKER);
         let text = format!("mark {} to replace {old}", self.name);
-        self.steps.push(marker_step(text, layout, path, old.to_string()));
+        self.steps.push(marker_step(text, context, path, old.to_string()));
     }
 }
 
 /// Returns the step that writes a marker file to the data directory, for the node to act on when it
 /// next starts.
-pub(super) fn marker_step(text: String, layout: &Layout, path: PathBuf, contents: String) -> Step {
-    let owner = layout.file_owner();
+pub(super) fn marker_step(
+    text: String,
+    context: Context<'_>,
+    path: PathBuf,
+    contents: String,
+) -> Step {
+    let owner = context.file_owner();
     Step::new(text, move |_| {
         let directories: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
         let created: Vec<&Path> = directories.iter().copied().filter(|dir| !dir.exists()).collect();

@@ -400,7 +400,7 @@ impl Rejoin<'_> {
         let mut local = LocalNode { witness: self.role == Role::Witness, ..admission.local };
         let mut plan = Plan::new(self.request.name);
         plan.set_address(&mut local, config);
-        plan.schedule_replacement(self.request.replaces, layout, config);
+        plan.schedule_replacement(self.request.replaces, self.machine.context, config);
         plan.steps.extend(local_files(layout, manifest, local, config)?);
         Ok(plan)
     }
@@ -434,7 +434,7 @@ impl Update<'_> {
 
     /// Plans the files that change. `local` is the result of [`Self::local_node`].
     pub(super) fn plan(&self, mut local: LocalNode) -> Result<Plan, Failure> {
-        let Context { options, member, layout, manifest } = self.machine.context;
+        let Context { options, member, layout, manifest, .. } = self.machine.context;
         let mut plan = Plan { replaces: self.replacement.pending(), ..Plan::new(local.name) };
 
         let mut config = self.machine.config.clone();
@@ -457,7 +457,7 @@ impl Update<'_> {
         }
 
         if let Some(new_name) = self.new_name {
-            plan.steps.push(bootstrap_step(layout, new_name)?);
+            plan.steps.push(bootstrap_step(self.machine.context, new_name)?);
         }
         plan.steps.extend(local_files(layout, manifest, local, &config)?);
         plan.steps.extend(rewrite);

@@ -145,10 +145,33 @@ impl WorkPlan {
         user_change::check_token(user, &self.sandbox, current.as_ref())
     }
 
+    /// Fails with exit status 75 if the node `name` could not use `config` after the change.
+    pub(super) fn check(
+        &self,
+        layout: &Layout,
+        config: &Config,
+        name: Option<NodeId>,
+    ) -> Result<(), Failure> {
+        if self.drop_in.is_some()
+            && let Some(problem) = config.hooks.grace_error(&config.election)
+        {
+            return Err(refuse(&format!("{problem}; lower hooks.grace, or raise election.lease")));
+        }
+
+        if self.is_new_user
+            && let Some(user) = &self.user
+        {
+            let owned = ownership::owned_paths(layout, config, name);
+            user_change::check_locations(config, name)?;
+            user_change::check_config(user, &self.sandbox, config, &owned)?;
+        }
+        Ok(())
+    }
+
     /// Returns the steps that apply this to the node `name`, whose service must be stopped for them.
     ///
     /// # Errors
-    /// Exit status 75 if the node could not use `config` afterwards, or if the drop-in was edited.
+    /// Exit status 75 if the drop-in was edited, or if a path cannot be given to the user.
     pub(super) fn steps(
         &self,
         layout: &Layout,
@@ -159,11 +182,6 @@ impl WorkPlan {
         let path = Path::new(drop_in::PATH);
         let mut steps = Vec::new();
         if let Some(text) = &self.text {
-            if let Some(problem) = config.hooks.grace_error(&config.election) {
-                return Err(refuse(&format!(
-                    "{problem}; lower hooks.grace, or raise election.lease"
-                )));
-            }
             // systemd shows the arguments to every user, and warns about a private file.
             steps.extend(DesiredFile::new(path, text.as_str(), 0o644).step(manifest)?);
         } else if path.exists() {
@@ -172,10 +190,6 @@ impl WorkPlan {
 
         if let Some(user) = &self.user {
             let owned = ownership::owned_paths(layout, config, name);
-            if self.is_new_user {
-                user_change::check_locations(config, name)?;
-                user_change::check_config(user, &self.sandbox, config, &owned)?;
-            }
             steps.extend(ownership::steps(&owned, user)?);
         }
         Ok(steps)
