@@ -346,7 +346,8 @@ fn run_preflight(config: &Config, me: NodeId, env: &Env) -> PreflightErrors {
 
     if let Some(dir) = config::data_dir(None, config.data_dir.as_deref(), me, env) {
         match store::stored_voters(&dir, me) {
-            // I/O errors are ignored, because systemd gives the service's user ownership of the
+            Err(error) if error.is_wrong_file_type() => startup.push(error.to_string()),
+            // Other I/O errors are ignored, because systemd gives the service's user ownership of the
             // state directory at each start.
             Ok(_) | Err(StoreError::Io { .. }) => {}
             Err(error) => startup.push(error.to_string()),

@@ -22,6 +22,9 @@ use crate::node_client::block_on;
 use crate::peer::Protocol;
 use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
+use crate::store::text_file;
+
+const CACHE_FILE: &str = "joined.yaml";
 
 /// How long to wait for the first response. The service manager considers a start failed after 30
 /// s.
@@ -172,7 +175,7 @@ fn unavailable(error: String) -> Failure {
 
 fn cache_path(name: &str, data_dir: Option<&Path>, env: &Env) -> Option<PathBuf> {
     let dir = config::data_dir(data_dir, None, name.parse().ok()?, env)?;
-    Some(dir.join("joined.yaml"))
+    Some(dir.join(CACHE_FILE))
 }
 
 /// Caches the configuration next to the vote store, so that this node can restart even if no other
@@ -180,9 +183,7 @@ fn cache_path(name: &str, data_dir: Option<&Path>, env: &Env) -> Option<PathBuf>
 fn write_cache(path: &Path, text: &str) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, text)?;
-    fs::rename(temporary, path)
+    text_file::write(dir, CACHE_FILE, text)
 }
 
 /// The settings in `/status` that a joining node inherits.

@@ -1,12 +1,12 @@
 //! Creates the data directory, and locks it against other processes.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use super::error::io_error;
-use super::{StoreError, is_disk_full, sync_dir};
+use super::{StoreError, file, is_disk_full, sync_dir};
 
 /// Creates the directory if necessary, and checks that no other user can write to it.
 pub(super) fn make_private_dir(path: &Path) -> Result<(), StoreError> {
@@ -35,14 +35,7 @@ pub(super) fn make_private_dir(path: &Path) -> Result<(), StoreError> {
 /// Acquires the store's lock. Also returns whether the previous process exited cleanly.
 pub(super) fn lock(data_dir: &Path) -> Result<(File, bool), StoreError> {
     let path = data_dir.join("lock");
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(&path)
-        .map_err(io_error("open", &path))?;
+    let mut file = file::open_or_create(&path).map_err(io_error("open", &path))?;
 
     match file.try_lock() {
         Ok(()) => {}
@@ -68,7 +61,7 @@ pub(super) fn lock(data_dir: &Path) -> Result<(File, bool), StoreError> {
 
 /// Records a clean exit. If this fails, the next start merely counts as following a crash.
 pub fn mark_clean(data_dir: &Path) {
-    if let Ok(lock) = OpenOptions::new().write(true).open(data_dir.join("lock")) {
+    if let Ok(lock) = file::open(&data_dir.join("lock"), File::options().write(true)) {
         let _ = lock.set_len(0);
     }
 }

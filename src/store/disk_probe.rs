@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Instant as Monotonic;
 use tokio::sync::mpsc;
 
-use super::{StoreLocation, in_place, is_disk_full, open_for_writing};
+use super::{StoreLocation, file, in_place, is_disk_full};
 
 /// The size of the probe file. It matches the `votes` file, because Btrfs would inline a smaller
 /// file in its metadata and need free space to overwrite it.
@@ -63,7 +63,7 @@ impl DiskProbe {
     fn write(&mut self) -> io::Result<bool> {
         let file = match self.file.take() {
             Some(file) => file,
-            None => match open_for_writing(&self.location.path.with_file_name("check")) {
+            None => match file::open_or_create(&self.location.path.with_file_name("check")) {
                 Err(error) if is_disk_full(&error) => return Ok(false),
                 file => file?,
             },

@@ -73,6 +73,13 @@ pub enum StoreError {
     NewerTable { path: PathBuf, version: u32 },
 }
 
+impl StoreError {
+    /// Returns whether a link, a FIFO or the like is in the place of a file.
+    pub(crate) fn is_wrong_file_type(&self) -> bool {
+        matches!(self, Self::Io { error, .. } if error.kind() == io::ErrorKind::InvalidInput)
+    }
+}
+
 /// Returns the advice to append to an I/O error, if any.
 const fn advice(kind: io::ErrorKind) -> &'static str {
     use io::ErrorKind;

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use super::{create_file, sync_dir};
+use super::{create_file, file, sync_dir};
 
 /// Sets the `NOCOW` attribute on an empty file.
 pub(super) fn disable_cow(file: &File) {
@@ -23,7 +23,7 @@ pub(super) fn disable_cow(file: &File) {
 /// space. The promise file does not match the copy, so the voter then starts as it would after a
 /// reboot.
 pub(super) fn migrate(votes: &Path) {
-    let Ok(file) = File::open(votes) else { return };
+    let Ok(file) = file::open(votes, File::options().read(true)) else { return };
     if !is_copy_on_write(&file) {
         return;
     }

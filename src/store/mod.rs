@@ -8,6 +8,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `data_dir.rs` | creates and locks the data directory |
+//! | `file.rs` | opens its files without following links |
 //! | `votes_file.rs` | opens and creates `votes` |
 //! | `slot.rs` | the format of `votes`: two slots, written alternately |
 //! | `promise.rs` | the promise file |
@@ -43,6 +44,7 @@ mod data_dir;
 pub mod disk_probe;
 mod error;
 pub(crate) mod fields;
+mod file;
 mod in_place;
 pub mod legacy_voters;
 mod promise;
@@ -55,9 +57,9 @@ pub mod worker;
 
 use core::fmt;
 use ringrift_wire::{Boot, NodeId, VoterSet};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 pub use data_dir::mark_clean;
@@ -352,8 +354,7 @@ pub fn stored_voters(data_dir: &Path, node: NodeId) -> Result<VoterSet, StoreErr
 
 /// Creates an empty file that can be overwritten on a full disk.
 fn create_file(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    let file = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let file = file::create(path)?;
     in_place::disable_cow(&file);
     Ok(file)
 }
@@ -366,17 +367,6 @@ fn owner(node: NodeId) -> u64 {
 /// Makes the creation or renaming of a directory's entries durable.
 fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
-}
-
-/// Opens or creates a private file, without following symlinks.
-fn open_for_writing(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed())
-        .open(path)
 }
 
 /// Returns whether `error` means that the disk or the quota is full.

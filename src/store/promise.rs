@@ -40,7 +40,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use super::fields::{Reader, Writer, has_valid_checksum};
-use super::{FileId, open_for_writing};
+use super::{FileId, file};
 
 const FILE_LEN: usize = 256;
 const MAGIC: &[u8; 8] = b"RRPROMIS";
@@ -139,7 +139,7 @@ impl PromiseFile {
     fn overwrite(&mut self, bytes: &[u8; FILE_LEN]) -> io::Result<()> {
         let file = match self.open.take() {
             Some(file) => file,
-            None => open_for_writing(&self.path)?,
+            None => file::open_or_create(&self.path)?,
         };
         file.write_all_at(bytes, 0)?;
         self.open = Some(file);

@@ -2,7 +2,7 @@
 //!
 //! Other nodes can supply their contents again, so a failed read or write is only logged.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Sender};
@@ -24,7 +24,7 @@ pub(super) fn read(data_dir: &Path, file: &str) -> String {
 /// Replaces a file, and waits until that is durable.
 pub(crate) fn write(data_dir: &Path, file: &str, text: &str) -> io::Result<()> {
     let temporary = data_dir.join(file).with_extension("new");
-    let mut output = File::create(&temporary)?;
+    let mut output = super::file::create(&temporary)?;
     output.write_all(text.as_bytes())?;
     output.sync_all()?;
     fs::rename(temporary, data_dir.join(file))?;

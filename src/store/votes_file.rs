@@ -1,12 +1,12 @@
 //! Opens, reads and creates the `votes` file.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
 use super::error::io_error;
 use super::slot::{self, Slot, Slots};
-use super::{FileId, StoreError, create_file, sync_dir};
+use super::{FileId, StoreError, create_file, file, sync_dir};
 
 /// An open `votes` file and its newest slot.
 pub(super) struct VotesFile {
@@ -20,7 +20,7 @@ pub(super) struct VotesFile {
 
 /// Opens and locks the file. Returns `None` if it is missing or empty.
 pub(super) fn open(path: &Path) -> Result<Option<VotesFile>, StoreError> {
-    let file = match OpenOptions::new().read(true).write(true).open(path) {
+    let file = match file::open(path, File::options().read(true).write(true)) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error("open", path)(error)),
@@ -44,7 +44,7 @@ pub(super) fn open(path: &Path) -> Result<Option<VotesFile>, StoreError> {
 
 /// Reads the newest slot without locking the file. Returns `None` if it is missing or empty.
 pub(super) fn peek(path: &Path) -> Result<Option<Slot>, StoreError> {
-    let file = match File::open(path) {
+    let file = match file::open(path, File::options().read(true)) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error("read", path)(error)),

@@ -16,13 +16,13 @@ mod worker;
 
 use ringrift_proto::locks::StoredTable;
 use ringrift_wire::{Change, NodeId, ReplicaHealth};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
-use super::{FileId, StoreError, create_file, owner, sync_dir};
+use super::{FileId, StoreError, create_file, file, owner, sync_dir};
 use format::{LOG_START, LoadError, Log};
 pub use worker::spawn;
 
@@ -185,7 +185,7 @@ impl TableFile {
 impl OpenLog {
     /// Opens the file that holds `bytes` to append at `end`.
     fn resume(path: &Path, owner: u64, bytes: &[u8], end: usize) -> io::Result<Self> {
-        let file = OpenOptions::new().write(true).open(path)?;
+        let file = file::open(path, File::options().write(true))?;
         // The previous process may have died before its last write was synced.
         file.sync_data()?;
         if !format::is_zero(bytes.get(end..).unwrap_or_default()) {
