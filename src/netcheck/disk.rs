@@ -1,10 +1,13 @@
 //! Measures the latency of durable writes on the file system of the vote store.
 
 use core::time::Duration;
-use std::fs::{self, File};
+use rustix::fs::{Mode, OFlags};
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+
+use crate::system::entry::{Entry, is_untrusted_link};
 
 const SAMPLES: usize = 20;
 
@@ -27,19 +30,28 @@ pub(super) struct WriteLatency {
 pub(super) fn measure(directory: &Path) -> io::Result<WriteLatency> {
     let directory = directory.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
     let path = directory.join(format!(".ringrift-check-{}", std::process::id()));
-    let measured = time_writes(&path);
-    // The file may never have been created.
-    let _ = fs::remove_file(&path);
+    let mut times = match Entry::resolve(&path) {
+        Ok(entry) => {
+            let measured = time_writes(entry.create_new()?);
+            let _ = entry.remove_file();
+            measured?
+        }
+        // A file without a name changes nothing in the link's target. It is not the first choice,
+        // because some file systems lack such files, or do not sync them.
+        Err(error) if is_untrusted_link(&error) => {
+            let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+            time_writes(rustix::fs::open(directory, flags, Mode::empty())?.into())?
+        }
+        Err(error) => return Err(error),
+    };
 
-    let mut times = measured?;
     times.sort_unstable();
     let longest = times.last().copied().unwrap_or_default();
     let median = times.get(times.len() / 2).copied().unwrap_or_default();
     Ok(WriteLatency { directory: directory.to_owned(), median, longest })
 }
 
-fn time_writes(path: &Path) -> io::Result<Vec<Duration>> {
-    let mut file = File::options().write(true).create_new(true).open(path)?;
+fn time_writes(mut file: File) -> io::Result<Vec<Duration>> {
     let mut times = Vec::with_capacity(SAMPLES);
     for _ in 0..SAMPLES {
         let start = Instant::now();
@@ -60,7 +72,7 @@ mod tests {
         let writes = measure(&dir.path().join("not/yet")).unwrap();
         assert_eq!(writes.directory, dir.path());
         assert!(writes.median <= writes.longest);
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         assert!(measure(Path::new("/proc/self")).is_err());
     }
 }

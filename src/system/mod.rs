@@ -1,7 +1,8 @@
-//! Operating system services: clocks, randomness, scheduling, IPC framing and systemd.
+//! Operating system services: clocks, randomness, scheduling, safe file access, IPC framing and systemd.
 
 pub mod clock;
 pub mod entropy;
+pub(crate) mod entry;
 pub mod json_lines;
 pub(crate) mod lock_unit;
 pub mod scheduling;
