@@ -5,6 +5,7 @@
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use std::ffi::CString;
 use std::io;
+use std::process::Command;
 
 /// Finds a user by name or by UID, as `User=` does.
 pub(super) fn find_user(name: &str) -> io::Result<User> {
@@ -33,4 +34,15 @@ pub(super) fn find_group(name: &str) -> Option<Gid> {
 pub(super) fn groups_of(user: &User, primary: Gid) -> Vec<Gid> {
     let Ok(name) = CString::new(user.name.as_str()) else { return vec![primary] };
     getgrouplist(&name, primary).unwrap_or_else(|_| vec![primary])
+}
+
+/// Returns whether the user is known not to exist. `getent` also sees the LDAP and SSSD accounts that
+/// a static binary cannot.
+pub(super) fn is_missing(name: &str) -> bool {
+    const KEY_NOT_FOUND: i32 = 2;
+    if find_user(name).is_ok() {
+        return false;
+    }
+    let lookup = Command::new("getent").args(["passwd", name]).output();
+    lookup.is_ok_and(|output| output.status.code() == Some(KEY_NOT_FOUND))
 }

@@ -8,6 +8,7 @@
 //! | `command_line` | reads the arguments of the installed service |
 //! | `launch` | checks the service's working directory and program |
 //! | `sandbox` | tests the access to files as the service would have it |
+//! | `staged_file` | writes a file under a temporary name, and puts it in place |
 //! | `account` | looks up users and groups |
 //! | `quoting` | quotes text for a unit file |
 
@@ -19,3 +20,4 @@ mod quoting;
 pub mod restart;
 mod sandbox;
 pub mod setup;
+mod staged_file;

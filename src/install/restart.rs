@@ -10,15 +10,16 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::command_line;
 use super::launch::{self, ProgramCheck};
 use super::sandbox::Sandbox;
 use super::setup::service::property;
 use super::setup::{environment_file, work};
+use super::{account, command_line};
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, SEARCH_PATHS, STATE_DIRECTORY};
 use crate::exit::Failure;
 use crate::net::bind_addr;
+use crate::net::encryption::keyring::Keyring;
 use crate::net::ports::{self, Transport};
 use crate::startup::{labels, preflight};
 use crate::store::{self, StoreError};
@@ -190,6 +191,31 @@ impl Service {
         errors
     }
 
+    /// Reports a key file or a vote store that no user could start the node with.
+    ///
+    /// Unlike [`predict`], this must never be wrong, because it prevents an upgrade. It therefore
+    /// skips the files that may look different to the service.
+    pub(super) fn unusable_file_error(&self, config: &Config, me: NodeId) -> Option<String> {
+        if self.sandbox.has_own_mounts || self.location_override().is_some() {
+            return None;
+        }
+
+        if let Some(path) = &config.gossip.key_file
+            && !path.starts_with("/run")
+            && self.sandbox.why_hidden(path).is_none()
+            && property("ExecStartPre").is_empty()
+            && let Err(error) = Keyring::read(path)
+            && !error.depends_on_user()
+        {
+            return Some(error.to_string());
+        }
+
+        let data_dir =
+            config::data_dir(None, config.data_dir.as_deref(), me, &Env::from_process())?;
+        let error = store::stored_voters(&data_dir, me).err()?;
+        error.is_wrong_file_type().then(|| error.to_string())
+    }
+
     /// Returns the setting with which the service keeps its files where `setup` does not look.
     pub(super) fn location_override(&self) -> Option<&'static str> {
         let usual_paths = [
@@ -204,6 +230,18 @@ impl Service {
         }
         None
     }
+}
+
+/// Reports the service's user if that account does not exist.
+pub(super) fn missing_user_error() -> Option<String> {
+    let user = property("User");
+    if user.is_empty() || !account::is_missing(&user) || property("DynamicUser") == "yes" {
+        return None;
+    }
+    Some(format!(
+        "the service's user, {user}, does not exist: create that account, or choose another with \
+         `setup --user NAME`"
+    ))
 }
 
 /// Returns the service's environment variables, unless this user may not read them.

@@ -15,7 +15,8 @@ use std::{env, fs, io, thread};
 
 use self::drop_in::{Directory, DropIn};
 use super::setup::service::{failure_since, unit_property};
-use super::setup::steps::{command, write};
+use super::setup::steps::command;
+use super::staged_file::{StagedFile, reset_umask};
 use crate::exit::{Exit, Failure};
 use crate::node_client::target::Target;
 use crate::system::lock_unit::LockUnit;
@@ -82,8 +83,10 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
         && old_text.as_deref().map(working_directory) != Some(working_directory(&text));
     let must_restart = has_moved || !is_running(&unit, &drop_in.command_line);
     if has_changed {
+        reset_umask();
         // systemd shows the arguments to every user, and warns about a private file.
-        write(&unit.drop_in, text.as_bytes(), 0o644, None, true).map_err(|error| {
+        let staged = StagedFile::new(&unit.drop_in, text.as_bytes(), 0o644);
+        staged.and_then(StagedFile::commit).map_err(|error| {
             Failure::unavailable(format!("cannot write {}: {error}", unit.drop_in.display()))
         })?;
         systemctl(&["daemon-reload"])?;

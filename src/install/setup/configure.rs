@@ -7,8 +7,9 @@ use std::path::Path;
 
 use super::join::{self, Admission};
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
+use super::marker::Marker;
 use super::member_options::role_failure;
-use super::plan::{Context, Plan, marker_step};
+use super::plan::{Context, Plan};
 use super::steps::{DesiredFile, Manifest, Step};
 use super::{keygen, machine, proxy, rebuild};
 use crate::config::generate::for_bootstrap_node;
@@ -163,7 +164,7 @@ fn plan_files(
     local.witness = role == Role::Witness;
     plan.new_config = Some(config.clone());
     plan.set_address(&mut local, config);
-    plan.schedule_replacement(options.replace, context, config);
+    plan.schedule_replacement(options.replace, context, config)?;
 
     let owner = context.file_owner();
     let key_file = DesiredFile { owner, ..DesiredFile::new(&layout.key_file, keys, 0o600) };
@@ -207,6 +208,11 @@ pub(super) fn local_files(
 
     let file = DesiredFile::new(&LocalNode::path(&layout.config), local.to_json(), 0o644);
     steps.extend(DesiredFile { overwrite: true, ..file }.step(manifest)?);
+
+    // The two files must agree on the node's name.
+    if steps.len() > 1 {
+        steps = steps.into_iter().map(Step::required_for_start).collect();
+    }
     Ok(steps)
 }
 
@@ -224,8 +230,13 @@ pub(super) fn bootstrap_step(context: Context<'_>, name: NodeId) -> Result<Step,
         .nothing_changed());
     }
 
-    let text = format!("mark {name} to bootstrap a cluster");
-    Ok(marker_step(text, context, directory.join(BOOTSTRAP_MARKER), String::new()))
+    let marker = Marker {
+        data_dir: directory,
+        name: BOOTSTRAP_MARKER,
+        contents: String::new(),
+        owner: context.file_owner(),
+    };
+    marker.step(format!("mark {name} to bootstrap a cluster"))
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! The service's environment file, which belongs to the administrator.
 
+use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use super::layout::is_read_only;
@@ -11,6 +13,7 @@ use super::steps::Step;
 use crate::config::scalar::strip_quotes;
 use crate::config::token;
 use crate::install::account::uid_and_gid;
+use crate::system::entry::Entry;
 
 pub const PATH: &str = "/etc/default/ringrift-p2p";
 
@@ -19,6 +22,9 @@ const USER_VARIABLE: &str = "RINGRIFT_NODE_USER";
 
 /// Precedes a value that `setup` has recorded, as opposed to one that the administrator has chosen.
 const COMMENT: &str = "# The UID of the node on this machine, recorded by `ringrift-p2p setup`.";
+
+/// Enough bytes for the comment and the assignment.
+const RECORD_LEN: u64 = 128;
 
 /// Parses assignments of the form `NAME=VALUE`. As in systemd, the last one wins.
 pub fn parse<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<String, String> {
@@ -74,10 +80,13 @@ pub(super) fn record_node_user(user: String) -> Option<Step> {
         return None;
     }
 
-    Some(Step::new(format!("record {USER_VARIABLE} in {PATH}"), move |_| {
-        // On a new machine, the account does not exist until an earlier step has run.
-        let (uid, _) = uid_and_gid(&user)?;
-        append(path, &text, &format!("{COMMENT}\n{USER_VARIABLE}={uid}"))
+    Some(Step::staged(format!("record {USER_VARIABLE} in {PATH}"), move |_| {
+        let file = open_for_record(path)?;
+        Ok(move || {
+            // On a new machine, the account does not exist until an earlier step has run.
+            let (uid, _) = uid_and_gid(&user)?;
+            append(file, &text, &format!("{COMMENT}\n{USER_VARIABLE}={uid}"))
+        })
     }))
 }
 
@@ -89,14 +98,23 @@ fn needs_record(text: &str, uid: Option<u32>) -> bool {
     text.contains(&format!("{COMMENT}\n{USER_VARIABLE}={value}\n")) && value.parse().ok() != uid
 }
 
-/// Appends lines to a file that contains `text`, keeping its mode, its owner and any link to it.
-fn append(path: &Path, text: &str, lines: &str) -> io::Result<()> {
-    if let Some(directory) = path.parent() {
-        DirBuilder::new().recursive(true).create(directory)?;
+/// Opens the file for appending, which keeps its mode, its owner and any link to it, and reserves
+/// the space for a record. A new file is private, because the administrator may add a token later.
+fn open_for_record(path: &Path) -> io::Result<File> {
+    Entry::create_parents(path, 0o755)?;
+    let file =
+        Entry::resolve_target(path)?.open(OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE)?;
+
+    match fallocate(&file, FallocateFlags::KEEP_SIZE, file.metadata()?.len(), RECORD_LEN) {
+        Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
+        // Not every file system can reserve space.
+        Ok(()) | Err(_) => Ok(file),
     }
+}
+
+/// Appends lines to a file that contains `text`.
+fn append(mut file: File, text: &str, lines: &str) -> io::Result<()> {
     let separator = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-    // The administrator may add a token later.
-    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     file.write_all(format!("{separator}{lines}\n").as_bytes())?;
     file.sync_all()
 }
@@ -126,7 +144,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "TOKEN=secret").unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
-        append(file.path(), "TOKEN=secret", "USER=1").unwrap();
+        append(open_for_record(file.path()).unwrap(), "TOKEN=secret", "USER=1").unwrap();
         assert_eq!(fs::read_to_string(&file).unwrap(), "TOKEN=secret\nUSER=1\n");
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
     }
@@ -135,7 +153,7 @@ mod tests {
     fn new_file_is_private() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ringrift-p2p");
-        append(&path, "", "USER=1").unwrap();
+        append(open_for_record(&path).unwrap(), "", "USER=1").unwrap();
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 

@@ -1,19 +1,20 @@
 //! Plans the installation or upgrade of the binary, its units and its user.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::environment_file;
 use super::layout::{
     BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit, is_read_only,
 };
 use super::plan::Context;
 use super::service::property;
-use super::steps::{DesiredFile, Step, checksum, command, write};
+use super::steps::{DesiredFile, Step, checksum, command};
 use crate::config::{ADMIN_GROUP, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::account::{find_group, uid_and_gid};
+use crate::install::staged_file::StagedFile;
+use crate::system::entry::{Entry, set_directory_mode};
 
 const UNIT: &str = include_str!("../../../config/systemd/ringrift-p2p.service");
 const LOCK_UNIT: &str = include_str!("../../../config/systemd/ringrift-lock@.service");
@@ -45,7 +46,7 @@ pub(super) fn steps(context: Context<'_>) -> Result<(Vec<Step>, Option<String>),
         .and_then(fs::read)
         .map_err(|error| Failure::unavailable(format!("cannot read this binary: {error}")))?;
     let is_installed = fs::read(&layout.binary).is_ok_and(|installed| installed == this_binary);
-    let lock_unit = layout.unit.with_file_name("ringrift-lock@.service");
+    let lock_unit = layout.lock_unit();
     let units = [(layout.unit.as_path(), UNIT), (lock_unit.as_path(), LOCK_UNIT)];
 
     let mut note = None;
@@ -91,9 +92,6 @@ pub(super) fn steps(context: Context<'_>) -> Result<(Vec<Step>, Option<String>),
 
     if let Some(owner) = context.file_owner() {
         steps.extend(add_user());
-        if note.is_none() || context.chosen_user.is_some() {
-            steps.extend(environment_file::record_node_user(owner.clone()));
-        }
         steps.extend(make_directory_accessible(context, &owner));
     }
     Ok((steps, note))
@@ -125,8 +123,9 @@ fn adapt_unit(unit: &str, program: &Path) -> String {
 /// leaves it in place.
 fn upgrade(path: &Path, bytes: Vec<u8>, mode: u32) -> Step {
     let path = path.to_owned();
-    Step::new(format!("upgrade {}", path.display()), move |_| {
-        write(&path, &bytes, mode, None, true)
+    Step::staged(format!("upgrade {}", path.display()), move |_| {
+        let file = StagedFile::new(&path, &bytes, mode)?;
+        Ok(|| file.commit())
     })
 }
 
@@ -140,7 +139,7 @@ fn add_user() -> Option<Step> {
         return None;
     }
     let text = format!("add the user {SERVICE_USER} and the group {ADMIN_GROUP}");
-    Some(Step::new(text, |_| command(&["systemd-sysusers", "-"], SYSUSERS)))
+    Some(Step::new(text, || command(&["systemd-sysusers", "-"], SYSUSERS)))
 }
 
 /// Lets the service enter a configuration directory that was created under a strict umask.
@@ -161,9 +160,9 @@ fn make_directory_accessible(context: Context<'_>, owner: &str) -> Option<Step> 
     }
 
     let directory = directory.to_owned();
-    let mode = metadata.mode() & 0o7777 | 0o011;
-    Some(Step::new(format!("let {owner} enter {}", directory.display()), move |_| {
-        fs::set_permissions(directory, fs::Permissions::from_mode(mode))
+    Some(Step::new(format!("let {owner} enter {}", directory.display()), move || {
+        let handle = Entry::resolve_target(&directory)?.handle()?;
+        set_directory_mode(&handle, handle.metadata()?.mode() & 0o7777 | 0o011)
     }))
 }
 
@@ -174,7 +173,7 @@ fn link_address_helper(layout: &Layout) -> Option<Step> {
         return None;
     }
     let text = format!("link {}", link.display());
-    Some(Step::new(text, move |_| symlink(target, link)))
+    Some(Step::new(text, move || Entry::resolve(&link)?.create_symlink(target)))
 }
 
 /// Makes `sudo ringrift-p2p` work where sudo's `secure_path` omits `/usr/local/bin`, as on RHEL.
@@ -193,8 +192,8 @@ fn link_for_sudo(layout: &Layout) -> Option<Step> {
         return None;
     }
 
-    Some(Step::new(format!("link {PACKAGED_BINARY}, where sudo finds it"), |_| {
-        symlink(BINARY_PATHS[0], PACKAGED_BINARY)
+    Some(Step::new(format!("link {PACKAGED_BINARY}, where sudo finds it"), || {
+        Entry::resolve(link)?.create_symlink(Path::new(BINARY_PATHS[0]))
     }))
 }
 

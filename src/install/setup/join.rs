@@ -129,7 +129,10 @@ fn send(
         match send_once(token, join_request, proxy.as_ref()) {
             Err(error) if error.exit == Exit::Unavailable && Instant::now() < deadline => {
                 if !has_warned {
-                    eprintln!("warning: {error}. Retrying for up to {} s.", timeout.as_secs());
+                    // A rejoin has stopped the node, so a closed terminal must not cause a panic.
+                    let seconds = timeout.as_secs();
+                    let _ =
+                        writeln!(io::stderr(), "warning: {error}. Retrying for up to {seconds} s.");
                     has_warned = true;
                 }
                 sleep(RETRY_INTERVAL);

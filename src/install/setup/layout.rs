@@ -155,6 +155,11 @@ impl Layout {
         (self.binary.with_file_name(ADDRESS_HELPER), Path::new("ringrift-p2p"))
     }
 
+    /// Returns the path at which `setup` installs the template unit for locks.
+    pub(super) fn lock_unit(&self) -> PathBuf {
+        self.unit.with_file_name("ringrift-lock@.service")
+    }
+
     /// Returns the path at which `setup` installs the unit of the virtual IP helper.
     pub(super) fn address_unit(&self) -> PathBuf {
         self.unit.with_file_name(format!("{ADDRESS_HELPER}@.service"))

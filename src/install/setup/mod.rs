@@ -7,10 +7,11 @@
 //! |---|---|---|
 //! | choose a procedure | | Nothing has changed. |
 //! | listen for a cluster | The machine is about to bootstrap one, without `--new-cluster`. | Nothing has changed. |
-//! | stop the service | The machine rejoins under another name. | `setup` exits without starting it. |
-//! | join | The machine is new or rejoins, and the node's ports are free. | A stopped service is started again. |
-//! | plan the steps | A machine that joins has been admitted. | A stopped service is started again, unless `member.json` is the cause. |
-//! | execute the steps | The plan is complete. | Earlier steps remain in effect, and a stopped service may stay stopped. |
+//! | stop the service | The machine rejoins under another name. | A stopped service is started again. |
+//! | join | The machine is new or rejoins, and the node's ports are free. | The same. |
+//! | plan the steps | A machine that joins has been admitted. | The same. |
+//! | prepare the steps | The plan is complete. | The same. |
+//! | execute the steps | Every file has been staged. | Earlier steps remain in effect. A stopped service is started again if its files are consistent, and otherwise reported as down. |
 //! | wait for the cluster | The node is a service, or is running and up to date. | The machine remains set up. |
 //!
 //! `--dry-run` prints the steps instead of executing them, and never stops the service. It still
@@ -33,6 +34,9 @@
 //! | `join_token`, `keygen` | create join tokens and gossip keys |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
+//! | `marker` | leaves an instruction for the node in its data directory |
+//! | `node_files` | recognizes the files that may be given away or deleted |
+//! | `node_guard`, `signals` | keep a failure or a signal from leaving the node stopped |
 //! | `service` | controls the systemd service, and reads its errors |
 //! | `replace` | takes the place of another machine |
 //! | `report` | tells the user the outcome |
@@ -49,7 +53,10 @@ pub mod join_token;
 pub mod keygen;
 mod layout;
 mod machine;
+mod marker;
 mod member_options;
+mod node_files;
+mod node_guard;
 mod options;
 mod plan;
 mod procedure;
@@ -60,22 +67,24 @@ mod remove;
 pub mod replace;
 mod report;
 pub mod service;
+mod signals;
 pub mod steps;
 mod summary;
 pub(super) mod work;
 
-use rustix::fs::Mode;
 use std::time::SystemTime;
 
 use self::layout::{Layout, StartMethod};
 use self::member_options::Member;
+use self::node_guard::NodeGuard;
 pub use self::options::SetupOptions;
 use self::plan::{Context, Plan};
 use self::procedure::Procedure;
 use self::reconfigure::Replacement;
 use self::report::Report;
-use self::steps::{Manifest, Step, execute};
+use self::steps::{Aborted, Manifest, Outcome, Step, execute, preview};
 use self::work::WorkPlan;
+use super::staged_file::reset_umask;
 use crate::config::local::LocalNode;
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
@@ -89,9 +98,7 @@ use crate::terminal::print;
 pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     let layout = Layout::find()?;
     if layout.start_method != StartMethod::User {
-        // The service's user must be able to enter the directories that are created, whatever
-        // root's umask is.
-        rustix::process::umask(Mode::from_raw_mode(0o022));
+        reset_umask();
     }
 
     let mut manifest = Manifest::read(&layout.manifest);
@@ -115,10 +122,24 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         manifest: &manifest,
         chosen_user: work.as_ref().and_then(|work| work.user.as_deref()),
     };
-    let (steps, report) = plan_changes(context, token.as_ref(), work.as_ref())?;
+
+    let mut guard = NodeGuard::new(&layout);
+    let (steps, report) = match plan_changes(context, token.as_ref(), work.as_ref(), &mut guard) {
+        Ok(changes) => changes,
+        Err(failure) => return Err(guard.recover(Aborted { failure, outcome: Outcome::Unchanged })),
+    };
 
     let started = SystemTime::now();
-    execute(steps, &mut manifest, options.dry_run)?;
+    if options.dry_run {
+        preview(&steps)?;
+    } else if !steps.is_empty() {
+        guard.arm(context.chosen_user)?;
+        if let Err(aborted) = execute(steps, &mut manifest) {
+            return Err(guard.recover(aborted));
+        }
+    }
+    guard.disarm()?;
+
     report.print(options, &member, &layout, started)
 }
 
@@ -127,17 +148,27 @@ fn plan_changes(
     context: Context<'_>,
     token: Option<&Invitation>,
     work: Option<&WorkPlan>,
+    guard: &mut NodeGuard<'_>,
 ) -> Result<(Vec<Step>, Report), Failure> {
     let Context { options, member, layout, manifest, .. } = context;
     let (mut steps, package_note) = install::steps(context)?;
-    let (mut plan, work_steps) = plan_with_work(context, token, work)?;
-    if let Some(step) = member.step(layout, manifest)? {
+    let member_step = member.step(layout, manifest)?;
+    let (mut plan, mut work_steps) = plan_with_work(context, token, work, guard)?;
+    if let Some(step) = member_step {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
     }
     if options.non_voting == Some(true) {
         plan.notes +=
             &format!("{} is non-voting: it is never promoted automatically.\n", plan.name);
+    }
+
+    if let Some(owner) = context.file_owner()
+        && (package_note.is_none() || context.chosen_user.is_some())
+    {
+        // Clients trust the recorded user, so it must not change before the node's own does.
+        let phase = if work_steps.is_empty() { &mut steps } else { &mut work_steps };
+        phase.extend(environment_file::record_node_user(owner));
     }
 
     let needs_restart = !plan.steps.is_empty();
@@ -186,18 +217,21 @@ fn plan_with_work(
     context: Context<'_>,
     token: Option<&Invitation>,
     work: Option<&WorkPlan>,
+    guard: &mut NodeGuard<'_>,
 ) -> Result<(Plan, Vec<Step>), Failure> {
     let Context { layout, manifest, .. } = context;
-    let Some(work) = work else { return Ok((plan_configuration(context, token)?, Vec::new())) };
+    let Some(work) = work else {
+        return Ok((plan_configuration(context, token, guard)?, Vec::new()));
+    };
 
     // An existing machine is checked first, because a rejoin stops its service.
     if let Some((config, name)) = layout.installed_node() {
         work.check(layout, &config, name)?;
         let steps = work.steps(layout, manifest, &config, name)?;
-        return Ok((plan_configuration(context, token)?, steps));
+        return Ok((plan_configuration(context, token, guard)?, steps));
     }
 
-    let plan = plan_configuration(context, token)?;
+    let plan = plan_configuration(context, token, guard)?;
     let Some(config) = &plan.new_config else { return Ok((plan, Vec::new())) };
     work.check(layout, config, Some(plan.name))?;
     let steps = work.steps(layout, manifest, config, Some(plan.name))?;
@@ -205,7 +239,11 @@ fn plan_with_work(
 }
 
 /// Chooses a procedure, performs the phases that its plan depends on, and returns that plan.
-fn plan_configuration(context: Context<'_>, token: Option<&Invitation>) -> Result<Plan, Failure> {
+fn plan_configuration(
+    context: Context<'_>,
+    token: Option<&Invitation>,
+    guard: &mut NodeGuard<'_>,
+) -> Result<Plan, Failure> {
     let Context { options, layout, .. } = context;
     match Procedure::choose(context, token)? {
         Procedure::Bootstrap(bootstrap) => {
@@ -224,17 +262,13 @@ fn plan_configuration(context: Context<'_>, token: Option<&Invitation>) -> Resul
             Ok(rejoin.preview())
         }
         Procedure::Rejoin(rejoin) => {
+            rejoin.check()?;
+
             // Stop the service first: the inviting node connects back to the node's port, so
             // `setup` must be able to bind it.
-            let was_stopped = service::stop(layout)?;
-            let plan = join::request_admission(rejoin.token, &rejoin.request, options, layout)
-                .and_then(|admission| rejoin.plan(admission));
-
-            // No file has changed yet, so the node can resume under its old name.
-            if was_stopped && plan.is_err() {
-                let _still_failing = service::control("start");
-            }
-            plan
+            guard.arm(context.chosen_user)?;
+            service::stop(layout)?;
+            rejoin.plan(join::request_admission(rejoin.token, &rejoin.request, options, layout)?)
         }
         Procedure::Update(update) => {
             report_skipped(update.replacement)?;

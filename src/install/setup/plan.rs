@@ -1,12 +1,9 @@
 //! The plan for configuring a machine, which `configure` and `reconfigure` build.
 
 use ringrift_wire::NodeId;
-use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, fchown, lchown};
-use std::path::{Path, PathBuf};
 
 use super::layout::Layout;
+use super::marker::Marker;
 use super::member_options::Member;
 use super::options::SetupOptions;
 use super::replace;
@@ -14,7 +11,7 @@ use super::steps::{Manifest, Step};
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{Config, in_tailscale_range};
-use crate::install::account::uid_and_gid;
+use crate::exit::Failure;
 
 /// The inputs that every planner reads.
 #[derive(Clone, Copy)]
@@ -77,54 +74,17 @@ impl Plan {
         old: Option<NodeId>,
         context: Context<'_>,
         config: &Config,
-    ) {
-        let Some(old) = old.filter(|old| *old != self.name) else { return };
+    ) -> Result<(), Failure> {
+        let Some(old) = old.filter(|old| *old != self.name) else { return Ok(()) };
         self.replaces = Some(old);
-        let path =
-            context.layout.data_dir(config.data_dir.as_deref(), self.name).join(replace::MARKER);
-        let text = format!("mark {} to replace {old}", self.name);
-        self.steps.push(marker_step(text, context, path, old.to_string()));
-    }
-}
 
-/// Returns the step that writes a marker file to the data directory, for the node to act on when it
-/// next starts.
-pub(super) fn marker_step(
-    text: String,
-    context: Context<'_>,
-    path: PathBuf,
-    contents: String,
-) -> Step {
-    let owner = context.file_owner();
-    Step::new(text, move |_| {
-        let directories: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
-        let created: Vec<&Path> = directories.iter().copied().filter(|dir| !dir.exists()).collect();
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directories[0])?;
-
-        // Reject symbolic links: the service's user owns these directories, and could otherwise
-        // redirect root's writes.
-        for directory in &directories {
-            if fs::symlink_metadata(directory)?.is_symlink() {
-                return Err(io::Error::other(format!(
-                    "{} is a symbolic link",
-                    directory.display()
-                )));
-            }
-        }
-
-        let _absent = fs::remove_file(&path);
-        let mut file = fs::File::create_new(&path)?;
-        file.write_all(contents.as_bytes())?;
-
-        if let Some(owner) = owner {
-            let (user, group) = uid_and_gid(&owner)?;
-            fchown(&file, Some(user), Some(group))?;
-            // Take ownership of the data directory, and of its parent only if it was just created.
-            // An existing parent belongs to the administrator.
-            for directory in created.into_iter().chain([directories[0]]) {
-                lchown(directory, Some(user), Some(group))?;
-            }
-        }
+        let marker = Marker {
+            data_dir: context.layout.data_dir(config.data_dir.as_deref(), self.name),
+            name: replace::MARKER,
+            contents: old.to_string(),
+            owner: context.file_owner(),
+        };
+        self.steps.push(marker.step(format!("mark {} to replace {old}", self.name))?);
         Ok(())
-    })
+    }
 }

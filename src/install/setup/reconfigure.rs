@@ -388,6 +388,12 @@ impl Rejoin<'_> {
         self.machine.name
     }
 
+    /// Fails if the data directory of the new name cannot be used.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        let ExistingMachine { context, config, .. } = &self.machine;
+        Plan::new(self.request.name).schedule_replacement(self.request.replaces, *context, config)
+    }
+
     /// Returns the part of the plan that is known without an admission.
     pub(super) fn preview(&self) -> Plan {
         Plan { replaces: self.request.replaces, ..Plan::new(self.request.name) }
@@ -400,7 +406,7 @@ impl Rejoin<'_> {
         let mut local = LocalNode { witness: self.role == Role::Witness, ..admission.local };
         let mut plan = Plan::new(self.request.name);
         plan.set_address(&mut local, config);
-        plan.schedule_replacement(self.request.replaces, self.machine.context, config);
+        plan.schedule_replacement(self.request.replaces, self.machine.context, config)?;
         plan.steps.extend(local_files(layout, manifest, local, config)?);
         Ok(plan)
     }

@@ -12,12 +12,15 @@ use std::{fs, io};
 
 use super::install::has_admin_group;
 use super::layout::{BINARY_PATHS, Layout, PACKAGED_BINARY, StartMethod, has_address_unit};
+use super::node_files::{self, PathError};
 use super::options::SetupOptions;
-use super::steps::{Manifest, Step, command, execute, temporary_files};
+use super::steps::{Manifest, Step, command, execute, preview};
 use super::{service, work};
 use crate::config::local::LocalNode;
 use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
 use crate::exit::Failure;
+use crate::install::staged_file::temporary_files;
+use crate::system::entry::Entry;
 use crate::system::lock_unit::LockUnit;
 use crate::terminal::print;
 
@@ -30,26 +33,27 @@ pub(super) fn run(
     check_removable(layout, &manifest, options, running.as_ref())?;
 
     let data_dirs = data_dirs(layout);
-    let steps = plan(layout, &manifest, &data_dirs, options.purge);
+    let steps = plan(layout, &manifest, options.purge);
     let has_nothing_to_do = steps.is_empty();
-    execute(steps, &mut manifest, options.dry_run)?;
     if options.dry_run {
+        preview(&steps)?;
         return print("Dry run: nothing has changed.\n");
     }
+    execute(steps, &mut manifest).map_err(|aborted| aborted.failure)?;
 
     manifest.delete()?;
-    // The directory may still hold the administrator's files.
-    let _in_use = fs::remove_dir(layout.directory());
+    remove_if_empty(layout.directory());
     if options.purge && layout.directory().is_symlink() {
-        fs::remove_file(layout.directory())?;
+        Entry::resolve(layout.directory())?.remove_file()?;
     }
     if layout.is_service() {
-        let _in_use = fs::remove_dir(layout.unit.with_added_extension("d"));
-        command(&["systemctl", "daemon-reload"], "")?;
+        remove_if_empty(&layout.unit.with_added_extension("d"));
+        service::reload_units()?;
     }
 
+    let kept_dirs = if options.purge { &[] } else { data_dirs.as_slice() };
     let prefix = if has_nothing_to_do { "Nothing to remove.\n" } else { "" };
-    print(&format!("{prefix}{}", describe_remains(layout, &data_dirs, running.as_ref())))
+    print(&format!("{prefix}{}", describe_remains(layout, kept_dirs, running.as_ref())))
 }
 
 /// Fails if the removal must not proceed, or if the user declines to give up the quorum.
@@ -78,19 +82,21 @@ fn check_removable(
 }
 
 /// Returns the steps of the removal, in an order that lets it be repeated after a failure.
-fn plan(layout: &Layout, manifest: &Manifest, data_dirs: &[PathBuf], purge: bool) -> Vec<Step> {
+fn plan(layout: &Layout, manifest: &Manifest, purge: bool) -> Vec<Step> {
     let owns_address_unit = manifest.lists(&layout.address_unit());
     let mut steps = stop_units(layout, owns_address_unit, purge);
 
     if purge {
-        steps.extend(purged_paths(layout, data_dirs, owns_address_unit).into_iter().map(delete));
+        steps.extend(configured_data_dir(layout).as_deref().and_then(purge_data_dir));
+        steps.extend(purged_paths(layout, owns_address_unit).into_iter().map(delete));
     } else if layout.is_service() {
         steps.extend(work::restore_owner(layout));
     }
     steps.extend(leftovers(layout, manifest, purge).into_iter().map(delete));
 
-    let (binary, files): (Vec<&Path>, Vec<&Path>) =
-        manifest.files().filter(|file| file.exists()).partition(|file| *file == layout.binary);
+    let (binary, files): (Vec<&Path>, Vec<&Path>) = installed_files(layout, manifest)
+        .filter(|file| file.exists())
+        .partition(|file| *file == layout.binary);
     for file in files {
         steps.push(dispose(file, layout, manifest, purge));
     }
@@ -105,6 +111,24 @@ fn plan(layout: &Layout, manifest: &Manifest, data_dirs: &[PathBuf], purge: bool
     steps
 }
 
+/// Returns the files of the manifest, except for any in a place where `setup` writes none. Another
+/// account may own the configuration directory, and may have added those.
+fn installed_files<'a>(layout: &Layout, manifest: &'a Manifest) -> impl Iterator<Item = &'a Path> {
+    let mut known = BINARY_PATHS.map(PathBuf::from).to_vec();
+    known.extend([
+        layout.unit.clone(),
+        layout.lock_unit(),
+        layout.address_unit(),
+        work::DROP_IN_PATH.into(),
+    ]);
+
+    manifest.files().filter(move |file| {
+        let is_configuration =
+            file.file_name().is_some() && file.parent() == Some(layout.directory());
+        is_configuration || known.iter().any(|path| path == file)
+    })
+}
+
 /// Returns the steps that stop the installed locks, the node and the virtual IP helpers.
 fn stop_units(layout: &Layout, owns_address_unit: bool, purge: bool) -> Vec<Step> {
     let mut steps = Vec::new();
@@ -116,7 +140,7 @@ fn stop_units(layout: &Layout, owns_address_unit: bool, purge: bool) -> Vec<Step
     if layout.is_service()
         && (layout.unit.exists() || layout.start_method == StartMethod::PackageUnit)
     {
-        steps.push(Step::new("stop the service", move |_| {
+        steps.push(Step::new("stop the service", move || {
             if purge {
                 command(&["systemctl", "stop", "ringrift-lock@*"], "")?;
             }
@@ -136,7 +160,8 @@ fn stop_units(layout: &Layout, owns_address_unit: bool, purge: bool) -> Vec<Step
 /// Returns the temporary files of interrupted runs. A purge adds the entries of the configuration
 /// directory that the manifest does not list.
 fn leftovers(layout: &Layout, manifest: &Manifest, purge: bool) -> BTreeSet<PathBuf> {
-    let mut paths: BTreeSet<PathBuf> = manifest.files().flat_map(temporary_files).collect();
+    let mut paths: BTreeSet<PathBuf> =
+        installed_files(layout, manifest).flat_map(temporary_files).collect();
     paths.extend(temporary_files(&layout.key_file));
 
     if purge && !layout.directory().is_symlink() {
@@ -325,12 +350,12 @@ fn owns_service(layout: &Layout) -> bool {
 
 /// Returns the step that undoes `lock --install`. The administrator's drop-ins are kept.
 fn uninstall(unit: LockUnit) -> Step {
-    Step::new(format!("stop and remove {}", unit.name), move |_| {
+    Step::new(format!("stop and remove {}", unit.name), move || {
         command(&["systemctl", "disable", "--now", &unit.name], "")?;
         let _not_failed = command(&["systemctl", "reset-failed", &unit.name], "");
-        fs::remove_file(&unit.drop_in)?;
+        Entry::resolve(&unit.drop_in)?.remove_file()?;
         if let Some(directory) = unit.drop_in.parent() {
-            let _in_use = fs::remove_dir(directory);
+            remove_if_empty(directory);
         }
         Ok(())
     })
@@ -345,16 +370,16 @@ fn stop_address_helpers(layout: &Layout) -> Option<Step> {
         return None;
     }
 
-    Some(Step::new("stop and disable the virtual IP helpers", |_| {
+    Some(Step::new("stop and disable the virtual IP helpers", || {
         command(&["systemctl", "stop", "ringrift-address@*"], "")?;
         // Disabling a template disables all its instances.
         command(&["systemctl", "disable", "ringrift-address@.service"], "")
     }))
 }
 
-/// Returns what `--purge` deletes outside the configuration directory.
-fn purged_paths(layout: &Layout, data_dirs: &[PathBuf], owns_address_unit: bool) -> Vec<PathBuf> {
-    let mut paths = data_dirs.to_vec();
+/// Returns what `--purge` deletes besides the configuration and a configured data directory.
+fn purged_paths(layout: &Layout, owns_address_unit: bool) -> Vec<PathBuf> {
+    let mut paths = layout.state_dirs();
     if matches!(layout.start_method, StartMethod::SetupUnit | StartMethod::Root) {
         paths.extend(BINARY_PATHS.map(|program| PathBuf::from(format!("{program}.old"))));
     }
@@ -368,9 +393,7 @@ fn purged_paths(layout: &Layout, data_dirs: &[PathBuf], owns_address_unit: bool)
                 }
             }
         }
-        paths.retain(|path| {
-            *path != units.join("ringrift-lock@.service") && *path != layout.address_unit()
-        });
+        paths.retain(|path| *path != layout.lock_unit() && *path != layout.address_unit());
         paths.push(super::environment_file::PATH.into());
     }
 
@@ -394,7 +417,7 @@ fn remove_accounts(layout: &Layout) -> Vec<Step> {
 
     let mut steps = Vec::new();
     if uid_and_gid(SERVICE_USER).is_ok() {
-        steps.push(Step::new(format!("remove the user {SERVICE_USER}"), |_| {
+        steps.push(Step::new(format!("remove the user {SERVICE_USER}"), || {
             command(&["userdel", SERVICE_USER], "")?;
             // Whether `userdel` removes the user's group depends on /etc/login.defs.
             let _ = command(&["groupdel", SERVICE_USER], "");
@@ -403,20 +426,53 @@ fn remove_accounts(layout: &Layout) -> Vec<Step> {
     }
     if has_admin_group() {
         let text = format!("remove the group {ADMIN_GROUP}");
-        steps.push(Step::new(text, |_| command(&["groupdel", ADMIN_GROUP], "")));
+        steps.push(Step::new(text, || command(&["groupdel", ADMIN_GROUP], "")));
     }
     steps
 }
 
-fn delete(path: PathBuf) -> Step {
-    Step::new(format!("remove {}", path.display()), move |_| {
-        let is_directory = fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.is_dir());
-        let result = if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        match result {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
+/// Returns the step that deletes a configured data directory, or that says why it stays.
+fn purge_data_dir(path: &Path) -> Option<Step> {
+    fs::symlink_metadata(path).ok()?;
+    Some(match open_data_dir(path) {
+        Ok((entry, handle)) => {
+            Step::new(format!("remove {}", path.display()), move || entry.remove_tree(&handle))
+        }
+        Err(error) => {
+            let text = format!(
+                "skip {}: {error}. If it holds this node's data, delete it yourself",
+                path.display()
+            );
+            Step::new(text, || Ok(()))
         }
     })
+}
+
+fn open_data_dir(path: &Path) -> Result<(Entry, fs::File), PathError> {
+    let entry = Entry::resolve(path)?;
+    let handle = entry.handle()?;
+    if handle.metadata()?.is_symlink() {
+        // Only the link is removed, so its target is merely read.
+        node_files::check_data_dir(&fs::File::open(path.join("."))?)?;
+    } else {
+        node_files::check_data_dir(&handle)?;
+    }
+    Ok((entry, handle))
+}
+
+fn delete(path: PathBuf) -> Step {
+    Step::new(format!("remove {}", path.display()), move || match Entry::resolve(&path) {
+        Ok(entry) => entry.remove_all(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    })
+}
+
+/// Removes a directory, unless it still holds the administrator's files.
+fn remove_if_empty(directory: &Path) {
+    if let Ok(entry) = Entry::resolve(directory) {
+        let _in_use = entry.remove_dir();
+    }
 }
 
 /// Renames an edited file to `NAME.old`. Under its original name, it would make the machine look
@@ -424,7 +480,10 @@ fn delete(path: PathBuf) -> Step {
 fn keep_as_old(file: PathBuf) -> Step {
     let kept = file.with_added_extension("old");
     let text = format!("keep {} as {}: it has been modified", file.display(), kept.display());
-    Step::new(text, move |_| fs::rename(&file, &kept))
+    Step::new(text, move || {
+        let entry = Entry::resolve(&file)?;
+        entry.rename(&entry.sibling(kept.file_name().unwrap_or_default()))
+    })
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! The systemd service: controlling it, querying it, and reading the node's error from the journal.
 
 use ringrift_client::api::{MemberState, OperatorResponse, StatusResponse};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use super::layout::Layout;
+use super::signals;
 use super::steps::{Step, command};
 use crate::exit::ERROR_PREFIX;
 use crate::node_client::admin;
@@ -21,13 +22,30 @@ pub(super) fn control(verb: &str) -> io::Result<()> {
     command(&["systemctl", verb, SERVICE], "")
 }
 
-/// Stops the service, unless there is none or it is inactive. Returns whether it was stopped.
-pub(super) fn stop(layout: &Layout) -> io::Result<bool> {
-    let must_stop = layout.is_service() && property("ActiveState") != "inactive";
-    if must_stop {
+pub(super) fn reload_units() -> io::Result<()> {
+    command(&["systemctl", "daemon-reload"], "")
+}
+
+pub(super) fn is_active() -> bool {
+    control("is-active").is_ok()
+}
+
+pub(super) fn is_active_or_starting() -> bool {
+    is_active() || property("ActiveState") == "activating"
+}
+
+/// Stops the service, unless there is none or it is inactive.
+pub(super) fn stop(layout: &Layout) -> io::Result<()> {
+    if layout.is_service() && property("ActiveState") != "inactive" {
+        check_reload()?;
         control("stop")?;
     }
-    Ok(must_stop)
+    Ok(())
+}
+
+/// Fails if systemd cannot reload its units, as when /run is full. Starting the node needs that.
+fn check_reload() -> io::Result<()> {
+    reload_units()
 }
 
 /// Returns a property of the service, or an empty string without systemd.
@@ -42,7 +60,7 @@ pub fn unit_property(unit: &str, name: &str) -> String {
 }
 
 fn output(words: &[&str]) -> String {
-    match Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).output() {
+    match signals::command(words[0]).args(&words[1..]).stdin(Stdio::null()).output() {
         Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
         Err(_) => String::new(),
     }
@@ -68,7 +86,7 @@ pub(super) fn start(layout: &Layout, has_changed: bool, while_stopped: Vec<Step>
     }
 
     let must_restart = has_changed || !while_stopped.is_empty() || runs_replaced_binary();
-    let is_running = control("is-active").is_ok();
+    let is_running = is_active();
     if !must_restart && is_running && control("is-enabled").is_ok() {
         return steps;
     }
@@ -79,7 +97,7 @@ pub(super) fn start(layout: &Layout, has_changed: bool, while_stopped: Vec<Step>
         && node.is_leader
         && has_successor(&node)
     {
-        steps.push(Step::new("transfer leadership", |_| {
+        steps.push(Step::new("transfer leadership", || {
             admin::post::<OperatorResponse>(Target::default(), "/election/step_down", &())
                 .map(drop)
                 .map_err(|error| io::Error::other(error.message))
@@ -87,12 +105,15 @@ pub(super) fn start(layout: &Layout, has_changed: bool, while_stopped: Vec<Step>
     }
 
     if !while_stopped.is_empty() && property("ActiveState") != "inactive" {
-        steps.push(Step::new("stop the service", |_| control("stop")));
+        steps.push(Step::staged("stop the service", |_| {
+            check_reload()?;
+            Ok(|| control("stop"))
+        }));
     }
     steps.extend(while_stopped);
 
-    steps.push(Step::new("start the service", move |_| {
-        command(&["systemctl", "daemon-reload"], "")?;
+    steps.push(Step::new("start the service", move || {
+        reload_units()?;
         control("enable")?;
         if must_restart && runs_address_helper() {
             // The virtual IP helpers may run the same binary.

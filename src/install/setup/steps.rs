@@ -6,67 +6,130 @@
 //! 2. Steps that are already done are omitted, so a second run does nothing.
 //! 3. The step that starts the node comes last, so an interrupted run leaves nothing that would
 //!    start on the next boot.
+//! 4. Every step is prepared before the first one takes effect, so a full disk changes nothing.
 
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown,
-};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+use super::{node_files, signals};
 use crate::exit::Failure;
 use crate::install::account::uid_and_gid;
+use crate::install::staged_file::{StagedFile, temporary_files};
+use crate::system::entry::{Entry, set_owner};
 use crate::terminal::print;
 
-type Action = Box<dyn FnOnce(&mut Manifest) -> io::Result<()>>;
+type Action = Box<dyn FnOnce() -> io::Result<()>>;
+type Preparation = Box<dyn FnOnce(&mut Manifest) -> io::Result<Action>>;
 
 /// One change to the machine.
 pub(super) struct Step {
     /// A description in the imperative, such as `start the service`.
     text: String,
-    run: Action,
+    prepare: Preparation,
+    /// The state in which a failure of this step leaves the machine.
+    on_failure: Outcome,
 }
 
 impl Step {
     pub(super) fn new(
         text: impl Into<String>,
-        run: impl FnOnce(&mut Manifest) -> io::Result<()> + 'static,
+        action: impl FnOnce() -> io::Result<()> + 'static,
     ) -> Self {
-        Self { text: text.into(), run: Box::new(run) }
+        Self::staged(text, |_| Ok(action))
+    }
+
+    /// Creates a step in two phases. `prepare` does whatever it can without affecting the node, and
+    /// returns the action that completes the step.
+    pub(super) fn staged<A: FnOnce() -> io::Result<()> + 'static>(
+        text: impl Into<String>,
+        prepare: impl FnOnce(&mut Manifest) -> io::Result<A> + 'static,
+    ) -> Self {
+        Self {
+            text: text.into(),
+            prepare: Box::new(|manifest| Ok(Box::new(prepare(manifest)?))),
+            on_failure: Outcome::Incomplete,
+        }
+    }
+
+    /// Marks a step after whose failure the node must not be started.
+    pub(super) fn required_for_start(self) -> Self {
+        Self { on_failure: Outcome::Inconsistent, ..self }
     }
 
     /// Executes the step without printing it, and returns its description.
     #[cfg(test)]
     pub(super) fn apply(self, manifest: &mut Manifest) -> String {
-        (self.run)(manifest).unwrap();
+        (self.prepare)(manifest).unwrap()().unwrap();
         self.text
     }
 }
 
-/// Prints and executes each step. With `dry_run`, only prints them.
+/// The state of the machine after a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Unchanged,
+    /// The earlier steps remain in effect, and the node can run with them.
+    Incomplete,
+    /// The node's files disagree about its user or its name.
+    Inconsistent,
+}
+
+/// The reason why `setup` has stopped, and how far it had got.
+pub(super) struct Aborted {
+    pub(super) failure: Failure,
+    pub(super) outcome: Outcome,
+}
+
+impl Aborted {
+    fn at_step(text: &str, error: &io::Error, outcome: Outcome) -> Self {
+        let state = match outcome {
+            Outcome::Unchanged => "Nothing has changed",
+            Outcome::Incomplete | Outcome::Inconsistent => "The earlier steps have completed",
+        };
+        let advice = match error.kind() {
+            io::ErrorKind::ReadOnlyFilesystem => {
+                "Make it writable, or install manually with your own configuration file"
+            }
+            _ => "Fix the problem, then run the same command to continue",
+        };
+        Self {
+            failure: Failure::unavailable(format!("{text}: {error}\n{state}. {advice}")),
+            outcome,
+        }
+    }
+}
+
+/// Prints the steps for `--dry-run`.
+pub(super) fn preview(steps: &[Step]) -> Result<(), Failure> {
+    for step in steps {
+        print(&format!("{}\n", step.text))?;
+    }
+    Ok(())
+}
+
+/// Prepares all the steps, and then prints and completes each.
 ///
 /// # Errors
-/// Exit status 69 if a step fails. The steps before it remain in effect.
-pub(super) fn execute(
-    steps: Vec<Step>,
-    manifest: &mut Manifest,
-    dry_run: bool,
-) -> Result<(), Failure> {
-    for Step { text, run } in steps {
-        print(&format!("{text}\n"))?;
-        if !dry_run && let Err(error) = run(manifest) {
-            let advice = match error.kind() {
-                io::ErrorKind::ReadOnlyFilesystem => {
-                    "Make it writable, or install manually with your own configuration file"
-                }
-                _ => "Fix the problem, then run the same command to continue",
-            };
-            return Err(Failure::unavailable(format!(
-                "{text}: {error}\nThe earlier steps have completed. {advice}"
-            )));
+/// Exit status 69 if a step fails.
+pub(super) fn execute(steps: Vec<Step>, manifest: &mut Manifest) -> Result<(), Aborted> {
+    let mut prepared = Vec::new();
+    for Step { text, prepare, on_failure } in steps {
+        match prepare(manifest) {
+            Ok(action) => prepared.push((text, action, on_failure)),
+            Err(error) => return Err(Aborted::at_step(&text, &error, Outcome::Unchanged)),
+        }
+    }
+
+    for (text, action, on_failure) in prepared {
+        // The node may be stopped by now, so a closed terminal must not end the run.
+        let _ = print(&format!("{text}\n"));
+        if let Err(error) = action() {
+            return Err(Aborted::at_step(&text, &error, on_failure));
         }
     }
     Ok(())
@@ -109,16 +172,17 @@ impl Manifest {
         files.push(self.path.clone());
         for file in files {
             if file.exists() {
-                fs::remove_file(file)?;
+                Entry::resolve(&file)?.remove_file()?;
             }
         }
         Ok(())
     }
 
-    fn insert(&mut self, file: &Path, bytes: &[u8]) -> io::Result<()> {
+    /// Adds a file, and stages the version of the manifest that lists it.
+    fn insert(&mut self, file: &Path, bytes: &[u8]) -> io::Result<StagedFile> {
         self.checksums.insert(file.to_owned(), checksum(bytes));
         let lines = self.checksums.iter().map(|(file, sum)| format!("{sum}  {}\n", file.display()));
-        write(&self.path, lines.collect::<String>().as_bytes(), 0o600, None, true)
+        StagedFile::new(&self.path, lines.collect::<String>().as_bytes(), 0o600)
     }
 }
 
@@ -131,7 +195,7 @@ pub(super) struct DesiredFile {
     pub(super) path: PathBuf,
     pub(super) bytes: Vec<u8>,
     pub(super) mode: u32,
-    /// The file's owner, or `None` for the current user.
+    /// The owner of a key file, or `None` for the current user.
     pub(super) owner: Option<String>,
     /// Replace the file even if it was edited.
     pub(super) overwrite: bool,
@@ -156,7 +220,7 @@ impl DesiredFile {
             {
                 true
             }
-            Ok(existing) if existing == bytes => return Ok(change_owner(path, mode, owner)),
+            Ok(existing) if existing == bytes => return change_key_owner(&path, mode, owner),
             Ok(_) if overwrite || manifest.is_unmodified(&path) => true,
             Err(error) if error.kind() == io::ErrorKind::NotFound => false,
             Ok(_) | Err(_) => {
@@ -170,100 +234,61 @@ impl DesiredFile {
         };
 
         let verb = if exists { "replace" } else { "write" };
-        Ok(Some(Step::new(format!("{verb} {}", path.display()), move |manifest| {
-            if exists {
-                write(&path, &bytes, mode, owner.as_deref(), true)?;
-                return manifest.insert(&path, &bytes);
-            }
-            // Record the file first, so that `--remove` finds it even if this run is interrupted.
-            manifest.insert(&path, &bytes)?;
-            write(&path, &bytes, mode, owner.as_deref(), false)
+        Ok(Some(Step::staged(format!("{verb} {}", path.display()), move |manifest| {
+            let file = StagedFile::new(&path, &bytes, mode)?;
+            let manifest = manifest.insert(&path, &bytes)?;
+            Ok(move || commit(file, manifest, owner.as_deref(), exists))
         })))
     }
 }
 
-/// Returns the step that changes a file's owner, or `None` if the owner is already correct.
-fn change_owner(path: PathBuf, mode: u32, owner: Option<String>) -> Option<Step> {
-    let owner = owner?;
-    if let Ok(metadata) = fs::metadata(&path)
+/// Puts a file in place, together with the manifest that lists it.
+fn commit(
+    file: StagedFile,
+    manifest: StagedFile,
+    owner: Option<&str>,
+    exists: bool,
+) -> io::Result<()> {
+    // On a new machine, the account does not exist until an earlier step has run.
+    if let Some(owner) = owner {
+        file.set_owner(uid_and_gid(owner)?)?;
+    }
+
+    if exists {
+        file.commit()?;
+        return manifest.commit();
+    }
+    // Record the file first, so that `--remove` finds it even if this run is interrupted.
+    manifest.commit()?;
+    file.commit_new()
+}
+
+/// Returns the step that gives an existing key file to `owner`, or `None` if it is theirs already.
+fn change_key_owner(
+    path: &Path,
+    mode: u32,
+    owner: Option<String>,
+) -> Result<Option<Step>, Failure> {
+    let Some(owner) = owner else { return Ok(None) };
+    if let Ok(metadata) = fs::metadata(path)
         && let Ok((user, _)) = uid_and_gid(&owner)
         && metadata.uid() == user
     {
-        return None;
+        return Ok(None);
     }
 
+    let key = node_files::open_key(path).map_err(|error| error.refusal(path, &owner))?;
     let text = format!("change the owner of {} to {owner}", path.display());
-    Some(Step::new(text, move |_| {
-        let (user, group) = uid_and_gid(&owner)?;
-        lchown(&path, Some(user), Some(group))?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(mode))
-    }))
-}
-
-/// Lists the temporary copies of `path` that interrupted runs have left behind.
-pub(super) fn temporary_files(path: &Path) -> Vec<PathBuf> {
-    let Some(directory) = path.parent() else { return Vec::new() };
-    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
-
-    let prefix = format!(".{}.", path.file_name().unwrap_or_default().to_string_lossy());
-    let mut files = Vec::new();
-    for entry in entries.flatten() {
-        let name = entry.file_name();
-        if let Some(pid) = name.to_string_lossy().strip_prefix(&prefix)
-            && pid.parse::<u32>().is_ok()
-        {
-            files.push(entry.path());
-        }
-    }
-    files
-}
-
-/// Writes a file atomically, creating its parent directories. Fails if the file exists, unless
-/// `overwrite` is set.
-pub fn write(
-    path: &Path,
-    bytes: &[u8],
-    mode: u32,
-    owner: Option<&str>,
-    overwrite: bool,
-) -> io::Result<()> {
-    if let Some(directory) = path.parent()
-        && !directory.exists()
-    {
-        DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
-        // The service's user must be able to read what root installs, whatever root's umask is.
-        if rustix::process::geteuid().is_root() {
-            fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
-        }
-    }
-
-    for leftover in temporary_files(path) {
-        fs::remove_file(leftover)?;
-    }
-
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = path.with_file_name(format!(".{name}.{}", std::process::id()));
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    if let Some(owner) = owner {
-        let (user, group) = uid_and_gid(owner)?;
-        lchown(&temporary, Some(user), Some(group))?;
-    }
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.sync_all()?;
-
-    if overwrite {
-        return fs::rename(temporary, path);
-    }
-    let linked = fs::hard_link(&temporary, path);
-    fs::remove_file(temporary)?;
-    linked
+    Ok(Some(Step::new(text, move || {
+        set_owner(&key, uid_and_gid(&owner)?)?;
+        key.set_permissions(fs::Permissions::from_mode(mode))
+    })))
 }
 
 /// Runs a command with `input` on its standard input. If it fails, returns its standard error as
 /// the error.
 pub fn command(words: &[&str], input: &str) -> io::Result<()> {
-    let mut command = Command::new(words[0]);
+    let mut command = signals::command(words[0]);
     command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
@@ -284,6 +309,20 @@ mod tests {
     }
 
     #[test]
+    fn failed_preparation_leaves_no_trace() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut manifest = Manifest::read(&dir.path().join("manifest"));
+        let mut steps = vec![Step::new("stop", || panic!("must not run"))];
+        for name in ["first", "blocked/second"] {
+            steps.extend(desired_file(&dir.path().join(name), "text").step(&manifest).unwrap());
+        }
+        fs::write(dir.path().join("blocked"), "").unwrap();
+
+        assert_eq!(execute(steps, &mut manifest).unwrap_err().outcome, Outcome::Unchanged);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
     fn only_unmodified_files_are_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let (file, manifest) = (dir.path().join("a/b"), dir.path().join("record"));
@@ -291,7 +330,9 @@ mod tests {
             let mut manifest = Manifest::read(&manifest);
             let step = desired_file(&file, text).step(&manifest)?;
             let verb = step.as_ref().map(|step| step.text.split(' ').next().unwrap().to_owned());
-            step.map_or(Ok(()), |step| (step.run)(&mut manifest)).unwrap();
+            if let Some(step) = step {
+                step.apply(&mut manifest);
+            }
             Ok::<_, Failure>(verb)
         };
         assert_eq!(apply("one").unwrap().as_deref(), Some("write"));

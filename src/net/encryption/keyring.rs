@@ -10,10 +10,11 @@
 
 use core::fmt;
 use ringrift_wire::{BadKey, Key, KeyId};
+use rustix::fs::OFlags;
 use rustix::process::geteuid;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::config::scalar::strip_quotes;
@@ -49,8 +50,22 @@ impl Keyring {
         Self::load(path).map_err(|problem| KeyringError { path: path.to_owned(), problem })
     }
 
+    /// Checks that `file`, which was opened at `path`, holds keys, whatever its owner and its mode.
+    pub(crate) fn check_contents(file: &File, path: &Path) -> Result<(), KeyringError> {
+        match Self::parse_file(file) {
+            Ok(_) => Ok(()),
+            Err(problem) => Err(KeyringError { path: path.to_owned(), problem }),
+        }
+    }
+
     fn load(path: &Path) -> Result<Self, KeyringProblem> {
-        let file = File::open(path).map_err(KeyringProblem::Io)?;
+        // Opening a FIFO must not block.
+        let flags = OFlags::NONBLOCK.bits().cast_signed();
+        let file = File::options()
+            .read(true)
+            .custom_flags(flags)
+            .open(path)
+            .map_err(KeyringProblem::Io)?;
         let meta = file.metadata().map_err(KeyringProblem::Io)?;
         if !meta.is_file() {
             return Err(KeyringProblem::NotRegularFile);
@@ -63,8 +78,11 @@ impl Keyring {
         if !is_trusted_owner(meta.uid()) {
             return Err(KeyringProblem::Owner(meta.uid()));
         }
+        Self::parse_file(&file)
+    }
 
-        let text = text::read_file(&file, MAX_FILE_BYTES).map_err(KeyringProblem::Io)?;
+    fn parse_file(file: &File) -> Result<Self, KeyringProblem> {
+        let text = text::read_file(file, MAX_FILE_BYTES).map_err(KeyringProblem::Io)?;
         Self::parse(&text)
     }
 
@@ -140,6 +158,17 @@ fn is_trusted_owner(owner: u32) -> bool {
 pub struct KeyringError {
     path: PathBuf,
     problem: KeyringProblem,
+}
+
+impl KeyringError {
+    /// Returns whether another user might be able to use the file.
+    pub(crate) fn depends_on_user(&self) -> bool {
+        match &self.problem {
+            KeyringProblem::Owner(_) => true,
+            KeyringProblem::Io(error) => error.kind() == io::ErrorKind::PermissionDenied,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use crate::terminal::text::shell_quoted;
 
 /// It sorts first, so that the administrator's drop-ins take precedence. The Debian package's
 /// `postrm` knows this path too.
-pub(super) const PATH: &str = "/etc/systemd/system/ringrift-p2p.service.d/00-setup.conf";
+pub const PATH: &str = "/etc/systemd/system/ringrift-p2p.service.d/00-setup.conf";
 
 const HEADER: &str = "\
 # Written by `ringrift-p2p setup`, which replaces this file. `setup --no-command` removes it.

@@ -22,7 +22,8 @@ use ringrift_wire::NodeId;
 use std::path::{self, Path};
 
 use self::action::{Action, FileState};
-pub use self::drop_in::DropIn;
+pub use self::drop_in::{DropIn, PATH as DROP_IN_PATH};
+use self::ownership::OwnedPath;
 use self::settings::Settings;
 use super::install::unit_text;
 use super::layout::Layout;
@@ -180,17 +181,26 @@ impl WorkPlan {
         name: Option<NodeId>,
     ) -> Result<Vec<Step>, Failure> {
         let path = Path::new(drop_in::PATH);
-        let mut steps = Vec::new();
-        if let Some(text) = &self.text {
+        let drop_in_step = match &self.text {
             // systemd shows the arguments to every user, and warns about a private file.
-            steps.extend(DesiredFile::new(path, text.as_str(), 0o644).step(manifest)?);
-        } else if path.exists() {
-            steps.push(dispose(path, layout, manifest, false));
-        }
+            Some(text) => DesiredFile::new(path, text.as_str(), 0o644).step(manifest)?,
+            None if path.exists() => Some(dispose(path, layout, manifest, false)),
+            None => None,
+        };
+        let Some(user) = &self.user else { return Ok(Vec::from_iter(drop_in_step)) };
 
-        if let Some(user) = &self.user {
-            let owned = ownership::owned_paths(layout, config, name);
-            steps.extend(ownership::steps(&owned, user)?);
+        let mut steps = ownership::steps(&ownership::owned_paths(layout, config, name), user)?;
+        if self.is_new_user && find_user(user).is_ok_and(|user| user.uid.is_root()) {
+            // The drop-in goes last. Otherwise a start after an interrupted run would make systemd
+            // hand the state directory to root, together with its links.
+            if let Some(name) = name {
+                let data_dir = layout.data_dir(config.data_dir.as_deref(), name);
+                steps.push(ownership::check_for_root(data_dir)?);
+            }
+            steps.extend(drop_in_step.map(Step::required_for_start));
+        } else if let Some(step) = drop_in_step {
+            // The drop-in goes first, so that a plain `setup` completes an interrupted run.
+            steps.insert(0, step);
         }
         Ok(steps)
     }
@@ -208,9 +218,9 @@ pub(super) fn restore_owner(layout: &Layout) -> Vec<Step> {
     }
     let Some((config, name)) = layout.installed_node() else { return Vec::new() };
 
-    // A symbolic link must not prevent the removal, so its target is skipped.
+    // Neither a symbolic link nor a wrong path may prevent the removal.
     let mut owned = ownership::owned_paths(layout, &config, name);
-    owned.retain(|path| ownership::untrusted_link(path).is_none());
+    owned.retain(OwnedPath::can_be_handed_over);
     ownership::steps(&owned, SERVICE_USER).unwrap_or_default()
 }
 
@@ -240,6 +250,13 @@ fn requested_drop_in(
         }
         None => None,
     };
+    // Escaping it would not do, because 0.9.0 would misread the name after a rollback.
+    if user.as_ref().is_some_and(|name| name.contains('%')) {
+        return Err(usage(
+            "--user: systemd would expand the `%` in that name: choose another account",
+        ));
+    }
+
     let Some((program, arguments)) = options.command.split_first() else {
         return match saved {
             Some(saved) => Ok(DropIn { user, command: saved.command.clone() }),

@@ -1,42 +1,94 @@
 //! Hands the node's key and data to the user who runs it.
 //!
-//! Their previous owner may have processes that replace a file with a link at any moment, so each
-//! file is opened without following links, and is changed only through its descriptor.
+//! Their previous owner may have processes that replace a file with a link at any moment. So each
+//! path is opened when its step is planned, and is checked and changed only through that descriptor.
 
-use nix::unistd::User;
 use ringrift_wire::NodeId;
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, openat};
-use std::os::fd::{AsFd, OwnedFd};
+use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use super::refuse;
 use crate::config::Config;
 use crate::exit::Failure;
-use crate::install::account::find_user;
+use crate::install::account::uid_and_gid;
 use crate::install::setup::layout::Layout;
+use crate::install::setup::node_files::{self, PathError};
 use crate::install::setup::steps::Step;
+use crate::system::entry::{Entry, children, is_untrusted_link, set_directory_mode, set_owner};
+
+/// A path that must belong to the node's user.
+pub(super) struct OwnedPath {
+    pub(super) path: PathBuf,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    /// A default directory, all of whose contents are the node's.
+    DefaultDir,
+    /// A configured `data_dir` that contains only the node's data directory.
+    DedicatedParent,
+    /// A configured `<data_dir>/<name>`.
+    DataDir,
+    Key,
+}
+
+impl OwnedPath {
+    /// Opens the path, and verifies that it holds what the configuration says.
+    fn open(&self) -> Result<File, PathError> {
+        let handle = match self.kind {
+            Kind::Key => node_files::open_key(&self.path)?,
+            _ => node_files::open(&Entry::resolve(&self.path)?)?,
+        };
+
+        match self.kind {
+            Kind::DefaultDir | Kind::Key => {}
+            Kind::DataDir => node_files::check_data_dir(&handle)?,
+            Kind::DedicatedParent => match children(&handle)?.as_slice() {
+                [data_dir] => node_files::check_data_dir(&data_dir.handle()?)?,
+                _ => return Err(PathError::NotDataDir),
+            },
+        }
+        Ok(handle)
+    }
+
+    pub(super) fn can_be_handed_over(&self) -> bool {
+        self.open().is_ok()
+    }
+}
 
 /// Returns the paths that must belong to the node's user, as far as they exist. A directory precedes
 /// its contents.
-pub(super) fn owned_paths(layout: &Layout, config: &Config, name: Option<NodeId>) -> Vec<PathBuf> {
-    let mut paths = layout.state_dirs();
+pub(super) fn owned_paths(
+    layout: &Layout,
+    config: &Config,
+    name: Option<NodeId>,
+) -> Vec<OwnedPath> {
+    let mut paths = Vec::new();
+    for path in layout.state_dirs() {
+        paths.push(OwnedPath { path, kind: Kind::DefaultDir });
+    }
+
     if let Some(name) = name {
         let data_dir = layout.data_dir(config.data_dir.as_deref(), name);
         if let Some(parent) = &config.data_dir
             && is_dedicated_to(parent, &data_dir)
         {
-            paths.push(parent.clone());
+            paths.push(OwnedPath { path: parent.clone(), kind: Kind::DedicatedParent });
         }
-        paths.push(data_dir);
+        let kind = if config.data_dir.is_some() { Kind::DataDir } else { Kind::DefaultDir };
+        paths.push(OwnedPath { path: data_dir, kind });
     }
 
     // systemd hands a credential over itself.
-    paths.extend(
-        config.gossip.key_file.clone().filter(|file| !file.starts_with("/run/credentials")),
-    );
-    paths.retain(|path| path.exists());
+    if let Some(file) = &config.gossip.key_file
+        && !file.starts_with("/run/credentials")
+    {
+        paths.push(OwnedPath { path: file.clone(), kind: Kind::Key });
+    }
+    paths.retain(|owned| owned.path.exists());
     paths
 }
 
@@ -55,79 +107,90 @@ fn owner(path: &Path) -> Option<u32> {
 /// Returns the steps that give `paths` to `user`. The node must not be running during them.
 ///
 /// # Errors
-/// Exit status 75 if that would follow a symbolic link.
-pub(super) fn steps(paths: &[PathBuf], user: &str) -> Result<Vec<Step>, Failure> {
-    let uid = find_user(user).ok().map(|user| user.uid.as_raw());
-    let mut planned: Vec<&Path> = Vec::new();
-    let mut steps = Vec::new();
-    for path in paths {
-        let previous_owner = fs::metadata(path)?.uid();
-        if Some(previous_owner) == uid {
-            continue;
-        }
-        if let Some(link) = untrusted_link(path) {
-            return Err(refuse(&format!(
-                "{} is a symbolic link, which `setup` does not follow: stop the service, and give \
-                 the link's target to {user} yourself",
-                link.display()
-            )));
-        }
-        if planned.iter().any(|parent| path.starts_with(parent) && owner(parent) == owner(path)) {
-            continue;
-        }
+/// Exit status 75 if that would follow a symbolic link, or give away files that are not the node's.
+pub(super) fn steps(paths: &[OwnedPath], user: &str) -> Result<Vec<Step>, Failure> {
+    let uid = uid_and_gid(user).ok().map(|(uid, _)| uid);
 
-        planned.push(path);
-        let text = format!("change the owner of {} to {user}", path.display());
-        let real_path = fs::canonicalize(path)?;
-        let user = user.to_owned();
-        steps.push(Step::new(text, move |_| {
-            hand_over(&real_path, previous_owner, &find_user(&user)?)
-        }));
+    // Contents are opened before their directory, so that a refusal names the most specific path.
+    let mut opened = Vec::new();
+    for owned in paths.iter().rev() {
+        // This follows links, which is safe because it can only skip a change.
+        if owner(&owned.path) != uid {
+            let handle = owned.open().map_err(|error| error.refusal(&owned.path, user))?;
+            opened.push((owned.path.as_path(), handle));
+        }
+    }
+
+    let mut planned: Vec<(&Path, u32)> = Vec::new();
+    let mut steps = Vec::new();
+    for (path, handle) in opened.into_iter().rev() {
+        let previous_owner = handle.metadata()?.uid();
+        if !planned
+            .iter()
+            .any(|(parent, owner)| path.starts_with(parent) && *owner == previous_owner)
+        {
+            planned.push((path, previous_owner));
+            steps.push(step(path, handle, user.to_owned()));
+        }
     }
     Ok(steps)
 }
 
-/// Returns a symbolic link in `path`, unless root has made it for a parent directory.
-pub(super) fn untrusted_link(path: &Path) -> Option<&Path> {
-    path.ancestors().find(|ancestor| {
-        fs::symlink_metadata(ancestor)
-            .is_ok_and(|link| link.is_symlink() && (*ancestor == path || link.uid() != 0))
-    })
+fn step(path: &Path, handle: File, user: String) -> Step {
+    let text = format!("change the owner of {} to {user}", path.display());
+    let step = Step::staged(text, move |_| {
+        // Assigning the current owner detects a read-only or immutable file before the node stops.
+        let current = handle.metadata()?;
+        set_owner(&handle, (current.uid(), current.gid()))?;
+        Ok(move || hand_over(&handle, current.uid(), uid_and_gid(&user)?))
+    });
+    step.required_for_start()
 }
 
-/// Gives `user` the files of `previous_owner` at and below `path`.
-fn hand_over(path: &Path, previous_owner: u32, user: &User) -> io::Result<()> {
-    let mut file = open(CWD, "/")?;
-    for component in path.iter().skip(1) {
-        file = open(&file, component)?;
-    }
-    hand_over_tree(&file, previous_owner, user)
-}
-
-fn hand_over_tree(file: &OwnedFd, previous_owner: u32, user: &User) -> io::Result<()> {
-    // Anyone else's file may be a hard link.
-    let status = fstat(file)?;
-    if ![previous_owner, user.uid.as_raw()].contains(&status.st_uid) {
+/// Gives the files of `previous_owner` at and below `file` to a new user and group.
+fn hand_over(file: &File, previous_owner: u32, (uid, gid): (u32, u32)) -> io::Result<()> {
+    // Anyone else's file may be a hard link, and a symbolic link must never appear to be root's.
+    let metadata = file.metadata()?;
+    if ![previous_owner, uid].contains(&metadata.uid()) || (metadata.is_symlink() && uid == 0) {
         return Ok(());
+    }
+    if !metadata.is_dir() {
+        return set_owner(file, (uid, gid));
     }
 
     // A directory changes after its contents, so that an interrupted run can be repeated.
-    if FileType::from_raw_mode(status.st_mode) == FileType::Directory {
-        let directory = openat(file, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
-        for entry in Dir::new(directory)? {
-            let entry = entry?;
-            if ![c".", c".."].contains(&entry.file_name()) {
-                hand_over_tree(&open(file, entry.file_name())?, previous_owner, user)?;
-            }
-        }
+    for child in children(file)? {
+        hand_over(&child.handle()?, previous_owner, (uid, gid))?;
     }
+    set_owner(file, (uid, gid))?;
 
-    let uid = Uid::from_raw(user.uid.as_raw());
-    let gid = Gid::from_raw(user.gid.as_raw());
-    Ok(chownat(file, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?)
+    // The previous owner must not keep the right to add links.
+    if uid == 0 {
+        set_directory_mode(file, file.metadata()?.mode() & 0o7755)?;
+    }
+    Ok(())
 }
 
-/// Opens an entry of `directory`. For a symbolic link, that is the link itself.
-fn open(directory: impl AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
-    Ok(openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
+/// Checks that no link of another account redirects the data directory of a node that is to run as
+/// root. Returns the step that checks this again, once that account has lost its access.
+pub(super) fn check_for_root(data_dir: PathBuf) -> Result<Step, Failure> {
+    reject_foreign_link(&data_dir).map_err(|error| refuse(&error.to_string()))?;
+    let text = format!("check {} for links", data_dir.display());
+    Ok(Step::new(text, move || reject_foreign_link(&data_dir)).required_for_start())
+}
+
+fn reject_foreign_link(data_dir: &Path) -> io::Result<()> {
+    let is_untrusted =
+        Entry::resolve_target(data_dir).is_err_and(|error| is_untrusted_link(&error));
+    // The link's directory may have just become root's.
+    let is_foreign =
+        fs::symlink_metadata(data_dir).is_ok_and(|link| link.is_symlink() && link.uid() != 0);
+    if !is_untrusted && !is_foreign {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the node would write as root to {}, through a symbolic link that another account may \
+         control: replace the link with a bind mount, or set `data_dir` to the real directory",
+        data_dir.display()
+    )))
 }

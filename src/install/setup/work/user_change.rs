@@ -2,8 +2,9 @@
 
 use ringrift_wire::NodeId;
 use rustix::fs::Access;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use super::ownership::OwnedPath;
 use super::refuse;
 use crate::config::token::{self, Token, TokenError};
 use crate::config::{Config, SERVICE_USER};
@@ -99,7 +100,7 @@ pub(super) fn check_config(
     user: &str,
     sandbox: &Sandbox,
     config: &Config,
-    owned: &[PathBuf],
+    owned: &[OwnedPath],
 ) -> Result<(), Failure> {
     if let Some(error) = virtual_ip_error(user, config) {
         return Err(refuse(&error));
@@ -114,8 +115,8 @@ pub(super) fn check_config(
 
     let mut required: Vec<(&Path, Access)> = Vec::new();
     required.extend(config.path.as_deref().map(|file| (file, Access::READ_OK)));
-    for parent in owned.iter().filter_map(|path| path.parent()) {
-        if !owned.iter().any(|path| parent.starts_with(path)) {
+    for parent in owned.iter().filter_map(|owned| owned.path.parent()) {
+        if !owned.iter().any(|owned| parent.starts_with(&owned.path)) {
             required.push((parent, Access::EXEC_OK));
         }
     }
