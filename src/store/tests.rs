@@ -422,3 +422,40 @@ fn interrupted_creation_leaves_empty_store() {
     fs::write(fixture.data_dir().join("votes.new"), b"half").unwrap();
     assert_eq!(fixture.open().unwrap().restored.record, None);
 }
+
+#[test]
+fn no_write_follows_a_link() {
+    let mut fixture = Fixture::new();
+    let data_dir = fixture.data_dir();
+    let target = fixture.dir.path().join("target");
+    make_private_dir(&data_dir).unwrap();
+    fs::write(&target, "untouched").unwrap();
+    for name in ["lock", "votes.new", "check", "locks", "locks.new", "removals", "removals.new"] {
+        std::os::unix::fs::symlink(&target, data_dir.join(name)).unwrap();
+    }
+
+    mark_clean(&data_dir);
+    let opened = fixture.open().unwrap();
+    assert!(opened.store.disk_probe().run().error.is_none());
+    text_file::write(&data_dir, removals::FILE, "text").unwrap();
+    let options =
+        table::TableOptions { node: fixture.start.node, nonce: 2, previous_nonce: Some(1) };
+    let (mut file, state) = table::open(&data_dir, options).unwrap();
+    file.write(&state, None).unwrap();
+
+    assert_eq!(fs::read(target).unwrap(), b"untouched");
+}
+
+#[test]
+fn link_in_place_of_the_votes_is_an_error() {
+    let mut fixture = Fixture::new();
+    drop(fixture.open().unwrap());
+    let target = fixture.dir.path().join("target");
+    fs::rename(fixture.votes(), &target).unwrap();
+    std::os::unix::fs::symlink(&target, fixture.votes()).unwrap();
+
+    assert!(fixture.open().unwrap_err().is_wrong_file_type());
+    assert!(
+        stored_voters(&fixture.data_dir(), fixture.start.node).unwrap_err().is_wrong_file_type()
+    );
+}
