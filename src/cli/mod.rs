@@ -71,8 +71,9 @@ pub enum CliCommand {
     /// voter that stays down. Without systemd or root privileges, `setup` writes the files and
     /// prints the command that starts the node.
     ///
-    /// Files that `setup` did not write are never overwritten. Run it again to change an option, or
-    /// from a newer binary to upgrade the machine.
+    /// Files that you have written or edited are never overwritten, but the binary and the unedited
+    /// units of install.sh are upgraded. Run `setup` again to change an option, or from a newer
+    /// binary to upgrade the machine.
     Setup(setup::SetupArgs),
     /// Print a join token for adding machines to the cluster
     Invite(invite::InviteArgs),

@@ -58,6 +58,7 @@ fn problem(file: &Path) -> Option<String> {
     match fs::metadata(file) {
         Err(error) => Some(format!("{path}: {error}")),
         Ok(metadata) if metadata.is_dir() => Some(format!("{path} is a directory")),
+        Ok(metadata) if !metadata.is_file() => Some(format!("{path} is not a regular file")),
         Ok(metadata) if metadata.permissions().mode() & 0o111 == 0 => {
             Some(format!("{path} is not executable; run `chmod +x {path}`"))
         }

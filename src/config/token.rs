@@ -9,6 +9,7 @@
 use core::fmt;
 use ringrift_client::token::{self, Sources};
 pub use ringrift_client::token::{TokenError, VARIABLE};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use subtle::{Choice, ConstantTimeEq as _};
 
@@ -107,6 +108,21 @@ fn find_even_if_blank(env: &Env) -> Result<Option<Token>, TokenError> {
 
     let sources = Sources { value: env.token.clone(), file: env.token_file.clone(), home };
     Ok(sources.find()?.map(Token))
+}
+
+/// Reports a named pipe in the place of the token file, on which [`find`] would block.
+pub(crate) fn fifo_error(env: &Env) -> Option<String> {
+    let path = match (&env.token, &env.token_file) {
+        (Some(_), _) => return None,
+        (None, Some(file)) => file.clone(),
+        (None, None) => env.home.as_ref()?.join(".ringrift/cluster_auth_token"),
+    };
+
+    // A shell's `<(...)` has a writer, and no real path.
+    let is_fifo = path.canonicalize().ok()?.metadata().ok()?.file_type().is_fifo();
+    is_fifo.then(|| {
+        format!("the token file {} is a FIFO: replace it with a regular file", path.display())
+    })
 }
 
 /// Finds the token that a command sends to a node.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::sandbox::Sandbox;
 use super::setup::service::property;
+use crate::config::Config;
 
 /// The `PATH` that systemd gives a service.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -91,10 +92,37 @@ pub(super) fn check_program(
     sandbox.why_not_runnable(&program).map_or(ProgramCheck::Passed, ProgramCheck::Failed)
 }
 
+/// Returns a warning if `program`, the command of `exec`, is `docker`, and there is no `on_lose`.
+pub(super) fn container_warning(program: &str, config: &Config) -> Option<String> {
+    if !Path::new(program).ends_with("docker") || config.hooks.on_lose.is_some() {
+        return None;
+    }
+    Some(
+        "killing `docker` does not stop its container, which can then run beside that of the next \
+         leader: stop the container in `hooks.on_lose`. See \"A coordinator in a container\" in \
+         docs/recipes.md"
+            .to_owned(),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
+
+    #[test]
+    fn only_docker_without_on_lose_draws_a_warning() {
+        for (program, hooks, is_expected) in [
+            ("docker", "", true),
+            ("/usr/bin/docker", "on_gain: [/bin/true]", true),
+            ("/usr/bin/docker", "on_lose: [/bin/true]", false),
+            ("/opt/docker/start-docker", "", false),
+        ] {
+            let config =
+                crate::config::parse(&format!("voters: [a]\nhooks: {{{hooks}}}")).unwrap().config;
+            assert_eq!(container_warning(program, &config).is_some(), is_expected, "{program}");
+        }
+    }
 
     #[test]
     fn finds_the_program_as_the_service_would() {

@@ -5,6 +5,7 @@
 
 use core::net::{Ipv6Addr, SocketAddr};
 use ringrift_wire::{Labels, NodeId};
+use rustix::fs::{Access, access};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
@@ -90,6 +91,11 @@ impl Service {
         self.words
             .windows(2)
             .any(|pair| names.iter().any(|name| pair[0].ends_with(name)) && pair[1] == "exec")
+    }
+
+    /// Returns a warning if the service's command starts a container that nothing stops.
+    pub fn container_warning(&self, config: &Config) -> Option<String> {
+        launch::container_warning(self.command.as_ref()?.split(' ').next()?, config)
     }
 
     /// Returns the environment in which the service runs the node.
@@ -320,6 +326,7 @@ pub fn predict(
         label_warnings: Vec::new(),
     };
     if let Some(service) = service {
+        prediction.startup_errors.extend(missing_user_error());
         prediction.startup_errors.extend(service.sandbox_errors(&config));
         prediction.program_errors.extend(service.hidden_programs(&config));
     }
@@ -359,7 +366,7 @@ pub fn predict(
 }
 
 fn is_denied(file: &Path) -> bool {
-    fs::File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    access(file, Access::READ_OK).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 fn unchecked_note(file: &Path) -> String {

@@ -12,6 +12,9 @@ use crate::driver::key_reload::read_keyring;
 use crate::net::ports;
 use crate::store;
 
+const REVERT_HINT: &str = ". If `systemctl revert` has deleted the saved user and command, restore \
+    them with `sudo ringrift-p2p setup --user NAME -- COMMAND`";
+
 /// Returns every error that would prevent node `me` from starting on this machine. With `None`,
 /// checks for any node of the configuration.
 pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
@@ -31,7 +34,12 @@ pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<Str
         errors.push(error.to_string());
     }
     if let Err(error) = read_keyring(&config.gossip) {
-        errors.push(error.to_string());
+        let hint = if error.depends_on_user() && may_have_lost_its_user(config) {
+            REVERT_HINT
+        } else {
+            ""
+        };
+        errors.push(format!("{error}{hint}"));
     }
     if let Err(error) = token::find(env) {
         errors.push(error.to_string());
@@ -40,6 +48,13 @@ pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<Str
         errors.push(error);
     }
     errors
+}
+
+/// Returns whether this thread runs as the service's own account, on a machine that `setup` manages.
+fn may_have_lost_its_user(config: &Config) -> bool {
+    let own_uid = rustix::process::geteuid().as_raw();
+    config::uid_and_gid(config::SERVICE_USER).is_ok_and(|(uid, _)| uid == own_uid)
+        && config.path.as_ref().is_some_and(|path| path.with_file_name("made-by-setup").exists())
 }
 
 /// Returns whether node `me` refuses to start without its hooks and its health check.

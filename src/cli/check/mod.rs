@@ -81,6 +81,10 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
         return netcheck::run(&args.net.options(), loaded.config, me, &env);
     }
 
+    if let Some(error) = config::token::fifo_error(&env) {
+        return Err(Failure::usage(error));
+    }
+
     let is_deployed = machine.running.is_some() || loaded.config.local.is_some();
     let prediction = match (&machine.node_id, me) {
         (Ok(local_id), Some(me)) if *local_id == me => {
@@ -99,6 +103,11 @@ pub fn run(args: &CheckArgs) -> Result<(), Failure> {
 
     let runs_exec = service.as_ref().is_some_and(Service::runs_exec);
     let mut text = summary(&loaded, me, &env, &cluster, prediction, runs_exec);
+    if let Some(service) = &service
+        && let Some(warning) = service.container_warning(&loaded.config)
+    {
+        text += &line("warning", &warning);
+    }
     let unit = std::fs::read_to_string(LOCAL_UNIT).unwrap_or_default();
     if let Some(warning) = service_conflict(&unit) {
         text += &line("warning", &warning);

@@ -90,6 +90,12 @@ pub(super) fn record_node_user(user: String) -> Option<Step> {
     }))
 }
 
+/// Returns whether `setup` has recorded a UID other than `uid`.
+pub(super) fn records_other_user(uid: u32) -> bool {
+    let text = fs::read_to_string(PATH).unwrap_or_default();
+    parse(text.lines()).contains_key(USER_VARIABLE) && needs_record(&text, Some(uid))
+}
+
 /// Returns whether `text` names no user, or has a recorded UID other than `uid`, as it may if it was
 /// copied from another machine.
 fn needs_record(text: &str, uid: Option<u32>) -> bool {

@@ -158,6 +158,9 @@ fn plan_changes(
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
     }
+    if let Some(work) = work {
+        plan.notes += &work.note;
+    }
     if options.non_voting == Some(true) {
         plan.notes +=
             &format!("{} is non-voting: it is never promoted automatically.\n", plan.name);
@@ -181,7 +184,6 @@ fn plan_changes(
 
     let report = Report {
         plan,
-        warnings: work.map(|work| work.warnings.clone()).unwrap_or_default(),
         package_note,
         has_join_token: token.is_some(),
         needs_restart,
@@ -228,13 +230,16 @@ fn plan_with_work(
     if let Some((config, name)) = layout.installed_node() {
         work.check(layout, &config, name)?;
         let steps = work.steps(layout, manifest, &config, name)?;
-        return Ok((plan_configuration(context, token, guard)?, steps));
+        let mut plan = plan_configuration(context, token, guard)?;
+        plan.warnings = work.warnings(&config);
+        return Ok((plan, steps));
     }
 
-    let plan = plan_configuration(context, token, guard)?;
+    let mut plan = plan_configuration(context, token, guard)?;
     let Some(config) = &plan.new_config else { return Ok((plan, Vec::new())) };
     work.check(layout, config, Some(plan.name))?;
     let steps = work.steps(layout, manifest, config, Some(plan.name))?;
+    plan.warnings = work.warnings(config);
     Ok((plan, steps))
 }
 

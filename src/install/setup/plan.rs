@@ -41,11 +41,19 @@ pub(super) struct Plan {
     pub(super) new_config: Option<Config>,
     /// Text to print before the summary.
     pub(super) notes: String,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Plan {
     pub(super) const fn new(name: NodeId) -> Self {
-        Self { name, steps: Vec::new(), replaces: None, new_config: None, notes: String::new() }
+        Self {
+            name,
+            steps: Vec::new(),
+            replaces: None,
+            new_config: None,
+            notes: String::new(),
+            warnings: Vec::new(),
+        }
     }
 
     /// Updates the NAT flag and the former addresses in `local` after its address has been chosen.

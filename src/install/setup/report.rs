@@ -15,7 +15,6 @@ use crate::terminal::print;
 
 pub(super) struct Report {
     pub(super) plan: Plan,
-    pub(super) warnings: Vec<String>,
     /// Explains why the service keeps running another binary.
     pub(super) package_note: Option<String>,
     pub(super) has_join_token: bool,
@@ -35,7 +34,7 @@ impl Report {
         started: SystemTime,
     ) -> Result<(), Failure> {
         let plan = &self.plan;
-        for warning in member.label_warnings(options, layout).iter().chain(&self.warnings) {
+        for warning in member.label_warnings(options, layout).iter().chain(&plan.warnings) {
             eprintln!("warning: {warning}");
         }
         if options.dry_run {

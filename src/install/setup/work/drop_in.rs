@@ -104,12 +104,14 @@ impl DropIn {
 
     /// Returns the arguments of `setup` that write this drop-in, quoted for a shell.
     pub fn to_arguments(&self) -> String {
-        let mut words = Vec::new();
-        if let Some(user) = &self.user {
-            words.push(format!("--user {}", shell_quoted(user)));
+        match &self.user {
+            Some(user) => format!("--user {} -- {}", shell_quoted(user), self.quoted_command()),
+            None => format!("-- {}", self.quoted_command()),
         }
-        words.push("--".to_owned());
-        words.extend(self.command.iter().map(|word| shell_quoted(word)));
+    }
+
+    pub(super) fn quoted_command(&self) -> String {
+        let words: Vec<String> = self.command.iter().map(|word| shell_quoted(word)).collect();
         words.join(" ")
     }
 }

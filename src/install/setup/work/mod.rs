@@ -19,6 +19,8 @@ mod settings;
 mod user_change;
 
 use ringrift_wire::NodeId;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{self, Path};
 
 use self::action::{Action, FileState};
@@ -28,14 +30,15 @@ use self::settings::Settings;
 use super::install::unit_text;
 use super::layout::Layout;
 use super::options::SetupOptions;
-use super::refuse;
 use super::remove::dispose;
 use super::service::property;
 use super::steps::{DesiredFile, Manifest, Step};
+use super::{environment_file, refuse};
 use crate::config::programs::locate;
 use crate::config::{Config, SERVICE_USER};
 use crate::exit::Failure;
-use crate::install::account::find_user;
+use crate::install::account::{find_user, uid_and_gid};
+use crate::install::launch::container_warning;
 use crate::install::quoting::as_text;
 use crate::install::sandbox::Sandbox;
 use crate::startup::role::Role;
@@ -54,7 +57,9 @@ pub(super) struct WorkPlan {
     pub(super) user: Option<String>,
     is_new_user: bool,
     sandbox: Sandbox,
-    pub(super) warnings: Vec<String>,
+    warnings: Vec<String>,
+    /// Tells the user about a new command or account. It is empty if neither changes.
+    pub(super) note: String,
 }
 
 impl WorkPlan {
@@ -93,7 +98,11 @@ impl WorkPlan {
         }
 
         let settings = Settings::read(unit, text.clone().unwrap_or_default());
-        let mut plan = Self::new(drop_in, text, &settings, &property("User"));
+        let current_user = property("User");
+        let mut plan = Self::new(drop_in, text, &settings, &current_user);
+        if plan.drop_in != saved || plan.is_new_user {
+            plan.note = describe(plan.drop_in.as_ref(), &settings.value("User"), &current_user);
+        }
 
         // An upgrade must not fail over a program that is being deployed, or a deliberate override.
         if action == Action::Install
@@ -106,6 +115,16 @@ impl WorkPlan {
         plan.check_user(layout)?;
         if plan.is_new_user {
             plan.warnings.extend(user_change::home_token_warning(&plan.sandbox));
+        }
+        if action == Action::Remove
+            && !options.no_command
+            && plan.has_traces_of_another_user(layout)
+        {
+            plan.warnings.push(format!(
+                "the saved command and user are gone, because {DROP_IN_PATH} was deleted, as by \
+                 `systemctl revert`. This node runs no command until you restore them with {}",
+                layout.setup_hint("--user NAME -- COMMAND")
+            ));
         }
         Ok(Some(plan))
     }
@@ -125,7 +144,27 @@ impl WorkPlan {
             text,
             sandbox: Sandbox::new(|key| settings.value(key)),
             warnings: Vec::new(),
+            note: String::new(),
         }
+    }
+
+    /// Returns whether the node last ran as someone other than the chosen user. The manifest cannot
+    /// show that, because it still lists the drop-in after `--no-command`.
+    fn has_traces_of_another_user(&self, layout: &Layout) -> bool {
+        let Some(Ok((uid, _))) = self.user.as_deref().map(uid_and_gid) else { return false };
+        fs::metadata(&layout.key_file).is_ok_and(|key| key.uid() != uid && key.uid() != 0)
+            || environment_file::records_other_user(uid)
+    }
+
+    /// Returns the warnings for a node that runs with `config`.
+    pub(super) fn warnings(&self, config: &Config) -> Vec<String> {
+        let mut warnings = self.warnings.clone();
+        if let Some(drop_in) = &self.drop_in
+            && let Some(program) = drop_in.command.first()
+        {
+            warnings.extend(container_warning(program, config));
+        }
+        warnings
     }
 
     /// Fails if the chosen user does not exist, or would not have the node's admin token.
@@ -204,6 +243,16 @@ impl WorkPlan {
         }
         Ok(steps)
     }
+}
+
+/// Describes the command and its account. `previous_account` is empty on a new machine.
+fn describe(drop_in: Option<&DropIn>, account: &str, previous_account: &str) -> String {
+    let command = drop_in.map_or_else(|| "none".to_owned(), DropIn::quoted_command);
+    let mut text = format!("Saved command: {command}\nAccount: {account}");
+    if !previous_account.is_empty() && previous_account != account {
+        text += &format!(", instead of {previous_account}");
+    }
+    text + "\n"
 }
 
 /// Explains why the user of the installed drop-in could not hold the virtual IP of `config`.

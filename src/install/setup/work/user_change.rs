@@ -21,6 +21,12 @@ pub(super) fn check_token(
     current: Option<&Sandbox>,
 ) -> Result<(), Failure> {
     let variables = restart::variables().unwrap_or_default();
+    for view in [Some(sandbox), current].into_iter().flatten() {
+        if let Some(error) = token::fifo_error(&restart::own_env(&variables, view)) {
+            return Err(refuse(&error));
+        }
+    }
+
     let file = restart::own_env(&variables, sandbox).token_file;
     if let Some(reason) = file.and_then(|file| sandbox.why_hidden(&file)) {
         return Err(refuse(&format!(
