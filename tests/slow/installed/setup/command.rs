@@ -8,10 +8,10 @@ use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version, save
 use support::systemd::machine::Machine;
 use support::wait_for;
 
-const DROP_INS: &str = "/etc/systemd/system/ringrift-p2p.service.d";
+pub(super) const DROP_INS: &str = "/etc/systemd/system/ringrift-p2p.service.d";
 
 /// Boots machines that have the coordinator, and the previous release as `/tmp/dist/old`.
-fn on_machines<const N: usize>(test: impl FnOnce([Machine; N])) {
+pub(super) fn on_machines<const N: usize>(test: impl FnOnce([Machine; N])) {
     let binaries = binaries_with(PREVIOUS_RELEASE);
     let (_bridge, nets) = bridged_hosts(2);
     test(core::array::from_fn(|index| {
@@ -28,7 +28,7 @@ fn wait_running(machine: &Machine) -> String {
 
 /// Asserts that the node, its key, its data and its recorded UID are those of `user`.
 #[track_caller]
-fn assert_node_belongs_to(machine: &Machine, user: &str) {
+pub(super) fn assert_node_belongs_to(machine: &Machine, user: &str) {
     let owners = machine.run(
         "{ find /etc/ringrift/keys /var/lib/ringrift-p2p /run/ringrift-p2p ! -type l -printf '%U\\n'
            ps -o uid= $(systemctl show -p MainPID --value ringrift-p2p) | tr -d ' '
@@ -39,7 +39,7 @@ fn assert_node_belongs_to(machine: &Machine, user: &str) {
     machine.run("ringrift-p2p check; ringrift-p2p reload-keys");
 }
 
-fn write_override(machine: &Machine, settings: &str) {
+pub(super) fn write_override(machine: &Machine, settings: &str) {
     machine.run(&format!(
         "mkdir -p {DROP_INS}; echo '[Service]\n{settings}' >{DROP_INS}/override.conf
          systemctl daemon-reload"
@@ -167,6 +167,8 @@ fn refusals_change_nothing() {
         a.run(&format!("rm -r {DROP_INS}; {SETUP} --new-cluster"));
 
         assert_refused("--user nosuch -- true", "user nosuch does not exist");
+        a.run("useradd --badname 'odd%n'");
+        assert_refused("--user 'odd%n' -- true", "would expand the `%`");
         assert_refused("--user coordinator", "needs a command");
         assert_refused("--user nobody -- /home/coordinator/start", "Permission denied");
         assert_refused("-- /home/coordinator/start", "add `--user NAME`");
@@ -199,6 +201,17 @@ fn node_keeps_running_if_its_user_cannot_be_found() {
         let pid = a.run(MAIN_PID);
         a.run("sed -i /^coordinator:/d /etc/passwd");
         a.assert_fails(SETUP, "cannot find the service's user");
+        a.assert_fails("ringrift-p2p check", "coordinator, does not exist");
+
+        // A directory service may know the account, or systemd may create it.
+        a.install("getent", "exit 0");
+        a.run("ringrift-p2p check; rm /usr/local/bin/getent");
+        write_override(&a, "DynamicUser=yes");
+        assert!(!a.try_run("ringrift-p2p check").1.contains("does not exist"));
+
+        write_override(&a, "User=deleted");
+        a.assert_fails(&format!("{SETUP} --label a=b"), "deleted, does not exist");
+        write_override(&a, "");
         assert_eq!(a.run(MAIN_PID), pid);
 
         a.run(&format!("{SETUP} --no-command"));
@@ -244,5 +257,52 @@ WorkingDirectory=/home/coordinator\nProtectHome=no";
         a.wait_until("curl -s localhost:8770/status | grep 'cannot run the command of'");
         a.run("cd /home/coordinator; mv away start");
         wait_running(&a);
+    });
+}
+
+#[test(part = "systemd")]
+fn changed_or_lost_command_is_reported() {
+    const REMEDY: &str = "setup --user NAME -- COMMAND";
+
+    on_machines(|[a]| {
+        a.install("docker", "exec sleep 600");
+        let output = a.run(&format!("{SETUP} --new-cluster --user coordinator -- docker run"));
+        assert!(
+            output.contains("command: /usr/local/bin/docker run\nAccount: coordinator\n"),
+            "{output}"
+        );
+        assert!(output.contains("hooks.on_lose"), "{output}");
+        assert!(a.run("ringrift-p2p check").contains("hooks.on_lose"));
+
+        a.run("systemctl revert ringrift-p2p; ! systemctl restart ringrift-p2p");
+        a.assert_fails("ringrift-p2p check", REMEDY);
+        a.wait_until(&format!("journalctl -u ringrift-p2p | grep '{REMEDY}'"));
+        assert!(a.run(SETUP).contains(REMEDY));
+        assert!(a.run(SETUP).starts_with("Already up to date."));
+
+        a.run(&format!("{SETUP} {SETUP_ARGUMENTS}"));
+        let output = a.run(&format!("{SETUP} -- sleep 600"));
+        assert!(output.contains("Account: ringrift-p2p, instead of coordinator"), "{output}");
+    });
+}
+
+#[test(part = "systemd")]
+fn check_rejects_a_fifo() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster {SETUP_ARGUMENTS}; systemctl stop ringrift-p2p"));
+        a.run("install -D -o coordinator /etc/hostname /home/coordinator/.ringrift/cluster_auth_token");
+
+        for file in [
+            "/home/coordinator/start",
+            "/home/coordinator/.ringrift/cluster_auth_token",
+            "/var/lib/ringrift-p2p/a/votes",
+            "/etc/ringrift/keys",
+        ] {
+            a.run(&format!(
+                "mv {file} {file}.saved; mkfifo -m 700 {file}; chown coordinator {file}"
+            ));
+            a.assert_fails("ringrift-p2p check", file);
+            a.run(&format!("mv {file}.saved {file}"));
+        }
     });
 }

@@ -7,6 +7,8 @@ mod booted;
 mod capture;
 mod cluster;
 mod command;
+mod failures;
+mod foreign_files;
 mod hosts;
 mod keys;
 mod machine;
