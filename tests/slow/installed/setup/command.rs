@@ -12,7 +12,11 @@ pub(super) const DROP_INS: &str = "/etc/systemd/system/ringrift-p2p.service.d";
 
 /// Boots machines that have the coordinator, and the previous release as `/tmp/dist/old`.
 pub(super) fn on_machines<const N: usize>(test: impl FnOnce([Machine; N])) {
-    let binaries = binaries_with(PREVIOUS_RELEASE);
+    on_machines_with(PREVIOUS_RELEASE, test);
+}
+
+fn on_machines_with<const N: usize>(release: &str, test: impl FnOnce([Machine; N])) {
+    let binaries = binaries_with(release);
     let (_bridge, nets) = bridged_hosts(2);
     test(core::array::from_fn(|index| {
         let machine = Machine::boot_with_disk(["a", "b"][index], &nets[index], binaries.path());
@@ -69,8 +73,28 @@ fn coordinator_saves_when_its_node_stops() {
 }
 
 #[test(part = "systemd")]
-fn command_survives_a_rollback_and_an_upgrade() {
+fn command_survives_an_upgrade_and_a_rollback() {
     on_machines(|[a]| {
+        a.run(&format!("/tmp/dist/old setup --new-cluster {SETUP_ARGUMENTS}"));
+        a.run(&format!("echo 'hooks: {{kill_mode: mixed}}' >>{CONFIG}"));
+        for command in [SETUP, "/tmp/dist/old setup", SETUP] {
+            let output = a.run(command);
+            assert!(
+                !output.contains("stop the service") && !output.contains("warning"),
+                "{output}"
+            );
+            wait_running(&a);
+            assert_node_belongs_to(&a, "coordinator");
+        }
+
+        a.run(&format!("{SETUP} --remove; test ! -e {DROP_INS}"));
+        assert_eq!(a.run("stat -c %U /var/lib/ringrift-p2p/a/votes"), "ringrift-p2p");
+    });
+}
+
+#[test(part = "old-releases")]
+fn command_survives_a_rollback_to_0_8_0() {
+    on_machines_with("0.8.0", |[a]| {
         a.run("/tmp/dist/old setup --new-cluster");
         for command in [&format!("{SETUP} {SETUP_ARGUMENTS}"), "/tmp/dist/old setup", SETUP] {
             a.run(command);
@@ -79,9 +103,6 @@ fn command_survives_a_rollback_and_an_upgrade() {
             let settings = "systemctl show -p ProtectClock -p RemoveIPC --value ringrift-p2p";
             assert_eq!(a.run(settings), "no\nno", "{command}");
         }
-
-        a.run(&format!("{SETUP} --remove; test ! -e {DROP_INS}"));
-        assert_eq!(a.run("stat -c %U /var/lib/ringrift-p2p/a/votes"), "ringrift-p2p");
     });
 }
 
