@@ -21,9 +21,9 @@ const LOCK_UNIT: &str = include_str!("../../../config/systemd/ringrift-lock@.ser
 const ADDRESS_UNIT: &str = include_str!("../../../config/systemd/ringrift-address@.service");
 const SYSUSERS: &str = include_str!("../../../config/systemd/ringrift-p2p.sysusers");
 
-/// Checksums of the units installed by the `install.sh` of earlier releases. Any other unit has
-/// been edited, and is kept.
-const RELEASED_UNITS: [&str; 8] = [
+/// Checksums of the units installed by the `install.sh` of this and earlier releases. Any other unit
+/// has been edited, and is kept.
+const RELEASED_UNITS: &[&str] = &[
     "66de49455b635c63cf339f2aba71a7fa9db653fc2e7601887462e974bc46a450",
     "34e3f034a074e15321d23d5ee75fc6a2fd7eef11d3df923aad3829d12b67a4ca",
     "112d106c78127a8493b42a7d241e0135c4fb5672431c5f252b752024746c247b",
@@ -32,6 +32,9 @@ const RELEASED_UNITS: [&str; 8] = [
     "844803fc4d054ca3481640f0cb81c1e92c70b30d721f136f88351cdae0218636",
     "4daf1e5152e927347e1e09e718ad730f4a78c68741c4afd3454dc98aac930168",
     "965cb6518d12ed36326fbc279c3d5875dc2132737dda9bbe517915727967d846",
+    "5fbfb32f8cd7d848ebe0bc85103d5a157787dc1ba1f6267b1f4b9418aeae6f7e",
+    "086d3a32cfdf42d62996da5bee08147fe06d138675df7c2e123837a01e8da4c0",
+    "6b2bb2bee9a2087d73bcfd491acfbb34679fadcb52c130db8f7823f1fbb7ce8a",
 ];
 
 /// Returns the installation steps, and a note if the service will keep running a different binary.
@@ -206,6 +209,18 @@ fn secure_path(sudoers: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Otherwise the next release would mistake this one's units for edited ones.
+    #[test]
+    fn checksums_of_the_current_units_are_listed() {
+        for unit in [UNIT, LOCK_UNIT] {
+            let checksum = checksum(unit.as_bytes());
+            assert!(
+                RELEASED_UNITS.contains(&checksum.as_str()),
+                "add {checksum}, and keep the others"
+            );
+        }
+    }
 
     #[test]
     fn parses_rhel_and_debian_secure_path() {
