@@ -20,7 +20,7 @@ use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, SEARCH_PATHS, STATE_DIRECTORY};
 use crate::exit::Failure;
 use crate::net::bind_addr;
-use crate::net::encryption::keyring::Keyring;
+use crate::net::encryption::keyring::{Keyring, KeyringError};
 use crate::net::ports::{self, Transport};
 use crate::startup::{labels, preflight};
 use crate::store::{self, StoreError};
@@ -197,11 +197,17 @@ impl Service {
         errors
     }
 
-    /// Reports a key file or a vote store that no user could start the node with.
+    /// Reports a key file or a vote store with which the node could not start. With
+    /// `hands_over_key`, the key is about to get the right owner.
     ///
     /// Unlike [`predict`], this must never be wrong, because it prevents an upgrade. It therefore
     /// skips the files that may look different to the service.
-    pub(super) fn unusable_file_error(&self, config: &Config, me: NodeId) -> Option<String> {
+    pub(super) fn unusable_file_error(
+        &self,
+        config: &Config,
+        me: NodeId,
+        hands_over_key: bool,
+    ) -> Option<String> {
         if self.sandbox.has_own_mounts || self.location_override().is_some() {
             return None;
         }
@@ -210,8 +216,7 @@ impl Service {
             && !path.starts_with("/run")
             && self.sandbox.why_hidden(path).is_none()
             && property("ExecStartPre").is_empty()
-            && let Err(error) = Keyring::read(path)
-            && !error.depends_on_user()
+            && let Some(error) = self.key_error(path, hands_over_key)
         {
             return Some(error.to_string());
         }
@@ -220,6 +225,14 @@ impl Service {
             config::data_dir(None, config.data_dir.as_deref(), me, &Env::from_process())?;
         let error = store::stored_voters(&data_dir, me).err()?;
         error.is_wrong_file_type().then(|| error.to_string())
+    }
+
+    fn key_error(&self, path: &Path, hands_over_key: bool) -> Option<KeyringError> {
+        // `setup` opens a closed configuration directory to the service itself.
+        if !hands_over_key && self.sandbox.user().is_some() && self.sandbox.run(|| path.exists()) {
+            return self.sandbox.run(|| Keyring::read(path).err());
+        }
+        Keyring::read(path).err().filter(|error| !error.depends_on_user())
     }
 
     /// Returns the setting with which the service keeps its files where `setup` does not look.

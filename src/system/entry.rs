@@ -33,6 +33,16 @@ pub fn is_untrusted_link(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<UntrustedLink>())
 }
 
+/// Returns whether another account could replace `path`, or a directory that leads to it.
+pub fn is_replaceable(path: &Path) -> io::Result<bool> {
+    let mut resolver = Resolver::new()?;
+    match resolver.target(&path::absolute(path)?) {
+        Err(error) if is_untrusted_link(&error) => Ok(true),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(resolver.is_exposed),
+    }
+}
+
 /// A name in an open directory. It need not exist. If it is a link, no method follows it.
 #[derive(Debug)]
 pub struct Entry {

@@ -39,7 +39,7 @@
 //! | `node_guard`, `signals` | keep a failure or a signal from leaving the node stopped |
 //! | `service` | controls the systemd service, and reads its errors |
 //! | `replace` | takes the place of another machine |
-//! | `report` | tells the user the outcome |
+//! | `report` | tells the user what changes, and the outcome |
 //! | `summary` | waits until the cluster has settled, and describes it |
 //! | `remove` | undoes all of this |
 
@@ -129,21 +129,23 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         Err(failure) => return Err(guard.recover(Aborted { failure, outcome: Outcome::Unchanged })),
     };
 
+    if !options.dry_run && !steps.is_empty() {
+        guard.arm(context.chosen_user)?;
+    }
+    report.announce();
+
     let started = SystemTime::now();
     if options.dry_run {
         preview(&steps)?;
-    } else if !steps.is_empty() {
-        guard.arm(context.chosen_user)?;
-        if let Err(aborted) = execute(steps, &mut manifest) {
-            return Err(guard.recover(aborted));
-        }
+    } else if let Err(aborted) = execute(steps, &mut manifest) {
+        return Err(guard.recover(aborted));
     }
     guard.disarm()?;
 
     report.print(options, &member, &layout, started)
 }
 
-/// Returns all the steps, and what to tell the user afterwards.
+/// Returns all the steps, and what to tell the user about them.
 fn plan_changes(
     context: Context<'_>,
     token: Option<&Invitation>,
@@ -157,9 +159,6 @@ fn plan_changes(
     if let Some(step) = member_step {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
-    }
-    if let Some(work) = work {
-        plan.notes += &work.note;
     }
     if options.non_voting == Some(true) {
         plan.notes +=
@@ -176,13 +175,14 @@ fn plan_changes(
 
     let needs_restart = !plan.steps.is_empty();
     steps.append(&mut plan.steps);
-    steps.extend(service::start(layout, !steps.is_empty(), work_steps));
+    let steps = service::with_start(layout, steps, work_steps);
     let is_up_to_date = steps.is_empty() && plan.replaces.is_none();
     if is_up_to_date && let Some(note) = &package_note {
         return Err(refuse(note));
     }
 
     let report = Report {
+        work_note: work.map(|work| work.note.clone()).unwrap_or_default(),
         plan,
         package_note,
         has_join_token: token.is_some(),

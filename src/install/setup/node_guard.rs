@@ -55,7 +55,7 @@ impl<'a> NodeGuard<'a> {
             return Some(error);
         }
         let (config, name) = self.layout.installed_node()?;
-        service.unusable_file_error(&config, name?)
+        service.unusable_file_error(&config, name?, chosen_user.is_some())
     }
 
     /// Ends the protection, once the node has been started.

@@ -15,6 +15,7 @@ use super::member_options::role_failure;
 use super::plan::{Context, Plan};
 use super::procedure::Procedure;
 use super::steps::DesiredFile;
+use super::work::root_user;
 use super::{machine, rebuild, refuse};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::{IdentityError, identify};
@@ -391,6 +392,11 @@ impl Rejoin<'_> {
     /// Fails if the data directory of the new name cannot be used.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let ExistingMachine { context, config, .. } = &self.machine;
+        if context.chosen_user.is_some_and(root_user::is_root) {
+            root_user::check_links(
+                &context.layout.data_dir(config.data_dir.as_deref(), self.request.name),
+            )?;
+        }
         Plan::new(self.request.name).schedule_replacement(self.request.replaces, *context, config)
     }
 

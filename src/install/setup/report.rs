@@ -1,7 +1,8 @@
-//! Tells the user the outcome of `setup`, once its steps have been executed.
+//! Tells the user what `setup` changes, and the outcome.
 
 use core::net::SocketAddr;
 use ringrift_wire::NodeId;
+use std::io::{self, Write as _};
 use std::time::SystemTime;
 
 use super::layout::Layout;
@@ -15,6 +16,8 @@ use crate::terminal::print;
 
 pub(super) struct Report {
     pub(super) plan: Plan,
+    /// Describes a new command or account.
+    pub(super) work_note: String,
     /// Explains why the service keeps running another binary.
     pub(super) package_note: Option<String>,
     pub(super) has_join_token: bool,
@@ -24,6 +27,16 @@ pub(super) struct Report {
 }
 
 impl Report {
+    /// Prints what concerns the command and its user. This precedes the steps, because a run that
+    /// completes an interrupted one no longer sees the difference.
+    pub(super) fn announce(&self) {
+        // A rejoin has stopped the node by now, so a closed terminal must not end the run.
+        let _ = print(&self.work_note);
+        for warning in &self.plan.warnings {
+            let _ = writeln!(io::stderr(), "warning: {warning}");
+        }
+    }
+
     /// Prints the warnings and the notes, and then the state of the cluster once it has settled.
     /// `started` is the time of the first step.
     pub(super) fn print(
@@ -34,7 +47,7 @@ impl Report {
         started: SystemTime,
     ) -> Result<(), Failure> {
         let plan = &self.plan;
-        for warning in member.label_warnings(options, layout).iter().chain(&plan.warnings) {
+        for warning in member.label_warnings(options, layout) {
             eprintln!("warning: {warning}");
         }
         if options.dry_run {

@@ -77,20 +77,26 @@ fn runs_replaced_binary() -> bool {
     binary.is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
 
-/// Returns the steps that start the service, or restart it if its files have changed. They
-/// include `while_stopped`, for which the service is stopped first.
-pub(super) fn start(layout: &Layout, has_changed: bool, while_stopped: Vec<Step>) -> Vec<Step> {
-    let mut steps = Vec::new();
+/// Surrounds `changes` with the steps that start the service, or restart it if anything changes. For
+/// `while_stopped`, the service is stopped first.
+pub(super) fn with_start(
+    layout: &Layout,
+    changes: Vec<Step>,
+    while_stopped: Vec<Step>,
+) -> Vec<Step> {
     if !layout.is_service() {
-        return steps;
+        return changes;
     }
 
-    let must_restart = has_changed || !while_stopped.is_empty() || runs_replaced_binary();
+    let must_restart = !changes.is_empty() || !while_stopped.is_empty() || runs_replaced_binary();
     let is_running = is_active();
     if !must_restart && is_running && control("is-enabled").is_ok() {
-        return steps;
+        return Vec::new();
     }
 
+    // The transfer goes first. If it failed after the changes, a repeated run would find nothing to
+    // do, and would skip the restart.
+    let mut steps = Vec::new();
     if must_restart
         && is_running
         && let Some(node) = layout.running_node()
@@ -104,30 +110,35 @@ pub(super) fn start(layout: &Layout, has_changed: bool, while_stopped: Vec<Step>
         }));
     }
 
+    steps.extend(changes);
     if !while_stopped.is_empty() && property("ActiveState") != "inactive" {
-        steps.push(Step::staged("stop the service", |_| {
-            check_reload()?;
-            Ok(|| control("stop"))
-        }));
+        steps.push(Step::new("stop the service", || control("stop")));
     }
     steps.extend(while_stopped);
 
-    steps.push(Step::new("start the service", move || {
-        reload_units()?;
-        control("enable")?;
-        if must_restart && runs_address_helper() {
-            // The virtual IP helpers may run the same binary.
-            command(&["systemctl", "try-restart", "ringrift-address@*"], "")?;
+    steps.push(Step::staged("start the service", move |_| {
+        if is_running {
+            check_reload()?;
         }
-
-        let started = SystemTime::now();
-        let verb = if must_restart { "restart" } else { "start" };
-        control(verb).map_err(|error| match failure_since(SERVICE, started) {
-            Some(reason) => io::Error::other(reason),
-            None => error,
-        })
+        Ok(move || start(must_restart))
     }));
     steps
+}
+
+fn start(must_restart: bool) -> io::Result<()> {
+    reload_units()?;
+    control("enable")?;
+    if must_restart && runs_address_helper() {
+        // The virtual IP helpers may run the same binary.
+        command(&["systemctl", "try-restart", "ringrift-address@*"], "")?;
+    }
+
+    let started = SystemTime::now();
+    let verb = if must_restart { "restart" } else { "start" };
+    control(verb).map_err(|error| match failure_since(SERVICE, started) {
+        Some(reason) => io::Error::other(reason),
+        None => error,
+    })
 }
 
 fn has_successor(node: &StatusResponse) -> bool {

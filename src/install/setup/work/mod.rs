@@ -11,10 +11,12 @@
 //! | `settings` | combines it with the unit and with the administrator's drop-ins |
 //! | `user_change` | finds what would stop working under another user |
 //! | `ownership` | hands the key and the data to that user |
+//! | `root_user` | protects the data directory if that user is root |
 
 mod action;
 mod drop_in;
 mod ownership;
+pub(super) mod root_user;
 mod settings;
 mod user_change;
 
@@ -228,13 +230,14 @@ impl WorkPlan {
         };
         let Some(user) = &self.user else { return Ok(Vec::from_iter(drop_in_step)) };
 
-        let mut steps = ownership::steps(&ownership::owned_paths(layout, config, name), user)?;
-        if self.is_new_user && find_user(user).is_ok_and(|user| user.uid.is_root()) {
+        let owned = ownership::owned_paths(layout, config, name);
+        let mut steps = ownership::steps(&owned, user)?;
+        if self.is_new_user && root_user::is_root(user) {
             // The drop-in goes last. Otherwise a start after an interrupted run would make systemd
             // hand the state directory to root, together with its links.
             if let Some(name) = name {
                 let data_dir = layout.data_dir(config.data_dir.as_deref(), name);
-                steps.push(ownership::check_for_root(data_dir)?);
+                steps.push(root_user::check(data_dir, &owned)?);
             }
             steps.extend(drop_in_step.map(Step::required_for_start));
         } else if let Some(step) = drop_in_step {
@@ -248,7 +251,7 @@ impl WorkPlan {
 /// Describes the command and its account. `previous_account` is empty on a new machine.
 fn describe(drop_in: Option<&DropIn>, account: &str, previous_account: &str) -> String {
     let command = drop_in.map_or_else(|| "none".to_owned(), DropIn::quoted_command);
-    let mut text = format!("Saved command: {command}\nAccount: {account}");
+    let mut text = format!("Command: {command}\nAccount: {account}");
     if !previous_account.is_empty() && previous_account != account {
         text += &format!(", instead of {previous_account}");
     }

@@ -9,14 +9,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::refuse;
 use crate::config::Config;
 use crate::exit::Failure;
 use crate::install::account::uid_and_gid;
 use crate::install::setup::layout::Layout;
 use crate::install::setup::node_files::{self, PathError};
 use crate::install::setup::steps::Step;
-use crate::system::entry::{Entry, children, is_untrusted_link, set_directory_mode, set_owner};
+use crate::system::entry::{Entry, children, set_directory_mode, set_owner};
 
 /// A path that must belong to the node's user.
 pub(super) struct OwnedPath {
@@ -44,6 +43,7 @@ impl OwnedPath {
         };
 
         match self.kind {
+            Kind::DefaultDir if !handle.metadata()?.is_dir() => return Err(PathError::NotDataDir),
             Kind::DefaultDir | Kind::Key => {}
             Kind::DataDir => node_files::check_data_dir(&handle)?,
             Kind::DedicatedParent => match children(&handle)?.as_slice() {
@@ -169,28 +169,4 @@ fn hand_over(file: &File, previous_owner: u32, (uid, gid): (u32, u32)) -> io::Re
         set_directory_mode(file, file.metadata()?.mode() & 0o7755)?;
     }
     Ok(())
-}
-
-/// Checks that no link of another account redirects the data directory of a node that is to run as
-/// root. Returns the step that checks this again, once that account has lost its access.
-pub(super) fn check_for_root(data_dir: PathBuf) -> Result<Step, Failure> {
-    reject_foreign_link(&data_dir).map_err(|error| refuse(&error.to_string()))?;
-    let text = format!("check {} for links", data_dir.display());
-    Ok(Step::new(text, move || reject_foreign_link(&data_dir)).required_for_start())
-}
-
-fn reject_foreign_link(data_dir: &Path) -> io::Result<()> {
-    let is_untrusted =
-        Entry::resolve_target(data_dir).is_err_and(|error| is_untrusted_link(&error));
-    // The link's directory may have just become root's.
-    let is_foreign =
-        fs::symlink_metadata(data_dir).is_ok_and(|link| link.is_symlink() && link.uid() != 0);
-    if !is_untrusted && !is_foreign {
-        return Ok(());
-    }
-    Err(io::Error::other(format!(
-        "the node would write as root to {}, through a symbolic link that another account may \
-         control: replace the link with a bind mount, or set `data_dir` to the real directory",
-        data_dir.display()
-    )))
 }

@@ -196,6 +196,14 @@ fn refusals_change_nothing() {
         assert_refused("-- nosuch", "not found");
         assert_refused("--witness -- true", "never leads");
 
+        a.run("chown root /etc/ringrift/keys");
+        assert_refused("--label a=b", "would not start again");
+        a.run("chown ringrift-p2p /etc/ringrift/keys");
+
+        a.run(&format!("echo 'data_dir: /home/coordinator' >>{CONFIG}"));
+        assert_refused("--user root -- true", "another account could replace");
+        a.run(&format!("sed -i /^data_dir/d {CONFIG}"));
+
         a.run("cd /etc/ringrift; mv keys real; ln -s real keys");
         assert_refused(SETUP_ARGUMENTS, "symbolic link");
         a.run(&format!("echo 'address: 10.77.0.100' >>{CONFIG}"));
@@ -289,7 +297,7 @@ fn changed_or_lost_command_is_reported() {
         a.install("docker", "exec sleep 600");
         let output = a.run(&format!("{SETUP} --new-cluster --user coordinator -- docker run"));
         assert!(
-            output.contains("command: /usr/local/bin/docker run\nAccount: coordinator\n"),
+            output.contains("Command: /usr/local/bin/docker run\nAccount: coordinator\n"),
             "{output}"
         );
         assert!(output.contains("hooks.on_lose"), "{output}");
