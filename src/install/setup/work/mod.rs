@@ -42,6 +42,7 @@ use crate::exit::Failure;
 use crate::install::account::{find_user, uid_and_gid};
 use crate::install::launch::container_warning;
 use crate::install::quoting::as_text;
+use crate::install::restart;
 use crate::install::sandbox::Sandbox;
 use crate::startup::role::Role;
 
@@ -112,6 +113,10 @@ impl WorkPlan {
         {
             plan.warnings = check_overrides(&settings)?;
             check_program(drop_in, &plan.sandbox)?;
+        }
+
+        if action == Action::Remove && !settings.value("ExecStart").contains(" exec ") {
+            check_options_without_command()?;
         }
 
         plan.check_user(layout)?;
@@ -350,6 +355,18 @@ fn check_overrides(settings: &Settings) -> Result<Vec<String>, Failure> {
         )));
     }
     Ok(warnings)
+}
+
+/// Fails if the service has an option that only `exec` accepts.
+fn check_options_without_command() -> Result<(), Failure> {
+    let variables = restart::variables().unwrap_or_default();
+    let options = variables.get("RINGRIFT_OPTIONS").map_or("", String::as_str);
+    if options.split_whitespace().any(|word| word.starts_with("--restart")) {
+        return Err(refuse(
+            "the node would not start without a command: remove `--restart` from RINGRIFT_OPTIONS",
+        ));
+    }
+    Ok(())
 }
 
 fn check_program(drop_in: &DropIn, sandbox: &Sandbox) -> Result<(), Failure> {

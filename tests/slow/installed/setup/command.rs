@@ -312,6 +312,9 @@ fn changed_or_lost_command_is_reported() {
         a.run(&format!("{SETUP} {SETUP_ARGUMENTS}"));
         let output = a.run(&format!("{SETUP} -- sleep 600"));
         assert!(output.contains("Account: ringrift-p2p, instead of coordinator"), "{output}");
+
+        a.run("echo RINGRIFT_OPTIONS=--restart=on-failure >>/etc/default/ringrift-p2p");
+        a.assert_fails(&format!("{SETUP} --no-command"), "remove `--restart`");
     });
 }
 
