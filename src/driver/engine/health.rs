@@ -46,6 +46,8 @@ const MIN_HOLD_DOWN: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct HealthTracker {
     check: Option<Check>,
+    /// The status of the check at the last update.
+    check_status: Arc<CheckStatus>,
     /// The check of whether this machine could hold the virtual IP.
     address: Option<Arc<CheckResults>>,
     is_stranded: bool,
@@ -96,9 +98,20 @@ struct Leadership {
     start_period_from: Instant,
     /// When the check first passed after `checked_since`.
     first_pass: Option<Instant>,
-    /// Whether the check has failed `fall` times during this leadership without ever passing.
-    is_failing: bool,
+    verdict: Verdict,
     crash_loop: Option<CrashLoop>,
+}
+
+/// How the status of the check counts against the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The check is not failing, or its failure says nothing about this leader.
+    Ignored,
+    /// A check that runs on every voter has failed since the election, and has yet to pass. This is
+    /// remembered only if it costs the voter its leadership.
+    Transient,
+    /// The check has failed after a pass, or after the start period.
+    Lasting,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +129,7 @@ impl Leadership {
             checked_since: now,
             start_period_from: now,
             first_pass: None,
-            is_failing: false,
+            verdict: Verdict::Ignored,
             crash_loop: None,
         }
     }
@@ -136,6 +149,27 @@ impl Leadership {
             self.first_pass = None;
             self.checked_since = exit.at;
             self.start_period_from = exit.restart_at;
+        }
+    }
+
+    fn judge(
+        &self,
+        now: Instant,
+        check: &Check,
+        status: &CheckStatus,
+        work: &WorkStatus,
+    ) -> Verdict {
+        let &CheckStatus::Failing { since, .. } = status else { return Verdict::Ignored };
+        let is_starting = now < self.start_period_from + check.start_period
+            && !work.exits.is_restart_overdue(now);
+
+        match self.first_pass {
+            // Failures that began before the first pass are ignored, even if `rise` has not been
+            // reached yet.
+            Some(first_pass_at) if since > first_pass_at => Verdict::Lasting,
+            None if check.only_leader && !is_starting => Verdict::Lasting,
+            None if !check.only_leader && since >= self.since => Verdict::Transient,
+            Some(_) | None => Verdict::Ignored,
         }
     }
 }
@@ -162,47 +196,56 @@ impl HealthTracker {
         self.check.as_ref().is_some_and(|check| !check.only_leader)
     }
 
-    /// Returns why this voter is unhealthy, or `None` if it is healthy.
-    pub fn problem(
-        &mut self,
-        now: Instant,
-        is_leader: bool,
-        work: &WorkStatus,
-    ) -> Option<Unhealthy> {
-        let verdict = self.check.as_ref().map(|check| check.state.status.load_full());
-        let failure = match verdict.as_deref() {
-            Some(CheckStatus::Failing { why, since }) => {
-                Some((Unhealthy::CheckFailing(why.clone()), *since))
-            }
-            _ => None,
-        };
+    /// Takes in the latest results of the check and the state of the work.
+    pub fn update(&mut self, now: Instant, is_leader: bool, work: &WorkStatus) {
+        if let Some(check) = &self.check {
+            self.check_status = check.state.status.load_full();
+        }
 
-        let current = if is_leader {
-            self.problem_as_leader(now, failure, work)
+        if is_leader {
+            self.update_as_leader(now, work);
         } else {
-            let is_pending = verdict.as_deref() == Some(&CheckStatus::Pending);
-            self.problem_as_follower(failure, is_pending)
-        };
+            self.update_as_follower();
+        }
 
         self.remembered_failure.take_if(|(_, until)| *until <= now);
         if self.remembered_failure.is_none() {
             self.hold_down.take_if(|hold_down| hold_down.end() + FAILURE_MEMORY <= now);
         }
+    }
 
-        let is_passing = verdict.as_deref() == Some(&CheckStatus::Passing);
-        let is_held_down = !is_leader && self.hold_down.is_some_and(|hold| now < hold.end());
-        let remembered = match &self.remembered_failure {
-            Some((Unhealthy::CheckFailing(_), _)) if is_passing => {
+    /// Returns why this voter is unhealthy as of the last update, or `None` if it is healthy.
+    #[must_use]
+    pub fn current_problem(&self, now: Instant) -> Option<Unhealthy> {
+        self.transient_problem().or(self.remembered_problem(now)).or(self.address_problem())
+    }
+
+    /// Returns the problem that ends as soon as the check passes.
+    fn transient_problem(&self) -> Option<Unhealthy> {
+        let counts = match self.leadership {
+            Some(leadership) => leadership.verdict == Verdict::Transient,
+            None => self.checks_followers(),
+        };
+        match &*self.check_status {
+            CheckStatus::Failing { why, .. } if counts => {
+                Some(Unhealthy::CheckFailing(why.clone()))
+            }
+            CheckStatus::Pending if counts => Some(Unhealthy::CheckPending),
+            _ => None,
+        }
+    }
+
+    /// Returns the failure as leader, if it still makes this voter unhealthy.
+    fn remembered_problem(&self, now: Instant) -> Option<Unhealthy> {
+        let is_held_down =
+            self.leadership.is_none() && self.hold_down.is_some_and(|hold| now < hold.end());
+        match &self.remembered_failure.as_ref()?.0 {
+            Unhealthy::CheckFailing(_) if *self.check_status == CheckStatus::Passing => {
                 is_held_down.then_some(Unhealthy::HeldDown)
             }
-            Some((Unhealthy::CrashLoop(_), _)) if !is_held_down && self.crash_loop().is_none() => {
-                None
-            }
-            Some((why, _)) => Some(why.clone()),
-            None => None,
-        };
-
-        current.or(remembered).or_else(|| self.address_problem())
+            Unhealthy::CrashLoop(_) if !is_held_down && self.crash_loop().is_none() => None,
+            why => Some(why.clone()),
+        }
     }
 
     fn crash_loop(&self) -> Option<CrashLoop> {
@@ -238,94 +281,48 @@ impl HealthTracker {
         }
     }
 
-    /// Evaluates this node's health while it does not lead.
-    fn problem_as_follower(
-        &mut self,
-        failure: Option<(Unhealthy, Instant)>,
-        is_pending: bool,
-    ) -> Option<Unhealthy> {
+    fn update_as_follower(&mut self) {
         self.leadership = None;
-        if !self.checks_followers() {
-            return None;
-        }
-
-        match failure {
-            Some((why, failing_since)) => {
-                if !matches!(self.remembered_failure, Some((Unhealthy::CrashLoop(_), _))) {
-                    self.hold_down.take_if(|hold_down| hold_down.since <= failing_since);
-                }
-                Some(why)
-            }
-            None if is_pending => Some(Unhealthy::CheckPending),
-            None => None,
+        if self.checks_followers()
+            && let CheckStatus::Failing { since, .. } = *self.check_status
+            && !matches!(self.remembered_failure, Some((Unhealthy::CrashLoop(_), _)))
+        {
+            self.hold_down.take_if(|hold_down| hold_down.since <= since);
         }
     }
 
-    /// Evaluates this node's health as the leader. A lasting failure is stored in
-    /// `remembered_failure`. Only a transient failure is returned: that of a check which has not
-    /// passed since the election.
-    fn problem_as_leader(
-        &mut self,
-        now: Instant,
-        failure: Option<(Unhealthy, Instant)>,
-        work: &WorkStatus,
-    ) -> Option<Unhealthy> {
-        let check = self.check.as_ref();
+    /// Judges the check and the program, and remembers a lasting failure of either.
+    fn update_as_leader(&mut self, now: Instant, work: &WorkStatus) {
         let leadership = self.leadership.get_or_insert(Leadership::new(now));
-        if let Some(check) = check {
+        if let Some(check) = &self.check {
             leadership.follow_check(check, work);
+            leadership.verdict = leadership.judge(now, check, &self.check_status, work);
         }
-
-        let led_for = now.since(leadership.since);
-        let is_passing = failure.is_none();
-        let mut lasting_failure = None;
-        let mut current = None;
-        if let Some((why, since)) = failure
-            && let Some(check) = check
-        {
-            let is_lasting = match leadership.first_pass {
-                // Ignore failures that began before the first pass, even if `rise` has not been
-                // reached yet.
-                Some(first_pass_at) => since > first_pass_at,
-                None => {
-                    let is_starting = now < leadership.start_period_from + check.start_period
-                        && !work.exits.is_restart_overdue(now);
-                    check.only_leader && !is_starting
-                }
-            };
-            if is_lasting {
-                lasting_failure = Some(why);
-            } else if leadership.first_pass.is_none()
-                && !check.only_leader
-                && since >= leadership.since
-            {
-                current = Some(why);
-            }
-        }
-        leadership.is_failing = current.is_some();
 
         // Work that this node has stopped is bound to fail its check until the leadership ends.
         let has_stopped = work.configured && work.term.is_none();
         if work.is_stopping || has_stopped {
-            return current;
+            return;
         }
 
         if let Some(description) = work.describe_crash_loop(now) {
-            let has_failed =
-                work.exits.is_restarting() || lasting_failure.is_some() || current.is_some();
+            let has_failed = work.exits.is_restarting() || leadership.verdict != Verdict::Ignored;
             leadership.crash_loop =
                 Some(if has_failed { CrashLoop::Failed } else { CrashLoop::Retrying });
-            lasting_failure = Some(Unhealthy::CrashLoop(description));
-        } else {
-            leadership.crash_loop = None;
+            self.remembered_failure =
+                Some((Unhealthy::CrashLoop(description), now + FAILURE_MEMORY));
+            return;
         }
 
-        if let Some(why) = lasting_failure {
-            self.remembered_failure = Some((why, now + FAILURE_MEMORY));
-        } else if led_for >= STABLE_AFTER && work.is_stable(now) && is_passing {
+        leadership.crash_loop = None;
+        if let CheckStatus::Failing { why, .. } = &*self.check_status {
+            if leadership.verdict == Verdict::Lasting {
+                self.remembered_failure =
+                    Some((Unhealthy::CheckFailing(why.clone()), now + FAILURE_MEMORY));
+            }
+        } else if now.since(leadership.since) >= STABLE_AFTER && work.is_stable(now) {
             self.remembered_failure = None;
         }
-        current
     }
 
     /// Starts a hold-down if this node has lost its leadership to its check, or in a crash loop.
@@ -349,7 +346,7 @@ impl HealthTracker {
         } else if cause == LossCause::Unhealthy {
             // Without this memory, a check that passes only on followers would move leadership around
             // forever.
-            if self.leadership.is_some_and(|leadership| leadership.is_failing)
+            if self.leadership.is_some_and(|leadership| leadership.verdict == Verdict::Transient)
                 && let Some(why) = problem
             {
                 self.remembered_failure = Some((why.clone(), now + FAILURE_MEMORY));
@@ -374,7 +371,7 @@ impl HealthTracker {
 
     /// Records the current health, and returns the changes to report to the node. Without a check,
     /// the node initially assumes that it is healthy.
-    pub fn changes(&mut self, is_healthy: bool, placement: &WorkPlacement) -> Vec<Fact> {
+    pub fn take_changes(&mut self, is_healthy: bool, placement: &WorkPlacement) -> Vec<Fact> {
         let succession = self.succession(is_healthy, placement);
         let is_healthy = is_healthy && succession.equipped.is_empty();
 
@@ -412,6 +409,25 @@ impl HealthTracker {
         }
         // A voter of 0.8.0 that lacks the work advertises itself as healthy, and would attract a failback.
         Succession { equipped, lacking: placement.incomplete.clone(), ..Succession::default() }
+    }
+}
+
+/// The names under which earlier releases exported these operations from `internals`.
+impl HealthTracker {
+    /// Calls [`Self::update`], and returns [`Self::current_problem`].
+    pub fn problem(
+        &mut self,
+        now: Instant,
+        is_leader: bool,
+        work: &WorkStatus,
+    ) -> Option<Unhealthy> {
+        self.update(now, is_leader, work);
+        self.current_problem(now)
+    }
+
+    /// Calls [`Self::take_changes`].
+    pub fn changes(&mut self, is_healthy: bool, placement: &WorkPlacement) -> Vec<Fact> {
+        self.take_changes(is_healthy, placement)
     }
 }
 
@@ -461,7 +477,7 @@ mod tests {
         fn is_unhealthy_after(&mut self, seconds: u32, is_leader: bool) -> bool {
             for _ in 0..seconds {
                 self.now = self.now + SECOND;
-                self.health.problem(self.now, is_leader, &self.work);
+                self.health.update(self.now, is_leader, &self.work);
             }
             self.health.problem(self.now, is_leader, &self.work).is_some()
         }
@@ -512,7 +528,7 @@ mod tests {
 
         fn is_on_probation_after(&mut self, seconds: u32, is_leader: bool) -> bool {
             let is_healthy = !self.is_unhealthy_after(seconds, is_leader);
-            self.health.changes(is_healthy, &WorkPlacement::default());
+            self.health.take_changes(is_healthy, &WorkPlacement::default());
             self.health.reported_on_probation
         }
     }

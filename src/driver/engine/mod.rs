@@ -835,7 +835,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     fn tick_health(&mut self) {
         let now = self.clock.now();
         let is_leader = self.node.lease_end().is_some();
-        let problem = self.health.problem(now, is_leader, &self.handles.info.work.load());
+        self.health.update(now, is_leader, &self.handles.info.work.load());
+        let problem = self.health.current_problem(now);
         let is_healthy = problem.is_none();
 
         let previous = self.handles.info.unhealthy.load_full();
@@ -845,7 +846,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
 
         let placement = self.handles.info.summary.work_placement.load();
-        for fact in self.health.changes(is_healthy, &placement) {
+        for fact in self.health.take_changes(is_healthy, &placement) {
             self.handle(Input::Fact(fact));
         }
     }

@@ -363,9 +363,11 @@ impl Node {
         }
 
         let is_leader = world.leader() == Some(host);
-        let problem = self.health.problem(local_time(world, host), is_leader, &self.status);
+        self.health.update(local_time(world, host), is_leader, &self.status);
+        let problem = self.health.current_problem(local_time(world, host));
         self.status.check = self.health.work_check();
-        for fact in self.health.changes(problem.is_none(), &info.summary.work_placement.load()) {
+        let placement = info.summary.work_placement.load();
+        for fact in self.health.take_changes(problem.is_none(), &placement) {
             world.feed(host, Input::Fact(fact));
         }
 
