@@ -712,7 +712,8 @@ impl Context {
         targets.retain(|&id| self.succession.allows(id));
 
         // Work that may fail is better than none, so a voter that lacks it settles for an unhealthy one.
-        if self.succession.equipped.is_empty() || targets.iter().any(|&id| self.is_healthy(now, id))
+        if !self.succession.leader_lacks_work()
+            || targets.iter().any(|&id| self.is_healthy(now, id))
         {
             targets.retain(|&id| self.is_healthy(now, id));
         }

@@ -21,12 +21,18 @@ pub struct Succession {
 }
 
 impl Succession {
+    /// Returns whether this voter lacks work that others have.
+    #[must_use]
+    pub fn leader_lacks_work(&self) -> bool {
+        !self.equipped.is_empty()
+    }
+
     /// Returns whether `voter` has the work that it would need to relieve this one.
     pub(super) fn allows(&self, voter: NodeId) -> bool {
-        if self.equipped.is_empty() {
-            !self.lacking.contains(&voter)
-        } else {
+        if self.leader_lacks_work() {
             self.equipped.contains(&voter)
+        } else {
+            !self.lacking.contains(&voter)
         }
     }
 

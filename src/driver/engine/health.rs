@@ -31,16 +31,11 @@ use ringrift_proto::election::{Fact, LossCause, Succession};
 use ringrift_proto::time::Instant;
 use std::sync::Arc;
 
+use super::failure_memory::FailureMemory;
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
 use crate::state::leader_work::WorkPlacement;
 use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkCheck, WorkStatus};
-
-/// How long a failure as leader counts.
-const FAILURE_MEMORY: Duration = Duration::from_secs(600);
-/// The hold-down after a crash loop, or after the second consecutive failure of the check. It doubles up
-/// to [`FAILURE_MEMORY`].
-const MIN_HOLD_DOWN: Duration = Duration::from_secs(30);
 
 /// Combines check results and failures of leader work into this voter's health.
 #[derive(Debug, Default)]
@@ -52,35 +47,11 @@ pub struct HealthTracker {
     address: Option<Arc<CheckResults>>,
     is_stranded: bool,
     leadership: Option<Leadership>,
-    /// The last failure as leader, and when it expires.
-    remembered_failure: Option<(Unhealthy, Instant)>,
-    hold_down: Option<HoldDown>,
+    memory: FailureMemory,
     /// The health that was last reported to the node.
     reported_healthy: Option<bool>,
     reported_on_probation: bool,
     reported_succession: Succession,
-}
-
-/// The period after a lost leadership during which a voter stays unhealthy, whatever its check says.
-#[derive(Clone, Copy, Debug)]
-struct HoldDown {
-    since: Instant,
-    length: Duration,
-}
-
-impl HoldDown {
-    /// Starts a hold-down, which has the length `first` unless there is a `previous` one.
-    fn after(previous: Option<Self>, now: Instant, first: Duration) -> Self {
-        let length = match previous {
-            Some(previous) => (previous.length * 2).clamp(MIN_HOLD_DOWN, FAILURE_MEMORY),
-            None => first,
-        };
-        Self { since: now, length }
-    }
-
-    fn end(self) -> Instant {
-        self.since + self.length
-    }
 }
 
 #[derive(Debug)]
@@ -207,11 +178,7 @@ impl HealthTracker {
         } else {
             self.update_as_follower();
         }
-
-        self.remembered_failure.take_if(|(_, until)| *until <= now);
-        if self.remembered_failure.is_none() {
-            self.hold_down.take_if(|hold_down| hold_down.end() + FAILURE_MEMORY <= now);
-        }
+        self.memory.expire(now);
     }
 
     /// Returns why this voter is unhealthy as of the last update, or `None` if it is healthy.
@@ -237,9 +204,8 @@ impl HealthTracker {
 
     /// Returns the failure as leader, if it still makes this voter unhealthy.
     fn remembered_problem(&self, now: Instant) -> Option<Unhealthy> {
-        let is_held_down =
-            self.leadership.is_none() && self.hold_down.is_some_and(|hold| now < hold.end());
-        match &self.remembered_failure.as_ref()?.0 {
+        let is_held_down = self.leadership.is_none() && self.memory.is_held_down(now);
+        match self.memory.failure()? {
             Unhealthy::CheckFailing(_) if *self.check_status == CheckStatus::Passing => {
                 is_held_down.then_some(Unhealthy::HeldDown)
             }
@@ -285,9 +251,8 @@ impl HealthTracker {
         self.leadership = None;
         if self.checks_followers()
             && let CheckStatus::Failing { since, .. } = *self.check_status
-            && !matches!(self.remembered_failure, Some((Unhealthy::CrashLoop(_), _)))
         {
-            self.hold_down.take_if(|hold_down| hold_down.since <= since);
+            self.memory.record_failure_as_follower(since);
         }
     }
 
@@ -309,19 +274,17 @@ impl HealthTracker {
             let has_failed = work.exits.is_restarting() || leadership.verdict != Verdict::Ignored;
             leadership.crash_loop =
                 Some(if has_failed { CrashLoop::Failed } else { CrashLoop::Retrying });
-            self.remembered_failure =
-                Some((Unhealthy::CrashLoop(description), now + FAILURE_MEMORY));
+            self.memory.record_failure(now, Unhealthy::CrashLoop(description));
             return;
         }
 
         leadership.crash_loop = None;
         if let CheckStatus::Failing { why, .. } = &*self.check_status {
             if leadership.verdict == Verdict::Lasting {
-                self.remembered_failure =
-                    Some((Unhealthy::CheckFailing(why.clone()), now + FAILURE_MEMORY));
+                self.memory.record_failure(now, Unhealthy::CheckFailing(why.clone()));
             }
         } else if now.since(leadership.since) >= STABLE_AFTER && work.is_stable(now) {
-            self.remembered_failure = None;
+            self.memory.record_recovery();
         }
     }
 
@@ -335,48 +298,43 @@ impl HealthTracker {
     ) -> Option<Unhealthy> {
         let is_work_to_blame = cause == LossCause::Unhealthy
             && self.address_problem().is_none()
-            && self.reported_succession.equipped.is_empty();
+            && !self.reported_succession.leader_lacks_work();
 
-        if self.crash_loop().is_some()
-            && let Some((_, until)) = &mut self.remembered_failure
-        {
-            let hold_down = HoldDown::after(self.hold_down, now, MIN_HOLD_DOWN);
-            self.hold_down = Some(hold_down);
-            *until = hold_down.end() + FAILURE_MEMORY;
+        if self.crash_loop().is_some() && self.memory.failure().is_some() {
+            self.memory.hold_down_after_crash_loop(now);
         } else if cause == LossCause::Unhealthy {
             // Without this memory, a check that passes only on followers would move leadership around
             // forever.
             if self.leadership.is_some_and(|leadership| leadership.verdict == Verdict::Transient)
                 && let Some(why) = problem
             {
-                self.remembered_failure = Some((why.clone(), now + FAILURE_MEMORY));
+                self.memory.record_failure(now, why.clone());
             }
-            if is_work_to_blame && self.remembered_failure.is_some() {
-                self.hold_down = Some(HoldDown::after(self.hold_down, now, Duration::ZERO));
+            if is_work_to_blame {
+                self.memory.hold_down_after_check(now);
             }
         }
 
         // This node may be elected again before its health is next evaluated.
         self.leadership = None;
 
-        let (why, _) = self.remembered_failure.as_ref()?;
+        let why = self.memory.failure()?;
         is_work_to_blame.then(|| why.clone())
     }
 
     /// Clears the remembered failure.
     pub(super) fn forget_failure(&mut self) {
-        self.remembered_failure = None;
-        self.hold_down = None;
+        self.memory = FailureMemory::default();
     }
 
     /// Records the current health, and returns the changes to report to the node. Without a check,
     /// the node initially assumes that it is healthy.
     pub fn take_changes(&mut self, is_healthy: bool, placement: &WorkPlacement) -> Vec<Fact> {
         let succession = self.succession(is_healthy, placement);
-        let is_healthy = is_healthy && succession.equipped.is_empty();
+        let is_healthy = is_healthy && !succession.leader_lacks_work();
 
         let mut changes = Vec::new();
-        let is_on_probation = is_healthy && self.remembered_failure.is_some();
+        let is_on_probation = is_healthy && self.memory.failure().is_some();
         if mem::replace(&mut self.reported_on_probation, is_on_probation) != is_on_probation {
             changes.push(Fact::SetProbation { is_on_probation });
         }
@@ -403,7 +361,7 @@ impl HealthTracker {
             return Succession { equipped, ..Succession::default() };
         }
 
-        if !is_healthy || self.remembered_failure.is_some() || placement.is_recovering {
+        if !is_healthy || self.memory.failure().is_some() || placement.is_recovering {
             let is_deferred = self.crash_loop() == Some(CrashLoop::Retrying);
             return Succession { is_deferred, ..placement.succession.clone() };
         }
@@ -634,8 +592,8 @@ mod tests {
     #[test]
     fn leader_reports_current_failure_instead_of_remembered_one() {
         let mut harness = Harness::new(false);
-        harness.health.remembered_failure =
-            Some((Unhealthy::CrashLoop("an earlier failure".to_owned()), START + FAILURE_MEMORY));
+        let earlier = Unhealthy::CrashLoop("an earlier failure".to_owned());
+        harness.health.memory.record_failure(START, earlier);
         harness.is_unhealthy_after(1, true);
         harness.set_failing();
         let problem = harness.health.problem(harness.now, true, &harness.work);

@@ -9,7 +9,7 @@
 //! | `protocol.rs` | the node as a trait, for tests |
 //! | `kinds.rs` | classifies datagrams and outputs for ordering |
 //! | `publish.rs` | schedules status snapshots |
-//! | `health.rs` | decides whether this voter is healthy enough to lead |
+//! | `health.rs`, `failure_memory.rs` | decide whether this voter is healthy enough to lead |
 //! | `disk_watchdog.rs` | detects a failed or hung disk |
 //! | `unreadable.rs`, `version_skew.rs` | detect peers with a different key, cluster or release |
 //! | `clock_steps.rs`, `leaderless.rs` | log clock steps and the lack of a leader |
@@ -33,6 +33,7 @@
 
 mod clock_steps;
 mod disk_watchdog;
+mod failure_memory;
 pub mod health;
 mod kinds;
 mod leaderless;
