@@ -95,10 +95,27 @@ impl WorkConfig {
 
     /// Returns the time allowed for stopping leader work when the lease is being lost, or zero if
     /// there is no work. A planned transfer allows longer; see `end_work` in
-    /// `proto/src/election/transfer.rs`.
+    /// `proto/src/election/leader_state.rs`.
     #[must_use]
     pub fn grace(&self) -> Duration {
         if self.has_work() { self.hooks.grace } else { Duration::ZERO }
+    }
+
+    /// Returns how long before the end of the lease the supervisor kills a node that has not begun to
+    /// stop its work. The supervisor then has this time for `on_lose`.
+    fn hung_node_margin(&self) -> Duration {
+        self.grace() / 2
+    }
+
+    /// Returns how long before the end of the lease the reapers kill the work.
+    fn reaper_margin(&self) -> Duration {
+        self.grace() / 10
+    }
+
+    /// Returns how long before the end of the lease the supervisor kills a node that has not finished
+    /// stopping its work.
+    fn hung_stop_margin(&self) -> Duration {
+        self.grace() / 20
     }
 }
 
@@ -118,10 +135,19 @@ enum Stage {
         by: Instant,
         /// The supervisor kills the node if the work is still running at this time.
         act_at: Instant,
-        /// The term to acknowledge once the work has stopped, or `None` if the node is not waiting
-        /// for that.
-        ack_term: Option<u64>,
+        after: AfterStop,
     },
+}
+
+/// What to tell the node once the work has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AfterStop {
+    /// The node has requested the stop in this term, and waits for it.
+    Acknowledge(u64),
+    /// The lease was about to expire, so the node must give up leadership.
+    Resign,
+    /// Leadership is already lost.
+    Nothing,
 }
 
 /// An action that the leader work requests from the engine.
@@ -283,10 +309,10 @@ impl Work {
             Stage::Idle => return Some(WorkAction::Report(Fact::WorkEnded { term })),
             Stage::Running { term: running_term, .. } => {
                 let running_term = *running_term;
-                self.request_stop(running_term, cause, by, Some(term));
+                self.request_stop(running_term, cause, by, AfterStop::Acknowledge(term));
             }
-            Stage::Stopping { by: deadline, ack_term, .. } => {
-                *ack_term = Some(term);
+            Stage::Stopping { by: deadline, after, .. } => {
+                *after = AfterStop::Acknowledge(term);
                 *deadline = by.min(*deadline);
                 self.runner.stop_deadline.send_replace(Some(*deadline));
             }
@@ -298,14 +324,12 @@ impl Work {
     pub fn on_lost(&mut self, now: Instant, cause: LossCause) {
         self.next_term = None;
         if let Stage::Running { term, .. } = self.stage {
-            self.request_stop(term, cause, now, None);
+            self.request_stop(term, cause, now, AfterStop::Nothing);
         }
-        if let Stage::Stopping { by, act_at, ack_term, .. } = &mut self.stage {
+        if let Stage::Stopping { by, act_at, after, .. } = &mut self.stage {
             *by = now;
             *act_at = now + KILL_TIMEOUT;
-            // Term 0 is a placeholder. With `None`, `on_report` would resign over an expiring
-            // lease, although leadership is already lost.
-            *ack_term = Some(0);
+            *after = AfterStop::Nothing;
             self.runner.stop_deadline.send_replace(Some(now));
         }
     }
@@ -341,7 +365,7 @@ impl Work {
     fn update_kill_time(&mut self, lease_end: Option<Instant>) {
         let kill_time = match (self.stage, lease_end) {
             (Stage::Idle, _) => Instant::NEVER,
-            (_, Some(end)) => end - self.config.grace() / 10,
+            (_, Some(end)) => end - self.config.reaper_margin(),
             // Leadership was just lost, so the previous time still applies.
             (_, None) => return,
         };
@@ -364,7 +388,7 @@ impl Work {
         if let Some(end) = lease_end
             && self.next_deadline(lease_end).is_some_and(|at| at <= now)
         {
-            self.request_stop(term, LossCause::LeaseExpiring, end, None);
+            self.request_stop(term, LossCause::LeaseExpiring, end, AfterStop::Resign);
             return true;
         }
         false
@@ -372,73 +396,78 @@ impl Work {
 
     /// Handles a report from the runner thread.
     pub fn on_report(&mut self, now: Instant, report: RunnerReport) -> Option<WorkAction> {
-        match (report, self.stage) {
-            (RunnerReport::Prepared { term }, Stage::Running { term: running_term, .. })
-                if term == running_term =>
-            {
-                self.stage = Stage::Running { term, is_prepared: true };
-                self.exits.run_started_at = Some(now);
-                None
-            }
-            (RunnerReport::CommandStarted { term }, Stage::Running { term: running_term, .. })
-                if term == running_term =>
-            {
-                self.exits.run_started_at = Some(now);
-                None
-            }
-            (
-                RunnerReport::CommandRestarts { term, code, ran, pause },
-                Stage::Running { term: running_term, .. },
-            ) if term == running_term => {
-                self.exits.record(now, code, ran, pause);
-                None
-            }
-            (RunnerReport::Failed { term, why }, Stage::Running { term: running_term, .. })
-                if term == running_term =>
-            {
-                self.failure = Some(format!("{why}, in term {term}"));
-                Some(WorkAction::Report(Fact::GiveUp { cause: LossCause::WorkFailed }))
-            }
-            (RunnerReport::HookFinished { hook, failure }, _) => {
+        let running_term = match self.stage {
+            Stage::Running { term, .. } => Some(term),
+            Stage::Idle | Stage::Stopping { .. } => None,
+        };
+
+        match report {
+            RunnerReport::HookFinished { hook, failure } => {
                 match failure {
                     Some(why) => self.hook_failures.insert(hook, why),
                     None => self.hook_failures.remove(hook),
                 };
                 None
             }
-            (RunnerReport::CommandExited { code, .. }, Stage::Running { .. }) => {
+            RunnerReport::Stopped { term } => self.on_stopped(term),
+            // The remaining reports are obsolete once their work has been told to stop.
+            _ if report.term() != running_term => None,
+            RunnerReport::Prepared { term } => {
+                self.stage = Stage::Running { term, is_prepared: true };
+                self.exits.run_started_at = Some(now);
+                None
+            }
+            RunnerReport::CommandStarted { .. } => {
+                self.exits.run_started_at = Some(now);
+                None
+            }
+            RunnerReport::CommandRestarts { code, ran, pause, .. } => {
+                self.exits.record(now, code, ran, pause);
+                None
+            }
+            RunnerReport::Failed { term, why } => {
+                self.failure = Some(format!("{why}, in term {term}"));
+                Some(WorkAction::Report(Fact::GiveUp { cause: LossCause::WorkFailed }))
+            }
+            RunnerReport::CommandExited { code, .. } => {
                 self.exit_code = Some(code);
                 Some(WorkAction::Finish(code))
             }
-            (
-                RunnerReport::Stopped { term },
-                Stage::Stopping { term: stopping_term, ack_term, .. },
-            ) if term == stopping_term => {
-                self.stage = Stage::Idle;
-                self.runner.stop_deadline.send_replace(None);
-                if let Some(term) = ack_term {
-                    return Some(WorkAction::Report(Fact::WorkEnded { term }));
-                }
+        }
+    }
+
+    fn on_stopped(&mut self, term: u64) -> Option<WorkAction> {
+        let Stage::Stopping { term: stopping_term, after, .. } = self.stage else { return None };
+        if term != stopping_term {
+            return None;
+        }
+
+        self.stage = Stage::Idle;
+        self.runner.stop_deadline.send_replace(None);
+        match after {
+            AfterStop::Acknowledge(term) => Some(WorkAction::Report(Fact::WorkEnded { term })),
+            AfterStop::Resign => {
                 self.failure = Some(format!("the lease was not renewed, in term {term}"));
                 Some(WorkAction::Report(Fact::GiveUp { cause: LossCause::LeaseExpiring }))
             }
-            _ => None,
+            AfterStop::Nothing => None,
         }
     }
 
     /// Returns the messages that bring the supervisor up to date on the work.
     pub fn supervisor_messages(&mut self, lease_end: Option<Instant>) -> Vec<SupervisorMessage> {
-        let grace = self.config.grace();
         let message = match (self.stage, lease_end) {
             (Stage::Idle, _) => SupervisorMessage::Idle,
-            (Stage::Running { .. }, Some(end)) => self.working_message(end - grace / 2, end),
+            (Stage::Running { .. }, Some(end)) => {
+                self.working_message(end - self.config.hung_node_margin(), end)
+            }
             // Leadership is lost, and the work is about to be stopped.
             (Stage::Running { .. }, None) => return Vec::new(),
             // A healthy node has killed everything by the stop deadline. A hung node does not
             // release the voters, so the supervisor can wait until the lease is about to expire.
             (Stage::Stopping { by, act_at, .. }, lease_end) => match lease_end {
-                Some(end) => self.working_message(end - grace / 20, end),
-                None => self.working_message(act_at.max(by - grace / 20), by),
+                Some(end) => self.working_message(end - self.config.hung_stop_margin(), end),
+                None => self.working_message(act_at.max(by - self.config.hung_stop_margin()), by),
             },
         };
 
@@ -462,9 +491,9 @@ impl Work {
     }
 
     /// Tells the runner to stop the work of `term`.
-    fn request_stop(&mut self, term: u64, cause: LossCause, by: Instant, ack_term: Option<u64>) {
-        let act_at = by - self.config.grace() / 20;
-        self.stage = Stage::Stopping { term, by, act_at, ack_term };
+    fn request_stop(&mut self, term: u64, cause: LossCause, by: Instant, after: AfterStop) {
+        let act_at = by - self.config.hung_stop_margin();
+        self.stage = Stage::Stopping { term, by, act_at, after };
         // Set the deadline first: it interrupts the running hook, which would otherwise block the
         // queued command.
         self.runner.stop_deadline.send_replace(Some(by));

@@ -120,6 +120,21 @@ pub enum RunnerReport {
     Stopped { term: u64 },
 }
 
+impl RunnerReport {
+    /// Returns the term whose work this report describes.
+    pub(super) const fn term(&self) -> Option<u64> {
+        match *self {
+            Self::Prepared { term }
+            | Self::Failed { term, .. }
+            | Self::CommandStarted { term }
+            | Self::CommandRestarts { term, .. }
+            | Self::CommandExited { term, .. }
+            | Self::Stopped { term } => Some(term),
+            Self::HookFinished { .. } => None,
+        }
+    }
+}
+
 /// The event loop's handle to the runner thread.
 #[derive(Debug)]
 pub struct RunnerHandle {
