@@ -8,6 +8,7 @@ use ringrift_proto::time::Instant;
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
+use super::deadlines::Deadlines;
 use super::running::{RunningProgram, Starter};
 use crate::process::reaper::Job;
 use crate::system::clock::{Clock as _, SystemClock};
@@ -20,6 +21,8 @@ pub(super) struct HookRunner {
     pub(super) starter: Starter,
     /// The deadline for stopping all work, or `None` while it may run.
     pub(super) stop_deadline: watch::Receiver<Option<Instant>>,
+    /// See [`Deadlines::expiring_lease`].
+    pub(super) expiring_lease: watch::Receiver<Option<Instant>>,
     /// Hooks that have exited but left processes running.
     pub(super) leftovers: Vec<RunningProgram>,
 }
@@ -34,6 +37,9 @@ pub(super) enum HookResult {
 
 impl HookRunner {
     /// Runs `on_lose`, and kills it in time to meet the stop deadline.
+    ///
+    /// A hook that has started is not hurried when the lease runs low, because a renewal may still
+    /// arrive. Without one, its reaper kills it.
     pub(super) async fn run_lose_hook(
         &mut self,
         term: u64,
@@ -41,7 +47,7 @@ impl HookRunner {
         grace: Duration,
     ) -> HookResult {
         let name = job.name();
-        let mut kill_time = kill_at(SystemClock.now(), self.end_by(), grace);
+        let mut kill_time = self.deadlines().kill_at(SystemClock.now(), grace);
         if SystemClock.now() >= kill_time {
             warn!(hook = name, term, "no time left to run the hook");
             return HookResult::Failed(format!("there was no time left to run the {name} hook"));
@@ -80,41 +86,41 @@ impl HookRunner {
                     if changed.is_err() {
                         return HookResult::Interrupted;
                     }
-                    kill_time = kill_time.min(kill_at(SystemClock.now(), self.end_by(), grace));
+                    kill_time = kill_time.min(self.deadlines().kill_at(SystemClock.now(), grace));
                 }
             }
         }
     }
 
-    fn end_by(&mut self) -> Instant {
-        self.stop_deadline.borrow_and_update().unwrap_or(Instant::ZERO)
+    fn deadlines(&self) -> Deadlines {
+        Deadlines {
+            requested: self.stop_deadline.borrow().unwrap_or(Instant::ZERO),
+            expiring_lease: *self.expiring_lease.borrow(),
+        }
     }
 
     /// Sends SIGTERM to a program and its descendants, and kills those that are still running at
     /// the time that `kill_time_for` returns.
     ///
-    /// `kill_time_for` maps the current time and the stop deadline to the time of the kill. It is
-    /// called again whenever the deadline changes.
+    /// `kill_time_for` maps the deadlines and the current time to the time of the kill. It is
+    /// called again whenever a deadline changes.
     pub(super) async fn stop(
         &mut self,
         mut running: RunningProgram,
-        kill_time_for: impl Fn(Instant, Instant) -> Instant,
+        kill_time_for: impl Fn(Deadlines, Instant) -> Instant,
     ) {
         running.terminate();
 
-        let mut kill_time = kill_time_for(SystemClock.now(), self.end_by());
+        let mut kill_time = Instant::NEVER;
         loop {
-            let remaining = SystemClock.now().until(kill_time);
+            let now = SystemClock.now();
+            kill_time = kill_time.min(kill_time_for(self.deadlines(), now));
             tokio::select! {
                 biased;
                 () = running.wait() => return,
-                () = tokio::time::sleep(remaining) => break,
-                changed = self.stop_deadline.changed() => {
-                    if changed.is_err() {
-                        break;
-                    }
-                    kill_time = kill_time.min(kill_time_for(SystemClock.now(), self.end_by()));
-                }
+                () = tokio::time::sleep(now.until(kill_time)) => break,
+                changed = self.stop_deadline.changed() => if changed.is_err() { break },
+                Ok(()) = self.expiring_lease.changed() => {}
             }
         }
 
@@ -145,7 +151,7 @@ impl HookRunner {
         tokio::pin!(expiry);
         loop {
             if self.stop_deadline.borrow_and_update().is_some() {
-                self.stop(running, |now, stop_deadline| now + now.until(stop_deadline) / 4).await;
+                self.stop(running, Deadlines::kill_interrupted_hook_at).await;
                 info!(hook = name, "hook interrupted");
                 return HookResult::Interrupted;
             }
@@ -179,23 +185,5 @@ impl HookRunner {
                 },
             }
         }
-    }
-}
-
-/// Returns when to kill a program that must be gone at `stop_deadline`. A fifth of the remaining
-/// time, or of `grace` if that is shorter, is reserved for killing it.
-pub(super) fn kill_at(now: Instant, stop_deadline: Instant, grace: Duration) -> Instant {
-    stop_deadline - now.until(stop_deadline).min(grace) / 5
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn kill_at_reserves_a_fifth() {
-        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        assert_eq!(kill_at(at(10), at(20), Duration::from_secs(100)), at(18));
-        assert_eq!(kill_at(at(10), at(20), Duration::from_secs(5)), at(19));
     }
 }

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `runner.rs` | the runner thread: its queue, and the `exec` command |
 //! | `hook_runner.rs` | runs one hook at a time |
+//! | `deadlines.rs` | divides the time of a stop between the programs |
 //! | `running.rs` | the node's handle to a running program |
 //! | `supervisor/` | the node's parent process, which cleans up if the node dies |
 //!
@@ -24,7 +25,10 @@
 //! 4. A node whose `on_gain` hook fails resigns.
 //! 5. If the node cannot stop the work, each program's [reaper](crate::process::reaper)
 //!    kills it before the lease expires.
+//! 6. A planned stop does not cost `on_lose` its time. If there is such a hook, the stop becomes
+//!    urgent one grace period before the lease expires.
 
+mod deadlines;
 mod hook_runner;
 pub mod runner;
 pub mod running;
@@ -36,7 +40,7 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::config::Hooks;
 use crate::process::reaper::Job;
@@ -101,8 +105,8 @@ impl WorkConfig {
         if self.has_work() { self.hooks.grace } else { Duration::ZERO }
     }
 
-    /// Returns how long before the end of the lease the supervisor kills a node that has not begun to
-    /// stop its work. The supervisor then has this time for `on_lose`.
+    /// Returns how long before the end of the lease the supervisor kills a node that has not begun an
+    /// urgent stop. The supervisor then has this time for `on_lose`.
     fn hung_node_margin(&self) -> Duration {
         self.grace() / 2
     }
@@ -167,6 +171,8 @@ pub struct Work {
     store: PathBuf,
     config: WorkConfig,
     runner: RunnerHandle,
+    /// The end of the lease, while it makes a stop urgent.
+    expiring_lease: watch::Sender<Option<Instant>>,
     stage: Stage,
     /// A term that was won before the work of an earlier one had stopped.
     next_term: Option<u64>,
@@ -190,22 +196,31 @@ pub type StartedWork = (Work, mpsc::UnboundedReceiver<RunnerReport>);
 /// The thread cannot be created, or this process cannot become a subreaper.
 pub fn start(me: NodeId, store: &Path, config: WorkConfig) -> io::Result<StartedWork> {
     descendants::become_subreaper()?;
-    let (runner, reports) = runner::spawn(PathBuf::from(SELF_EXE))?;
+    let expiring_lease = watch::Sender::new(None);
+    let (runner, reports) =
+        runner::spawn_with(PathBuf::from(SELF_EXE), expiring_lease.subscribe())?;
     // A non-UTF-8 path cannot be sent to a reaper. With the lossy path, the reaper reports that the
     // directory is missing.
     let store = PathBuf::from(store.to_string_lossy().into_owned());
-    Ok((Work::new(me, store, config, runner), reports))
+    Ok((Work::new(me, store, config, runner, expiring_lease), reports))
 }
 
 impl Work {
     /// Creates the work in its idle stage.
     #[must_use]
-    pub fn new(me: NodeId, store: PathBuf, config: WorkConfig, runner: RunnerHandle) -> Self {
+    pub fn new(
+        me: NodeId,
+        store: PathBuf,
+        config: WorkConfig,
+        runner: RunnerHandle,
+        expiring_lease: watch::Sender<Option<Instant>>,
+    ) -> Self {
         Self {
             me,
             store,
             config,
             runner,
+            expiring_lease,
             stage: Stage::Idle,
             next_term: None,
             recent_leaders: [None, None],
@@ -352,12 +367,20 @@ impl Work {
         }
     }
 
-    /// Returns when the work must begin stopping unless the lease is renewed.
+    /// Returns when an urgent stop must begin unless the lease is renewed.
     #[must_use]
     pub fn next_deadline(&self, lease_end: Option<Instant>) -> Option<Instant> {
+        self.may_need_urgent_stop().then_some(lease_end? - self.config.grace())
+    }
+
+    /// Returns whether this node would have to act if the lease were about to expire.
+    fn may_need_urgent_stop(&self) -> bool {
         match self.stage {
-            Stage::Running { .. } => Some(lease_end? - self.config.grace()),
-            Stage::Idle | Stage::Stopping { .. } => None,
+            Stage::Idle => false,
+            Stage::Running { .. } => true,
+            Stage::Stopping { .. } => {
+                self.config.hooks.on_lose.is_some() && self.expiring_lease.borrow().is_none()
+            }
         }
     }
 
@@ -375,7 +398,7 @@ impl Work {
     }
 
     /// Starts the work of a deferred term, and stops the work if the lease is about to expire.
-    /// Returns whether it has just done the latter.
+    /// Returns whether it has just done the latter, as opposed to hurrying a stop that had begun.
     pub fn tick(&mut self, now: Instant, lease_end: Option<Instant>) -> bool {
         if self.stage == Stage::Idle
             && let Some(next) = self.next_term.take()
@@ -384,14 +407,21 @@ impl Work {
         }
         self.update_kill_time(lease_end);
 
-        let Stage::Running { term, .. } = self.stage else { return false };
-        if let Some(end) = lease_end
-            && self.next_deadline(lease_end).is_some_and(|at| at <= now)
-        {
-            self.request_stop(term, LossCause::LeaseExpiring, end, AfterStop::Resign);
-            return true;
+        let expiring = lease_end.filter(|&end| end - self.config.grace() <= now);
+        match (self.stage, expiring) {
+            (Stage::Running { term, .. }, Some(end)) => {
+                self.expiring_lease.send_replace(expiring);
+                self.request_stop(term, LossCause::LeaseExpiring, end, AfterStop::Resign);
+                true
+            }
+            // Without this hook, the command may use all the time until its reaper kills it.
+            (Stage::Stopping { .. }, _) if self.config.hooks.on_lose.is_some() => {
+                self.expiring_lease
+                    .send_if_modified(|end| core::mem::replace(end, expiring) != expiring);
+                false
+            }
+            _ => false,
         }
-        false
     }
 
     /// Handles a report from the runner thread.
@@ -444,6 +474,7 @@ impl Work {
 
         self.stage = Stage::Idle;
         self.runner.stop_deadline.send_replace(None);
+        self.expiring_lease.send_replace(None);
         match after {
             AfterStop::Acknowledge(term) => Some(WorkAction::Report(Fact::WorkEnded { term })),
             AfterStop::Resign => {
@@ -458,11 +489,11 @@ impl Work {
     pub fn supervisor_messages(&mut self, lease_end: Option<Instant>) -> Vec<SupervisorMessage> {
         let message = match (self.stage, lease_end) {
             (Stage::Idle, _) => SupervisorMessage::Idle,
-            (Stage::Running { .. }, Some(end)) => {
+            (_, Some(end)) if self.may_need_urgent_stop() => {
                 self.working_message(end - self.config.hung_node_margin(), end)
             }
             // Leadership is lost, and the work is about to be stopped.
-            (Stage::Running { .. }, None) => return Vec::new(),
+            (Stage::Running { .. }, _) => return Vec::new(),
             // A healthy node has killed everything by the stop deadline. A hung node does not
             // release the voters, so the supervisor can wait until the lease is about to expire.
             (Stage::Stopping { by, act_at, .. }, lease_end) => match lease_end {

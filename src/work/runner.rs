@@ -13,6 +13,7 @@
 //!    forward at any time. The stop is reported only once nothing is left, or the lease has
 //!    expired.
 //! 5. If less than the grace period is available, `on_lose` gets its share of the remaining time.
+//!    This includes a stop that becomes urgent before that hook has started.
 //! 6. An exit of the command is reported even if one of its processes cannot be killed. The next run
 //!    waits for that process.
 
@@ -28,7 +29,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use tracing::{info, warn};
 
 use super::RestartPolicy;
-use super::hook_runner::{HookResult, HookRunner, kill_at};
+use super::deadlines::Deadlines;
+use super::hook_runner::{HookResult, HookRunner};
 use super::running::{RunningProgram, Starter};
 use crate::process::reaper::Job;
 use crate::process::virtual_ip::HeldAddress;
@@ -153,6 +155,15 @@ pub struct RunnerHandle {
 pub fn spawn(
     program: PathBuf,
 ) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
+    let (_, expiring_lease) = watch::channel(None);
+    spawn_with(program, expiring_lease)
+}
+
+/// Like [`spawn`], but a stop is urgent while `expiring_lease` holds the end of the lease.
+pub(super) fn spawn_with(
+    program: PathBuf,
+    expiring_lease: watch::Receiver<Option<Instant>>,
+) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
     let (requests, request_receiver) = mpsc::unbounded_channel();
     let (end_by, end_by_receiver) = watch::channel(None);
     let (kill_at, kill_at_receiver) = watch::channel(Instant::NEVER);
@@ -161,7 +172,12 @@ pub fn spawn(
     let starter = Starter { program, kill_at: kill_at_receiver };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let runner = Runner {
-        hooks: HookRunner { starter, stop_deadline: end_by_receiver, leftovers: Vec::new() },
+        hooks: HookRunner {
+            starter,
+            stop_deadline: end_by_receiver,
+            expiring_lease,
+            leftovers: Vec::new(),
+        },
         reports: report_sender,
         address: None,
         command: None,
@@ -355,13 +371,12 @@ impl Runner {
         }
 
         if let Some(running) = self.command.take().and_then(|command| command.running) {
-            let time_shares = if lose.is_some() { 2 } else { 1 };
-            // Leave half of the time to `on_lose`, if there is one. The time is measured up to the
-            // stop deadline, since a planned transfer allows more than the grace period.
-            let share = |now: Instant, stop_deadline: Instant| {
-                now + now.until(kill_at(now, stop_deadline, grace)) / time_shares
+            let kill_at = if lose.is_some() {
+                Deadlines::kill_before_lose_hook_at
+            } else {
+                Deadlines::kill_at
             };
-            self.hooks.stop(running, share).await;
+            self.hooks.stop(running, |deadlines, now| kill_at(deadlines, now, grace)).await;
         }
 
         if let Some(job) = lose {
@@ -370,7 +385,7 @@ impl Runner {
         }
 
         for running in core::mem::take(&mut self.hooks.leftovers) {
-            self.hooks.stop(running, |now, stop_deadline| kill_at(now, stop_deadline, grace)).await;
+            self.hooks.stop(running, |deadlines, now| deadlines.kill_at(now, grace)).await;
         }
         if let Some(removal) = address_gone {
             removal.await;

@@ -15,7 +15,6 @@
 
 use super::*;
 use crate::config;
-use tokio::sync::watch;
 
 const LEASE: Duration = Duration::from_secs(60);
 
@@ -45,7 +44,7 @@ fn harness() -> Harness {
     let runner =
         RunnerHandle { requests: sender, stop_deadline: end_by_sender, kill_at: kill_at_sender };
     let config = WorkConfig { hooks, command: None, address: None };
-    let work = Work::new(id("a"), "/store".into(), config, runner);
+    let work = Work::new(id("a"), "/store".into(), config, runner, watch::Sender::new(None));
     Harness { work, requests, end_by, kill_at }
 }
 
@@ -63,6 +62,10 @@ impl Harness {
 
     fn stop_deadline(&self) -> Option<Instant> {
         *self.end_by.borrow()
+    }
+
+    fn expiring_lease(&self) -> Option<Instant> {
+        *self.work.expiring_lease.borrow()
     }
 }
 
@@ -109,6 +112,7 @@ fn expiring_lease_stops_work_and_resigns() {
     assert!(!harness.work.tick(at(44_999), Some(end)));
     assert!(harness.work.tick(at(45_000), Some(end)));
     assert_eq!(harness.stop_deadline(), Some(end));
+    assert_eq!(harness.expiring_lease(), Some(end));
     assert!(!harness.work.tick(at(45_001), Some(at(99_000))), "a renewal changes nothing");
     assert_eq!(harness.take_requests(), [("gain", 7), ("end", 7)]);
     let action = harness.work.on_report(Instant::ZERO, RunnerReport::Stopped { term: 7 });
@@ -121,6 +125,59 @@ fn expiring_lease_stops_work_and_resigns() {
         harness.work.stop(7, LossCause::LeaseExpiring, at(99_000)),
         Some(WorkAction::Report(Fact::WorkEnded { term: 7 }))
     );
+}
+
+/// Begins a stop at 40 s, with a deadline that lies beyond the lease.
+fn planned_stop(cause: LossCause) -> Harness {
+    let mut harness = harness();
+    harness.work.on_gained(7, Some(at(60_000)));
+    harness.work.stop(7, cause, at(140_000));
+    harness.work.tick(at(40_000), Some(at(60_000)));
+    harness
+}
+
+#[test]
+fn planned_stop_becomes_urgent_one_grace_period_before_the_lease_ends() {
+    use LossCause::{
+        CommitsStalled, Drained, Preempted, SteppedDown, Stopped, Transferred, Triggered,
+    };
+    let requested = [Stopped, Triggered, SteppedDown, Transferred, Drained];
+    for cause in requested.into_iter().chain([Preempted, LossCause::Unhealthy, CommitsStalled]) {
+        // The last renewal comes before the stop, as it begins, or well into it.
+        for end in [60_000, 100_000, 130_000].map(at) {
+            let mut harness = planned_stop(cause);
+            let urgent_at = end - LEASE / 4;
+            harness.work.tick(urgent_at - Duration::from_millis(1), Some(end));
+            assert_eq!(harness.expiring_lease(), None);
+            assert_eq!(harness.work.next_deadline(Some(end)), Some(urgent_at));
+
+            assert!(!harness.work.tick(urgent_at, Some(end)), "the cause is still {cause:?}");
+            assert_eq!(harness.expiring_lease(), Some(end));
+            assert_eq!(harness.work.next_deadline(Some(end)), None);
+            assert_eq!(harness.take_requests(), [("gain", 7), ("end", 7)]);
+
+            let action = harness.work.on_report(urgent_at, RunnerReport::Stopped { term: 7 });
+            assert_eq!(action, Some(WorkAction::Report(Fact::WorkEnded { term: 7 })));
+            assert_eq!(harness.expiring_lease(), None);
+        }
+    }
+}
+
+#[test]
+fn late_renewal_restores_the_planned_deadline() {
+    let mut harness = planned_stop(LossCause::SteppedDown);
+    harness.work.tick(at(45_000), Some(at(60_000)));
+    harness.work.tick(at(46_000), Some(at(106_000)));
+    assert_eq!((harness.stop_deadline(), harness.expiring_lease()), (Some(at(140_000)), None));
+}
+
+#[test]
+fn planned_stop_without_lose_hook_never_becomes_urgent() {
+    let mut harness = planned_stop(LossCause::SteppedDown);
+    harness.work.config.hooks.on_lose = None;
+    assert_eq!(harness.work.next_deadline(Some(at(60_000))), None);
+    harness.work.tick(at(58_000), Some(at(60_000)));
+    assert_eq!((harness.stop_deadline(), harness.expiring_lease()), (Some(at(140_000)), None));
 }
 
 /// A node whose `on_gain` hook fails resigns.
@@ -190,6 +247,9 @@ fn supervisor_receives_deadlines_and_lose_hook() {
     assert!(harness.work.supervisor_messages(Some(at(60_000))).is_empty(), "sent only once");
     assert_eq!(harness.work.supervisor_messages(Some(at(70_000))), [working(62_500, 70_000)]);
     harness.work.stop(7, LossCause::Stopped, at(20_000));
+    // A node that hangs during a planned stop leaves the supervisor the same time for `on_lose`.
+    assert_eq!(harness.work.supervisor_messages(Some(at(80_000))), [working(72_500, 80_000)]);
+    harness.work.tick(at(65_000), Some(at(80_000)));
     assert_eq!(harness.work.supervisor_messages(Some(at(80_000))), [working(79_250, 80_000)]);
     // After a sudden loss, the supervisor gives the node time to kill the work.
     harness.work.on_lost(at(10), LossCause::LeaseExpired);

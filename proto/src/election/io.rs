@@ -186,7 +186,7 @@ pub enum Output {
     ///
     /// Until then this node remains leader and releases no promises. After `by` it stops renewing
     /// its lease, so leadership ends even if the work does not. `by` only exceeds the current lease
-    /// if the lease is renewed until then.
+    /// if the lease is renewed until then. The request is repeated if a shutdown brings `by` forward.
     StopWork {
         /// The term that the work belongs to.
         term: u64,

@@ -276,10 +276,13 @@ impl LeaderState {
         reply_to: Option<u64>,
     ) -> Step {
         let must_exit_quickly = cause == LossCause::Stopped && !cx.params.planned_shutdown;
+        let exit_by = now + SHUTDOWN_WORK_TIMEOUT;
         if let Some(current) = &mut self.transfer {
             match &mut current.stage {
-                Stage::StoppingWork { by, .. } if must_exit_quickly => {
-                    *by = (*by).min(now + SHUTDOWN_WORK_TIMEOUT);
+                Stage::StoppingWork { by, .. } if must_exit_quickly && exit_by < *by => {
+                    *by = exit_by;
+                    let Transfer { term, cause, .. } = *current;
+                    cx.out.push(Output::StopWork { term, cause, by: exit_by });
                 }
                 Stage::StoppingWork { .. } | Stage::Overdue { .. } => {}
                 // Do not restart the search of a process that is shutting down.

@@ -6,6 +6,7 @@ mod lock_api;
 mod lock_command;
 mod locks;
 mod members_watch;
+mod planned_stops;
 mod voters;
 mod work_status;
 

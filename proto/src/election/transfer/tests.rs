@@ -567,6 +567,22 @@ fn stopping_leader_resigns_quickly_without_successor() {
     net.wait_for_new_leader("a");
 }
 
+#[test]
+fn shutdown_during_step_down_brings_the_work_deadline_forward() {
+    let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |params| {
+        params.work_grace = LEASE / 8;
+        params.planned_grace = SHUTDOWN_WORK_TIMEOUT * 20;
+    });
+    step_down(&mut net, "a", 1);
+    net.wait_for("the request to stop work", |net| !net.end_work_requests.is_empty());
+
+    net.with(id("a"), |node, now| node.command(now, 0, Command::Stop));
+    let [_, (.., deadline)] = net.end_work_requests[..] else {
+        panic!("{:?}", net.end_work_requests)
+    };
+    assert_eq!(deadline, net.now + SHUTDOWN_WORK_TIMEOUT);
+}
+
 fn with_planned_shutdown(voters: &[&str]) -> TestNetwork {
     TestNetwork::with_leader(voters, |params| {
         params.work_grace = LEASE / 8;

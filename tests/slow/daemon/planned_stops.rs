@@ -1,0 +1,130 @@
+//! Planned stops that are cut short while the command is still exiting. `on_lose` must run in each.
+
+use rustix::process::Signal;
+use std::fs;
+
+use super::ALL;
+use support::cluster::{Cluster, Timing, on_loopback};
+use support::journal::Journal;
+use support::node::Node;
+use support::process::Process;
+use support::{NAMES, wait_for};
+
+/// Survives SIGTERM, and records it.
+const COMMAND: &str = r#"
+record() { echo "$1 exec $RINGRIFT_TERM $RINGRIFT_NODE_ID" >> "$JOURNAL"; }
+trap 'record end' TERM
+record begin
+while :; do sleep 1; done
+"#;
+
+struct Fixture {
+    cluster: Cluster,
+    journal: Journal,
+    leader: usize,
+}
+
+impl Fixture {
+    /// Starts three voters whose lease of 4.8 s ends before the command's half of a planned stop does.
+    fn start(is_shutdown_planned: bool) -> Self {
+        let mut cluster = on_loopback(3, Timing::AUTO);
+        let journal = Journal::of(&cluster);
+        journal.hook(&cluster, &[("on_lose", "sleep 0.1")], "  grace: 2s\n");
+        let marker = cluster.dir.path().join("sick");
+        cluster.config.append(&format!(
+            "election.lease_memory: short\nhealth: {{command: [test, '!', -e, {}], interval: 1s}}\n",
+            marker.display()
+        ));
+
+        for node in ALL {
+            let options = Node::named(NAMES[node]).exec(&["sh", "-c", COMMAND]);
+            let mut command = cluster.command_of(node, options);
+            command.env("JOURNAL", journal.path());
+            if is_shutdown_planned {
+                command.env("RINGRIFT_PLANNED_SHUTDOWN", "1");
+            }
+            cluster.start_with(node, command);
+        }
+
+        let (leader, _) = cluster.wait_agreed(&ALL);
+        wait_for("the command", || (journal.count("begin", "exec") > 0).then_some(()));
+        cluster.wait_settled();
+        Self { cluster, journal, leader }
+    }
+
+    /// Starts a command that responds only once the stop has ended.
+    fn request(&self, arguments: &[&str]) -> Process {
+        Process::start(self.cluster.cli(self.leader, arguments), self.cluster.dir.path(), "client")
+    }
+
+    fn wait_for_sigterm(&self) {
+        wait_for("SIGTERM", || (self.journal.count("end", "exec") > 0).then_some(()));
+    }
+
+    fn lose_quorum_during_stop(&self) {
+        self.wait_for_sigterm();
+        for node in ALL {
+            if node != self.leader {
+                self.cluster.signal_node(node, Signal::STOP);
+            }
+        }
+    }
+
+    #[track_caller]
+    fn expect_lose_hook(&self, cause: &str) {
+        let line = wait_for("on_lose to finish", || {
+            self.journal.lines().into_iter().find(|line| line.phase == "end" && line.kind == "lose")
+        });
+        assert!(line.rest.ends_with(&format!("cause={cause}")), "{line:?}");
+        self.journal.check();
+    }
+}
+
+#[test]
+fn lose_hook_runs_if_the_lease_ends_during_a_step_down() {
+    let fixture = Fixture::start(false);
+    let _client = fixture.request(&["step-down"]);
+    fixture.lose_quorum_during_stop();
+    fixture.expect_lose_hook("step_down");
+}
+
+#[test]
+fn lose_hook_runs_if_the_lease_ends_during_a_planned_shutdown() {
+    let mut fixture = Fixture::start(true);
+    fixture.cluster.signal(fixture.leader, Signal::TERM);
+    fixture.lose_quorum_during_stop();
+    fixture.expect_lose_hook("stopped");
+}
+
+#[test]
+fn lose_hook_runs_if_the_lease_ends_after_a_failed_check() {
+    let fixture = Fixture::start(false);
+    wait_for("the check to pass", || {
+        let summary = fixture.cluster.request(fixture.leader, "GET", "/summary")?;
+        summary.body.contains("serving").then_some(())
+    });
+    fs::write(fixture.cluster.dir.path().join("sick"), "").expect("create the file");
+    fixture.lose_quorum_during_stop();
+    fixture.expect_lose_hook("unhealthy");
+}
+
+#[test]
+fn lose_hook_runs_if_the_node_is_stopped_during_a_drain() {
+    let mut fixture = Fixture::start(false);
+    let _client = fixture.request(&["drain"]);
+    fixture.wait_for_sigterm();
+    fixture.cluster.signal(fixture.leader, Signal::TERM);
+
+    // Such a shutdown leaves the hook a third of a second, which a busy machine may need to start it.
+    wait_for("on_lose", || (fixture.journal.count("begin", "lose") > 0).then_some(()));
+    fixture.journal.check();
+}
+
+#[test]
+fn lose_hook_runs_if_the_node_hangs_during_a_transfer() {
+    let fixture = Fixture::start(false);
+    let _client = fixture.request(&["transfer", "--to", NAMES[(fixture.leader + 1) % 3]]);
+    fixture.wait_for_sigterm();
+    fixture.cluster.signal_node(fixture.leader, Signal::STOP);
+    fixture.expect_lose_hook("node_died");
+}
