@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use ringrift_proto::election::lease::{guard, under_drift};
+use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::ElectionConfig;
@@ -33,6 +34,16 @@ group! {
         /// losing its lease.
         grace: Duration = short_duration(ms(10)..=HOUR), or AUTO_GRACE, "1 s, or a quarter of a fixed lease";
     }
+}
+
+/// Which processes of a command get SIGTERM. The names are those of systemd.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+pub enum KillMode {
+    /// The command and all its descendants
+    #[default]
+    ControlGroup,
+    /// Only the command, and its descendants once it has exited
+    Mixed,
 }
 
 impl Hooks {

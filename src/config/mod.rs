@@ -94,7 +94,7 @@ pub use gossip::{GossipConfig, PlaintextPolicy};
 pub(crate) use health::check_port;
 pub use health::{HealthCheck, Probe, missing_scheme};
 pub use health_url::HealthUrl;
-pub use hooks::Hooks;
+pub use hooks::{Hooks, KillMode};
 pub use hosts::{Host, names_a_gpu};
 pub use http::{ADMIN_GROUP, HttpConfig};
 pub use lease_memory::ExplicitKeys;

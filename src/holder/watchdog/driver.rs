@@ -12,7 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use super::supervision::{Action, Event, Supervision};
 use super::warnings::Warnings;
-use super::{Assignment, Ending, Inbox, KillMode, launch, tree};
+use super::{Assignment, Ending, Inbox, launch, tree};
+use crate::config::KillMode;
 use crate::holder::addresses::Addresses;
 use crate::process::descendants::{self, exit_code};
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};

@@ -43,6 +43,7 @@ use self::signals::SignalQueue;
 pub(super) use self::supervision::MOVE_GRACE;
 use self::warnings::Warnings;
 use super::addresses::Addresses;
+use crate::config::KillMode;
 use crate::process::descendants::{self, REAPER};
 use crate::process::virtual_ip::AddressState;
 use crate::system::clock::{MAX_SLEEP, Timer};
@@ -85,16 +86,6 @@ pub struct Assignment {
     pub kill_mode: KillMode,
     /// Whether the leader is told if the command fails.
     pub reports_failure: bool,
-}
-
-/// Which processes of a command get SIGTERM. The names are those of systemd.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-pub enum KillMode {
-    /// The command and all its descendants
-    #[default]
-    ControlGroup,
-    /// Only the command, and its descendants once it has exited
-    Mixed,
 }
 
 /// A message from `lock` to the watchdog.
