@@ -10,7 +10,7 @@ use super::group::group;
 use super::raw::Value;
 use super::section::{HOUR, Section, ms, seconds};
 use super::text::REPLACEMENT;
-use super::yaml::format_duration;
+use super::yaml::{ToValue, format_duration};
 
 /// The default `grace` with an automatic lease. Each lease is extended by the grace period.
 const AUTO_GRACE: Duration = Duration::from_secs(1);
@@ -33,6 +33,9 @@ group! {
         /// Time allowed for stopping leader work (`on_lose`, the `exec` command) when the leader is
         /// losing its lease.
         grace: Duration = short_duration(ms(10)..=HOUR), or AUTO_GRACE, "1 s, or a quarter of a fixed lease";
+        /// Which processes of the `exec` command [get SIGTERM](timing.md#stopping-leader-work): all of
+        /// them with `control-group`, or at first only the command itself with `mixed`.
+        kill_mode: KillMode = kill_mode();
     }
 }
 
@@ -44,6 +47,25 @@ pub enum KillMode {
     ControlGroup,
     /// Only the command, and its descendants once it has exited
     Mixed,
+}
+
+impl KillMode {
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::ControlGroup => "control-group",
+            Self::Mixed => "mixed",
+        }
+    }
+
+    pub(crate) fn from_keyword(word: &str) -> Option<Self> {
+        [Self::ControlGroup, Self::Mixed].into_iter().find(|mode| mode.as_str() == word)
+    }
+}
+
+impl ToValue for KillMode {
+    fn to_value(&self) -> Option<Json> {
+        Some(self.as_str().into())
+    }
 }
 
 impl Hooks {
@@ -130,6 +152,11 @@ impl Hooks {
 }
 
 impl Section<'_> {
+    /// Takes `control-group` or `mixed`.
+    fn kill_mode(&mut self, key: &str) -> Option<KillMode> {
+        self.choice(key, KillMode::from_keyword, "use `control-group` or `mixed`")
+    }
+
     /// Takes a program and its arguments.
     pub(super) fn command(&mut self, key: &str) -> Option<Vec<String>> {
         let node = self.take(key)?;
@@ -244,8 +271,18 @@ mod tests {
     }
 
     #[test]
+    fn kill_mode_has_the_values_and_default_of_the_lock_option() {
+        for word in ["control-group", "mixed"] {
+            let parsed = hooks(&format!("hooks.kill_mode: {word}\n")).unwrap();
+            assert_eq!(Ok(parsed.kill_mode), clap::ValueEnum::from_str(word, false));
+        }
+        assert_eq!(hooks("").unwrap().kill_mode, KillMode::ControlGroup);
+        assert!(hooks("hooks.kill_mode: process\n").unwrap_err().contains("`mixed`"));
+    }
+
+    #[test]
     fn yaml_round_trip() {
-        let text = "voters: [a]\nhooks: {on_lose: [a, 'b c'], grace: 1500ms}\n";
+        let text = "voters: [a]\nhooks: {on_lose: [a, 'b c'], grace: 1500ms, kill_mode: mixed}\n";
         let config = parse(text).unwrap().config;
         let reparsed = parse(&config.to_yaml()).unwrap().config;
         assert_eq!(reparsed.hooks, config.hooks);

@@ -20,7 +20,9 @@
 
 use core::time::Duration;
 use ringrift_proto::time::Instant;
-use rustix::process::{Pid, Signal, getpgid, getpriority_process, setpriority_process};
+use rustix::process::{
+    Pid, Signal, getpgid, getpriority_process, kill_process, setpriority_process,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,6 +37,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::descendants::{self, REAPER, exit_code};
 use super::home;
+use crate::config::KillMode;
 use crate::system::clock::{Clock as _, SystemClock, Timer, sleep_duration};
 use crate::system::json_lines::{LineReader, to_line};
 
@@ -70,7 +73,7 @@ pub enum ReaperCommand {
     Start(Job, Instant),
     /// Replace the kill time.
     KillAt(Instant),
-    /// Send SIGTERM to the program and its descendants.
+    /// Send SIGTERM to the program and its descendants, as the kill mode prescribes.
     Terminate,
 }
 
@@ -81,6 +84,24 @@ pub enum ReaperCommand {
 /// The process or its socket cannot be created.
 pub fn start(program: &Path, job: &Job, kill_at: Instant) -> io::Result<(Child, UnixStream)> {
     start_with(Command::new(program), job, kill_at)
+}
+
+/// Like [`start`], but with a kill mode, which becomes the reaper's only argument.
+pub(crate) fn start_in_mode(
+    program: &Path,
+    job: &Job,
+    kill_at: Instant,
+    kill_mode: KillMode,
+) -> io::Result<(Child, UnixStream)> {
+    let mut command = Command::new(program);
+    if kill_mode != KillMode::default() {
+        command.arg(kill_mode.as_str());
+    }
+    start_with(command, job, kill_at)
+}
+
+fn kill_mode_argument() -> Option<KillMode> {
+    KillMode::from_keyword(std::env::args_os().nth(1)?.to_str()?)
 }
 
 /// Like [`start`], but takes a [`Command`] for this binary, whose stdout and stderr the job
@@ -131,7 +152,9 @@ pub fn run() -> io::Result<()> {
             lines: LineReader::default(),
             program: None,
             kill_at: Instant::NEVER,
+            kill_mode: kill_mode_argument().unwrap_or_default(),
             terminated: None,
+            is_program_terminated: false,
             is_killing: false,
         };
         let timer = Timer::new()?;
@@ -150,9 +173,12 @@ struct Reaper {
     /// The program's PID, until it has exited.
     program: Option<Pid>,
     kill_at: Instant,
+    kill_mode: KillMode,
     /// The process groups that have been sent SIGTERM, or `None` before
     /// [`ReaperCommand::Terminate`].
     terminated: Option<BTreeSet<i32>>,
+    /// Whether the program alone has been sent SIGTERM, in [`KillMode::Mixed`].
+    is_program_terminated: bool,
     /// Whether the kill time has passed or the node is gone.
     is_killing: bool,
 }
@@ -242,7 +268,7 @@ impl Reaper {
                 }
                 now + KILL_POLL_INTERVAL
             } else {
-                self.terminate_new_groups();
+                self.terminate();
                 self.kill_at
             };
 
@@ -256,9 +282,19 @@ impl Reaper {
     }
 
     /// Sends SIGTERM to each process group that has not received it yet. Many programs abort at a
-    /// second SIGTERM.
-    fn terminate_new_groups(&mut self) {
+    /// second SIGTERM. In [`KillMode::Mixed`], the groups are spared until the program has exited.
+    fn terminate(&mut self) {
         let Some(terminated) = &mut self.terminated else { return };
+        if self.kill_mode == KillMode::Mixed
+            && let Some(program) = self.program
+        {
+            if !self.is_program_terminated {
+                self.is_program_terminated = true;
+                let _ = kill_process(program, Signal::TERM);
+            }
+            return;
+        }
+
         for child in descendants::children() {
             if let Ok(group) = getpgid(Some(child))
                 && terminated.insert(group.as_raw_nonzero().get())

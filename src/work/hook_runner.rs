@@ -10,6 +10,7 @@ use tracing::{info, warn};
 
 use super::deadlines::Deadlines;
 use super::running::{RunningProgram, Starter};
+use crate::config::KillMode;
 use crate::process::reaper::Job;
 use crate::system::clock::{Clock as _, SystemClock};
 
@@ -53,7 +54,7 @@ impl HookRunner {
             return HookResult::Failed(format!("there was no time left to run the {name} hook"));
         }
 
-        let mut running = match self.starter.start(job) {
+        let mut running = match self.starter.start(job, KillMode::ControlGroup) {
             Ok(running) => running,
             Err(error) => {
                 warn!(hook = name, term, %error, "cannot start the hook");
@@ -137,7 +138,7 @@ impl HookRunner {
         is_stale: &Notify,
     ) -> HookResult {
         let name = job.name();
-        let mut running = match self.starter.start(job) {
+        let mut running = match self.starter.start(job, KillMode::ControlGroup) {
             Ok(running) => running,
             Err(error) => {
                 warn!(hook = name, %error, "cannot start the hook");

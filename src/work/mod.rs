@@ -197,8 +197,11 @@ pub type StartedWork = (Work, mpsc::UnboundedReceiver<RunnerReport>);
 pub fn start(me: NodeId, store: &Path, config: WorkConfig) -> io::Result<StartedWork> {
     descendants::become_subreaper()?;
     let expiring_lease = watch::Sender::new(None);
-    let (runner, reports) =
-        runner::spawn_with(PathBuf::from(SELF_EXE), expiring_lease.subscribe())?;
+    let (runner, reports) = runner::spawn_with(
+        PathBuf::from(SELF_EXE),
+        config.hooks.kill_mode,
+        expiring_lease.subscribe(),
+    )?;
     // A non-UTF-8 path cannot be sent to a reaper. With the lossy path, the reaper reports that the
     // directory is missing.
     let store = PathBuf::from(store.to_string_lossy().into_owned());

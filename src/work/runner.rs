@@ -32,6 +32,7 @@ use super::RestartPolicy;
 use super::deadlines::Deadlines;
 use super::hook_runner::{HookResult, HookRunner};
 use super::running::{RunningProgram, Starter};
+use crate::config::KillMode;
 use crate::process::reaper::Job;
 use crate::process::virtual_ip::HeldAddress;
 use crate::system::clock::{Clock as _, SystemClock};
@@ -156,12 +157,14 @@ pub fn spawn(
     program: PathBuf,
 ) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
     let (_, expiring_lease) = watch::channel(None);
-    spawn_with(program, expiring_lease)
+    spawn_with(program, KillMode::default(), expiring_lease)
 }
 
-/// Like [`spawn`], but a stop is urgent while `expiring_lease` holds the end of the lease.
+/// Like [`spawn`], but with the command's `kill_mode`. A stop is urgent while `expiring_lease` holds
+/// the end of the lease.
 pub(super) fn spawn_with(
     program: PathBuf,
+    kill_mode: KillMode,
     expiring_lease: watch::Receiver<Option<Instant>>,
 ) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
     let (requests, request_receiver) = mpsc::unbounded_channel();
@@ -181,6 +184,7 @@ pub(super) fn spawn_with(
         reports: report_sender,
         address: None,
         command: None,
+        kill_mode,
         term: None,
     };
     thread::Builder::new()
@@ -194,6 +198,7 @@ struct CommandState {
     term: u64,
     job: Job,
     restart: RestartPolicy,
+    kill_mode: KillMode,
     phase: Phase,
     /// The processes of the latest run, until all of them have exited.
     running: Option<RunningProgram>,
@@ -216,6 +221,7 @@ struct Runner {
     reports: mpsc::UnboundedSender<RunnerReport>,
     address: Option<HeldAddress>,
     command: Option<CommandState>,
+    kill_mode: KillMode,
     /// The term whose work has started and has not been stopped.
     term: Option<u64>,
 }
@@ -352,6 +358,7 @@ impl Runner {
             term,
             job,
             restart,
+            kill_mode: self.kill_mode,
             phase: Phase::Waiting,
             running: None,
             pause: Duration::ZERO,
@@ -436,7 +443,7 @@ async fn run_command(
                 previous.kill().await;
             }
 
-            match starter.start(&state.job) {
+            match starter.start(&state.job, state.kill_mode) {
                 Ok(running) => {
                     info!(term = state.term, "command started");
                     state.running = Some(running);

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::warn;
 
+use crate::config::KillMode;
 use crate::process::descendants;
 use crate::process::reaper::{self, Job, ReaperCommand};
 use crate::system::clock::{Clock as _, SystemClock};
@@ -44,9 +45,10 @@ pub struct RunningProgram {
 
 impl Starter {
     /// Starts a job under its own reaper.
-    pub fn start(&self, job: &Job) -> io::Result<RunningProgram> {
+    pub fn start(&self, job: &Job, kill_mode: KillMode) -> io::Result<RunningProgram> {
         let mut kill_at = self.kill_at.clone();
-        let (reaper, stream) = reaper::start(&self.program, job, *kill_at.borrow_and_update())?;
+        let (reaper, stream) =
+            reaper::start_in_mode(&self.program, job, *kill_at.borrow_and_update(), kill_mode)?;
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
 
@@ -65,7 +67,7 @@ impl RunningProgram {
         code.ok().and_then(|code| *code).unwrap_or(KILLED_STATUS)
     }
 
-    /// Sends SIGTERM to the program and its descendants.
+    /// Sends SIGTERM to the program and its descendants, as its kill mode prescribes.
     pub fn terminate(&self) {
         if let Some(terminate) = &self.terminate {
             // If the queue is full, the request is already pending.

@@ -83,6 +83,36 @@ fn commands_never_overlap_across_failovers() {
     wait_for("all processes to exit", || cluster.net(0).pids().is_empty().then_some(()));
 }
 
+/// Stops a sole voter whose command runs `on_sigterm`, and returns what was recorded after the start. The
+/// command's child records SIGTERM, but has to be killed.
+fn stop_parent_and_child(kill_mode: &str, on_sigterm: &str) -> Vec<String> {
+    let mut cluster = on_loopback(1, Timing::LONG);
+    cluster.config.append(&format!("hooks: {{kill_mode: {kill_mode}, grace: 2s}}\n"));
+    let journal = Journal::of(&cluster);
+    let script = format!(
+        "record() {{ echo $1 exec 0 - >> $JOURNAL; }}
+         trap '{on_sigterm}' TERM
+         (trap 'record child' TERM; record begin; while :; do sleep 0.1; done) &
+         while :; do wait; done"
+    );
+    let mut command = exec(&cluster, &journal, 0, &[], &script);
+    command.env("RINGRIFT_PLANNED_SHUTDOWN", "1");
+    cluster.start_with(0, command);
+    wait_for("the child", || (journal.count("begin", "exec") > 0).then_some(()));
+
+    cluster.signal(0, Signal::TERM);
+    assert_eq!(cluster.wait_exit(0), Some(0));
+    wait_for("all processes to exit", || cluster.net(0).pids().is_empty().then_some(()));
+    journal.lines().into_iter().skip(1).map(|line| line.phase).collect()
+}
+
+#[test]
+fn mixed_kill_mode_spares_children_until_the_command_exits() {
+    assert_eq!(stop_parent_and_child("control-group", ":"), ["child"]);
+    assert_eq!(stop_parent_and_child("mixed", "record parent"), ["parent"]);
+    assert_eq!(stop_parent_and_child("mixed", "record parent; exit"), ["parent", "child"]);
+}
+
 #[test]
 fn frozen_leaders_command_is_killed_before_failover() {
     let (mut cluster, journal) = journaled_cluster();
