@@ -1,12 +1,15 @@
 //! Reports leader work that is not served, and voters that lack it.
 
 use core::time::Duration;
+use ringrift_proto::node::status::VoterStatus;
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId};
 
+use super::advice::admin_command;
 use super::work::join;
 use super::{Kind, Problems};
 use crate::state::leader_work::{WorkPart, WorkState, WorkSummary};
+use crate::telemetry::work::WorkCheck;
 
 impl<'a> Problems<'a> {
     fn work_summary(&self) -> Option<&'a WorkSummary> {
@@ -43,6 +46,37 @@ impl<'a> Problems<'a> {
             }
             _ => "because no healthy voter can take over",
         }
+    }
+
+    /// Returns whether this node's `exec` command runs but fails its check. Nothing restarts it in place.
+    pub(super) fn runs_command_that_fails_check(&self) -> bool {
+        let work = self.context.info.work.load();
+        work.command.is_some()
+            && matches!(work.check, WorkCheck::Failing(_))
+            && WorkState::of(&work, self.context.view.now) == WorkState::Unhealthy
+    }
+
+    /// Says how to get a new run of this leader's command.
+    pub(super) fn restart_advice(&self) -> String {
+        if !self.voters_where(|voter| self.could_take_over_command(voter)).is_empty() {
+            format!("start it on another voter: {}", admin_command(self.context, "step-down"))
+        } else if self.context.info.installation.is_service {
+            "restart this node: `sudo systemctl restart ringrift-p2p`".to_owned()
+        } else {
+            "restart this node".to_owned()
+        }
+    }
+
+    fn could_take_over_command(&self, voter: &VoterStatus) -> bool {
+        if voter.is_self || voter.problem.is_some() || !self.context.view.may_lead(voter.id) {
+            return false;
+        }
+
+        let setup = self.work_summary().and_then(|work| work.voters.get(voter.id.as_str()));
+        setup.is_none_or(|setup| setup.runs(WorkPart::Exec))
+            && self
+                .voter_summary(voter.id)
+                .is_none_or(|seen| seen.faults.broken_programs.is_empty())
     }
 
     /// Returns whether a voter lacks the work and has reported no other fault. It then ranks as unhealthy,

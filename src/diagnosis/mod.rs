@@ -665,6 +665,12 @@ impl<'a> Problems<'a> {
                 } else {
                     ""
                 };
+                if self.runs_command_that_fails_check() {
+                    return format!(
+                        "Check the log for details{log_hint}. If the program does not recover once the cause is fixed, {}",
+                        self.restart_advice()
+                    );
+                }
                 format!(
                     "Check the log for details{log_hint}. Once it is fixed: {}",
                     admin_command(self.context, "resume")

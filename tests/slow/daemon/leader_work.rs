@@ -95,6 +95,54 @@ fn crash_loop_avoids_the_voter_without_the_command_and_returns_to_a_repaired_one
     fixture.wait_status(OBSERVER, &format!("running on {}", NAMES[first]));
 }
 
+/// Starts two voters with this command and a check for the file `up-NAME`, and a third without a command.
+fn start_checked(script: &str) -> Fixture {
+    let mut fixture = Fixture::new();
+    let dir = fixture.cluster.dir.path().display().to_string();
+    let check = format!("[sh, -c, 'rm {dir}/up-$RINGRIFT_NODE_ID']");
+    fixture
+        .cluster
+        .config
+        .append(&format!("health: {{command: {check}, interval: 500ms, start_period: 3s}}\n"));
+
+    let script = format!(
+        "cd {dir}; serve() {{ while sleep 0.1; do : > up-$RINGRIFT_NODE_ID; done; }}; {script}"
+    );
+    let [first, second, lacking] = VOTERS;
+    for node in [first, second] {
+        let options = Node::named(NAMES[node]).exec(&["sh", "-c", &script]);
+        fixture.cluster.start_with(node, fixture.cluster.command_of(node, options));
+    }
+    fixture.cluster.start(lacking);
+    fixture
+}
+
+#[test]
+fn remedy_replaces_a_program_that_runs_but_fails_its_check() {
+    let fixture =
+        start_checked("test -e repaired && serve; touch ran-$RINGRIFT_NODE_ID; sleep 600");
+    let dir = fixture.cluster.dir.path();
+    support::wait_for("a run on both voters", || {
+        NAMES[..2].iter().all(|name| dir.join(format!("ran-{name}")).exists()).then_some(())
+    });
+    let [leader, ..] = fixture.roles();
+    let other = 1 - leader;
+    let problem = fixture.expect(&[leader], "leader_unhealthy", &["check is failing"]);
+
+    fs::write(dir.join("repaired"), "").expect("create the file");
+    fixture.apply_fix(leader, &problem, "step-down", "");
+    fixture.wait_status(leader, &format!("running on {}", NAMES[other]));
+}
+
+#[test]
+fn remedy_is_a_restart_if_no_other_voter_can_run_the_program() {
+    let fixture = start_checked("sleep 600");
+    let [first, second, _] = VOTERS;
+    fixture.cluster.wait_agreed(&VOTERS);
+    assert_eq!(fixture.run(second, "drain").0, Some(0));
+    fixture.wait_status(first, "is fixed, restart this node");
+}
+
 #[test]
 fn hook_that_hangs_on_every_voter_is_reported_despite_the_elections() {
     let mut fixture = Fixture::new();
