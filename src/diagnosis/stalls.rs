@@ -21,7 +21,8 @@ impl Problems<'_> {
     pub(super) fn check_stalls(&mut self) {
         let lengths = self.stall_lengths();
         let info = self.context.info;
-        let (memory, _) = info.config.lease_memory(info.work.load().configured);
+        let has_work = info.work.load().configured;
+        let (memory, _) = info.config.lease_memory(has_work);
         let can_remember = memory == LeaseMemory::Short && !info.config.election.lease.is_fixed();
 
         let frequent = lengths.into_iter().filter(|(_, lengths)| lengths.len() >= MIN_STALLS);
@@ -31,7 +32,9 @@ impl Problems<'_> {
                 Some(lock) => {
                     (format!("interrupted the address of {lock}"), ttl_advice(lock, longest))
                 }
-                None => ("deposed the leader".to_owned(), lease_advice(longest, can_remember)),
+                None => {
+                    ("deposed the leader".to_owned(), lease_advice(longest, can_remember, has_work))
+                }
             };
 
             let count = lengths.len();
@@ -79,16 +82,19 @@ fn ttl_advice(lock: LockName, longest: Duration) -> String {
 }
 
 /// `can_remember` is whether a long memory would lengthen the lease.
-fn lease_advice(longest: Duration, can_remember: bool) -> String {
+fn lease_advice(longest: Duration, can_remember: bool, has_work: bool) -> String {
     let (setting, cost) = if can_remember && longest <= Duration::from_secs(9) {
         let cost = "After a stall, replacing a lost leader then takes up to 10 s, and a virtual IP up to 24 s, for 10 to 20 days";
         ("`election.lease_memory: long` on every voter".to_owned(), cost.to_owned())
     } else {
         // A fixed lease spans five heartbeats, of which one may just have been due.
         let lease = (longest * 3 / 2).as_secs() + 1;
-        let cost = format!(
+        let mut cost = format!(
             "Replacing a lost leader then takes {lease} s, and default TTLs grow to outlast that"
         );
+        if has_work {
+            cost += ". With a fixed lease, a step-down gives the leader's work only `hooks.grace` to stop, by default a quarter of the lease";
+        }
         (format!("`election.lease: {lease}s` on every voter, without a `heartbeat_interval`"), cost)
     };
     format!("To ride them out, set {setting}, and restart the voters one at a time. {cost}")
@@ -102,8 +108,16 @@ mod tests {
     fn advice_outlasts_the_longest_stall() {
         let seconds = Duration::from_secs;
         assert!(ttl_advice(LockName::ANY, seconds(6)).contains("`--ttl 9s`"));
-        assert!(lease_advice(seconds(6), true).contains("`election.lease_memory: long`"));
-        assert!(lease_advice(seconds(6), false).contains("`election.lease: 10s`"));
-        assert!(lease_advice(seconds(10), true).contains("`election.lease: 16s`"));
+        assert!(lease_advice(seconds(6), true, false).contains("`election.lease_memory: long`"));
+        assert!(lease_advice(seconds(6), false, false).contains("`election.lease: 10s`"));
+        assert!(lease_advice(seconds(10), true, false).contains("`election.lease: 16s`"));
+    }
+
+    #[test]
+    fn fixed_lease_has_another_cost_for_leader_work() {
+        for has_work in [false, true] {
+            let advice = lease_advice(Duration::from_secs(10), false, has_work);
+            assert_eq!(advice.contains("`hooks.grace`"), has_work);
+        }
     }
 }

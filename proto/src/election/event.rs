@@ -218,7 +218,7 @@ reasons! {
         Preempted = "preemption": "a higher-priority voter took over",
         /// A gain hook or the `exec` command failed.
         WorkFailed = "work_failed": "its leader work failed",
-        Unhealthy = "unhealthy": "its health check or leader work failed, or it lacked that work",
+        Unhealthy = "unhealthy": "its health check, leader work or address failed, or it lacked that work",
         /// Leader work had to be stopped before the lease expired.
         LeaseExpiring = "lease_thin": "its lease was about to expire",
         StoreFailed = "store_failed": "its vote store failed",

@@ -317,7 +317,7 @@ fn lease_advice(lease: Duration, round_trip: Duration, leader: LeaderSetup) -> S
 
     if suggested_ms < lease.as_millis() {
         let caveat = if leader.has_work {
-            ". Any outage that outlasts that lease then restarts the leader's work"
+            ". Any outage that outlasts that lease then restarts the leader's work, and a step-down gives it only `hooks.grace` to stop, by default a quarter of the lease"
         } else {
             ""
         };
