@@ -1,6 +1,6 @@
 //! The items that this repository's own integration tests, benchmarks and fuzz targets use.
 //!
-//! This is not an API: any release may change or remove them.
+//! They are covered by the compatibility promise, but other programs should use `ringrift_client`.
 
 pub mod cli {
     pub use crate::cli::Arguments;

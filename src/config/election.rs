@@ -23,8 +23,8 @@ group! {
     pub struct ElectionConfig = "election" {
         /// Interval between the leader's heartbeats. Capped at 0.4 s with an automatic lease.
         heartbeat_interval: Duration = duration(ms(10)..=minutes(10)), or HEARTBEAT, "a fifth of the lease";
-        /// Upper limit on the silence before a node is declared dead, which takes about 2 s on a LAN
-        /// and 12 s over Tailscale. Also caps an automatic lease.
+        /// Upper limit on the silence before a node is declared dead, which takes 2 to 4 s on a LAN
+        /// and about 12 s over Tailscale. Also caps an automatic lease.
         peer_timeout: Duration = duration(ms(20)..=DAY), or seconds(60), "60 s, or `election.lease` if that is fixed";
         /// How long a leader may act after a quorum last acknowledged it: `auto`, or a fixed
         /// duration of at least two heartbeat intervals.

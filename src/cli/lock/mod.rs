@@ -169,8 +169,8 @@ pub struct JobArgs {
     pub grace: Option<Duration>,
     /// Which processes get SIGTERM when the command must stop (default: control-group)
     ///
-    /// Use `mixed` for a program that needs its workers in order to save its state. SIGKILL always
-    /// goes to every process.
+    /// Use `mixed` for a program that needs its child processes in order to save its state. SIGKILL
+    /// always goes to every process.
     #[arg(long, value_name = "MODE")]
     pub kill_mode: Option<KillMode>,
     /// The node to request the lock from.
