@@ -18,7 +18,8 @@
 //!    the network therefore leaves no streams behind, and an idle peer costs nothing.
 //! 4. A lossy path is not a blocked one. While UDP has responded recently, datagrams take both
 //!    paths, because under loss TCP stalls for seconds, long enough for a peer to be declared dead
-//!    or a leader to lose its lease.
+//!    or a leader to lose its lease. If UDP has ever worked, they also do while a lease or a lock
+//!    depends on a stream that does not respond.
 //! 5. A peer that cannot be reached at any address is reached through the streams that it has
 //!    opened. Each such stream gets a synthetic address that is only meaningful on this node
 //!    ([`stream_address`]).
@@ -346,8 +347,13 @@ impl Paths {
     /// Returns whether datagrams sent to `to` over a stream should also be sent over UDP (rule 4).
     #[must_use]
     pub fn uses_both(&self, now: Instant, to: SocketAddr) -> bool {
-        let responded_at = self.peers.get(&to).and_then(|peer| peer.udp_response_at);
-        responded_at.is_some_and(|at| now.since(at) < BLOCKED_AFTER)
+        let Some(peer) = self.peers.get(&to) else { return false };
+        let Some(responded_at) = peer.udp_response_at else { return false };
+
+        // A leader that receives nothing can still send over UDP, but not over TCP. Its heartbeats have
+        // then extended the voters' promises, so its release must take the same path.
+        let is_stream_stalled = peer.is_critical(now) && self.is_unresponsive(now, to);
+        now.since(responded_at) < BLOCKED_AFTER || is_stream_stalled
     }
 
     /// Returns whether a stream to this peer is open, so that its datagrams may arrive twice.
@@ -845,6 +851,21 @@ mod tests {
         paths.on_received(at_ms(11_000), peer(), Kind::Ack, Transport::Stream(7));
         assert!(paths.uses_both(at_ms(19_999), peer()));
         assert!(!paths.uses_both(at_ms(20_000), peer()), "UDP is blocked");
+    }
+
+    #[test]
+    fn release_of_a_leader_that_receives_nothing_also_takes_udp() {
+        let mut paths = Paths::new(1);
+        paths.on_stream_opened(at_ms(0), peer(), 7);
+        paths.on_received(at_ms(0), peer(), Kind::HeartbeatReply, Transport::Udp);
+        paths.route(at_ms(400), peer(), Kind::Heartbeat);
+
+        assert_eq!(paths.route(at_ms(10_500), peer(), Kind::Release), Some(Transport::Stream(7)));
+        assert!(paths.uses_both(at_ms(10_500), peer()));
+        assert!(!paths.uses_both(at_ms(20_500), peer()), "no lease is at stake any more");
+
+        paths.on_received(at_ms(11_000), peer(), Kind::HeartbeatReply, Transport::Stream(7));
+        assert!(!paths.uses_both(at_ms(11_000), peer()), "the stream works");
     }
 
     /// A test that is always due would keep [`Paths::poll`] from ever returning.
