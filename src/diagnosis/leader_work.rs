@@ -40,12 +40,22 @@ impl<'a> Problems<'a> {
 
     /// Says why an unhealthy leader has not handed over.
     pub(super) fn reason_to_stay(&self) -> &'static str {
-        match self.work_summary() {
-            Some(work) if work.state == WorkState::Crashing => {
-                "while its program runs or no healthy voter can take over"
+        match self.work_summary().map(|work| work.state) {
+            Some(WorkState::Crashing) => "while its program runs or no healthy voter can take over",
+            Some(WorkState::Preparing | WorkState::Unhealthy) if self.has_healthy_follower() => {
+                "while its work starts or no healthy voter can take over"
             }
             _ => "because no healthy voter can take over",
         }
+    }
+
+    fn has_healthy_follower(&self) -> bool {
+        let view = self.context.view;
+        view.status.voters.iter().any(|voter| {
+            voter.priority.eligibility == Eligibility::Eligible
+                && view.leader != Some(voter.id)
+                && view.is_reachable(voter.id)
+        })
     }
 
     /// Returns whether this node's `exec` command runs but fails its check. Nothing restarts it in place.

@@ -72,6 +72,10 @@ pub struct WorkPlacement {
     pub is_recovering: bool,
     /// The voters that lack work which at least half of the possible leaders have.
     pub incomplete: BTreeSet<NodeId>,
+    /// The voters that are unhealthy only because their leader-only check once failed.
+    pub last_resorts: BTreeSet<NodeId>,
+    /// Whether this leader has taken over from an unhealthy one.
+    pub has_relieved: bool,
 }
 
 /// The first part of the work that does not function.

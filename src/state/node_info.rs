@@ -5,6 +5,7 @@
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use core::net::{IpAddr, SocketAddr};
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use ringrift_client::api::GossipKeys;
 use ringrift_proto::node::Status;
@@ -163,6 +164,7 @@ impl NodeInfo {
         LocalFaults {
             broken_programs: self.broken_programs.load().iter().map(truncate).collect(),
             unhealthy: self.unhealthy.load().as_deref().map(|why| truncate(why.to_string())),
+            is_last_resort: self.summary.is_last_resort.load(Ordering::Relaxed),
             lock_table_error: self.lock_table_error.load().as_deref().map(truncate),
             store_error: status.election.store_problem.as_ref().map(truncate),
             stalls: status.stalls.iter().map(Into::into).collect(),

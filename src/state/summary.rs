@@ -10,6 +10,7 @@
 //! These types are exchanged between releases, so every field has a default.
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
+use core::sync::atomic::AtomicBool;
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::node::status::{Status, VoteProblem};
@@ -97,6 +98,10 @@ pub struct LocalFaults {
     pub broken_programs: Vec<String>,
     /// Why the node is unhealthy.
     pub unhealthy: Option<String>,
+    /// Whether it is unhealthy only because its leader-only check failed while it led, so that it may
+    /// relieve a leader whose program keeps exiting. Not from 0.9.0 or earlier.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_last_resort: bool,
     /// Why the lock table cannot be written.
     pub lock_table_error: Option<String>,
     /// Why the vote store cannot be written.
@@ -540,6 +545,8 @@ pub struct SummaryFeed {
     /// This node's verdict on the leader's work, which outlasts the summaries of any one leader.
     pub work_outage: ArcSwapOption<WorkOutage>,
     pub work_placement: ArcSwap<WorkPlacement>,
+    /// See [`LocalFaults::is_last_resort`].
+    pub is_last_resort: AtomicBool,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,
     faults_version: watch::Sender<u64>,

@@ -725,6 +725,15 @@ impl Context {
         targets
     }
 
+    /// Returns the possible successors to try after the [`Self::relief_targets`], best first.
+    pub(super) fn last_resorts(&self, now: Instant) -> Vec<NodeId> {
+        let mut targets = self.transfer_targets(now);
+        targets
+            .retain(|&id| self.succession.last_resorts.contains(&id) && self.succession.allows(id));
+        targets.sort_by_key(|&id| self.succession.turn_of(id));
+        targets
+    }
+
     /// Returns whether a voter is known to be healthy.
     fn is_healthy(&self, now: Instant, id: NodeId) -> bool {
         self.priority_of(now, id).eligibility == Eligibility::Eligible && !self.is_unchecked(id)

@@ -253,7 +253,8 @@ pub enum Targets {
     Any,
     /// Voters that may preempt the leader.
     Better,
-    /// Eligible voters that are healthy, subject to the [`Succession`](super::Succession).
+    /// Eligible voters that are healthy, subject to the [`Succession`](super::Succession), and then its
+    /// last resorts.
     Healthy,
     /// Eligible voters that keep up with the lock table.
     Current,

@@ -308,7 +308,11 @@ impl LeaderState {
         let Some(transfer) = &self.transfer else { return Step::Continue };
         let mut targets = match transfer.cause.consequences().targets {
             Targets::Better => self.challengers.ready(now, cx, self.tenure()),
-            Targets::Healthy => cx.relief_targets(now),
+            Targets::Healthy => {
+                let healthy = cx.relief_targets(now);
+                let is_exhausted = healthy.iter().all(|id| transfer.attempted.contains_key(id));
+                if is_exhausted { cx.last_resorts(now) } else { healthy }
+            }
             Targets::Current => cx
                 .transfer_targets(now)
                 .into_iter()
@@ -525,7 +529,7 @@ impl LeaderState {
         } else if cx.own_priority(now).eligibility == Eligibility::Unhealthy
             && now.since(self.since) >= HEALTH_GRACE
             && !cx.succession.is_deferred
-            && !cx.relief_targets(now).is_empty()
+            && (!cx.relief_targets(now).is_empty() || !cx.last_resorts(now).is_empty())
         {
             Some(LossCause::Unhealthy)
         } else {

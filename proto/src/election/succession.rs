@@ -16,7 +16,9 @@ pub struct Succession {
     pub lacking: BTreeSet<NodeId>,
     /// The voters on which the work has already failed, earliest first.
     pub tried: Vec<NodeId>,
-    /// The program has kept failing, but its current run may be the recovery.
+    /// The unhealthy voters that relieve this one if no healthy voter does.
+    pub last_resorts: BTreeSet<NodeId>,
+    /// The work has failed here, but its current run may be the recovery.
     pub is_deferred: bool,
 }
 

@@ -228,6 +228,9 @@ impl Transfer {
             && self.named_target.is_none()
         {
             let mut eligible = cx.relief_targets(now);
+            if self.cause == LossCause::Unhealthy {
+                eligible.extend(cx.last_resorts(now));
+            }
             if eligible.is_empty() {
                 eligible = cx.transfer_targets(now);
                 if eligible.iter().any(|&id| cx.succession.allows(id)) {

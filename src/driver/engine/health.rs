@@ -24,6 +24,11 @@
 //! 7. A leader in a crash loop hands over only between runs, unless it has another problem too.
 //! 8. A voter that lacks the work advertises itself as unhealthy, so that voters of every release rank
 //!    it last and do not hand leadership back to it.
+//! 9. A leader-only check cannot clear a follower either. A voter that is unhealthy for no other reason
+//!    is a *last resort*: between two runs, it relieves a leader in a crash loop that has no healthy
+//!    successor. It reports this with its faults and not in its priority, so no ranking changes.
+//! 10. A last resort that has relieved an unhealthy leader keeps its whole start period. It is still
+//!     unhealthy meanwhile, and would otherwise hand back as soon as the other's hold-down ended.
 
 use core::mem;
 use core::time::Duration;
@@ -87,8 +92,10 @@ enum Verdict {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CrashLoop {
-    /// The program has exited, or fails its check.
-    Failed,
+    /// The program waits for its next run.
+    Exited,
+    /// The current run fails its check, but may only be slow to start.
+    FailingCheck,
     /// The current run may be the recovery.
     Retrying,
 }
@@ -214,6 +221,28 @@ impl HealthTracker {
         }
     }
 
+    /// Returns whether this follower is unhealthy only because its leader-only check failed (rule 9).
+    #[must_use]
+    pub fn is_last_resort(&self, now: Instant) -> bool {
+        self.leadership.is_none()
+            && self.has_failed_leader_only_check()
+            && self.remembered_problem(now).is_some()
+            && self.address_problem().is_none()
+    }
+
+    fn has_failed_leader_only_check(&self) -> bool {
+        !self.checks_followers()
+            && matches!(self.memory.failure(), Some(Unhealthy::CheckFailing(_)))
+    }
+
+    /// Returns whether this leader was a last resort, and its new run has yet to be judged (rule 10).
+    fn is_starting_as_last_resort(&self, placement: &WorkPlacement) -> bool {
+        placement.has_relieved
+            && !placement.succession.leader_lacks_work()
+            && self.has_failed_leader_only_check()
+            && self.leadership.is_some_and(|leadership| leadership.verdict == Verdict::Ignored)
+    }
+
     fn crash_loop(&self) -> Option<CrashLoop> {
         self.leadership?.crash_loop
     }
@@ -271,9 +300,11 @@ impl HealthTracker {
         }
 
         if let Some(description) = work.describe_crash_loop(now) {
-            let has_failed = work.exits.is_restarting() || leadership.verdict != Verdict::Ignored;
-            leadership.crash_loop =
-                Some(if has_failed { CrashLoop::Failed } else { CrashLoop::Retrying });
+            leadership.crash_loop = Some(match leadership.verdict {
+                _ if work.exits.is_restarting() => CrashLoop::Exited,
+                Verdict::Transient | Verdict::Lasting => CrashLoop::FailingCheck,
+                Verdict::Ignored => CrashLoop::Retrying,
+            });
             self.memory.record_failure(now, Unhealthy::CrashLoop(description));
             return;
         }
@@ -362,8 +393,19 @@ impl HealthTracker {
         }
 
         if !is_healthy || self.memory.failure().is_some() || placement.is_recovering {
-            let is_deferred = self.crash_loop() == Some(CrashLoop::Retrying);
-            return Succession { is_deferred, ..placement.succession.clone() };
+            let mut succession = placement.succession.clone();
+            match self.crash_loop() {
+                Some(CrashLoop::Exited) => {
+                    succession.last_resorts.clone_from(&placement.last_resorts);
+                }
+                Some(CrashLoop::FailingCheck) => {}
+                Some(CrashLoop::Retrying) => succession.is_deferred = true,
+                None => {
+                    succession.is_deferred =
+                        !is_healthy && self.is_starting_as_last_resort(placement);
+                }
+            }
+            return succession;
         }
         // A voter of 0.8.0 that lacks the work advertises itself as healthy, and would attract a failback.
         Succession { equipped, lacking: placement.incomplete.clone(), ..Succession::default() }
@@ -711,6 +753,43 @@ mod tests {
         harness.health.set_stranded(false);
         harness.set_failing();
         assert!(!harness.is_deferred_after(1));
+    }
+
+    #[test]
+    fn last_resort_has_no_problem_but_its_leader_only_check() {
+        for only_leader in [false, true] {
+            let mut harness = Harness::new(only_leader);
+            harness.fail_as_leader();
+            assert_eq!(harness.health.is_last_resort(harness.now), only_leader);
+            harness.health.set_stranded(true);
+            assert!(!harness.health.is_last_resort(harness.now));
+        }
+
+        let mut harness = Harness::new(true);
+        harness.enter_crash_loop();
+        harness.resign(LossCause::Unhealthy);
+        assert!(!harness.health.is_last_resort(harness.now));
+    }
+
+    #[test]
+    fn last_resort_is_used_only_between_the_runs_of_a_crash_loop() {
+        let last_resorts = ["b".parse().unwrap()].into();
+        let placement = WorkPlacement { last_resorts, ..WorkPlacement::default() };
+        let mut harness = Harness::new(true);
+        harness.set_failing();
+        harness.enter_crash_loop();
+        assert!(harness.is_unhealthy_after(60, true));
+        assert_eq!(
+            harness.health.succession(false, &placement).last_resorts,
+            placement.last_resorts
+        );
+
+        // The next run fails its check, both during the crash loop and after it.
+        harness.restart();
+        for seconds in [1, 60] {
+            assert!(harness.is_unhealthy_after(seconds, true));
+            assert_eq!(harness.health.succession(false, &placement), Succession::default());
+        }
     }
 
     #[test]

@@ -44,6 +44,7 @@ mod version_skew;
 
 use arc_swap::ArcSwap;
 use core::net::SocketAddr;
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use ringrift_wire::{
     Boot, DecodeError, Envelope, Kind, MAX_DATAGRAM, Message, NodeId, UPGRADE_NOTICE, encode,
@@ -845,6 +846,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             log_health_change(previous.as_deref(), problem.as_ref());
             self.handles.info.unhealthy.store(problem.map(Arc::new));
         }
+        let is_last_resort = self.health.is_last_resort(now);
+        self.handles.info.summary.is_last_resort.store(is_last_resort, Ordering::Relaxed);
 
         let placement = self.handles.info.summary.work_placement.load();
         for fact in self.health.take_changes(is_healthy, &placement) {

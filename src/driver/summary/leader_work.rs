@@ -14,7 +14,7 @@ use core::time::Duration;
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::{Eligibility, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::coverage::Coverage;
@@ -247,6 +247,8 @@ impl WorkTracker {
             succession,
             is_recovering: self.failures.is_recovering(),
             incomplete: coverage.incomplete(),
+            last_resorts: last_resorts(status, info),
+            has_relieved: self.failures.has_relieved(),
         };
         if **info.summary.work_placement.load() != placement {
             info.summary.work_placement.store(Arc::new(placement));
@@ -262,6 +264,22 @@ impl WorkTracker {
             published.store(None);
         }
     }
+}
+
+/// Returns the voters that have offered themselves as a last resort during this node's leadership. An
+/// earlier leader's list could name a voter on which the program has kept exiting since.
+fn last_resorts(status: &Status, info: &NodeInfo) -> BTreeSet<NodeId> {
+    let mut voters = BTreeSet::new();
+    let latest = info.summary.load();
+    let Some((summary, _)) = latest.get(Some(status.node), status.taken_at) else { return voters };
+    for (name, voter) in &summary.voters {
+        if voter.faults.is_last_resort
+            && let Ok(id) = name.parse()
+        {
+            voters.insert(id);
+        }
+    }
+    voters
 }
 
 /// Returns how long healthy work may take to move to another voter.

@@ -10,6 +10,7 @@ use ringrift_proto::node::{Fact, Input};
 use ringrift_proto::rng::Rng;
 use ringrift_proto::time::Instant;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::runs::{Run, Runs};
 use super::service::{START_PERIOD, Server};
@@ -37,6 +38,8 @@ pub(super) struct Spec {
     /// How long a healthy program takes to come up.
     pub(super) start_time: Nanos,
     pub(super) start_period: Nanos,
+    /// Whether a run that has hung stays so after the repair, until it is restarted.
+    pub(super) stays_hung: bool,
 }
 
 /// The circumstances in which a machine's work runs.
@@ -69,6 +72,8 @@ struct Node {
     /// The longest hold-down that the terms which have failed so far can have earned.
     hold_down: Nanos,
     barred_until: Nanos,
+    /// Whether the last failure as leader was that of the check alone.
+    is_barred_by_check: bool,
 }
 
 /// The work of one term.
@@ -85,6 +90,8 @@ struct Term {
     passed_at: Nanos,
     /// Whether the check may have failed for long enough to count.
     has_failed_check: bool,
+    /// Whether the current run will never respond again.
+    is_stuck: bool,
 }
 
 pub(super) struct Coordinator {
@@ -102,12 +109,15 @@ impl Coordinator {
         let has_check = chance(rng, 600);
         let start_period =
             if has_check && chance(rng, 200) { 3 * START_PERIOD } else { START_PERIOD };
-        let spec = Spec {
-            hook_time: chance(rng, 500).then(|| between(rng, 0, 10 * SECOND)),
-            has_check,
-            start_time: if has_check { between(rng, 0, start_period * 2 / 3) } else { 0 },
-            start_period,
+        let hook_time = chance(rng, 500).then(|| between(rng, 0, 10 * SECOND));
+        let slowest_start = start_period - hook_time.unwrap_or(0) - 2 * CHECK_INTERVAL;
+        let start_time = match rng.below(3) {
+            _ if !has_check => 0,
+            0 => slowest_start,
+            _ => between(rng, 0, slowest_start),
         };
+        let stays_hung = has_check && chance(rng, 300);
+        let spec = Spec { hook_time, has_check, start_time, start_period, stays_hung };
 
         let lacking_rate = [0, 0, 250, 400][rng.below(4) as usize];
         let mut machines = Vec::new();
@@ -137,6 +147,10 @@ impl Coordinator {
 
     pub(super) fn lacks_work(&self, host: usize) -> bool {
         self.machines[host].environment.lacks_work
+    }
+
+    pub(super) fn has_hung_run(&self) -> bool {
+        self.machines.iter().any(Machine::hangs)
     }
 
     /// Returns the failed runs on all machines that began after `since`, oldest first.
@@ -192,7 +206,11 @@ impl Machine {
         let Some(started_at) = self.term().and_then(|term| term.run_starts_at) else {
             return false;
         };
-        now >= started_at + spec.start_time && self.environment.server != Server::Hangs
+        now >= started_at + spec.start_time && !self.hangs()
+    }
+
+    pub(super) fn hangs(&self) -> bool {
+        self.environment.server == Server::Hangs || self.term().is_some_and(|term| term.is_stuck)
     }
 
     /// Returns whether three consecutive runs have failed in this term, without a recovery since.
@@ -203,6 +221,10 @@ impl Machine {
     /// Returns until when a failure as leader may keep this machine from relieving another one.
     pub(super) fn barred_until(&self) -> Nanos {
         self.node.as_ref().map_or(0, |node| node.barred_until)
+    }
+
+    pub(super) fn is_barred_by_check(&self) -> bool {
+        self.node.as_ref().is_some_and(|node| node.is_barred_by_check)
     }
 
     fn recovery_time(&self) -> Nanos {
@@ -225,7 +247,7 @@ impl Machine {
 
         node.follow_leadership(world, host, self.environment);
         node.run_hook(world, host, spec);
-        self.run_program(world, host);
+        self.run_program(world, host, spec);
 
         let responds = self.responds(world.now, spec);
         if let Some(node) = &mut self.node {
@@ -240,13 +262,14 @@ impl Machine {
         }
     }
 
-    fn run_program(&mut self, world: &World, host: usize) {
+    fn run_program(&mut self, world: &World, host: usize, spec: Spec) {
         let now = world.now;
         let recovery_time = self.recovery_time();
         let Some(Node { term: Some(term), status, .. }) = &mut self.node else { return };
         let Some(started_at) = term.run_starts_at else { return };
         let Some(run_time) = now.checked_sub(started_at) else { return };
         status.exits.run_started_at.get_or_insert(local_time(world, host));
+        term.is_stuck |= spec.stays_hung && self.environment.server == Server::Hangs;
         if term.failures >= 3 && run_time >= recovery_time {
             term.failures = 0;
         }
@@ -256,6 +279,7 @@ impl Machine {
 
         self.runs.record(Run { host, started_at, ended_at: now, has_failed: true });
         term.failures = self.runs.streak(term.started_at).count().min(term.failures + 1);
+        term.is_stuck = false;
         if run_time >= MAX_RESTART_DELAY {
             term.restart_delay = 0;
         }
@@ -282,6 +306,7 @@ impl Node {
             losses,
             hold_down: 0,
             barred_until: 0,
+            is_barred_by_check: false,
         }
     }
 
@@ -308,6 +333,7 @@ impl Node {
                 failures: 0,
                 passed_at: world.now,
                 has_failed_check: false,
+                is_stuck: false,
             });
         }
     }
@@ -320,8 +346,10 @@ impl Node {
         }
         if term.failures >= 3 {
             self.barred_until = now + self.hold_down;
+            self.is_barred_by_check = false;
         } else if term.has_failed_check || term.hook_hangs {
             self.barred_until = now + PENALTY;
+            self.is_barred_by_check = !term.hook_hangs;
         }
     }
 
@@ -374,6 +402,8 @@ impl Node {
         if info.unhealthy.load().as_deref() != problem.as_ref() {
             info.unhealthy.store(problem.map(Arc::new));
         }
+        let is_last_resort = self.health.is_last_resort(local_time(world, host));
+        info.summary.is_last_resort.store(is_last_resort, Ordering::Relaxed);
         if **info.work.load() != self.status {
             info.work.store(Arc::new(self.status.clone()));
         }

@@ -127,8 +127,11 @@ impl Faults {
             }
         }
 
+        let has_check = site.coordinator.as_ref().is_some_and(|work| work.spec.has_check);
         if site.coordinator.is_some() && now == WARM_UP && chance(&mut self.rng, 300) {
             self.break_all_but_one(site);
+        } else if has_check && now == WARM_UP && chance(&mut self.rng, 400) {
+            self.fail_checks_and_break_one(site);
         }
 
         // Leader work takes minutes to be judged, so its faults are rarer and last longer.
@@ -146,6 +149,20 @@ impl Faults {
         let kind = WorkFault::Server(Server::CrashesAfter(self.rng.below(3) * SECOND));
         for host in (0..site.world.hosts.len()).filter(|&host| host != working) {
             self.inject(site, Fault::Work { host, kind }, FAULT_SPAN);
+        }
+    }
+
+    /// Lets an outage fail the check everywhere, while one machine cannot run the program at all.
+    fn fail_checks_and_break_one(&mut self, site: &mut Site) {
+        let broken = self.rng.below(site.world.options.voters as u64) as usize;
+        let outage = between(&mut self.rng, 60, 330) * SECOND;
+        for host in 0..site.world.hosts.len() {
+            let (server, length) = if host == broken {
+                (Server::CrashesAfter(0), FAULT_SPAN)
+            } else {
+                (Server::Hangs, outage)
+            };
+            self.inject(site, Fault::Work { host, kind: WorkFault::Server(server) }, length);
         }
     }
 

@@ -32,6 +32,7 @@ mod site;
 mod unit;
 
 use self::checkers::Checkers;
+use self::coordinator::Coordinator;
 use self::faults::Faults;
 use self::site::{Site, Workload};
 use crate::env_u64;
@@ -60,6 +61,15 @@ fn run(site: &mut Site) -> Result<(), String> {
     // A call that already hangs still fails at its timeout, so the faults have not ended before then.
     let repaired_at = site.world.now;
     while site.has_call_from(repaired_at) {
+        site.run_for_a_second()?;
+        checkers.check(site)?;
+    }
+    // docs/reference/limits.md, "Programs that fail their check": a hung run may stay until another
+    // voter's failure is forgotten. The memory of its own failure begins only then.
+    while site.coordinator.as_ref().is_some_and(Coordinator::has_hung_run) {
+        if site.world.now > repaired_at + RECOVERY_TIMEOUT {
+            return Err("live: a hung run has not been replaced after all repairs".to_owned());
+        }
         site.run_for_a_second()?;
         checkers.check(site)?;
     }

@@ -5,13 +5,21 @@ use ringrift_proto::rng::Rng;
 use super::coordinator::{Coordinator, Spec};
 use super::service::{Kind, START_PERIOD, Server, Service};
 use super::site::{Site, Workload};
+use crate::host::CrashKind;
 use crate::operator::Operation;
 use crate::options::SECOND;
 
 const VOTERS: [usize; 5] = [0, 1, 2, 3, 4];
 const FAILS_AT_ONCE: Server = Server::CrashesAfter(0);
-const PLAIN: Spec =
-    Spec { hook_time: None, has_check: false, start_time: 0, start_period: START_PERIOD };
+const PLAIN: Spec = Spec {
+    hook_time: None,
+    has_check: false,
+    start_time: 0,
+    start_period: START_PERIOD,
+    stays_hung: false,
+};
+const CHECKED: Spec = Spec { has_check: true, ..PLAIN };
+const SLOW: Spec = Spec { start_time: 50 * SECOND, ..CHECKED };
 
 struct Fleet {
     site: Site,
@@ -46,6 +54,12 @@ impl Fleet {
     fn set(&mut self, hosts: &[usize], server: Server) {
         for &host in hosts {
             self.work().machines[host].environment.server = server;
+        }
+    }
+
+    fn drain(&mut self, hosts: &[usize]) {
+        for &host in hosts {
+            self.site.world.operate(host, Operation::Drain);
         }
     }
 
@@ -97,6 +111,12 @@ impl Fleet {
         self.site.world.losses.iter().sum()
     }
 
+    /// Sets the state of every voter but `broken`, on which the program exits at once.
+    fn set_all_but(&mut self, broken: usize, server: Server) {
+        self.set(&VOTERS, server);
+        self.set(&[broken], FAILS_AT_ONCE);
+    }
+
     /// Ends the current run on the first voter, as `kill` does.
     fn kill_program(&mut self) {
         let now = self.site.world.now;
@@ -131,9 +151,7 @@ fn preferred_voter_without_the_work_leads_only_while_the_others_are_drained() {
     let mut fleet = Fleet::start(PLAIN, &[0]);
     fleet.hold(60, Fleet::is_served);
 
-    for host in [4, 3, 2, 1] {
-        fleet.site.world.operate(host, Operation::Drain);
-    }
+    fleet.drain(&[4, 3, 2, 1]);
     fleet.wait(10, "handover", |fleet| fleet.site.world.leader() == Some(0));
     fleet.hold(60, |fleet| fleet.reports() == 0);
     fleet.wait(30, "report", Fleet::is_reported);
@@ -181,7 +199,7 @@ fn only_working_voter_returns_after_three_restarts_by_hand() {
 
 #[test]
 fn restarted_program_has_time_to_start() {
-    let mut fleet = Fleet::start(Spec { has_check: true, start_time: 25 * SECOND, ..PLAIN }, &[]);
+    let mut fleet = Fleet::start(Spec { start_time: 25 * SECOND, ..CHECKED }, &[]);
     fleet.kill_program();
     fleet.hold(40, |fleet| fleet.reports() == 0);
     assert!(fleet.is_served());
@@ -209,6 +227,64 @@ fn failover_that_cures_the_failures_is_no_outage() {
     fleet.run(2);
     fleet.hold(120, |fleet| fleet.reports() == 0);
     assert_eq!(fleet.leaders, [0, 1]);
+}
+
+/// Fails the check for `seconds`, and expects the program to serve within a minute and its start.
+fn expect_recovery_from_failed_checks(spec: Spec, broken: usize, seconds: u64) {
+    let mut fleet = Fleet::start(spec, &[]);
+    fleet.run(spec.start_time / SECOND);
+    fleet.set_all_but(broken, Server::Hangs);
+    fleet.run(seconds);
+
+    fleet.set_all_but(broken, Server::Works);
+    fleet.wait(60 + spec.start_time / SECOND, "recovery", Fleet::is_served);
+}
+
+#[test]
+fn failed_checks_do_not_leave_the_work_on_a_broken_voter() {
+    // With this start period, a minute is enough to bar every sound voter.
+    expect_recovery_from_failed_checks(Spec { start_period: 5 * SECOND, ..CHECKED }, 4, 60);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn work_recovers_from_failed_checks_whichever_voter_is_broken() {
+    for broken in VOTERS {
+        for (spec, seconds) in [(CHECKED, 60), (SLOW, 60), (CHECKED, 1_800), (SLOW, 1_800)] {
+            expect_recovery_from_failed_checks(spec, broken, seconds);
+        }
+    }
+}
+
+/// The hold-down of the broken voter ends after 30 s.
+#[test]
+fn last_resort_keeps_its_start_period_but_no_more() {
+    for server in [Server::Works, Server::Hangs] {
+        let mut fleet = Fleet::start(SLOW, &[]);
+        fleet.drain(&VOTERS[2..]);
+        fleet.set_all_but(1, Server::Hangs);
+        fleet.wait(60, "return", |fleet| fleet.leaders == [0, 1, 0]);
+
+        fleet.set_all_but(1, server);
+        fleet.hold(58, |fleet| fleet.leaders.len() == 3);
+        fleet.run(10);
+        assert_eq!(fleet.is_served(), server == Server::Works);
+        assert_eq!(fleet.leaders.len() == 3, server == Server::Works, "{:?}", fleet.leaders);
+    }
+}
+
+#[test]
+fn barred_voter_that_stands_in_for_a_healthy_one_hands_back_at_once() {
+    let mut fleet = Fleet::start(CHECKED, &[]);
+    fleet.drain(&VOTERS[2..]);
+    fleet.set(&[0], Server::Hangs);
+    fleet.wait(30, "failover", |fleet| fleet.leaders == [0, 1]);
+    fleet.run(15);
+
+    fleet.site.world.crash(1, CrashKind::Killed);
+    fleet.wait(15, "election", |fleet| fleet.leaders == [0, 1, 0]);
+    fleet.site.world.start(1);
+    fleet.wait(15, "recovery", Fleet::is_served);
 }
 
 /// A round takes longer than a voter remembers its own failure.

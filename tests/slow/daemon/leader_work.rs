@@ -144,6 +144,16 @@ fn remedy_is_a_restart_if_no_other_voter_can_run_the_program() {
 }
 
 #[test]
+fn crash_loop_hands_over_to_a_voter_whose_check_once_failed() {
+    // The first run hangs, and the program exits at once on the other voter.
+    let fixture = start_checked(
+        "mkdir first && touch first/$RINGRIFT_NODE_ID && sleep 600; test -e first/$RINGRIFT_NODE_ID && touch back && serve",
+    );
+    let marker = fixture.cluster.dir.path().join("back");
+    support::wait_for("a second run on the first leader", || marker.exists().then_some(()));
+}
+
+#[test]
 fn hook_that_hangs_on_every_voter_is_reported_despite_the_elections() {
     let mut fixture = Fixture::new();
     let repaired = fixture.cluster.dir.path().join("repaired");

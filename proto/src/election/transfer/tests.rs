@@ -2,7 +2,7 @@
 
 use super::super::auto_lease::LeaseRange;
 use super::super::test_network::{FSYNC, INTERVAL, LATENCY, LEASE, STORE, TestNetwork, id};
-use super::super::{Command, Election, Fact, Input, PeerHealth};
+use super::super::{Command, Election, Fact, Input, PeerHealth, Succession};
 use super::*;
 use ringrift_wire::{
     Heartbeat, HeartbeatReply, Message, Refusal, TransferReply, Verdict, VoteRequest,
@@ -1036,6 +1036,28 @@ fn unhealthy_leader_transfers_only_to_healthy_voter() {
     net.kill("b");
     net.run(LEASE * 3);
     assert!(net.leader().is_some());
+}
+
+#[test]
+fn last_resort_takes_over_only_if_no_healthy_voter_is_ready() {
+    for (is_b_healthy, is_b_ready, successor) in
+        [(true, true, "b"), (true, false, "c"), (false, true, "c")]
+    {
+        let mut net = TestNetwork::with_leader(&["a", "b", "c"], |_| {});
+        set_health(&mut net, "b", is_b_healthy);
+        set_health(&mut net, "c", false);
+        if !is_b_ready {
+            net.drop_if =
+                |from, _, message| from == id("b") && matches!(message, Message::TransferReply(_));
+        }
+        net.run(INTERVAL * 2);
+
+        let succession = Succession { last_resorts: [id("c")].into(), ..Succession::default() };
+        net.with(id("a"), |node, now| node.report(now, Fact::SetSuccession(succession)));
+        set_health(&mut net, "a", false);
+        net.wait_for_new_leader("a");
+        assert_eq!(net.leader(), Some(id(successor)));
+    }
 }
 
 #[test]

@@ -22,6 +22,8 @@ pub(super) struct FailureTracker {
     recent: RecentFailures,
     /// The latest leader other than this node, and when it was last seen to lead.
     predecessor: Option<(NodeId, Instant)>,
+    /// Whether this leader has taken over from an unhealthy one.
+    has_relieved: bool,
     /// The latest exit that has been counted.
     exited_at: Option<Instant>,
     /// How long this leader has served without interruption.
@@ -36,6 +38,7 @@ impl FailureTracker {
             && leader != view.status.node
         {
             self.predecessor = Some((leader, view.now));
+            self.has_relieved = false;
         }
     }
 
@@ -92,6 +95,10 @@ impl FailureTracker {
         self.recent.streak.as_ref().is_some_and(|streak| streak.is_crash_loop)
     }
 
+    pub(super) const fn has_relieved(&self) -> bool {
+        self.has_relieved
+    }
+
     pub(super) fn tried(&self) -> Vec<NodeId> {
         self.recent.tried.iter().filter_map(|name| name.parse().ok()).collect()
     }
@@ -112,6 +119,7 @@ impl FailureTracker {
         }
 
         self.predecessor = None;
+        self.has_relieved = true;
         self.recent.tried.retain(|name| name != id.as_str());
         self.recent.tried.push(id.to_string());
 

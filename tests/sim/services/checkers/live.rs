@@ -28,6 +28,8 @@ pub(super) struct Live {
     complete_since: Nanos,
     /// Whether every running voter has learned that at least half of them have the work.
     is_work_known: bool,
+    /// Since when the leader's program has kept exiting, although a sound voter could have taken over.
+    hoarded_since: Nanos,
 }
 
 impl Live {
@@ -139,12 +141,43 @@ impl Live {
         let mut limit = trial_time(work.spec, coordinator::Environment::default());
         for host in voters {
             if !could_lead(site, work, host) {
-                limit += trial_time(work.spec, work.machines[host].environment);
+                let mut environment = work.machines[host].environment;
+                if work.machines[host].hangs() && environment.server == Server::Works {
+                    environment.server = Server::Hangs;
+                }
+                limit += trial_time(work.spec, environment);
             }
         }
         if now > since + limit {
             let seconds = (now - since) / SECOND;
             return Err(format!("live: the work has not reached a healthy voter in {seconds} s"));
+        }
+        self.check_last_resort(site, work)
+    }
+
+    /// docs/reference/timing.md, "Failing leader work": a failed check does not bar a voter from relieving a
+    /// leader whose program keeps exiting.
+    fn check_last_resort(&mut self, site: &Site, work: &Coordinator) -> Result<(), String> {
+        let now = site.world.now;
+        let Some(leader) = site.world.leader() else { return Ok(()) };
+        let Server::CrashesAfter(run_time) = work.machines[leader].environment.server else {
+            return Ok(());
+        };
+
+        let has_successor = site
+            .possible_leaders()
+            .into_iter()
+            .any(|host| is_sound(site, work, host) && work.machines[host].is_barred_by_check());
+        if !work.machines[leader].keeps_failing() || !has_successor || !site.has_writable_quorum() {
+            self.hoarded_since = now;
+        }
+
+        let changed_at = site.changed_at.max(work.changed_at.unwrap_or(0));
+        let since = self.hoarded_since.max(site.monitor.elected_at).max(changed_at + ELECTION);
+        if now > since + run_time + ELECTION {
+            return Err(format!(
+                "live: host {leader} keeps the work, although its program keeps exiting"
+            ));
         }
         Ok(())
     }
@@ -159,12 +192,16 @@ fn gets_a_turn(service: &Service, machine: &Machine) -> bool {
 
 /// docs/reference/timing.md, "Health checks of voters": a voter that has failed as the leader relieves no other for a while.
 fn could_lead(site: &Site, work: &Coordinator, host: usize) -> bool {
+    is_sound(site, work, host) && work.machines[host].barred_until() <= site.world.now
+}
+
+fn is_sound(site: &Site, work: &Coordinator, host: usize) -> bool {
     let machine = &work.machines[host];
     site.is_connected(host)
         && !site.world.is_drained(host)
         && !site.disk_failures.contains_key(&host)
         && machine.environment == coordinator::Environment::default()
-        && machine.barred_until() <= site.world.now
+        && !machine.hangs()
 }
 
 /// Returns how long a voter takes to be elected, and then to bring the work up or to find it broken.
