@@ -166,6 +166,30 @@ fn cluster_keeps_voters_when_meeting_another() {
     }
 }
 
+/// The others have added a voter and removed it again, and accept only rows of the resulting version.
+#[test]
+fn voter_that_missed_an_undone_change_reports_reachability_for_the_new_version() {
+    let mut set = voter_set(&NAMES.map(id));
+    let mut record = VoteRecord::new(Duration::from_secs(1));
+    record.voters = Arc::new(set.clone());
+    let mut node = voter(1, Some(record));
+
+    set.id.version += 2;
+    let request = ringrift_wire::VoterSetRequest { set: set.id, request_id: 1 };
+    node.handle_input(NOW, datagram(address("b"), "b", Message::VoterSetRequest(request)));
+    let now = NOW + Duration::from_millis(600);
+    for request_id in voter_set_requests(&mut node) {
+        let voters = Some(Arc::new(set.clone()));
+        let reply = VoterSetReply { request_id, store: 1, configured_voters_hash: 1, voters };
+        node.handle_input(now, datagram(address("b"), "b", Message::VoterSetReply(reply)));
+    }
+    assert_eq!(node.status(now).voter_set.id, set.id);
+
+    let row = node.reachability.refresh(now + Duration::from_secs(600), &node.membership);
+    let Some(Message::Reachability(row)) = row else { panic!("{row:?}") };
+    assert_eq!(row.version, set.id.version);
+}
+
 /// Without a key, anyone can send from anywhere. Trusting an unconfigured node would let it choose
 /// the voters.
 #[test]
