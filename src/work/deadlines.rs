@@ -16,6 +16,11 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
+    /// Returns the deadlines that apply as long as the lease is renewed.
+    pub(super) const fn if_renewed(self) -> Self {
+        Self { expiring_lease: None, ..self }
+    }
+
     /// Returns when to kill a program that may use all the time. A fifth of the remaining time, or of
     /// `grace` if that is shorter, is reserved for killing it.
     pub(super) fn kill_at(self, now: Instant, grace: Duration) -> Instant {

@@ -48,8 +48,11 @@ impl HookRunner {
         grace: Duration,
     ) -> HookResult {
         let name = job.name();
-        let mut kill_time = self.deadlines().kill_at(SystemClock.now(), grace);
-        if SystemClock.now() >= kill_time {
+        let now = SystemClock.now();
+        let deadlines = self.take_deadlines();
+        let mut planned = deadlines.if_renewed().kill_at(now, grace);
+        let mut kill_time = deadlines.kill_at(now, grace);
+        if now >= kill_time {
             warn!(hook = name, term, "no time left to run the hook");
             return HookResult::Failed(format!("there was no time left to run the {name} hook"));
         }
@@ -87,16 +90,21 @@ impl HookRunner {
                     if changed.is_err() {
                         return HookResult::Interrupted;
                     }
-                    kill_time = kill_time.min(self.deadlines().kill_at(SystemClock.now(), grace));
+                    let deadlines = self.take_deadlines().if_renewed();
+                    planned = planned.min(deadlines.kill_at(SystemClock.now(), grace));
+                    kill_time = kill_time.min(planned);
                 }
+                // If the stop was urgent, the lease has been renewed after all.
+                Ok(()) = self.expiring_lease.changed() => kill_time = planned,
             }
         }
     }
 
-    fn deadlines(&self) -> Deadlines {
+    /// Returns the current deadlines, and marks the end of the lease as seen.
+    fn take_deadlines(&mut self) -> Deadlines {
         Deadlines {
             requested: self.stop_deadline.borrow().unwrap_or(Instant::ZERO),
-            expiring_lease: *self.expiring_lease.borrow(),
+            expiring_lease: *self.expiring_lease.borrow_and_update(),
         }
     }
 
@@ -112,16 +120,20 @@ impl HookRunner {
     ) {
         running.terminate();
 
+        let mut planned = Instant::NEVER;
         let mut kill_time = Instant::NEVER;
         loop {
             let now = SystemClock.now();
-            kill_time = kill_time.min(kill_time_for(self.deadlines(), now));
+            let deadlines = self.take_deadlines();
+            planned = planned.min(kill_time_for(deadlines.if_renewed(), now));
+            kill_time = kill_time.min(kill_time_for(deadlines, now));
             tokio::select! {
                 biased;
                 () = running.wait() => return,
                 () = tokio::time::sleep(now.until(kill_time)) => break,
                 changed = self.stop_deadline.changed() => if changed.is_err() { break },
-                Ok(()) = self.expiring_lease.changed() => {}
+                // A kill time that was derived from an earlier end of the lease no longer applies.
+                Ok(()) = self.expiring_lease.changed() => kill_time = planned,
             }
         }
 

@@ -27,9 +27,13 @@ struct Fixture {
 impl Fixture {
     /// Starts three voters whose lease of 4.8 s ends before the command's half of a planned stop does.
     fn start(is_shutdown_planned: bool) -> Self {
+        Self::with_lose_hook(is_shutdown_planned, "sleep 0.1")
+    }
+
+    fn with_lose_hook(is_shutdown_planned: bool, script: &str) -> Self {
         let mut cluster = on_loopback(3, Timing::AUTO);
         let journal = Journal::of(&cluster);
-        journal.hook(&cluster, &[("on_lose", "sleep 0.1")], "  grace: 2s\n");
+        journal.hook(&cluster, &[("on_lose", script)], "  grace: 2s\n");
         let marker = cluster.dir.path().join("sick");
         cluster.config.append(&format!(
             "election.lease_memory: short\nhealth: {{command: [test, '!', -e, {}], interval: 1s}}\n",
@@ -63,9 +67,17 @@ impl Fixture {
 
     fn lose_quorum_during_stop(&self) {
         self.wait_for_sigterm();
+        self.signal_followers(Signal::STOP);
+    }
+
+    fn wait_for_lose_hook_to_start(&self) {
+        wait_for("on_lose", || (self.journal.count("begin", "lose") > 0).then_some(()));
+    }
+
+    fn signal_followers(&self, signal: Signal) {
         for node in ALL {
             if node != self.leader {
-                self.cluster.signal_node(node, Signal::STOP);
+                self.cluster.signal_node(node, signal);
             }
         }
     }
@@ -116,7 +128,7 @@ fn lose_hook_runs_if_the_node_is_stopped_during_a_drain() {
     fixture.cluster.signal(fixture.leader, Signal::TERM);
 
     // Such a shutdown leaves the hook a third of a second, which a busy machine may need to start it.
-    wait_for("on_lose", || (fixture.journal.count("begin", "lose") > 0).then_some(()));
+    fixture.wait_for_lose_hook_to_start();
     fixture.journal.check();
 }
 
@@ -127,4 +139,24 @@ fn lose_hook_runs_if_the_node_hangs_during_a_transfer() {
     fixture.wait_for_sigterm();
     fixture.cluster.signal_node(fixture.leader, Signal::STOP);
     fixture.expect_lose_hook("node_died");
+}
+
+#[test]
+fn lose_hook_finishes_if_renewals_end_after_it_has_started() {
+    let fixture = Fixture::with_lose_hook(false, "sleep 2");
+    let _client = fixture.request(&["step-down"]);
+    fixture.wait_for_lose_hook_to_start();
+    fixture.signal_followers(Signal::STOP);
+    fixture.expect_lose_hook("step_down");
+}
+
+#[test]
+fn late_renewal_gives_the_lose_hook_its_planned_time_back() {
+    // An urgent stop leaves the hook a second.
+    let fixture = Fixture::with_lose_hook(false, "sleep 3");
+    let _client = fixture.request(&["step-down"]);
+    fixture.lose_quorum_during_stop();
+    fixture.wait_for_lose_hook_to_start();
+    fixture.signal_followers(Signal::CONT);
+    fixture.expect_lose_hook("step_down");
 }
