@@ -128,6 +128,10 @@ impl Hooks {
         if self.grace == Self::defaults_for(election).grace {
             keys.shift_remove("grace");
         }
+        // 0.9.0 warns about this key.
+        if self.kill_mode == KillMode::default() {
+            keys.shift_remove("kill_mode");
+        }
         Some(keys.into())
     }
 
