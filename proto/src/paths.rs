@@ -18,8 +18,7 @@
 //!    the network therefore leaves no streams behind, and an idle peer costs nothing.
 //! 4. A lossy path is not a blocked one. While UDP has responded recently, datagrams take both
 //!    paths, because under loss TCP stalls for seconds, long enough for a peer to be declared dead
-//!    or a leader to lose its lease. If UDP has ever worked, they also do while a lease or a lock
-//!    depends on a stream that does not respond.
+//!    or a leader to lose its lease. If UDP has ever worked, a leader's release always takes both.
 //! 5. A peer that cannot be reached at any address is reached through the streams that it has
 //!    opened. Each such stream gets a synthetic address that is only meaningful on this node
 //!    ([`stream_address`]).
@@ -344,16 +343,13 @@ impl Paths {
         stream.map(|id| Transport::Stream(*id)).or((!is_stream_only).then_some(Transport::Udp))
     }
 
-    /// Returns whether datagrams sent to `to` over a stream should also be sent over UDP (rule 4).
+    /// Returns whether a datagram sent to `to` over a stream should also be sent over UDP (rule 4).
     #[must_use]
-    pub fn uses_both(&self, now: Instant, to: SocketAddr) -> bool {
-        let Some(peer) = self.peers.get(&to) else { return false };
-        let Some(responded_at) = peer.udp_response_at else { return false };
-
+    pub fn uses_both(&self, now: Instant, to: SocketAddr, kind: Kind) -> bool {
+        let responded_at = self.peers.get(&to).and_then(|peer| peer.udp_response_at);
         // A leader that receives nothing can still send over UDP, but not over TCP. Its heartbeats have
         // then extended the voters' promises, so its release must take the same path.
-        let is_stream_stalled = peer.is_critical(now) && self.is_unresponsive(now, to);
-        now.since(responded_at) < BLOCKED_AFTER || is_stream_stalled
+        responded_at.is_some_and(|at| now.since(at) < BLOCKED_AFTER || kind == Kind::Release)
     }
 
     /// Returns whether a stream to this peer is open, so that its datagrams may arrive twice.
@@ -805,13 +801,13 @@ mod tests {
         let failed_tests: Vec<u64> =
             poll_until(&mut paths, 100_000).iter().map(|(when, _)| *when).collect();
         assert_eq!(failed_tests, [2_000, 4_000, 8_000, 16_000, 32_000, 62_000, 92_000]);
-        assert!(!paths.uses_both(at_ms(100_000), peer()));
+        assert!(!paths.uses_both(at_ms(100_000), peer(), Kind::Heartbeat));
         for (passed, end) in [122_000, 123_010, 124_020].into_iter().enumerate() {
             assert_eq!(
                 paths.route(at_ms(end - 500), peer(), Kind::HeartbeatReply),
                 Some(Transport::Stream(7))
             );
-            assert_eq!(paths.uses_both(at_ms(end - 500), peer()), passed > 0);
+            assert_eq!(paths.uses_both(at_ms(end - 500), peer(), Kind::Heartbeat), passed > 0);
             let actions = poll_until(&mut paths, end);
             let [(when, Action::Test(to, nonce))] = actions[..] else { panic!("{actions:?}") };
             paths.on_test_response(at_ms(when + 5), to, nonce);
@@ -846,11 +842,11 @@ mod tests {
         paths.route(at_ms(1_000), peer(), Kind::Ping);
         paths.on_stream_opened(at_ms(2_000), peer(), 7);
         assert_eq!(paths.route(at_ms(2_000), peer(), Kind::Ping), Some(Transport::Stream(7)));
-        assert!(paths.uses_both(at_ms(10_000), peer()));
+        assert!(paths.uses_both(at_ms(10_000), peer(), Kind::Heartbeat));
         paths.on_received(at_ms(10_000), peer(), Kind::Ack, Transport::Udp);
         paths.on_received(at_ms(11_000), peer(), Kind::Ack, Transport::Stream(7));
-        assert!(paths.uses_both(at_ms(19_999), peer()));
-        assert!(!paths.uses_both(at_ms(20_000), peer()), "UDP is blocked");
+        assert!(paths.uses_both(at_ms(19_999), peer(), Kind::Heartbeat));
+        assert!(!paths.uses_both(at_ms(20_000), peer(), Kind::Heartbeat), "UDP is blocked");
     }
 
     #[test]
@@ -861,11 +857,8 @@ mod tests {
         paths.route(at_ms(400), peer(), Kind::Heartbeat);
 
         assert_eq!(paths.route(at_ms(10_500), peer(), Kind::Release), Some(Transport::Stream(7)));
-        assert!(paths.uses_both(at_ms(10_500), peer()));
-        assert!(!paths.uses_both(at_ms(20_500), peer()), "no lease is at stake any more");
-
-        paths.on_received(at_ms(11_000), peer(), Kind::HeartbeatReply, Transport::Stream(7));
-        assert!(!paths.uses_both(at_ms(11_000), peer()), "the stream works");
+        assert!(paths.uses_both(at_ms(10_500), peer(), Kind::Release));
+        assert!(!paths.uses_both(at_ms(10_500), peer(), Kind::Heartbeat));
     }
 
     /// A test that is always due would keep [`Paths::poll`] from ever returning.

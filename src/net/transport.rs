@@ -254,7 +254,7 @@ impl DatagramSink for PeerTransport {
                 self.send_udp(now, kind, datagram, host)
             }
             Some(Transport::Stream(id)) => {
-                let current = if self.paths.uses_both(now, host) {
+                let current = if self.paths.uses_both(now, host, kind) {
                     Some(self.address_in_use(host))
                 } else {
                     None
