@@ -268,18 +268,25 @@ impl WorkTracker {
 
 /// Returns the voters that have offered themselves as a last resort during this node's leadership. An
 /// earlier leader's list could name a voter on which the program has kept exiting since.
+///
+/// Returns none if they are a minority of the unhealthy voters. An outage affects all sound voters alike,
+/// so the few that differ are probably the broken ones, and would keep the work without serving.
 fn last_resorts(status: &Status, info: &NodeInfo) -> BTreeSet<NodeId> {
     let mut voters = BTreeSet::new();
     let latest = info.summary.load();
     let Some((summary, _)) = latest.get(Some(status.node), status.taken_at) else { return voters };
+
+    let mut otherwise_unhealthy = 0;
     for (name, voter) in &summary.voters {
-        if voter.faults.is_last_resort
-            && let Ok(id) = name.parse()
-        {
+        let Ok(id) = name.parse() else { continue };
+        if id == status.node || (voter.faults.unhealthy.is_some() && !voter.faults.is_last_resort) {
+            otherwise_unhealthy += 1;
+        } else if voter.faults.is_last_resort {
             voters.insert(id);
         }
     }
-    voters
+
+    if voters.len() < otherwise_unhealthy { BTreeSet::new() } else { voters }
 }
 
 /// Returns how long healthy work may take to move to another voter.

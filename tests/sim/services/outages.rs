@@ -256,6 +256,22 @@ fn work_recovers_from_failed_checks_whichever_voter_is_broken() {
     }
 }
 
+/// Here the sound voters are the ones whose program exits, and the last resort is the broken one.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow without optimisation")]
+fn crash_loops_do_not_move_the_work_to_a_lone_voter_that_hangs() {
+    for seconds in [80, 350, 650] {
+        let mut fleet = Fleet::start(CHECKED, &[]);
+        fleet.set(&VOTERS, FAILS_AT_ONCE);
+        fleet.set(&[2], Server::Hangs);
+        fleet.run(seconds);
+
+        fleet.set(&VOTERS, Server::Works);
+        fleet.set(&[2], Server::Hangs);
+        fleet.wait(35, "recovery", Fleet::is_served);
+    }
+}
+
 /// The hold-down of the broken voter ends after 30 s.
 #[test]
 fn last_resort_keeps_its_start_period_but_no_more() {

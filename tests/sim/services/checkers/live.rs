@@ -156,7 +156,7 @@ impl Live {
     }
 
     /// docs/reference/timing.md, "Failing leader work": a failed check does not bar a voter from relieving a
-    /// leader whose program keeps exiting.
+    /// leader whose program keeps exiting, unless more voters have other faults.
     fn check_last_resort(&mut self, site: &Site, work: &Coordinator) -> Result<(), String> {
         let now = site.world.now;
         let Some(leader) = site.world.leader() else { return Ok(()) };
@@ -164,10 +164,17 @@ impl Live {
             return Ok(());
         };
 
-        let has_successor = site
-            .possible_leaders()
-            .into_iter()
-            .any(|host| is_sound(site, work, host) && work.machines[host].is_barred_by_check());
+        let mut last_resorts = 0;
+        let mut others = 0;
+        for host in site.possible_leaders() {
+            if is_sound(site, work, host) && work.machines[host].is_barred_by_check() {
+                last_resorts += 1;
+            } else if !could_lead(site, work, host) {
+                others += 1;
+            }
+        }
+
+        let has_successor = last_resorts > 0 && last_resorts >= others;
         if !work.machines[leader].keeps_failing() || !has_successor || !site.has_writable_quorum() {
             self.hoarded_since = now;
         }
