@@ -89,7 +89,7 @@ impl Controller {
             .env("HOME", home)
             .env("LC_ALL", "C.UTF-8")
             .env("MACHINES", home)
-            .env("ANSIBLE_SSH_EXECUTABLE", file("tests/slow/recipes/ssh.sh"))
+            .env("ANSIBLE_SSH_EXECUTABLE", file("tests/support/systemd/ssh.sh"))
             .env("ANSIBLE_SSH_TRANSFER_METHOD", "piped")
             .env("ANSIBLE_PIPELINING", "true")
             .stdin(Stdio::null())
