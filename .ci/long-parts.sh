@@ -70,7 +70,14 @@ part_recipes() {
   run python3 -m venv target/ray
   run target/ray/bin/pip install --quiet ray
   run_tests env PATH="$PWD/target/ray/bin:$PATH" \
-    cargo test --test slow recipes:: -- --ignored --skip '[systemd]' --skip '[old-releases]' --skip redis_reboots
+    cargo test --test slow recipes:: -- --ignored \
+    --skip '[systemd]' --skip '[old-releases]' --skip '[docker]' --skip redis_reboots
+}
+
+# A coordinator in a container, with a real Docker engine on each machine.
+part_docker() {
+  need system_packages docker_engine
+  test_part docker
 }
 
 # The Redis recipe beside Sentinel, through half an hour of reboots.

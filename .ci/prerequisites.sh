@@ -37,6 +37,12 @@ provide_system_packages() {
   ((${#missing[@]} == 0)) || apt_install "${missing[@]}"
 }
 
+# Since Debian 13, the client is a separate package.
+provide_docker_engine() {
+  command -v dockerd >/dev/null || apt_install docker.io
+  command -v docker >/dev/null || apt_install docker-cli
+}
+
 provide_python_venv() {
   python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv
 }

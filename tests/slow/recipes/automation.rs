@@ -13,17 +13,12 @@ use support::documents::{Markdown, file};
 use support::harness::{needs, needs_root};
 use support::net::Net;
 use support::systemd::machine::Machine;
+use support::systemd::workstation::CREATE_ADMIN;
 
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// Provides what the guide expects of a machine: a user who may use `sudo`, and a web server.
-const PREPARE: &str = "
-useradd --create-home --gid users admin
-echo 'admin ALL=(ALL) NOPASSWD: ALL' >>/etc/sudoers
-echo 127.0.0.1 localhost $(hostname) >/etc/hosts
-mkdir -p /var/log/nginx
-systemctl start nginx
-";
+/// Provides the web server that the guide expects.
+const START_NGINX: &str = "mkdir -p /var/log/nginx; systemctl start nginx";
 
 /// Prints `ran` unless the cluster remembers an earlier run.
 const JOB: &str = "ringrift-p2p once backup --within 1h -- echo ran 2>/dev/null";
@@ -74,7 +69,8 @@ impl Controller {
     fn boot(&self, name: &'static str) -> Machine {
         let index = NAMES.iter().position(|&known| known == name).unwrap();
         let machine = Machine::boot(name, &self.nets[index], &self.binaries());
-        machine.run(PREPARE);
+        machine.run(CREATE_ADMIN);
+        machine.run(START_NGINX);
         self.write(&format!("{SUBNET_PREFIX}{}", index + 1), &machine.init_pid().to_string());
         machine
     }

@@ -8,6 +8,7 @@ mod booted_jobs;
 mod booted_keepalived;
 mod booted_services;
 mod celery;
+mod coordinator;
 mod cron;
 mod notification;
 mod ray;

@@ -17,7 +17,7 @@ VERSION = pathlib.Path("VERSION").read_text().strip()
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
-        self.send_response(200)
+        self.send_response(500 if VERSION == "unhealthy" else 200)
         self.end_headers()
         self.wfile.write(VERSION.encode())
 

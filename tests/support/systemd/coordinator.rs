@@ -19,7 +19,7 @@ pub fn install(machine: &Machine) {
 }
 
 /// Installs a version with a virtualenv of its own, and makes it the current one. The version
-/// `broken` fails at once.
+/// `broken` fails at once, and `unhealthy` runs but fails its health check.
 pub fn deploy(machine: &Machine, version: &str) {
     let source = text("tests/support/systemd/coordinator.py");
     machine.run(&format!(
@@ -38,11 +38,23 @@ pub fn running_version(machine: &Machine) -> Option<String> {
     responds.then_some(version)
 }
 
+/// Returns how often the coordinator has started on `machine`.
+pub fn start_count(machine: &Machine) -> u32 {
+    event_count(machine, "started")
+}
+
 /// Returns how often the coordinator has saved its state on `machine`.
 pub fn save_count(machine: &Machine) -> u32 {
-    let query = r#"/usr/bin/python3 -c "
+    event_count(machine, "saved")
+}
+
+fn event_count(machine: &Machine, event: &str) -> u32 {
+    let query = format!(
+        r#"[ -s /home/coordinator/queue.db ] || exec echo 0
+/usr/bin/python3 -c "
 import sqlite3
 rows = sqlite3.connect('/home/coordinator/queue.db').execute('SELECT event FROM events')
-print(list(rows).count(('saved',)))""#;
-    machine.run(query).parse().expect("a count")
+print(list(rows).count(('{event}',)))""#
+    );
+    machine.run(&query).parse().expect("a count")
 }

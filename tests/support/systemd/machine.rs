@@ -121,7 +121,16 @@ impl Machine {
 
     /// Shuts the machine down in an orderly way.
     pub fn power_off(&mut self) {
+        self.begin_power_off();
+        self.wait_powered_off();
+    }
+
+    /// Starts an orderly shutdown, without waiting for it.
+    pub fn begin_power_off(&self) {
         self.submit("systemctl start --no-block poweroff.target");
+    }
+
+    pub fn wait_powered_off(&mut self) {
         self.system.wait_powered_off();
     }
 

@@ -2,6 +2,7 @@
 
 pub mod coordinator;
 pub mod machine;
+pub mod workstation;
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};

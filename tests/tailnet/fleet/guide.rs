@@ -35,6 +35,7 @@ pub fn follow() -> Site {
         _,
         _,
         _,
+        _,
     ] = blocks("sh");
     let [firewall] = blocks("nft");
     let [hosts, scrape_config] = blocks("yaml");
@@ -96,10 +97,4 @@ pub fn install_firewall(host: &Host, rules: &str) {
     host.write(FIREWALL, rules);
     host.run(&commands);
     host.run("nft delete table inet other");
-}
-
-/// Returns the commands that stop the coordinator for maintenance, and that start it again.
-pub fn maintenance_commands() -> [String; 2] {
-    let [.., stop, start]: [String; 14] = blocks("sh");
-    [stop, start]
 }

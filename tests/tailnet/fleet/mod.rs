@@ -72,7 +72,7 @@ const STEPS: [Step; 15] = [
     Step {
         name: "a broken deployment",
         run: procedures::deploy_broken_version,
-        alerts: &[ELECTION, WORK_DOWN],
+        alerts: &[ELECTION, VOTER_DOWN, REJOINING, WORK_DOWN],
     },
     Step { name: "a lost worker", run: procedures::lose_worker, alerts: &[&["NotScraped"]] },
     Step {

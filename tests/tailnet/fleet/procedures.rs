@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::guide::{CONFIG, FIREWALL, PAGE, install_firewall, maintenance_commands};
+use super::guide::{CONFIG, FIREWALL, PAGE, install_firewall};
 use super::instruments::{Instruments, WINDOW};
 use super::site::{Role, Site};
 use support::documents::Markdown;
@@ -30,16 +30,6 @@ fn transfer_to(site: &Site, name: &str) {
 /// Waits until both paths work everywhere, which lets the leader drop Tailscale's long lease.
 fn wait_short_lease(site: &Site) {
     site.wait_leader().wait_until("curl -s localhost:8770/status | jq -e '.lease_length < 10'");
-}
-
-/// Applies a configuration with the manual's rolling restart.
-fn apply_config(site: &Site, config: &str) {
-    let script = commands("docs/operations.md", "Change a setting");
-    let remote_script = script.split('\'').nth(1).expect("the argument of ssh");
-    for node in site.nodes() {
-        node.write("edited.yaml", config);
-        node.run(&format!("bash -c '{remote_script}' <edited.yaml"));
-    }
 }
 
 pub fn measure_loss(site: &mut Site, instruments: &mut Instruments) {
@@ -143,34 +133,24 @@ pub fn deploy_broken_version(site: &mut Site, instruments: &mut Instruments) {
     for voter in site.voters() {
         coordinator::deploy(voter, "2");
     }
-    site.wait_leader();
-    for voter in site.voters() {
-        voter.run("ringrift-p2p resume");
-    }
+    site.workstation().roll_back();
 }
 
 pub fn stop_for_maintenance(site: &mut Site, _: &mut Instruments) {
-    let [stop, start] = maintenance_commands();
+    let workstation = site.workstation();
     let leader = site.wait_leader();
     let saves = save_count(leader);
-    for voter in site.voters().filter(|voter| voter.name != leader.name) {
-        voter.run(&stop);
-    }
-    assert_eq!(save_count(leader), saves);
-
-    leader.run(&stop);
+    workstation.begin_maintenance().unwrap();
     assert_eq!(save_count(leader), saves + 1);
     assert!(site.voters().all(|voter| running_version(voter).is_none()));
     site["w1"].run("ringrift-p2p lock -w 30s maintenance -- true");
 
-    for voter in site.voters() {
-        voter.run(&start);
-    }
+    workstation.end_maintenance();
 }
 
 pub fn restart_nodes(site: &mut Site, _: &mut Instruments) {
     let config = site["a"].run(&format!("cat {CONFIG}"));
-    apply_config(site, &format!("{config}\nvoters_replace_after: 20m"));
+    site.workstation().change_setting(&format!("{config}\nvoters_replace_after: 20m"));
 }
 
 pub fn update_tailscale(site: &mut Site, instruments: &mut Instruments) {
@@ -233,7 +213,7 @@ pub fn replace_lost_leader(site: &mut Site, instruments: &mut Instruments) {
     // The new machine is not a node yet, so the rolling restart must leave it out.
     let config = site["a"].run(&format!("cat {CONFIG}"));
     let hosts = "\nhosts:\n  f: {address: [100.64.0.8, 198.18.0.8]}\n";
-    apply_config(site, &config.replace("\nhosts:\n", hosts));
+    site.workstation().change_setting(&config.replace("\nhosts:\n", hosts));
 
     site.boot("f", Role::Voter, 40);
     let a = &site["a"];

@@ -12,6 +12,7 @@ use support::harness::needs;
 use support::net::Net;
 use support::systemd::coordinator::running_version;
 use support::systemd::machine::Machine;
+use support::systemd::workstation::{CREATE_ADMIN, Workstation};
 use support::tailnet::{Tailnet, binaries_dir, login_command};
 
 const INSTALL_TAILSCALE: &str = "
@@ -113,6 +114,7 @@ impl Site {
 
         let machine = Machine::boot_with_disk(name, &net, self.binaries.path());
         machine.run("mv /tmp/dist/ringrift-p2p .");
+        machine.run(CREATE_ADMIN);
         machine.run(INSTALL_TAILSCALE);
         machine.run(&login_command());
         let host = Host { machine, role, number, latency, _delay: delay, net };
@@ -138,6 +140,11 @@ impl Site {
 
     pub fn nodes(&self) -> impl Iterator<Item = &Host> {
         self.hosts.iter().filter(|host| host.role != Role::Monitor)
+    }
+
+    /// Returns a workstation that reaches all nodes.
+    pub fn workstation(&self) -> Workstation {
+        Workstation::new(self.nodes().map(|node| &node.machine))
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Host> {

@@ -61,9 +61,11 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
     // hook is corrected.
     let procedure =
         documented_commands("docs/operations.md", "Change a setting").replace("a b c", "a");
-    let procedure = format!("ssh() {{ bash -c \"$2\"; }}; umask 027; cd /root\n{procedure}");
-    a.run(&format!("{procedure} cmp {CONFIG} distributed_hosts.yaml || touch kept"));
-    a.run("ls /root/kept; sed -i 's,/root/hook,/bin/true,' /root/distributed_hosts.yaml");
+    a.install("ssh", r#"[ "$1" != -n ] || shift; shift; exec sh -c "$*""#);
+    let procedure = format!("umask 027; cd /root\n{procedure}");
+    a.assert_fails(&procedure, "ProtectHome");
+    a.run(&format!("! grep /root/hook {CONFIG}"));
+    a.run("sed -i 's,/root/hook,/bin/true,' /root/distributed_hosts.yaml");
     a.run(&format!("{procedure} cmp {CONFIG} distributed_hosts.yaml"));
     assert!(!a.run("ringrift-p2p status").contains("has changed"));
 

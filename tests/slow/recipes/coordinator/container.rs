@@ -1,0 +1,175 @@
+//! The recipe "A coordinator in a container", with a Docker engine inside each machine.
+
+use std::fs;
+use std::process::Command;
+
+use super::{DROP_INS, Site};
+use support::documents::recipe;
+use support::harness::skip_for_lack_of;
+use support::systemd::machine::Machine;
+use support::systemd::workstation::Workstation;
+use support::wait_for;
+
+const RECIPE: &str = "A coordinator in a container";
+
+/// The node's output, which includes the program's. Unlike the journal, it survives a reboot.
+const LOG: &str = "/var/node.log";
+
+/// Saves for two seconds after SIGTERM, and then hangs, so that only Docker can stop it.
+const PROGRAM: &str = r#"
+trap 'sleep 2; echo myapp saved' TERM
+echo "myapp started: $VERSION"
+while :; do sleep 600 & wait; done
+"#;
+
+/// Starts an engine that works on an overlay root, and builds two images from the machine's files.
+const START_DOCKER: &str = r#"
+mkdir -p /etc/docker
+cat >/etc/docker/daemon.json <<END
+{
+  "data-root": "/srv/docker", "storage-driver": "vfs",
+  "bridge": "none", "iptables": false, "ip-forward": false,
+  "exec-opts": ["native.cgroupdriver=cgroupfs"]
+}
+END
+systemctl enable --now containerd docker
+programs="/bin/sh /bin/sleep"
+libraries=$(ldd $programs | grep -o '/[^ ]*\.so[^ ]*' | sort -u)
+for version in 1 2; do
+    tar -ch $programs $libraries /usr/local/bin/myapp |
+        docker import -c "ENV VERSION=$version" -c 'CMD ["/usr/local/bin/myapp"]' - myapp:$version
+done
+"#;
+
+fn follow_recipe() -> Site {
+    if Command::new("dockerd").arg("--version").output().is_err() {
+        skip_for_lack_of("dockerd: apt install docker.io");
+    }
+
+    let site = Site::boot(3);
+    for machine in &site.machines {
+        machine.install("myapp", PROGRAM);
+        machine.run(START_DOCKER);
+        machine.run(&recipe(RECIPE, "sh"));
+        machine.run(&format!("echo '[Service]\nStandardOutput=append:{LOG}' >{DROP_INS}/log.conf"));
+    }
+    site.create_cluster(&recipe(RECIPE, "yaml"));
+    site
+}
+
+/// Looks for the program from outside the machine, which may be shutting down.
+fn is_running(site: &Site, index: usize) -> bool {
+    site.nets[index].pids().into_iter().any(|pid| {
+        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "myapp\n")
+    })
+}
+
+/// Waits until every node knows a leader and its container runs, and returns that leader.
+#[track_caller]
+fn wait_settled(site: &Site) -> usize {
+    for machine in &site.machines {
+        machine.wait_until("ringrift-p2p leader; ringrift-p2p voters | grep 'survives 1'");
+    }
+    let leader = site.wait_leader();
+    wait_for("the leader's container", || is_running(site, leader).then_some(()));
+    for index in 0..site.machines.len() {
+        assert_eq!(is_running(site, index), index == leader);
+    }
+    leader
+}
+
+/// Asserts that the container on `old` is gone by the time that another one starts.
+#[track_caller]
+fn assert_moves_from(site: &Site, old: usize) {
+    wait_for("another container", || {
+        (0..site.machines.len()).find(|&index| index != old && is_running(site, index))
+    });
+    assert!(!is_running(site, old), "two containers are running");
+}
+
+fn save_count(machine: &Machine) -> usize {
+    machine.run(&format!("cat {LOG}")).matches("myapp saved").count()
+}
+
+#[track_caller]
+fn wait_version(site: &Site, version: u8) {
+    let leader = &site.machines[wait_settled(site)];
+    leader.wait_until(&format!("docker logs coordinator | grep 'started: {version}'"));
+}
+
+#[test(part = "docker")]
+fn containers_never_overlap() {
+    let mut site = follow_recipe();
+
+    // A transfer.
+    let leader = wait_settled(&site);
+    let saves = save_count(&site.machines[leader]);
+    site.machines[leader].run("systemd-run ringrift-p2p step-down");
+    assert_moves_from(&site, leader);
+    assert_eq!(save_count(&site.machines[leader]), saves + 1);
+
+    // A network cut.
+    let leader = wait_settled(&site);
+    site.bridge.set_forwarding(leader, false);
+    assert_moves_from(&site, leader);
+    site.bridge.set_forwarding(leader, true);
+
+    // A crash of the node.
+    let leader = wait_settled(&site);
+    site.machines[leader].run("kill -KILL $(curl -s localhost:8770/status | jq .pid)");
+    assert_moves_from(&site, leader);
+
+    // If the supervisor dies too, `on_lose` does not run. Without a network, the restarted node
+    // cannot be elected again.
+    let leader = wait_settled(&site);
+    site.bridge.set_forwarding(leader, false);
+    site.machines[leader].run(
+        "pids=$(curl -s localhost:8770/status | jq '.supervisor_pid, .pid')
+         kill -STOP $pids; kill -KILL $pids",
+    );
+    assert_moves_from(&site, leader);
+    site.bridge.set_forwarding(leader, true);
+
+    // A reboot.
+    let leader = wait_settled(&site);
+    let saves = save_count(&site.machines[leader]);
+    site.machines[leader].begin_power_off();
+    assert_moves_from(&site, leader);
+    site.machines[leader].wait_powered_off();
+    site.machines[leader].power_on();
+    assert_ne!(wait_settled(&site), leader);
+
+    let rebooted = &site.machines[leader];
+    assert_eq!(save_count(rebooted), saves + 1);
+    rebooted.wait_until(&format!("ringrift-p2p transfer --to {}", rebooted.name));
+    assert_eq!(wait_settled(&site), leader);
+}
+
+#[test(part = "docker")]
+fn procedures_apply_to_a_container() {
+    let site = follow_recipe();
+    let workstation = Workstation::new(&site.machines);
+    wait_version(&site, 1);
+
+    site.run_everywhere("docker tag myapp:2 coordinator:current");
+    site.machines[0].run("ringrift-p2p step-down");
+    wait_version(&site, 2);
+
+    site.run_everywhere("docker tag myapp:1 coordinator:current");
+    workstation.roll_back();
+    wait_version(&site, 1);
+
+    workstation.begin_maintenance().unwrap();
+    for machine in &site.machines {
+        assert_eq!(machine.run("docker ps --quiet"), "");
+    }
+
+    // `on_lose` must also succeed if there is no container.
+    let leader = &site.machines[site.wait_leader()];
+    leader.wait_until("ringrift-p2p step-down");
+    let status = leader.run("ringrift-p2p status");
+    assert!(!status.contains("on_lose"), "{status}");
+
+    workstation.end_maintenance();
+    wait_version(&site, 1);
+}
