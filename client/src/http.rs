@@ -1,5 +1,4 @@
-//! A minimal HTTP/1.1 client over any stream, shared with the daemon. This module is not a stable
-//! API.
+//! A minimal HTTP/1.1 client over any stream, shared with the daemon.
 
 use core::error::Error;
 use core::iter::successors;

@@ -1,8 +1,7 @@
 //! The client side of the lock protocol, shared by [`Lock`](crate::Lock) and the `lock` and `once`
 //! commands.
 //!
-//! A [`Session`] is one attempt: it acquires a lock, keeps it alive and releases it. This module is
-//! not a stable API.
+//! A [`Session`] is one attempt: it acquires a lock, keeps it alive and releases it.
 
 mod acquire;
 mod late_grants;

@@ -20,8 +20,8 @@ use support::documents::file;
 /// A set of items, each prefixed with its topic: `metrics: ringrift_p2p_term gauge`.
 type Surface = BTreeSet<String>;
 
-/// The prefixes of items that were removed on purpose, with the reason. docs/upgrade-notes.md lists
-/// them for users.
+/// The prefixes of items that were removed before 1.0, with the reason. docs/upgrade-notes.md lists
+/// them for users. The compatibility promise rules out further entries.
 const REMOVED: [(&str, &str); 14] = [
     ("commands: voters plan", "replaced by one command per change, which its error names"),
     ("commands: work", "a hidden, internal command"),
