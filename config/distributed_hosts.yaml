@@ -1,6 +1,7 @@
 # A cluster of five voters. Copy this file to /etc/ringrift/distributed_hosts.yaml on every node.
 #
-# docs/reference/configuration.md explains every key. `ringrift-p2p check` validates the file and prints all values with their defaults.
+# docs/reference/configuration.md explains every key. `ringrift-p2p check` validates the file, and with `--print`
+# also shows all values with their defaults.
 
 cluster: ringrift
 

@@ -1,8 +1,10 @@
 #!/bin/sh
 # Runs Ray with its head node on the leader. Run both commands on every machine. Further arguments go to `ray start`:
 #
-#   ringrift-p2p exec -- ./ray.sh head --num-gpus 8        instead of `ringrift-p2p run`
-#   ./ray.sh worker --num-gpus 8                           alongside it
+#   sudo ringrift-p2p setup --user "$USER" -- env PATH="$PATH" "$PWD/ray.sh" head --num-gpus 8
+#   ./ray.sh worker --num-gpus 8
+#
+# If you start the nodes yourself, replace `ringrift-p2p run` with `ringrift-p2p exec -- ./ray.sh head` instead.
 role=$1
 shift
 # Not the default 6379, which a local Redis may be using.

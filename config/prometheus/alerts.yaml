@@ -39,7 +39,7 @@ groups:
         annotations:
           summary: Quorum lost, so no leader can be elected
           description: >-
-            Too few voters of {{ $labels.job }} are reachable. Restart those that `ringrift-p2p status` lists as offline.
+            Too few voters of {{ $labels.job }} are reachable. Restart those that `ringrift-p2p status` lists as dead or left.
           runbook: docs/runbook.md#no-leader
 
       - alert: RingriftAllNodesDown
@@ -194,14 +194,15 @@ groups:
         annotations:
           summary: '{{ $labels.member }} is unreachable from every node'
           description: >-
-            Start the node. If it is permanently gone, remove it from the configuration of {{ $labels.job }}.
+            Start the node. If it is permanently gone, replace it or run `ringrift-p2p voters remove {{ $labels.member }}`,
+            and remove it from the configuration of {{ $labels.job }}.
           runbook: docs/runbook.md#a-node-is-down
       - alert: RingriftRestarts
         expr: changes(process_start_time_seconds[15m]) > 2 and on (instance, job) ringrift_p2p_build_info
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} was restarted {{ $value }} times in 15 minutes'
-          description: Its log shows why it exited. docs/operations.md explains the exit statuses.
+          description: Its log shows why it exited. The runbook explains the exit statuses.
           runbook: docs/runbook.md#a-node-keeps-restarting
       - alert: RingriftNameTaken
         expr: increase(ringrift_p2p_name_conflicts_total[10m]) > 0
@@ -221,7 +222,7 @@ groups:
           description: >-
             Another cluster uses this port, a node lacks the gossip key, or this is an attack. The `reason` label of
             ringrift_p2p_datagrams_rejected_total shows which.
-          runbook: SECURITY.md
+          runbook: docs/runbook.md#a-node-rejects-datagrams
       - alert: RingriftWorkFails
         # A lost lease is not the fault of the work. A node that lacks the second metric warns of both.
         expr: >-

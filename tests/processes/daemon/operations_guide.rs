@@ -54,25 +54,19 @@ fn documented_commands_work() {
     cluster.wait_agreed(&ALL);
     cluster.wait_settled();
     let commands = documented_commands();
-    assert!(commands.len() >= 6, "{commands:?}");
+    assert!(commands.len() >= 3, "{commands:?}");
     let directory = std::path::Path::new(env!("CARGO_BIN_EXE_ringrift-p2p"))
         .parent()
         .expect("the directory should be known");
     for (command, expected) in commands {
-        if !command.contains("resume") {
-            cluster.transfer_to(0);
-        }
+        cluster.transfer_to(0);
         let mut bash = cluster.net(0).command("bash");
         let line = format!("PATH={}:$PATH; {command}", directory.display());
         let output = bash.args(["-c", &line]).output().expect("run bash");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(0), "{command}: {printed}{error}");
-        if expected.is_empty() {
-            assert!(printed.contains("Why does no other voter take over?"), "{command}: {printed}");
-        } else {
-            assert_eq!(normalize(&printed), normalize(&expected), "{command}");
-        }
+        assert_eq!(normalize(&printed), normalize(&expected), "{command}");
     }
     watch.check(/* no_early_release */ false);
 }

@@ -218,10 +218,13 @@ fn setup_replaces_all_machines_and_shutdowns_release_the_lock() {
 
     let [d, e, f] = [(a, "d"), (b, "e"), (c, "f")].map(|(mut old, name)| {
         let new = controller.boot(name);
-        let script = commands("Replace machines without Ansible")
-            .replace("--replace a", &format!("--replace {}", old.name))
+        let script = Markdown::read("docs/operations.md")
+            .section("Replace a machine")
+            .block("sh")
+            .replace("--replace c", &format!("--replace {}", old.name))
             .replace("TOKEN", &old.run("ringrift-p2p invite --quiet"));
         new.run(&format!("cd /tmp/dist\n{script}"));
+        new.run("ringrift-p2p lock web --health http://localhost/ --install");
         install_trainer(&new);
         old.power_off();
         new
@@ -234,6 +237,8 @@ fn setup_replaces_all_machines_and_shutdowns_release_the_lock() {
 
 /// Installs a program whose checkpoint takes longer than the shutdown of a node.
 fn install_trainer(machine: &Machine) {
-    machine.install("train", "trap 'sleep 3; exit' TERM; touch /run/training; sleep 3600 & wait");
-    machine.run(&commands("Spot machines and clean shutdowns"));
+    machine
+        .install("train.py", "trap 'sleep 3; exit' TERM; touch /run/training; sleep 3600 & wait");
+    let command = Markdown::read("docs/locks.md").section("Choose a TTL").block("sh");
+    machine.run(&format!("cd /usr/local/bin; {command}"));
 }

@@ -117,16 +117,16 @@ fn exec_drop_in_keeps_the_legacy_process_name() {
     let [drop_in] = all_blocks("docs/hooks.md", "ini");
     let site = Site::boot();
     let a = &site.machines[0];
-    a.install("worker", "while sleep 60; do :; done");
+    a.install("myapp", "while sleep 60; do :; done");
     a.run(&format!(
         "mkdir -p /srv/app /etc/systemd/system/ringrift-p2p.service.d
          echo '{drop_in}' >/etc/systemd/system/ringrift-p2p.service.d/override.conf
          systemctl daemon-reload
          systemctl restart ringrift-p2p"
     ));
-    a.wait_until("pgrep -x worker");
+    a.wait_until("pgrep -x myapp");
 
     a.run("pkill -f p2p_orchestrator");
     wait_for_output(a, "systemctl show -P NRestarts ringrift-p2p", "1");
-    a.wait_until("pgrep -x worker");
+    a.wait_until("pgrep -x myapp");
 }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::thread;
 
-use support::documents::{recipe, text};
+use support::documents::{recipe, rows, text};
 use support::harness::needs;
 use support::systemd::machine::{Machine, Pair};
 use support::wait_for;
@@ -98,7 +98,12 @@ fn late_machine_skips_jobs_with_the_documented_windows() {
         assert_eq!(machine.run(hourly), "", "cron would send mail");
 
         for (job, once_command, setting) in TIMERS {
-            assert!(text("docs/recipes.md").contains(once_command));
+            if let Some(window) = once_command.strip_prefix("once --within ") {
+                let schedulers = rows(&text("docs/recipes.md"), "scheduler");
+                let (key, _) = setting.split_once('=').unwrap();
+                let row = schedulers.iter().find(|row| row[0].contains(key)).expect(key);
+                assert_eq!(row[2], format!("`{window}`"));
+            }
             install_job(machine, job);
             let mut timer = recipe("systemd timer", "sh")
                 .replace(" once ", &format!(" {once_command} "))
