@@ -203,6 +203,8 @@ fn documented_commands_parse() {
                     _ => line,
                 }
             });
+            // These characters end a command without being separate words.
+            let line = line.replace([')', ';'], " | ").replace("' ||", " |");
             let words = line.split_whitespace().skip_while(|&word| word != "ringrift-p2p");
             let words: Vec<&str> =
                 words.take_while(|word| !["#", ">", "|", "&&"].contains(word)).collect();
