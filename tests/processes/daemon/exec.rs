@@ -214,7 +214,7 @@ fn hooks_guide_examples_work() {
     let (mut cluster, journal) = journaled_cluster();
     let dir = cluster.dir.path().to_owned();
     let worker = format!("#!/bin/sh\ntest \"$1\" = --all-queues || exit 1\n{TICKER}\n");
-    let worker_path = dir.join("worker");
+    let worker_path = dir.join("myapp");
     std::fs::write(&worker_path, worker).expect("write the worker script");
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(&worker_path, mode).expect("set permissions");
