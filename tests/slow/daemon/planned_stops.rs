@@ -1,6 +1,6 @@
 //! Planned stops that are cut short while the command is still exiting. `on_lose` must run in each.
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 
 use super::ALL;
@@ -22,6 +22,8 @@ struct Fixture {
     cluster: Cluster,
     journal: Journal,
     leader: usize,
+    /// The other nodes, which cannot report their PIDs while they are stopped.
+    followers: Vec<Pid>,
 }
 
 impl Fixture {
@@ -53,7 +55,13 @@ impl Fixture {
         let (leader, _) = cluster.wait_agreed(&ALL);
         wait_for("the command", || (journal.count("begin", "exec") > 0).then_some(()));
         cluster.wait_settled();
-        Self { cluster, journal, leader }
+
+        let mut followers = Vec::new();
+        for node in ALL.into_iter().filter(|&node| node != leader) {
+            let pid = i32::try_from(cluster.status(node).number("pid")).unwrap();
+            followers.push(Pid::from_raw(pid).unwrap());
+        }
+        Self { cluster, journal, leader, followers }
     }
 
     /// Starts a command that responds only once the stop has ended.
@@ -75,10 +83,8 @@ impl Fixture {
     }
 
     fn signal_followers(&self, signal: Signal) {
-        for node in ALL {
-            if node != self.leader {
-                self.cluster.signal_node(node, signal);
-            }
+        for &pid in &self.followers {
+            kill_process(pid, signal).unwrap();
         }
     }
 
