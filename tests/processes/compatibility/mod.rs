@@ -20,7 +20,10 @@ use support::documents::file;
 /// A set of items, each prefixed with its topic: `metrics: ringrift_p2p_term gauge`.
 type Surface = BTreeSet<String>;
 
-/// The prefixes of items that were removed before 1.0, with the reason. docs/upgrade-notes.md lists
+/// The only release of which anything has been removed.
+const FIRST_RELEASE: &str = "31724bf";
+
+/// The prefixes of its items that were removed before 1.0, with the reason. docs/upgrade-notes.md lists
 /// them for users. The compatibility promise rules out further entries.
 const REMOVED: [(&str, &str); 14] = [
     ("commands: voters plan", "replaced by one command per change, which its error names"),
@@ -99,8 +102,8 @@ fn released_surface_is_still_offered() {
         assert!(items.len() > 500, "{release}: only {} items", items.len());
         for item in items.iter().filter(|item| !is_offered(item, &current)) {
             match REMOVED.iter().find(|(prefix, _)| item.starts_with(prefix)) {
-                Some((prefix, _)) => _ = removed.insert(*prefix),
-                None => missing.push(format!("{release} offers `{item}`")),
+                Some((prefix, _)) if release == FIRST_RELEASE => _ = removed.insert(*prefix),
+                _ => missing.push(format!("{release} offers `{item}`")),
             }
         }
     }
