@@ -185,6 +185,7 @@ pub(super) fn client() -> Vec<String> {
                 .skip(1)
                 .filter_map(|rest| public_items(rest).into_iter().next());
             items.extend(non_exhaustive.map(|item| format!("{name}: {item}{NON_EXHAUSTIVE}")));
+            items.extend(named_enums(&source).into_iter().map(|item| format!("{name}: {item}")));
             items.extend(public_items(&source).into_iter().map(|item| format!("{name}: {item}")));
         }
     }
@@ -194,9 +195,36 @@ pub(super) fn client() -> Vec<String> {
 /// The suffix that marks a type that may gain fields or variants.
 pub(super) const NON_EXHAUSTIVE: &str = ": #[non_exhaustive]";
 
+/// Returns the enums that `named_enum!` declares, and their variants.
+///
+/// [`public_items`] misses these variants because the macro indents them. Its malformed lines for the
+/// enums themselves must stay, because released records contain them.
+fn named_enums(source: &str) -> Vec<String> {
+    let mut items = Vec::new();
+    for invocation in source.split("\nnamed_enum! {").skip(1) {
+        let (body, _) = invocation.split_once("\n}").unwrap();
+        let declared = public_items(&body.replace("\n    ", "\n"));
+        items.push(format!("{}{NON_EXHAUSTIVE}", declared[0]));
+        items.extend(declared);
+    }
+    items
+}
+
+#[test]
+fn client_items_include_macro_variants_and_the_session() {
+    let items = client();
+    for expected in [
+        r#"codes: pub enum LockState: Yours = "yours""#,
+        "codes: pub enum LockState: #[non_exhaustive]",
+        "mod: impl Session: pub fn held(&self) -> Option<&Grant>",
+    ] {
+        assert!(items.iter().any(|item| item == expected), "{expected}");
+    }
+}
+
 /// Returns each `pub` item on one line, prefixed with its enclosing block.
 fn public_items(source: &str) -> Vec<String> {
-    let (source, _) = source.split_once("#[cfg(test)]").unwrap_or((source, ""));
+    let (source, _) = source.split_once("#[cfg(test)]\nmod tests {").unwrap_or((source, ""));
     let mut items = Vec::new();
     let mut block = String::new();
     let mut item = String::new();
