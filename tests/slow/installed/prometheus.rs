@@ -1,7 +1,7 @@
 //! Metrics, alert rules and the dashboard, read by `promtool`.
 
 use ringrift_p2p::internals::telemetry::{FAMILIES, MetricType};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::process::Stdio;
@@ -227,4 +227,43 @@ fn stat_panels_show_only_the_present() {
         let base = &panel["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"];
         assert!(panel["options"]["colorMode"] == "none" || base != "green", "{}", panel["title"]);
     }
+}
+
+#[test]
+fn tiles_say_none_only_if_a_node_is_scraped() {
+    const LEADER: &str = r#"ringrift_p2p_is_leader{job="$job",instance="a"}"#;
+    const PROBLEM: &str = r#"ringrift_p2p_problem{job="$job",instance="a",problem="stalls"}"#;
+
+    let mut promtool = tool("promtool");
+    let dashboard: Value =
+        serde_json::from_str(&read_repo_file("config/grafana/ringrift.json")).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+
+    let mut checks = Vec::new();
+    for (title, present, none, color_of_none) in [
+        ("Leader", LEADER, r#"{instance="none"}"#, "red"),
+        ("Problems", r#"{problem="stalls"}"#, r#"{problem="none"}"#, "transparent"),
+    ] {
+        let panel =
+            panels.iter().find(|panel| panel["type"] == "stat" && panel["title"] == title).unwrap();
+        assert_eq!(
+            panel["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"],
+            color_of_none
+        );
+
+        for (time, samples) in [
+            ("0m", json!([{"labels": present, "value": 1}])),
+            ("1m", json!([{"labels": none, "value": 0}])),
+            ("2m", json!([])),
+        ] {
+            checks.push(json!({"expr": panel["targets"][0]["expr"], "eval_time": time, "exp_samples": samples}));
+        }
+    }
+
+    let series = [LEADER, PROBLEM].map(|series| json!({"series": series, "values": "1 0 stale"}));
+    let tests =
+        json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]});
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, tests.to_string()).unwrap();
+    run_checked(promtool.args(["test", "rules"]).arg(file.path()));
 }
