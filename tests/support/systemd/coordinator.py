@@ -14,6 +14,9 @@ from multiprocessing.shared_memory import SharedMemory
 
 VERSION = pathlib.Path("VERSION").read_text().strip()
 
+# A test creates this file to learn when each run was alive.
+RUN_LOG = pathlib.Path("/mnt/shared/runs")
+
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
@@ -32,6 +35,15 @@ def record(event):
     print(f"coordinator {VERSION} {event}")
 
 
+def log_run():
+    """Appends the start of this run and the current time, until the process ends."""
+    log = os.open(RUN_LOG, os.O_WRONLY | os.O_APPEND)
+    started = time.monotonic_ns()
+    while True:
+        os.write(log, f"{started} {time.monotonic_ns()}\n".encode())
+        time.sleep(0.05)
+
+
 def save(*_):
     time.sleep(float(os.environ["SAVE_SECONDS"]))
     record("saved")
@@ -39,6 +51,8 @@ def save(*_):
 
 
 def main():
+    if os.access(RUN_LOG, os.W_OK):
+        threading.Thread(target=log_run, daemon=True).start()
     if VERSION == "broken":
         sys.exit("coordinator is broken")
 

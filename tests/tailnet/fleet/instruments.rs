@@ -133,6 +133,19 @@ impl Instruments {
                 self.report(&format!("unexpected alert {name}"));
             }
         }
+
+        let firing = "ALERTS{alertname='RingriftTwoLeaders',alertstate='firing'}";
+        let seconds = unix_time() - self.step_start + 1;
+        if !self.query(&format!("max_over_time({firing}[{seconds}s])")).is_empty() {
+            self.report("TwoLeaders has fired");
+        }
+    }
+
+    /// Checks that no two coordinators have run at once since the previous call.
+    pub fn check_runs(&mut self, site: &mut Site) {
+        for overlap in site.runs.take_overlaps() {
+            self.report(&overlap);
+        }
     }
 
     /// Checks the stat panels, given that the site's nodes are either all up or all down.

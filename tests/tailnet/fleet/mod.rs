@@ -4,6 +4,7 @@ mod dashboard;
 mod guide;
 mod instruments;
 mod procedures;
+mod runs;
 mod site;
 
 use instruments::Instruments;
@@ -18,6 +19,7 @@ struct Step {
 }
 
 /// The nodes are scraped at different moments, so they can seem to disagree during any election.
+/// `TwoLeaders` may only become pending.
 const ELECTION: &[&str] = &["NoLeader", "LeadersDisagree", "TwoLeaders"];
 
 const VOTER_DOWN: &[&str] = &["NotScraped", "NodeAbsent"];
@@ -100,6 +102,7 @@ fn instruments_match_the_operations() {
         instruments.wait_quiet(&site);
         instruments.check_dashboard(&site, Some(site.wait_leader()));
         instruments.check_alerts(&step.alerts.concat());
+        instruments.check_runs(&mut site);
     }
 
     instruments.begin("the loss of all nodes");
@@ -109,6 +112,7 @@ fn instruments_match_the_operations() {
     instruments.wait_alert("AllNodesDown");
     instruments.check_dashboard(&site, None);
     instruments.check_alerts(&["AllNodesDown", "NotScraped"]);
+    instruments.check_runs(&mut site);
 
     assert!(instruments.discrepancies.is_empty(), "{}", instruments.discrepancies.join("\n"));
 }

@@ -7,6 +7,7 @@ use std::fs;
 use std::sync::Arc;
 use tempfile::TempDir;
 
+use super::runs::Runs;
 use support::delay::PacketDelay;
 use support::harness::needs;
 use support::net::Net;
@@ -87,6 +88,7 @@ impl Deref for Host {
 /// The machines that have not been lost.
 pub struct Site {
     hosts: Vec<Host>,
+    pub runs: Runs,
     last_number: u8,
     binaries: TempDir,
     tailnet: Tailnet,
@@ -101,7 +103,7 @@ impl Site {
         for program in ["tailscale", "tailscaled"] {
             fs::copy(binaries_dir().join(program), binaries.path().join(program)).unwrap();
         }
-        Self { hosts: Vec::new(), last_number: 0, binaries, tailnet }
+        Self { hosts: Vec::new(), runs: Runs::default(), last_number: 0, binaries, tailnet }
     }
 
     /// Boots a machine that is on the tailnet, and has the binary in its working directory.
@@ -114,6 +116,7 @@ impl Site {
 
         let machine = Machine::boot_with_disk(name, &net, self.binaries.path());
         machine.run("mv /tmp/dist/ringrift-p2p .");
+        self.runs.record_on(&machine);
         machine.run(CREATE_ADMIN);
         machine.run(INSTALL_TAILSCALE);
         machine.run(&login_command());
