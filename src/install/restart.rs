@@ -257,10 +257,11 @@ pub(super) fn missing_user_error() -> Option<String> {
     if user.is_empty() || !account::is_missing(&user) || property("DynamicUser") == "yes" {
         return None;
     }
-    Some(format!(
-        "the service's user, {user}, does not exist: create that account, or choose another with \
-         `setup --user NAME`"
-    ))
+    let remedy = match work::DropIn::installed() {
+        Some(drop_in) if drop_in.account() == user => "choose another with `setup --user NAME`",
+        _ => "correct `User=`",
+    };
+    Some(format!("the service's user, {user}, does not exist: create that account, or {remedy}"))
 }
 
 /// Returns the service's environment variables, unless this user may not read them.

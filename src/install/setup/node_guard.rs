@@ -31,12 +31,19 @@ impl<'a> NodeGuard<'a> {
     /// `setup` decides that.
     ///
     /// # Errors
-    /// Exit status 75 if the node is running, but would not start again.
+    /// Exit status 75 if the node is running, but would not start again, and 69 if systemd fails.
     pub(super) fn arm(&mut self, chosen_user: Option<&str>) -> Result<(), Failure> {
         if self.is_armed || !self.was_installed || !service::is_active_or_starting() {
             return Ok(());
         }
 
+        // The check below must see any edits to the unit. This also fails early if /run is too full for
+        // the reload that precedes the start.
+        if let Err(error) = service::reload_units() {
+            return Err(
+                Failure::unavailable(format!("cannot reload systemd: {error}")).nothing_changed()
+            );
+        }
         if let Some(reason) = self.why_not_restartable(chosen_user) {
             return Err(refuse(&format!("the node would not start again: {reason}")));
         }

@@ -37,15 +37,9 @@ pub(super) fn is_active_or_starting() -> bool {
 /// Stops the service, unless there is none or it is inactive.
 pub(super) fn stop(layout: &Layout) -> io::Result<()> {
     if layout.is_service() && property("ActiveState") != "inactive" {
-        check_reload()?;
         control("stop")?;
     }
     Ok(())
-}
-
-/// Fails if systemd cannot reload its units, as when /run is full. Starting the node needs that.
-fn check_reload() -> io::Result<()> {
-    reload_units()
 }
 
 /// Returns a property of the service, or an empty string without systemd.
@@ -116,12 +110,7 @@ pub(super) fn with_start(
     }
     steps.extend(while_stopped);
 
-    steps.push(Step::staged("start the service", move |_| {
-        if is_running {
-            check_reload()?;
-        }
-        Ok(move || start(must_restart))
-    }));
+    steps.push(Step::new("start the service", move || start(must_restart)));
     steps
 }
 

@@ -73,7 +73,7 @@ impl DropIn {
     }
 
     /// Returns the account that runs the node and the command.
-    pub(super) fn account(&self) -> &str {
+    pub fn account(&self) -> &str {
         self.user.as_deref().unwrap_or(SERVICE_USER)
     }
 

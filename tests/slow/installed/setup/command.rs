@@ -338,3 +338,13 @@ fn check_rejects_a_fifo() {
         }
     });
 }
+
+#[test(part = "systemd")]
+fn restart_applies_a_drop_in_that_systemd_has_not_loaded() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster; mkdir -p {DROP_INS}"));
+        a.run(&format!("echo '[Service]\nUser=coordinator' >{DROP_INS}/override.conf"));
+        a.run(&format!("chown coordinator /etc/ringrift/keys; {SETUP} --label a=b"));
+        assert_eq!(a.run("stat -c %U /var/lib/ringrift-p2p"), "coordinator");
+    });
+}
