@@ -117,7 +117,7 @@ pub enum CliCommand {
     Transfer(operator::TransferArgs),
     /// Move leadership, locks and new jobs off a node until `resume`
     Drain(operator::NodeArgs),
-    /// Undo a drain, and clear past failures of leader work and health checks
+    /// Undo a drain, and clear this node's failures as leader
     Resume(operator::NodeArgs),
     /// Force an election; another voter takes over if one is ready
     ///
