@@ -35,7 +35,9 @@ fn table_is_repaired_unless_majority_is_damaged() {
     (0..3).for_each(|node| corrupt_lock_table(&cluster, node));
     cluster.start_all();
     let [leader, node, _] = wait_for_roles(&cluster);
-    wait_for("the problem", || has_problem(&cluster, leader, "locks_quarantined").then_some(()));
+    for node in [leader, node] {
+        wait_for("the problem", || has_problem(&cluster, node, "locks_quarantined").then_some(()));
+    }
     expect_quarantine_and_end_it(&cluster, node);
 }
 
