@@ -72,6 +72,7 @@ fn datagrams_of_later_releases_round_trip() {
         ("0.7.0", 55),
         ("0.8.0", 55),
         ("0.9.0", 55),
+        ("1.0.0", 55),
     ];
     for (release, count) in releases {
         let recorded = datagrams_in(&super::fixture(release, "datagrams.txt"));
