@@ -33,7 +33,10 @@ pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
 
 /// Creates an empty file, replacing any file or link of that name.
 pub(super) fn create(path: &Path) -> io::Result<File> {
-    // If the old file cannot be removed, the next call fails.
-    let _ = fs::remove_file(path);
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(error);
+    }
     open(path, File::options().read(true).write(true).create_new(true))
 }
