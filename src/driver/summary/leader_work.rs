@@ -242,12 +242,13 @@ impl WorkTracker {
         let coverage = Coverage::new(status, &self.voters, info.work_setup());
         let mut succession = coverage.succession(status.node);
         succession.tried = self.failures.tried();
+        let last_resorts = last_resorts(status, info, &succession.lacking);
 
         let placement = WorkPlacement {
             succession,
             is_recovering: self.failures.is_recovering(),
             incomplete: coverage.incomplete(),
-            last_resorts: last_resorts(status, info),
+            last_resorts,
             has_relieved: self.failures.has_relieved(),
         };
         if **info.summary.work_placement.load() != placement {
@@ -271,7 +272,7 @@ impl WorkTracker {
 ///
 /// Returns none if they are a minority of the unhealthy voters. An outage affects all sound voters alike,
 /// so the few that differ are probably the broken ones, and would keep the work without serving.
-fn last_resorts(status: &Status, info: &NodeInfo) -> BTreeSet<NodeId> {
+fn last_resorts(status: &Status, info: &NodeInfo, lacking: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let mut voters = BTreeSet::new();
     let latest = info.summary.load();
     let Some((summary, _)) = latest.get(Some(status.node), status.taken_at) else { return voters };
@@ -279,6 +280,11 @@ fn last_resorts(status: &Status, info: &NodeInfo) -> BTreeSet<NodeId> {
     let mut otherwise_unhealthy = 0;
     for (name, voter) in &summary.voters {
         let Ok(id) = name.parse() else { continue };
+        // A voter without the work fails its check too, but says nothing about the outage.
+        if lacking.contains(&id) {
+            continue;
+        }
+
         if id == status.node || (voter.faults.unhealthy.is_some() && !voter.faults.is_last_resort) {
             otherwise_unhealthy += 1;
         } else if voter.faults.is_last_resort {
