@@ -1,5 +1,6 @@
 //! The exit statuses of a node, and the errors that it reports when it cannot start.
 
+use nix::sys::signal::{SIGTERM, SigSet};
 use rustix::process::Signal;
 use std::fs;
 use std::sync::Arc;
@@ -28,6 +29,16 @@ fn sigterm_and_sigint_exit_0_without_quorum() {
         cluster.signal(node, signal);
         assert_eq!(cluster.wait_exit(node), Some(0));
     }
+}
+
+#[test]
+fn sigterm_stops_a_node_whose_parent_has_blocked_it() {
+    SigSet::from(SIGTERM).thread_block().unwrap();
+    let mut cluster = three_voters();
+    cluster.start(0);
+    cluster.wait_until_up(0);
+    cluster.signal(0, Signal::TERM);
+    assert_eq!(cluster.wait_exit(0), Some(0));
 }
 
 #[test]
