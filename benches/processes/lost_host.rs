@@ -165,6 +165,11 @@ impl Case {
 
     /// Cuts and restores the leader's link once.
     fn cut(self, lab: &Lab, etcd: Option<&Etcd>, run: usize, outages: &mut Outages) {
+        // Otherwise the cut could cost etcd its quorum, and not only its leader.
+        if let Some(etcd) = etcd {
+            etcd.wait_connected();
+        }
+
         let old_leader = loop {
             // Do not wait for all members to be alive: flap damping suppresses a repeatedly lost
             // member for minutes, although it votes.

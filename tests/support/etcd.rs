@@ -121,6 +121,26 @@ impl<'a> Etcd<'a> {
         });
     }
 
+    /// Waits until every member reaches every other, by letting each lead in turn. After an outage,
+    /// etcd 3.7 can take many seconds to reconnect.
+    pub fn wait_connected(&self) {
+        wait_for("etcd's members to agree", || self.common_leader());
+        for node in 0..self.lab.len() {
+            self.make_lead(node);
+            wait_for("etcd's members to agree", || self.common_leader());
+        }
+    }
+
+    fn common_leader(&self) -> Option<String> {
+        let mut leaders = Vec::new();
+        for node in 0..self.lab.len() {
+            let status = status(&mut self.connect(node)?)?;
+            leaders.push(status["leader"].as_str()?.to_owned());
+        }
+        leaders.dedup();
+        if leaders.len() == 1 { leaders.pop() } else { None }
+    }
+
     /// Returns whether the member on `node` is the leader.
     pub fn leads(&self, node: usize) -> bool {
         self.sampler(&[node]).any_leads()
