@@ -98,8 +98,8 @@ pub(super) fn container_warning(program: &str, config: &Config) -> Option<String
         return None;
     }
     Some(
-        "killing `docker` does not stop its container, which can then run beside that of the next \
-         leader: stop the container in `hooks.on_lose`. See \"A coordinator in a container\" in \
+        "killing `docker` does not stop its container, which can then overlap with the next \
+         leader's: stop the container in `hooks.on_lose`. See \"A coordinator in a container\" in \
          docs/recipes.md"
             .to_owned(),
     )

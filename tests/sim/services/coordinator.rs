@@ -72,7 +72,7 @@ struct Node {
     /// The longest hold-down that the terms which have failed so far can have earned.
     hold_down: Nanos,
     barred_until: Nanos,
-    /// Whether the last failure as leader was that of the check alone.
+    /// Whether only the health check failed when this node last led.
     is_barred_by_check: bool,
 }
 
