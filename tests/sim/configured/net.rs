@@ -44,6 +44,7 @@ pub(crate) type Disk = (u64, Option<VoteRecord>);
 
 pub(crate) struct Process {
     pub(crate) node: Node,
+    pub(crate) name: NodeId,
     pub(crate) boot: Boot,
     /// The address on which it sends and receives.
     pub(crate) address: SocketAddr,
@@ -53,6 +54,14 @@ pub(crate) struct Process {
     /// The process is paused or killed, and datagrams to it are lost.
     pub(crate) stopped: bool,
     pub(crate) events: Vec<(Instant, Event)>,
+    /// The node's next timeout. Computing it for every process at every step would be slow.
+    deadline: Option<Instant>,
+}
+
+impl Process {
+    fn refresh_deadline(&mut self) {
+        self.deadline = self.node.poll_timeout().map(|deadline| deadline.at);
+    }
 }
 
 /// The processes and the datagrams in flight.
@@ -68,6 +77,8 @@ pub(crate) struct Net {
     pub(crate) cut: BTreeSet<(SocketAddr, SocketAddr)>,
     /// The addresses to which a pre-vote or vote request was sent.
     pub(crate) vote_requests: BTreeSet<SocketAddr>,
+    /// Number of datagrams sent to each address.
+    pub(crate) datagrams_to: BTreeMap<SocketAddr, u64>,
     /// Number of label requests and responses sent.
     pub(crate) label_messages: usize,
     /// The share of those that is lost, in percent.
@@ -89,6 +100,7 @@ impl Net {
             next_sequence: 0,
             cut: BTreeSet::new(),
             vote_requests: BTreeSet::new(),
+            datagrams_to: BTreeMap::new(),
             label_messages: 0,
             label_loss: 0,
             is_ordered: false,
@@ -133,12 +145,14 @@ impl Net {
         let (stopped, events) = (false, Vec::new());
         self.processes.push(Process {
             node,
+            name: id(name),
             boot,
             address,
             second_address: None,
             disk,
             stopped,
             events,
+            deadline: None,
         });
         let index = self.processes.len() - 1;
         self.drain(index);
@@ -210,6 +224,7 @@ impl Net {
                 Output::StopWork { .. } | Output::Reply { .. } => {}
             }
         }
+        self.processes[index].refresh_deadline();
         let leaders = self.leaders();
         assert!(
             leaders.len() <= 1,
@@ -220,15 +235,15 @@ impl Net {
     }
 
     fn send(&mut self, index: usize, to: SocketAddr, message: Message) {
-        let Process { boot, mut address, second_address, .. } = self.processes[index];
+        let Process { name: sender, boot, mut address, second_address, .. } = self.processes[index];
         let mut delay = MILLISECOND;
         if self.processes.iter().any(|process| process.second_address == Some(to)) {
             let Some(source) = second_address else { return };
             address = source;
             delay *= 10;
         }
-        let sender = self.node(index).status(self.now).node;
         self.next_sequence += 1;
+        *self.datagrams_to.entry(to).or_default() += 1;
         if matches!(message, Message::PreVote(_) | Message::VoteRequest(_)) {
             self.vote_requests.insert(to);
         }
@@ -250,7 +265,7 @@ impl Net {
 
     fn step(&mut self, until: Instant) -> bool {
         let running = self.processes.iter().enumerate().filter(|(_, process)| !process.stopped);
-        let next_timer = running.filter_map(|(n, p)| Some((p.node.poll_timeout()?.at, n))).min();
+        let next_timer = running.filter_map(|(n, p)| Some((p.deadline?, n))).min();
         let next_arrival = self.in_flight.first_key_value().map(|(key, _)| key.0);
         let timer = next_timer
             .filter(|(at, _)| next_arrival.is_none_or(|next_arrival| *at <= next_arrival));
@@ -281,6 +296,10 @@ impl Net {
     }
 
     pub(crate) fn run(&mut self, length: Duration) {
+        // The test may have changed a node directly.
+        for process in self.processes.iter_mut().filter(|process| !process.stopped) {
+            process.refresh_deadline();
+        }
         let until = self.now + length;
         while self.step(until) {}
         self.now = until;
