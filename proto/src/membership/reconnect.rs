@@ -3,14 +3,19 @@
 //!
 //! # Invariants
 //!
-//! 1. At most one dead or unknown member is pinged per interval, or two while most members are
-//!    dead. Each is pinged at most once every [`MAX_SPACING_INTERVALS`] intervals, or more often in
-//!    small clusters. Configured members that have left are pinged only when no dead member is due,
-//!    and [`LEFT_SPACING_FACTOR`] times less often. Unconfigured members that have left are never
-//!    pinged.
+//! 1. At most one lost member is pinged per interval, or two while most members are dead. A dead or
+//!    unknown one is pinged at most once every [`MAX_SPACING_INTERVALS`] intervals, or more often in
+//!    small clusters, and a configured one that has left [`LEFT_SPACING_FACTOR`] times less often.
+//!    The two kinds take turns, so neither starves the other. Unconfigured members that have left
+//!    are never pinged.
 //! 2. Local health does not slow reconnection. A partitioned node has the worst score, but should
 //!    be the first to notice that the partition has healed.
+//! 3. A non-voter that reaches no majority of the voters also pings one of the missing ones at each
+//!    attempt, because a restarted voter knows only the configured members. In a large cluster it
+//!    skips attempts, so that about [`VOTER_SEEKERS`] members take part in each. A voter needs no
+//!    such rule, because its pre-votes search for the others.
 
+use core::mem;
 use core::ops::Bound;
 use core::time::Duration;
 use ringrift_wire::NodeId;
@@ -31,6 +36,9 @@ const MAX_CONSIDERED: usize = 32;
 const PINGS_AFTER_RETURN: usize = 8;
 /// Maximum number of configured non-voters that are pinged in the first interval.
 const MAX_JOIN_PINGS: usize = 64;
+/// Approximate number of members that ping a missing voter in one interval. One would suffice,
+/// because the voter then pulls its table.
+const VOTER_SEEKERS: u64 = 16;
 
 /// Schedules pings to unreachable members.
 #[derive(Clone, Debug)]
@@ -40,6 +48,8 @@ pub(super) struct Reconnect {
     next_attempt: Instant,
     /// The dead member that was examined last.
     cursor: Option<NodeId>,
+    /// Whether the last attempt was spent on a dead member, so that a departed one goes first.
+    is_turn_of_departed: bool,
 }
 
 impl Reconnect {
@@ -58,7 +68,7 @@ impl Reconnect {
         let others = others.into_iter().take(MAX_JOIN_PINGS);
         join_pings.extend(others.map(|other| (now + cx.rng.duration_below(interval), other)));
         join_pings.sort_unstable_by(|left, right| right.cmp(left));
-        Self { join_pings, next_attempt: now, cursor: None }
+        Self { join_pings, next_attempt: now, cursor: None, is_turn_of_departed: false }
     }
 
     pub(super) fn next_join_ping(&self) -> Option<Instant> {
@@ -68,6 +78,13 @@ impl Reconnect {
     /// Returns the next member whose startup ping is due.
     pub(super) fn take_join_ping(&mut self, now: Instant) -> Option<NodeId> {
         self.join_pings.pop_if(|(at, _)| *at <= now).map(|ping| ping.1)
+    }
+
+    /// Cancels the startup pings to a member, and returns whether any was pending.
+    pub(super) fn cancel_join_pings(&mut self, id: NodeId) -> bool {
+        let count = self.join_pings.len();
+        self.join_pings.retain(|&(_, member)| member != id);
+        self.join_pings.len() < count
     }
 
     /// Returns when the next attempt is due, or `None` if all members are reachable.
@@ -89,22 +106,31 @@ impl Reconnect {
         self.next_attempt = cx.now + interval / if most_are_lost { 2 } else { 1 };
 
         let mut due = damping.to_ping(&mut cx.rng);
+        due.extend(missing_voter(cx));
         due.retain(|&id| attempt(id, interval / 2, damping, cx));
 
         // The fewer nodes remain reachable, the more often each of them pings a dead member.
         let spacing = interval * (reachable / 4).clamp(1, MAX_SPACING_INTERVALS as usize) as u32;
-        let dead = self.due_dead_members(1, spacing, damping, cx);
-        if dead.is_empty() {
-            let spacing = spacing * LEFT_SPACING_FACTOR;
-            let departed = cx.table.left_but_configured().iter().filter_map(|&id| cx.table.get(id));
-            let oldest = departed.min_by_key(|member| member.last_attempt.max(Some(member.since)));
-            let oldest =
-                oldest.filter(|member| cx.since(member.since) >= spacing).map(|member| member.id);
-            due.extend(oldest.filter(|&id| attempt(id, spacing, damping, cx)));
+        due.extend(self.next_lost_member(spacing, damping, cx));
+        due
+    }
+
+    /// Returns a dead or a departed member that is due for a ping (invariant 1).
+    fn next_lost_member(
+        &mut self,
+        spacing: Duration,
+        damping: &FlapDamping,
+        cx: &mut Context,
+    ) -> Option<NodeId> {
+        if mem::take(&mut self.is_turn_of_departed)
+            && let Some(departed) = due_departed_member(spacing, damping, cx)
+        {
+            return Some(departed);
         }
 
-        due.extend(dead);
-        due
+        let dead = self.due_dead_members(1, spacing, damping, cx).pop();
+        self.is_turn_of_departed = dead.is_some();
+        dead.or_else(|| due_departed_member(spacing, damping, cx))
     }
 
     /// Returns the members to ping after a dead member has returned, since others may be back too.
@@ -127,6 +153,45 @@ impl Reconnect {
         let considered = considered.into_iter().inspect(|&id| self.cursor = Some(id));
         considered.filter(|&id| attempt(id, spacing, damping, cx)).take(count).collect()
     }
+}
+
+/// Returns the configured member that has left and has waited longest for a ping, if it is due.
+/// `spacing` is the one for dead members.
+fn due_departed_member(
+    spacing: Duration,
+    damping: &FlapDamping,
+    cx: &mut Context,
+) -> Option<NodeId> {
+    let spacing = spacing * LEFT_SPACING_FACTOR;
+    let departed = cx.table.left_but_configured().iter().filter_map(|&id| cx.table.get(id));
+    let oldest = departed.min_by_key(|member| member.last_attempt.max(Some(member.since)))?;
+
+    let id = oldest.id;
+    let is_due = cx.since(oldest.since) >= spacing && attempt(id, spacing, damping, cx);
+    is_due.then_some(id)
+}
+
+/// Returns the voter to look for in this attempt, if any (invariant 3).
+fn missing_voter(cx: &mut Context) -> Option<NodeId> {
+    if cx.me.voter {
+        return None;
+    }
+
+    let mut reachable = 0;
+    let mut missing = Vec::new();
+    for voter in cx.table.iter().filter(|member| member.voter) {
+        if voter.health.is_reachable() {
+            reachable += 1;
+        } else {
+            missing.push(voter.id);
+        }
+    }
+
+    let reaches_majority = reachable > missing.len();
+    if reaches_majority || cx.rng.below(cx.table.live_cluster_size() as u64) >= VOTER_SEEKERS {
+        return None;
+    }
+    missing.get(cx.rng.below(missing.len() as u64) as usize).copied()
 }
 
 /// Records a reconnection attempt and returns `true` if the member is unreachable and the last
