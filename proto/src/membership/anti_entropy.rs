@@ -196,6 +196,11 @@ impl AntiEntropy {
         (running.peer, Pull { after: running.after })
     }
 
+    /// Returns whether the first sync has yet to start.
+    pub(super) const fn awaits_first(&self) -> bool {
+        !self.has_synced && self.running.is_none()
+    }
+
     /// Returns when the outstanding pull is retried.
     pub(super) fn next_pull(&self) -> Option<Instant> {
         self.running.map(|running| running.next_at)
