@@ -7,6 +7,7 @@
 
 mod addresses;
 mod diagnostics;
+mod fleet;
 mod labels;
 mod moves;
 mod name_conflicts;
