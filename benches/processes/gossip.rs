@@ -11,6 +11,9 @@ use support::lab::Lab;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
+/// How long a join, a leave or a restart may take to reach every member.
+pub const SPREAD_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// How long the startup gossip is given to die down, and how long an idle cluster is then measured.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
 
@@ -20,6 +23,15 @@ pub struct Idle {
     pub bytes_per_second: f64,
     pub cpu_seconds_per_minute: Vec<f64>,
     pub resident_megabytes: Vec<f64>,
+}
+
+/// What a member logs about another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// It has joined or restarted.
+    Started,
+    Left,
+    Died,
 }
 
 /// A running cluster whose members share a network namespace, each on its own loopback address.
@@ -38,11 +50,12 @@ pub trait GossipCluster: Sized {
 
     fn pid(&self, node: usize) -> Pid;
 
-    /// Returns when `node` first declared `subject` dead after `since`.
-    fn declared_dead_at(
+    /// Returns when `node` first logged this change of `subject` after `since`.
+    fn logged_at(
         &self,
         node: usize,
         subject: usize,
+        change: Change,
         since: SystemTime,
     ) -> Option<SystemTime>;
 
@@ -109,7 +122,7 @@ pub trait GossipCluster: Sized {
             thread::sleep(Duration::from_millis(100));
             pending_observers.retain(|&node| {
                 let declared_at =
-                    |&subject: &usize| self.declared_dead_at(node, subject, started_at);
+                    |&subject: &usize| self.logged_at(node, subject, Change::Died, started_at);
                 match subjects.iter().map(declared_at).collect::<Option<Vec<_>>>() {
                     Some(times) => {
                         last_detection = times.into_iter().fold(last_detection, SystemTime::max);
@@ -122,6 +135,28 @@ pub trait GossipCluster: Sized {
         pending_observers
             .is_empty()
             .then(|| last_detection.duration_since(started_at).unwrap_or_default().as_secs_f64())
+    }
+
+    /// Returns the seconds from `started_at` until the first `viewers` members have all logged this
+    /// change of `subject`, or `None` if that takes more than [`SPREAD_TIMEOUT`].
+    fn time_to_spread(
+        &self,
+        viewers: usize,
+        subject: usize,
+        change: Change,
+        started_at: SystemTime,
+    ) -> Option<f64> {
+        while started_at.elapsed().unwrap_or_default() < SPREAD_TIMEOUT {
+            // Reading the logs sooner would compete with the members for CPU time.
+            thread::sleep(Duration::from_secs(4));
+            let times: Option<Vec<SystemTime>> = (0..viewers)
+                .map(|node| self.logged_at(node, subject, change, started_at))
+                .collect();
+            if let Some(last) = times.into_iter().flatten().max() {
+                return Some(last.duration_since(started_at).unwrap_or_default().as_secs_f64());
+            }
+        }
+        None
     }
 
     /// Returns the seconds until every member considers all members alive.

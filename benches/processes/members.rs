@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Instant, SystemTime};
 
-use super::gossip::{GossipCluster, member_name};
+use super::gossip::{Change, GossipCluster, member_name};
 use support::http::Client;
 use support::lab::{Lab, PORT, Timing};
 
@@ -48,19 +48,26 @@ impl GossipCluster for Members {
         self.lab.pid(node)
     }
 
-    fn declared_dead_at(
+    fn logged_at(
         &self,
         node: usize,
         subject: usize,
+        change: Change,
         since: SystemTime,
     ) -> Option<SystemTime> {
-        let log = self.lab.log(node);
+        let messages: &[&str] = match change {
+            Change::Started => &["member joined", "member restarted"],
+            Change::Left => &["member left"],
+            Change::Died => &["member died"],
+        };
         let member_field = member_field(subject);
+        let is_match = |line: &&str| {
+            line.contains(&member_field) && messages.iter().any(|message| line.contains(message))
+        };
+
+        let log = self.lab.log(node);
         let is_recent = |line: &&str| timestamp(line).is_none_or(|at| at >= since);
-        let lines = log.lines().rev().take_while(is_recent);
-        let died =
-            lines.filter(|line| line.contains("member died") && line.contains(&member_field));
-        died.filter_map(timestamp).last()
+        log.lines().rev().take_while(is_recent).filter(is_match).filter_map(timestamp).last()
     }
 
     fn has_converged(&mut self) -> bool {

@@ -12,8 +12,8 @@
 //! the logs of ringrift-p2p.
 //!
 //! Every part has its own cluster, and `BENCH_PARTS` selects a comma-separated list of them:
-//! `idle`, `kill`, `stop`, `partition`, `mass-loss`, `loss-20`, `loss-40` and `gray`. Serf runs at the
-//! same time in all but `partition` and `gray`. `BENCH_JOBS` clusters run at a time: by default 16, or
+//! `idle`, `kill`, `stop`, `spread`, `partition`, `mass-loss`, `loss-20`, `loss-40` and `gray`. Serf runs at
+//! the same time in all but `partition` and `gray`. `BENCH_JOBS` clusters run at a time: by default 16, or
 //! two above [`MAX_CONCURRENT_SIZE`] members. Above [`MAX_FULL_SUITE_SIZE`], the loss and gray failure
 //! parts are skipped.
 //!
@@ -26,7 +26,7 @@ use std::thread;
 use std::time::{Instant, SystemTime};
 
 use super::concurrent::run_trials;
-use super::gossip::GossipCluster;
+use super::gossip::{Change, GossipCluster, SPREAD_TIMEOUT};
 use super::members::Members;
 use super::peers::SERF;
 use super::serf::Serf;
@@ -50,10 +50,11 @@ type Row = (String, &'static str, Vec<f64>);
 type Scenario = fn(usize) -> Vec<Row>;
 
 /// Each part's name, its largest size, and its scenarios for ringrift-p2p and for Serf.
-const PARTS: [(&str, usize, Scenario, Option<Scenario>); 10] = [
+const PARTS: [(&str, usize, Scenario, Option<Scenario>); 11] = [
     ("idle", usize::MAX, idle::<Members>, Some(idle::<Serf>)),
     ("kill", usize::MAX, kill::<Members>, Some(kill::<Serf>)),
     ("stop", usize::MAX, stop::<Members>, Some(stop::<Serf>)),
+    ("spread", usize::MAX, spread::<Members>, Some(spread::<Serf>)),
     ("partition", usize::MAX, partition, None),
     ("mass-loss", usize::MAX, mass_loss::<Members, 1>, Some(mass_loss::<Serf, 1>)),
     ("mass-loss", usize::MAX, mass_loss::<Members, 2>, Some(mass_loss::<Serf, 2>)),
@@ -204,6 +205,49 @@ fn stop<C: GossipCluster>(size: usize) -> Vec<Row> {
     }
     rows.add("SIGSTOP, detected by all", "s", detection_times);
     rows.add("SIGCONT, back in every view", "s", recovery_times);
+    rows.rows
+}
+
+/// Lets one new member after another join, leave, restart, and leave for good.
+fn spread<C: GossipCluster>(size: usize) -> Vec<Row> {
+    let viewers = size - 1;
+    let mut cluster = C::new(viewers + runs());
+    for node in 0..viewers {
+        cluster.spawn(node);
+        thread::sleep(SECOND / 10);
+    }
+    // Let the startup gossip die down.
+    thread::sleep(SECOND * 20);
+
+    let steps = [("join", Change::Started), ("leave", Change::Left), ("restart", Change::Started)];
+    let mut samples = steps.map(|_| Vec::new());
+    for run in 0..runs() {
+        let subject = viewers + run;
+        for (&(_, change), samples) in steps.iter().zip(&mut samples) {
+            sleep_phase_offset(run, SECOND);
+            let started_at = SystemTime::now();
+            if change == Change::Left {
+                cluster.signal(subject, Signal::INT);
+            } else {
+                cluster.spawn(subject);
+            }
+            let seconds = cluster.time_to_spread(viewers, subject, change, started_at);
+            samples.push(seconds.unwrap_or(SPREAD_TIMEOUT.as_secs_f64()));
+
+            if change == Change::Left {
+                // Serf lingers for a few seconds after it has announced its departure.
+                thread::sleep(SECOND * 3);
+                cluster.kill(subject);
+            }
+        }
+        cluster.signal(subject, Signal::INT);
+        thread::sleep(SECOND * 6);
+    }
+
+    let mut rows = Rows { size, ..Rows::of(&cluster) };
+    for ((label, _), samples) in steps.into_iter().zip(samples) {
+        rows.add(&format!("{label}, known to all"), "s", samples);
+    }
     rows.rows
 }
 

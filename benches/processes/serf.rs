@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::SystemTime;
 
-use super::gossip::{GossipCluster, member_name};
+use super::gossip::{Change, GossipCluster, member_name};
 use support::lab::{Lab, TIMING};
 
 /// The membership events that one agent has logged.
 #[derive(Default)]
 struct View {
     is_alive: BTreeMap<String, bool>,
-    deaths: Vec<(String, SystemTime)>,
+    changes: Vec<(String, Change, SystemTime)>,
 }
 
 impl View {
@@ -28,9 +28,17 @@ impl View {
         let mut words = event.split(' ');
         let (Some(kind), Some(name)) = (words.next(), words.next()) else { return };
         self.is_alive.insert(name.to_owned(), matches!(kind, "Join:" | "Update:"));
-        if kind == "Failed:" {
-            self.deaths.push((name.to_owned(), SystemTime::now()));
-        }
+        let change = match kind {
+            "Join:" => Change::Started,
+            "Leave:" => Change::Left,
+            "Failed:" => Change::Died,
+            _ => return,
+        };
+        self.changes.push((name.to_owned(), change, SystemTime::now()));
+    }
+
+    fn deaths(&self) -> usize {
+        self.changes.iter().filter(|(_, change, _)| *change == Change::Died).count()
     }
 }
 
@@ -100,15 +108,17 @@ impl GossipCluster for Serf {
         Pid::from_child(&self.agents[&node].child)
     }
 
-    fn declared_dead_at(
+    fn logged_at(
         &self,
         node: usize,
         subject: usize,
+        change: Change,
         since: SystemTime,
     ) -> Option<SystemTime> {
         let name = member_name(subject);
         let view = self.agents[&node].view();
-        view.deaths.iter().find(|(member, at)| *member == name && *at >= since).map(|&(_, at)| at)
+        let mut recent = view.changes.iter().filter(|(.., at)| *at >= since);
+        recent.find(|(member, kind, _)| *member == name && *kind == change).map(|&(.., at)| at)
     }
 
     fn has_converged(&mut self) -> bool {
@@ -117,7 +127,7 @@ impl GossipCluster for Serf {
     }
 
     fn deaths(&self) -> f64 {
-        self.agents.values().map(|agent| agent.view().deaths.len()).sum::<usize>() as f64
+        self.agents.values().map(|agent| agent.view().deaths()).sum::<usize>() as f64
     }
 
     fn event_loop_stalls(&mut self) -> Option<f64> {
