@@ -1,4 +1,4 @@
-//! The status page with hundreds of members.
+//! The status page with a fleet of workers.
 
 use super::browser::Browser;
 use super::{assert_readable, open, start_cluster};
@@ -7,7 +7,7 @@ use super::{assert_readable, open, start_cluster};
 const FAKE_OBSERVERS: &str = r#"(() => {
   const realFetch = window.fetch, count = 250;
   const state = index => index === 77 ? "suspect" : index === 101 || index === 102 ? "dead" : "alive";
-  const name = index => `gpu-node-${String(index).padStart(3, "0")}`;
+  const name = index => `gpu-node-${index}`;
   window.fetch = async (path, options) => {
     const response = await realFetch(path, options);
     if (path !== "/members" && path !== "/status") return response;
@@ -15,7 +15,8 @@ const FAKE_OBSERVERS: &str = r#"(() => {
     for (let index = 0; index < count; index += 1) {
       if (path === "/members") {
         const template = body.members.find(member => !member.is_self && member.state === "alive");
-        if (template) body.members.push({ ...template, node_id: name(index), state: state(index), rtt_ms: 1 + index / 7, suspicion: null });
+        const own = { node_id: name(index), address: `10.0.0.${index}:8770`, labels: { gpu: "h100", rack: `r${index % 4}` } };
+        if (template) body.members.push({ ...template, ...own, state: state(index), rtt_ms: 1 + index / 7, suspicion: null });
       } else {
         body.all_peers[name(index)] = { ...Object.values(body.all_peers)[0], host: `10.0.${index >> 8}.${index & 255}` };
       }
@@ -40,14 +41,19 @@ fn large_observer_list_is_prioritized_and_searchable() {
     let (cluster, browser) = start_cluster(|_| {});
     browser.add_init_script(FAKE_OBSERVERS);
     open(&cluster, &browser, 0);
-    browser.wait("document.querySelectorAll('#others tr').length === 12");
-    assert_eq!(
-        visible_observers(&browser)[..4],
-        ["gpu-node-077", "gpu-node-101", "gpu-node-102", "gpu-node-000"]
-    );
+    browser.wait("document.querySelectorAll('#others tr').length === 50");
+    let names = visible_observers(&browser);
+    assert_eq!(names[..3], ["gpu-node-77", "gpu-node-101", "gpu-node-102"]);
+    assert_eq!(names[3..], Vec::from_iter((0..47).map(|index| format!("gpu-node-{index}"))));
     assert!(browser.text("others-about").contains("1 suspect, 2 dead, 247 alive"));
     assert!(browser.text("alive").starts_with("252 of 255"), "{}", browser.text("alive"));
     assert_readable(&browser, "crowd");
+
+    let above = "document.getElementById('others-section').previousElementSibling";
+    assert_eq!(browser.evaluate(&format!("{above}.querySelector('h2').innerText")), "Voters");
+    assert_eq!(browser.text("dead-others"), "2 non-voters are dead: gpu-node-101, gpu-node-102.");
+    assert_eq!(browser.evaluate("!!document.querySelector('#lead:not(.none) #dead-others')"), true);
+
     let search = |text: &str| {
         browser.evaluate(&format!(
             "(() => {{ const field = document.getElementById('find'); field.value = '{text}'; \
@@ -55,8 +61,12 @@ fn large_observer_list_is_prioritized_and_searchable() {
         ));
     };
     search("NODE-24");
-    assert_eq!(visible_observers(&browser).len(), 10);
-    assert_eq!(browser.text("found"), "10 of 250");
+    assert_eq!(visible_observers(&browser).len(), 11);
+    assert_eq!(browser.text("found"), "11 of 250");
+    search("10.0.0.42:");
+    assert_eq!(visible_observers(&browser), ["gpu-node-42"]);
+    let row = browser.text("others");
+    assert!(row.contains("10.0.0.42:8770") && row.contains("rack=r2"), "{row}");
     search("nobody");
     assert_eq!(visible_observers(&browser), [""; 0]);
     search("");

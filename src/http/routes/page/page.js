@@ -8,8 +8,10 @@
   const POLL_INTERVAL = 2000;
   const RETRY_INTERVAL = 1000;
   const RECENT_ELECTIONS = 8;
-  const COLLAPSED_OBSERVERS = 12;
+  const SEARCHABLE_OBSERVERS = 12;
+  const COLLAPSED_OBSERVERS = 50;
   const MAX_OBSERVERS = 200;
+  const MAX_NAMED_DEAD = 8;
   const MAX_EVENTS = 40;
 
   // The node's latest responses, and the polling state.
@@ -998,16 +1000,17 @@
   const STATE_ORDER = { suspect: 0, dead: 1, unknown: 2, alive: 3, left: 4 };
   const stateRank = member => STATE_ORDER[member.state] ?? 9;
 
-  function describeObservers(list) {
-    if (!list.length) return "This node knows of no observers.";
+  // Sorts `gpu-2` before `gpu-10`.
+  const naturalOrder = new Intl.Collator("en", { numeric: true }).compare;
 
+  // Counts members by state, as in "1 suspect, 2 dead".
+  function countStates(members) {
     const counts = [];
     for (const word of Object.keys(STATE_ORDER)) {
-      const count = list.filter(member => member.state === word).length;
+      const count = members.filter(member => member.state === word).length;
       if (count) counts.push(`${count} ${word}`);
     }
-    const hint = list.length > COLLAPSED_OBSERVERS ? "; problems are listed first" : "";
-    return `Observers do not vote or lead. ${counts.join(", ")}${hint}.`;
+    return counts.join(", ");
   }
 
   function observerRow(member) {
@@ -1020,14 +1023,12 @@
 
     return row(
       {},
-      head(
-        nodeLink(member.node_id),
-        member.is_self ? span("tag", "this node") : null,
-        labelTags(member)
-      ),
+      head(nodeLink(member.node_id), member.is_self ? span("tag", "this node") : null),
       cell("State", null, state(member.state, detail)),
+      cell("Address", null, member.address || "–"),
       cell("Round trip", "n", millis(member.rtt_ms)),
-      cell("Last seen", "n", lastSeen(member))
+      cell("Last seen", "n", lastSeen(member)),
+      cell("Labels", "wide", labelTags(member))
     );
   }
 
@@ -1035,30 +1036,46 @@
     const ids = new Set(status.voter_node_ids);
     const list = data.members.members
       .filter(member => !ids.has(member.node_id))
-      .sort((a, b) => stateRank(a) - stateRank(b) || (a.node_id < b.node_id ? -1 : 1));
-    setText($("others-about"), describeObservers(list));
-    $("others-table").hidden = !list.length;
+      .sort((a, b) => stateRank(a) - stateRank(b) || naturalOrder(a.node_id, b.node_id));
+    $("others-section").hidden = !list.length;
+    setText($("others-about"), `They do not vote or lead. ${countStates(list)}.`);
+    renderDeadObservers(list.filter(member => member.state === "dead"));
+
+    const isSearchable = list.length > SEARCHABLE_OBSERVERS;
+    const wanted = isSearchable ? $("find").value.trim().toLowerCase() : "";
+    const found = list.filter(member => matches(member, wanted));
+    $("find-line").hidden = !isSearchable;
+    setText($("found"), wanted ? `${found.length} of ${list.length}` : "");
 
     // A long list is truncated until the user searches or expands it.
-    const many = list.length > COLLAPSED_OBSERVERS;
-    const wanted = many ? $("find").value.trim().toLowerCase() : "";
-    const found = list.filter(member =>
-      [member.node_id, ...labelsOf(member)].some(text => text.toLowerCase().includes(wanted))
-    );
-    const shown = found.slice(
-      0,
-      !many || showAllObservers || wanted ? MAX_OBSERVERS : COLLAPSED_OBSERVERS
-    );
-
-    $("find-line").hidden = !many;
-    setText($("found"), wanted ? `${found.length} of ${list.length}` : "");
-    $("all").hidden = !many || wanted !== "";
+    const isExpanded = showAllObservers || wanted !== "";
+    const shown = found.slice(0, isExpanded ? MAX_OBSERVERS : COLLAPSED_OBSERVERS);
+    $("all").hidden = list.length <= COLLAPSED_OBSERVERS || wanted !== "";
     setText($("all"), showAllObservers ? "Show fewer" : `Show all ${list.length}`);
     patch($("others"), shown.map(observerRow));
 
     const rest = found.length - shown.length;
-    $("more").hidden = !rest || (!showAllObservers && !wanted);
+    $("more").hidden = !rest || !isExpanded;
     patch($("more"), [textNode(`and ${rest} more: `), el("a", { href: "/members" }, "/members")]);
+  }
+
+  function matches(member, wanted) {
+    const texts = [member.node_id, member.address || "", ...labelsOf(member)];
+    return texts.some(text => text.toLowerCase().includes(wanted));
+  }
+
+  // Losing a worker is routine, so it is not among the problems that color the page.
+  function renderDeadObservers(dead) {
+    const names = dead.slice(0, MAX_NAMED_DEAD).map(member => member.node_id);
+    const rest = dead.length > names.length ? ` and ${dead.length - names.length} more` : "";
+    const count = dead.length === 1 ? "1 non-voter is dead" : `${dead.length} non-voters are dead`;
+
+    $("dead-others").hidden = !dead.length;
+    patch($("dead-others"), [
+      el("a", { href: "#others-section" }, count),
+      ...names.flatMap((name, at) => [textNode(at ? ", " : ": "), span(null, name)]),
+      textNode(`${rest}.`)
+    ]);
   }
 
   $("find").addEventListener("input", () => {
