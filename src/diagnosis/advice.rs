@@ -110,6 +110,18 @@ pub(super) fn unreachable_remedy(context: &Snapshot<'_>, ids: &[NodeId]) -> Stri
     )
 }
 
+/// Lists the first names of `total`, for example `a, b and 3 more`.
+pub(super) fn join(names: &[impl AsRef<str>], total: usize) -> String {
+    let mut parts: Vec<String> = names.iter().map(|name| name.as_ref().to_owned()).collect();
+    if total > names.len() {
+        parts.push(format!("{} more", total - names.len()));
+    }
+    match parts.split_last() {
+        Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => parts.concat(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

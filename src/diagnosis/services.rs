@@ -5,9 +5,8 @@ use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Health, NodeId};
 
-use super::advice::{admin_command, can_administer, command, keepalived_hint};
-use super::paths::stranded_remedy;
-use super::work::join;
+use super::advice::{admin_command, can_administer, command, join, keepalived_hint};
+use super::network::stranded_remedy;
 use super::{Kind, Problems};
 use crate::state::services::{candidate_fault, is_healthy_name};
 use crate::state::summary::{

@@ -1,13 +1,13 @@
-//! Reports problems with the work of the whole cluster, from the leader's summary.
+//! Reports problems with the locks and jobs of the whole cluster, from the leader's summary.
 
 use core::time::Duration;
 use ringrift_client::api::JobOutcome;
 use ringrift_proto::locks::STALE_AFTER;
 use ringrift_proto::node::status::VoterStatus;
 use ringrift_proto::time::format_duration;
-use ringrift_wire::{Eligibility, NodeId, UserName};
+use ringrift_wire::{NodeId, UserName};
 
-use super::advice::{admin_command, on};
+use super::advice::{admin_command, join, on};
 use super::{Kind, Problems};
 use crate::state::summary::{
     CommitStall, FIRST_SUMMARY_TIMEOUT, FailedJob, FetchError, HeldLock, HistoryUsage, Quarantine,
@@ -113,52 +113,8 @@ impl Problems<'_> {
         }
     }
 
-    /// Reports voters that are meant to lead if the leader fails, but could not.
-    fn check_successors(&mut self) {
-        let view = self.context.view;
-        for voter in &view.status.voters {
-            let is_excused = matches!(
-                voter.priority.eligibility,
-                Eligibility::NeverLeads | Eligibility::Drained
-            );
-            if is_excused || !view.status.can_vote(voter) {
-                continue;
-            }
-
-            self.check_missing_work(voter.id);
-            self.check_programs(voter);
-            self.check_table_replica(voter);
-        }
-    }
-
-    /// Reports a voter that cannot run the programs of the leader work.
-    fn check_programs(&mut self, voter: &VoterStatus) {
-        let id = voter.id;
-        let broken_programs = if voter.is_self {
-            Vec::clone(&self.context.info.broken_programs.load())
-        } else if let Some(seen) = self.voter_summary(id) {
-            seen.faults.broken_programs.clone()
-        } else {
-            Vec::new()
-        };
-        if broken_programs.is_empty() {
-            return;
-        }
-
-        let consequence = if self.context.view.leader == Some(id) {
-            "could not lead again"
-        } else {
-            "could not take over"
-        };
-        let text = format!("{id} {consequence}: {}", broken_programs.join("; "));
-        let fix = format!(
-            "Install the program on {id}, and make it executable by the node's user. No restart is needed"
-        );
-        self.add(Kind::CannotTakeOver, text, fix);
-    }
-
     /// Reports a voter whose copy of the lock table is unwritable or behind.
-    fn check_table_replica(&mut self, voter: &VoterStatus) {
+    pub(super) fn check_table_replica(&mut self, voter: &VoterStatus) {
         let id = voter.id;
         let Some(seen) = self.voter_summary(id) else { return };
         let stalled = self.summary.and_then(|(summary, _)| summary.commit_stall.as_ref());
@@ -348,18 +304,6 @@ fn remaining(seconds_left: f64, age: Duration) -> String {
     format_duration(Duration::from_secs(left.as_secs().max(1)))
 }
 
-/// Lists the first names of `total`, for example `a, b and 3 more`.
-pub(super) fn join(names: &[impl AsRef<str>], total: usize) -> String {
-    let mut parts: Vec<String> = names.iter().map(|name| name.as_ref().to_owned()).collect();
-    if total > names.len() {
-        parts.push(format!("{} more", total - names.len()));
-    }
-    match parts.split_last() {
-        Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
-        _ => parts.concat(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -369,6 +313,7 @@ mod tests {
     use crate::telemetry::fixtures::{self, NOW};
     use ringrift_client::api::Problem;
     use ringrift_proto::node::Status;
+    use ringrift_wire::Eligibility;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -7,7 +7,7 @@ use ringrift_client::api::{
 };
 use ringrift_proto::node::status::{LinkQuality, MemberStatus, ReachabilityRow};
 
-use crate::diagnosis::members::{address_refused, conflict};
+use crate::diagnosis::peers::{address_refused, conflict};
 use crate::http::context::{RequestContext, millis, name, names};
 use crate::state::member_filter::MemberFilter;
 

@@ -9,7 +9,7 @@ use ringrift_wire::NodeId;
 
 use crate::compat::http::orchestrator;
 use crate::config::names_a_gpu;
-use crate::diagnosis::members::{address_refused, conflict};
+use crate::diagnosis::peers::{address_refused, conflict};
 use crate::http::context::{RequestContext, millis, name, names};
 
 /// Builds the `self` object.

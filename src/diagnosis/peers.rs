@@ -1,19 +1,87 @@
-//! Reports peers whose datagrams arrive but cannot be decoded, because of a different key, cluster
-//! name or release.
+//! Reports peers that do not fit this node: their name is taken, or their settings, key, release or
+//! cluster differ.
 
 use core::net::IpAddr;
-use ringrift_proto::node::format_list;
+use ringrift_proto::membership::Event as MemberEvent;
+use ringrift_proto::node::status::MemberStatus;
+use ringrift_proto::node::{Event, format_list};
 use ringrift_wire::{DecodeError, NodeId};
+use std::collections::BTreeSet;
 
-use super::advice::REBUILD_REMEDY;
+use super::advice::{REBUILD_REMEDY, sentence};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
+use crate::config::settings::SECTIONS;
+use crate::telemetry::events;
+
+/// The maximum number of nodes listed by name.
+const MAX_NAMED: usize = 5;
 
 /// The maximum number of foreign senders that are listed.
 const MAX_SENDERS: usize = 5;
 
 impl Problems<'_> {
+    pub(super) fn check_peers(&mut self) {
+        let context = self.context;
+        for member in &context.view.status.members {
+            if let Some(text) = conflict(member) {
+                let fix = "If it runs on a machine that was replaced, uninstall it there. Otherwise give it a different name with `--node`".to_owned();
+                self.add(Kind::NameTaken, sentence(context, &text), fix);
+            }
+            if let Some(text) = address_refused(member) {
+                self.add(Kind::AddressRefused, sentence(context, &text), None);
+            }
+        }
+
+        if let Some(limit) = context.view.status.exceeded_member_limit {
+            let text = format!(
+                "A node cannot join, because this node has reached its limit of {limit} members"
+            );
+            let fix =
+                "Raise `membership.max_members` on every node, and restart them one at a time";
+            self.add(Kind::MembersFull, text, fix.to_owned());
+        }
+
+        self.check_settings();
+        self.check_key_mismatch();
+        self.check_version_mismatch();
+        self.check_cluster_mismatch();
+        self.check_foreign_gossip();
+    }
+
+    fn check_settings(&mut self) {
+        let status = self.context.view.status;
+        let mismatches = &status.settings_mismatches;
+        if mismatches.is_empty() {
+            return;
+        }
+
+        let mut nodes: Vec<String> =
+            mismatches.iter().take(MAX_NAMED).map(|mismatch| mismatch.id.to_string()).collect();
+        if mismatches.len() > MAX_NAMED {
+            nodes.push(format!("{} more", mismatches.len() - MAX_NAMED));
+        }
+
+        let indices: BTreeSet<_> =
+            mismatches.iter().flat_map(|mismatch| &mismatch.sections).collect();
+        let sections: Vec<String> = indices
+            .into_iter()
+            .filter_map(|&index| SECTIONS.get(index))
+            .map(|section| format!("`{section}`"))
+            .collect();
+
+        let text = format!(
+            "The settings of {} differ from those of {} in {}",
+            nodes.join(", "),
+            status.node,
+            sections.join(", ")
+        );
+        let fix =
+            "Give every machine the same configuration file, and restart the nodes one at a time";
+        self.add(Kind::Configuration, text, fix.to_owned());
+    }
+
     /// Returns the members whose datagrams cannot be decoded, each with its error.
-    pub(super) fn unreadable(&self) -> Vec<(NodeId, DecodeError)> {
+    fn unreadable(&self) -> Vec<(NodeId, DecodeError)> {
         let view = self.context.view;
         let unreadable = self.context.info.unreadable.load();
 
@@ -40,82 +108,15 @@ impl Problems<'_> {
             .collect()
     }
 
-    pub(super) fn check_version_mismatch(&mut self) {
-        let older_nodes = self.unreadable_matching(|error| error == DecodeError::Version(0));
-        let newer_nodes =
-            self.unreadable_matching(|error| matches!(error, DecodeError::Version(1..)));
-
-        if !older_nodes.is_empty() {
-            let text = format!(
-                "This release is incompatible with the first 0.1.0 release, found on {}",
-                format_list(&older_nodes)
-            );
-            let fix = "Stop all nodes, upgrade them, then start them again";
-            self.add(Kind::OtherRelease, text, fix.to_owned());
-        }
-
-        if !newer_nodes.is_empty() {
-            let text = format!(
-                "This node cannot decode gossip from the newer release on {}",
-                format_list(&newer_nodes)
-            );
-            self.add(Kind::OtherRelease, text, "Upgrade this node".to_owned());
-        }
+    /// Filters out nodes whose gossip arrives but cannot be decoded, since a more specific problem
+    /// covers them.
+    pub(super) fn without_unreadable(&self, mut unresponsive: Vec<NodeId>) -> Vec<NodeId> {
+        let unreadable = self.unreadable();
+        unresponsive.retain(|id| unreadable.iter().all(|(member, _)| member != id));
+        unresponsive
     }
 
-    pub(super) fn check_cluster_mismatch(&mut self) {
-        let ids = self.unreadable_matching(|error| error == DecodeError::Cluster);
-        if ids.is_empty() {
-            return;
-        }
-
-        let peers = format_list(&ids);
-        let own_cluster = &self.context.info.config.cluster;
-        let text = format!(
-            "Gossip from {peers} belongs to a different cluster; this node is in `{own_cluster}`"
-        );
-        let fix = format!(
-            "{REBUILD_REMEDY}. Otherwise give all nodes the same configuration file: `cluster` must match"
-        );
-        self.add(Kind::OtherCluster, text + self.bare_quorum_warning(), fix);
-    }
-
-    /// Reports hosts that are not members, but keep sending gossip, as a cluster does to the address
-    /// of a member that it has lost.
-    pub(super) fn check_foreign_gossip(&mut self) {
-        let unreadable = self.context.info.unreadable.load();
-        let senders: Vec<String> = unreadable
-            .iter()
-            .filter(|(_, peer)| peer.is_recent(self.context.view.now))
-            .filter(|(_, peer)| peer.last_at.since(peer.first_at) >= PERSISTENCE_THRESHOLD)
-            .filter(|(ip, _)| !self.is_member_address(**ip))
-            .take(MAX_SENDERS)
-            .map(|(ip, _)| ip.to_string())
-            .collect();
-        if senders.is_empty() {
-            return;
-        }
-
-        let text = format!(
-            "Gossip of another cluster keeps arriving from {}. If both clusters run the same work, it runs twice",
-            senders.join(", ")
-        );
-        let fix = format!(
-            "{REBUILD_REMEDY}. Otherwise run `ringrift-p2p status` on the sender, which is \
-             misconfigured or still lists a former node at this address"
-        );
-        self.add(Kind::OtherCluster, text, fix);
-    }
-
-    fn is_member_address(&self, ip: IpAddr) -> bool {
-        let members = &self.context.view.status.members;
-        members
-            .iter()
-            .filter_map(|member| self.context.gossip_address(member.id))
-            .any(|address| address.ip().to_canonical() == ip)
-    }
-
-    pub(super) fn check_key_mismatch(&mut self) {
+    fn check_key_mismatch(&mut self) {
         let view = self.context.view;
         let mut failures = self.unreadable();
         failures
@@ -160,6 +161,98 @@ impl Problems<'_> {
         let fix = format!("{REBUILD_REMEDY}. Otherwise {fix}");
         self.add(Kind::OtherKey, text + self.bare_quorum_warning(), fix);
     }
+
+    fn check_version_mismatch(&mut self) {
+        let older_nodes = self.unreadable_matching(|error| error == DecodeError::Version(0));
+        let newer_nodes =
+            self.unreadable_matching(|error| matches!(error, DecodeError::Version(1..)));
+
+        if !older_nodes.is_empty() {
+            let text = format!(
+                "This release is incompatible with the first 0.1.0 release, found on {}",
+                format_list(&older_nodes)
+            );
+            let fix = "Stop all nodes, upgrade them, then start them again";
+            self.add(Kind::OtherRelease, text, fix.to_owned());
+        }
+
+        if !newer_nodes.is_empty() {
+            let text = format!(
+                "This node cannot decode gossip from the newer release on {}",
+                format_list(&newer_nodes)
+            );
+            self.add(Kind::OtherRelease, text, "Upgrade this node".to_owned());
+        }
+    }
+
+    fn check_cluster_mismatch(&mut self) {
+        let ids = self.unreadable_matching(|error| error == DecodeError::Cluster);
+        if ids.is_empty() {
+            return;
+        }
+
+        let peers = format_list(&ids);
+        let own_cluster = &self.context.info.config.cluster;
+        let text = format!(
+            "Gossip from {peers} belongs to a different cluster; this node is in `{own_cluster}`"
+        );
+        let fix = format!(
+            "{REBUILD_REMEDY}. Otherwise give all nodes the same configuration file: `cluster` must match"
+        );
+        self.add(Kind::OtherCluster, text + self.bare_quorum_warning(), fix);
+    }
+
+    /// Reports hosts that are not members, but keep sending gossip, as a cluster does to the address
+    /// of a member that it has lost.
+    fn check_foreign_gossip(&mut self) {
+        let unreadable = self.context.info.unreadable.load();
+        let senders: Vec<String> = unreadable
+            .iter()
+            .filter(|(_, peer)| peer.is_recent(self.context.view.now))
+            .filter(|(_, peer)| peer.last_at.since(peer.first_at) >= PERSISTENCE_THRESHOLD)
+            .filter(|(ip, _)| !self.is_member_address(**ip))
+            .take(MAX_SENDERS)
+            .map(|(ip, _)| ip.to_string())
+            .collect();
+        if senders.is_empty() {
+            return;
+        }
+
+        let text = format!(
+            "Gossip of another cluster keeps arriving from {}. If both clusters run the same work, it runs twice",
+            senders.join(", ")
+        );
+        let fix = format!(
+            "{REBUILD_REMEDY}. Otherwise run `ringrift-p2p status` on the sender, which is \
+             misconfigured or still lists a former node at this address"
+        );
+        self.add(Kind::OtherCluster, text, fix);
+    }
+
+    fn is_member_address(&self, ip: IpAddr) -> bool {
+        let members = &self.context.view.status.members;
+        members
+            .iter()
+            .filter_map(|member| self.context.gossip_address(member.id))
+            .any(|address| address.ip().to_canonical() == ip)
+    }
+}
+
+/// Describes a second live process that uses the member's name, in the words of the corresponding
+/// event.
+pub(crate) fn conflict(member: &MemberStatus) -> Option<String> {
+    let second = member.duplicate?;
+    let address = member.address.unwrap_or(second);
+    let event = MemberEvent::NameInConflict { member: member.id, address, second };
+    Some(events::sentence(&Event::Member(event)))
+}
+
+/// Describes an advertised address that this node rejected, in the words of the corresponding
+/// event.
+pub(crate) fn address_refused(member: &MemberStatus) -> Option<String> {
+    let (address, why) = member.unroutable_address?;
+    let event = MemberEvent::AddressRefused { member: member.id, address, why };
+    Some(events::sentence(&Event::Member(event)))
 }
 
 #[cfg(test)]

@@ -1,0 +1,244 @@
+//! Reports a missing, lost or disputed leader, and the stalls that keep deposing it.
+
+use core::time::Duration;
+use ringrift_proto::election::auto_lease::LeaseMemory;
+use ringrift_proto::locks::ADDRESS_MARGIN;
+use ringrift_proto::node::{RescueStatus, format_list};
+use ringrift_proto::time::format_duration;
+use ringrift_wire::{Eligibility, LockName, NodeId};
+use std::collections::BTreeMap;
+
+use super::advice::{sentence, unreachable_remedy};
+use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
+use crate::state::summary::StallReport;
+
+/// Fewer stalls than this may well have been one-off events.
+const MIN_STALLS: usize = 3;
+
+/// The number of services that are named.
+const MAX_SERVICES: usize = 3;
+
+impl Problems<'_> {
+    pub(super) fn check_leadership(&mut self) {
+        let view = self.context.view;
+        let status = view.status;
+        if let Some(bootstrap) = &status.bootstrap {
+            let unresponsive = self.without_unreadable(bootstrap.unresponsive.clone());
+            let fix = if unresponsive.is_empty() {
+                None
+            } else {
+                Some(unreachable_remedy(self.context, &unresponsive))
+            };
+            self.add(Kind::NoLeader, sentence(self.context, &status.no_leader_reason), fix);
+        } else if !view.quorum_ok {
+            self.report_no_quorum();
+        } else if view.leader.is_none() && self.context.info.shadow.is_none() {
+            // Shadows never lead, so a cluster of them has no leader.
+            self.add(
+                Kind::NoLeader,
+                format!("There is no leader: {}", status.no_leader_reason),
+                None,
+            );
+        }
+
+        // Without a quorum, `report_no_quorum` already covers the missing leader.
+        if view.quorum_ok {
+            self.check_lost_leader();
+        }
+        self.check_reported_leaders();
+        self.check_legacy_leaders();
+    }
+
+    fn report_no_quorum(&mut self) {
+        let view = self.context.view;
+        let missing = self.unreachable_voters();
+        let needed = view.status.quorum.saturating_sub(view.voters_alive);
+        let restore_hint = match needed {
+            _ if needed >= missing.len() => String::new(),
+            1 => ". Restoring one of them is enough".to_owned(),
+            _ => format!(". Restoring {needed} of them is enough"),
+        };
+
+        let is_isolated = view.peers.total() > 0 && view.peers.reachable() == 0;
+        let is_offline = is_isolated && self.context.info.tailscale.load().outage.is_some();
+        let is_rescuing = matches!(view.status.rescue, Some(RescueStatus::InProgress(_)));
+        let fix =
+            if is_offline || is_rescuing || self.without_unreadable(missing.clone()).is_empty() {
+                None
+            } else if is_isolated {
+                Some(
+                    "This node cannot reach any other, so check this machine's network: `ip \
+                     -brief address`, `ringrift-p2p check --net`"
+                        .to_owned(),
+                )
+            } else {
+                Some(unreachable_remedy(self.context, &missing) + &restore_hint)
+            };
+        self.add(Kind::NoQuorum, sentence(self.context, &view.status.no_leader_reason), fix);
+    }
+
+    fn check_lost_leader(&mut self) {
+        let view = self.context.view;
+        let Some(lost_leader) = view.lost_leader() else { return };
+        let id = lost_leader.id;
+
+        // An observer is not told of a resignation, but does learn that the leader's work failed.
+        let has_resigned = view
+            .voter(id)
+            .is_some_and(|voter| voter.priority.eligibility == Eligibility::WorkFailed);
+        if has_resigned {
+            let text = format!(
+                "The leader, {id}, has resigned because its work failed, and this node has not heard of a successor yet"
+            );
+            self.add(Kind::LeaderLost, text, None);
+            return;
+        }
+
+        let silence = format_duration(view.now.since(lost_leader.heard_at));
+        let lease_left = format_duration(view.now.until(lost_leader.valid_until()));
+        let successor = view.top_voter_except(id);
+        let successor = successor.as_ref().map_or("another voter", NodeId::as_str);
+        let text = format!(
+            "The leader, {id}, has not responded for {silence}; {successor} will take over within {lease_left}"
+        );
+        self.add(Kind::LeaderLost, text, unreachable_remedy(self.context, &[id]));
+    }
+
+    fn check_reported_leaders(&mut self) {
+        let view = self.context.view;
+        // A leader change takes a moment to reach every voter.
+        if let Some(election) = view.status.election.history.first()
+            && view.now.since(election.started_at + election.took) < PERSISTENCE_THRESHOLD
+        {
+            return;
+        }
+
+        let reported_leaders = view.leaders_reported();
+        if reported_leaders.len() > 1 {
+            let leaders: Vec<&str> = reported_leaders.iter().map(NodeId::as_str).collect();
+            let text = format!("Voters report different leaders: {}", leaders.join(", "));
+            self.add(Kind::LeadersDiffer, text, None);
+        }
+    }
+
+    /// Reports a split brain in the legacy cluster that this node shadows.
+    fn check_legacy_leaders(&mut self) {
+        let Some(shadow) = &self.context.info.shadow else { return };
+        let shadow = shadow.load_full();
+        if shadow.leaders.len() <= 1 {
+            return;
+        }
+
+        let text = format!(
+            "The legacy cluster that this node shadows has {} leaders: {}",
+            shadow.leaders.len(),
+            format_list(&shadow.leaders)
+        );
+        let fix =
+            "Each of them is assigning work. Restart p2p_orchestrator.py on all but one of them";
+        self.add(Kind::OldLeaders, text, fix.to_owned());
+    }
+
+    pub(super) fn check_stalls(&mut self) {
+        let lengths = self.stall_lengths();
+        let info = self.context.info;
+        let has_work = info.work.load().configured;
+        let (memory, _) = info.config.lease_memory(has_work);
+        let can_remember = memory == LeaseMemory::Short && !info.config.election.lease.is_fixed();
+
+        let frequent = lengths.into_iter().filter(|(_, lengths)| lengths.len() >= MIN_STALLS);
+        for (lock, lengths) in frequent.take(1 + MAX_SERVICES) {
+            let longest = lengths.iter().copied().max().unwrap_or_default();
+            let (effect, fix) = match lock {
+                Some(lock) => {
+                    (format!("interrupted the address of {lock}"), ttl_advice(lock, longest))
+                }
+                None => {
+                    ("deposed the leader".to_owned(), lease_advice(longest, can_remember, has_work))
+                }
+            };
+
+            let count = lengths.len();
+            let longest = format_duration(longest);
+            let text = format!(
+                "Stalls or outages of up to {longest} have {effect} {count} times in the last three days"
+            );
+            self.add(Kind::Stalls, text, fix);
+        }
+    }
+
+    /// Groups the stalls of this node and the other voters by the service that they interrupted.
+    /// Those that deposed the leader are under `None`.
+    fn stall_lengths(&self) -> BTreeMap<Option<LockName>, Vec<Duration>> {
+        let status = self.context.view.status;
+        let own: Vec<StallReport> = status.stalls.iter().map(Into::into).collect();
+        let mut stalls: Vec<&StallReport> = own.iter().collect();
+        if let Some((summary, _)) = self.summary {
+            for (id, voter) in &summary.voters {
+                if id != status.node.as_str() {
+                    stalls.extend(&voter.faults.stalls);
+                }
+            }
+        }
+
+        let mut lengths: BTreeMap<Option<LockName>, Vec<Duration>> = BTreeMap::new();
+        for stall in stalls {
+            if let Ok(lock) = stall.lock.as_deref().map(str::parse).transpose() {
+                lengths
+                    .entry(lock)
+                    .or_default()
+                    .push(Duration::from_millis(stall.length_ms.into()));
+            }
+        }
+        lengths
+    }
+}
+
+fn ttl_advice(lock: LockName, longest: Duration) -> String {
+    let ttl = (longest * 5 / 4 + ADDRESS_MARGIN).as_secs() + 1;
+    format!(
+        "To ride them out, add `--ttl {ttl}s` to the lock command of {lock} on every machine. A lost machine \
+         then keeps the address for {ttl} s, and longer if it was the leader"
+    )
+}
+
+/// `can_remember` is whether a long memory would lengthen the lease.
+fn lease_advice(longest: Duration, can_remember: bool, has_work: bool) -> String {
+    let (setting, cost) = if can_remember && longest <= Duration::from_secs(9) {
+        let cost = "After a stall, replacing a lost leader then takes up to 10 s, and a virtual IP up to 24 s, for 10 to 20 days";
+        ("`election.lease_memory: long` on every voter".to_owned(), cost.to_owned())
+    } else {
+        // A fixed lease spans five heartbeats, of which one may just have been due.
+        let lease = (longest * 3 / 2).as_secs() + 1;
+        let mut cost = format!(
+            "Replacing a lost leader then takes {lease} s, and default TTLs grow to outlast that"
+        );
+        if has_work {
+            cost += ". With a fixed lease, a step-down gives the leader's work only `hooks.grace` to stop, by default a quarter of the lease";
+        }
+        (format!("`election.lease: {lease}s` on every voter, without a `heartbeat_interval`"), cost)
+    };
+    format!("To ride them out, set {setting}, and restart the voters one at a time. {cost}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_outlasts_the_longest_stall() {
+        let seconds = Duration::from_secs;
+        assert!(ttl_advice(LockName::ANY, seconds(6)).contains("`--ttl 9s`"));
+        assert!(lease_advice(seconds(6), true, false).contains("`election.lease_memory: long`"));
+        assert!(lease_advice(seconds(6), false, false).contains("`election.lease: 10s`"));
+        assert!(lease_advice(seconds(10), true, false).contains("`election.lease: 16s`"));
+    }
+
+    #[test]
+    fn fixed_lease_has_another_cost_for_leader_work() {
+        for has_work in [false, true] {
+            let advice = lease_advice(Duration::from_secs(10), false, has_work);
+            assert_eq!(advice.contains("`hooks.grace`"), has_work);
+        }
+    }
+}

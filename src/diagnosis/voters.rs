@@ -1,0 +1,324 @@
+//! Reports voters that are missing or drained, or whose votes do not count.
+
+use ringrift_proto::node::status::{VoteProblem, VoterStatus};
+use ringrift_proto::node::{describe_unresponsive, format_list};
+use ringrift_proto::time::format_duration;
+use ringrift_wire::{Eligibility, NodeId};
+
+use super::advice::{admin_command, command, rescue, unreachable_remedy};
+use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
+use crate::state::summary::duration;
+
+impl Problems<'_> {
+    pub(super) fn check_voters(&mut self) {
+        self.check_suppressed_voters();
+        self.check_missing_voters();
+        self.check_lost_stores();
+        for voter in &self.context.view.status.voters {
+            self.check_vote(voter);
+        }
+        self.check_foreign_voters();
+        self.check_voter_sets();
+        self.check_drained();
+        self.check_health();
+        self.check_remote_work_failures();
+        self.check_voter_connectivity();
+        self.check_redundancy();
+    }
+
+    /// Reports voters that respond again but are still listed as dead, because flap damping has
+    /// suppressed them.
+    fn check_suppressed_voters(&mut self) {
+        let view = self.context.view;
+        for id in view.status.voters.iter().map(|voter| voter.id) {
+            let Some(until) = view.status.suppressed_until(id) else { continue };
+            let text = format!(
+                "{id} is responding again after repeated outages. It votes and may lead, but is \
+                 listed as dead until it has been stable for another {}",
+                format_duration(view.now.until(until))
+            );
+            let fix = format!("If the outages continue, check the network and the load of {id}");
+            self.add(Kind::VotersMissing, text, fix);
+        }
+    }
+
+    /// Reports unreachable voters, unless a more specific problem covers them.
+    fn check_missing_voters(&mut self) {
+        let view = self.context.view;
+        let lost_leader = view.lost_leader().map(|leader| leader.id);
+        let mut missing = self.without_unreadable(self.unreachable_voters());
+        missing.retain(|&id| lost_leader != Some(id));
+        let Some(dead_voter) = missing.first() else { return };
+        if !view.quorum_ok || view.status.bootstrap.is_some() {
+            return;
+        }
+
+        let text = self.describe_silence(&missing) + self.bare_quorum_warning();
+        let mut fix = unreachable_remedy(self.context, &missing);
+        if let Some(standby) = view.status.standbys.iter().find(|&&id| view.is_reachable(id)) {
+            let replace =
+                admin_command(self.context, &format!("voters replace {dead_voter} {standby}"));
+            fix += &format!(". If {dead_voter} is permanently gone: {replace}");
+        }
+        self.add(Kind::VotersMissing, text, fix);
+    }
+
+    /// Returns the unreachable voters.
+    pub(super) fn unreachable_voters(&self) -> Vec<NodeId> {
+        self.voters_where(|voter| !self.context.view.is_reachable(voter.id))
+    }
+
+    fn describe_silence(&self, ids: &[NodeId]) -> String {
+        let view = self.context.view;
+        describe_unresponsive(view.now, ids, |&id| {
+            view.status.member(id).and_then(|member| member.last_heard)
+        })
+    }
+
+    /// Returns a warning to append if only a bare quorum is left, otherwise the empty string.
+    pub(super) fn bare_quorum_warning(&self) -> &'static str {
+        let view = self.context.view;
+        let is_operational = view.quorum_ok && view.status.bootstrap.is_none();
+        if is_operational && view.voters_alive == view.status.quorum {
+            ". If one more voter fails, no leader can be elected"
+        } else {
+            ""
+        }
+    }
+
+    /// Reports voters that have lost their vote store, if no quorum is left to elect a leader that
+    /// could readmit them.
+    fn check_lost_stores(&mut self) {
+        let view = self.context.view;
+        let lost = self.voters_where(|voter| voter.problem == Some(VoteProblem::LostStore));
+        if lost.is_empty() || view.quorum_ok {
+            return;
+        }
+
+        let (have, them) = if lost.len() == 1 { ("has", "it") } else { ("have", "them") };
+        let text = format!(
+            "{} {have} lost the vote store, and no quorum is left to readmit {them}",
+            format_list(&lost)
+        );
+        self.add(Kind::VoteNotCounted, text, rescue(self.context));
+    }
+
+    /// Reports a voter that is reachable, but whose vote does not count.
+    fn check_vote(&mut self, voter: &VoterStatus) {
+        if let Some(text) = self.store_failure(voter) {
+            self.report_store_failure(voter, text);
+            return;
+        }
+
+        let Some(problem) = &voter.problem else { return };
+        let id = voter.id;
+        let (description, fix) = match problem {
+            VoteProblem::LostStore if !self.context.view.quorum_ok => return,
+            VoteProblem::LostStore => {
+                ("has lost its vote store, and will vote again once the leader readmits it", None)
+            }
+            VoteProblem::Unacknowledged => {
+                self.report_unacknowledged(id);
+                return;
+            }
+            VoteProblem::Returning => {
+                ("has a new address, and will vote again once the leader readmits it", None)
+            }
+            VoteProblem::Moved => (
+                "responds from an address other than its registered one, so it cannot vote",
+                self.context.gossip_address(id).map(|address| {
+                    let add = admin_command(self.context, &format!("voters add {id}={address}"));
+                    format!("If it has moved: {add}")
+                }),
+            ),
+            VoteProblem::Undialled => (
+                "is reachable only through its own outbound connections, so it cannot vote without a \
+                 gossip key",
+                Some("Give all nodes a key: `ringrift-p2p keygen`".to_owned()),
+            ),
+        };
+        self.add(Kind::VoteNotCounted, format!("{id} {description}"), fix);
+    }
+
+    /// Describes why another voter cannot write its vote store, if that is the case.
+    fn store_failure(&self, voter: &VoterStatus) -> Option<String> {
+        let id = voter.id;
+        let view = self.context.view;
+        if voter.is_self || !view.is_reachable(id) {
+            return None;
+        }
+
+        let mut text = format!("{id} cannot write its vote store, so it cannot vote");
+        if view.leader == Some(id) {
+            text += ", and leads only until a successor can be elected";
+        }
+        if let Some(seen) = self.voter_summary(id) {
+            return seen.faults.store_error.as_ref().map(|error| format!("{text}: {error}"));
+        }
+
+        // There is no summary without a leader, but a candidate learns why votes are refused.
+        let (received_at, response) = voter.last_response?;
+        let is_recent = view.now.since(received_at) < PERSISTENCE_THRESHOLD;
+        if is_recent && response.is_store_failure() { Some(text) } else { None }
+    }
+
+    fn report_store_failure(&mut self, voter: &VoterStatus, text: String) {
+        let fix = format!("Repair the disk that holds the data directory of {}", voter.id);
+        self.add(Kind::VoteNotCounted, text, fix);
+    }
+
+    /// Reports a voter that responds to probes, but not to the leader's heartbeats.
+    fn report_unacknowledged(&mut self, id: NodeId) {
+        let Some(leader) = self.context.view.leader else { return };
+        if self.unconnected_voters().contains(&[id.min(leader), id.max(leader)]) {
+            return;
+        }
+
+        let mut text =
+            format!("{id} responds to probes, but has not acknowledged the leader, {leader}");
+        if let Some((_, age)) = self.summary
+            && let Some(voter) = self.voter_summary(id)
+            && let Some(seconds) = voter.unacknowledged_seconds
+        {
+            text += &format!(", for {}", format_duration(duration(seconds) + age));
+        }
+        text += self.bare_quorum_warning();
+
+        let address = self.context.gossip_address(id).map(|address| format!(", {address}"));
+        let fix = format!(
+            "If a node of another cluster has taken its address{}, stop that node and start {id}. \
+             Otherwise, for the cause: `ringrift-p2p status --why {id}`",
+            address.unwrap_or_default()
+        );
+        self.add(Kind::VoteNotCounted, text, fix);
+    }
+
+    fn check_foreign_voters(&mut self) {
+        // The election remembers a foreign node for minutes, even once the real voter is back.
+        let mut foreign = self.context.view.status.election.foreign.clone();
+        foreign.retain(|&id| !self.follows_leader(id));
+        if foreign.is_empty() {
+            return;
+        }
+
+        let belong = if foreign.len() == 1 { "belongs" } else { "belong" };
+        let text = format!("{} {belong} to another cluster", format_list(&foreign));
+        let fix = "Decide which cluster to keep. On each machine of the other one: stop the node, delete its data \
+                   directory, and start it again";
+        self.add(Kind::OtherCluster, text, fix.to_owned());
+    }
+
+    fn follows_leader(&self, id: NodeId) -> bool {
+        self.context.view.leader != Some(id)
+            && self.voter_summary(id).is_some_and(|seen| seen.unacknowledged_seconds.is_none())
+    }
+
+    fn check_voter_sets(&mut self) {
+        let mismatched = self.voters_where(|voter| voter.set_mismatch);
+        if !mismatched.is_empty() {
+            let have = if mismatched.len() == 1 { "has" } else { "have" };
+            let text = format!(
+                "{} {have} missed the latest change to the voter set",
+                format_list(&mismatched)
+            );
+            self.add(Kind::VoterSetsDiffer, text, None);
+        }
+    }
+
+    fn check_drained(&mut self) {
+        let drained = self.voters_where(|voter| voter.priority.eligibility == Eligibility::Drained);
+        if let Some(first) = drained.first() {
+            let (are, they) = if drained.len() == 1 { ("is", "it") } else { ("are", "they") };
+            let text = format!(
+                "{} {are} drained: {they} will not lead until resumed",
+                format_list(&drained)
+            );
+            self.add(Kind::Drained, text, command(self.context, *first, "resume"));
+        }
+
+        let view = self.context.view;
+        let status = view.status;
+        if status.drained && view.voter(status.node).is_none() {
+            let text = format!(
+                "{} is drained: it queues last for locks and jobs until resumed",
+                status.node
+            );
+            self.add(Kind::Drained, text, command(self.context, status.node, "resume"));
+        }
+    }
+
+    /// Reports a two-machine cluster. The second machine looks like a spare, but failover needs a
+    /// third, because one of two machines is not a majority.
+    fn check_redundancy(&mut self) {
+        let view = self.context.view;
+        if view.peers.total() != 1 || view.status.bootstrap.is_some() {
+            return;
+        }
+
+        let required_voters = match view.status.voters.as_slice() {
+            [only] => format!("{}, the only voter,", only.id),
+            [_, _] => "either of them".to_owned(),
+            _ => return,
+        };
+        let text = format!(
+            "Two machines cannot fail over: while {required_voters} is down, there is no leader"
+        );
+        let fix = "Add a third machine. A small one will do: `sudo ringrift-p2p setup --join TOKEN --witness`";
+        self.add(Kind::NoRedundancy, text, fix.to_owned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+    use ringrift_proto::membership::Health;
+    use ringrift_proto::node::status::{LastResponse, Status};
+    use ringrift_wire::Refusal;
+
+    use crate::diagnosis::fixtures::{other_live_voter, texts};
+    use crate::diagnosis::problems;
+    use crate::http::fixtures::{context, info_of};
+    use crate::state::summary::{LatestSummary, Summary, VoterSummary};
+    use crate::telemetry::fixtures::{self, NOW};
+
+    #[test]
+    fn suppressed_voter_is_not_reported_as_unresponsive() {
+        let mut status = fixtures::leader();
+        let id = other_live_voter(&status);
+        let voters_alive = status.voters_alive();
+        let member = status.members.iter_mut().find(|member| member.id == id).unwrap();
+        member.health = Health::Dead;
+        member.accusations.responds_while_suppressed = true;
+        member.accusations.suppressed_until = Some(NOW + Duration::from_secs(40));
+        assert_eq!(status.voters_alive(), voters_alive);
+        let texts = texts(&status, "voters_missing", id);
+        assert!(matches!(&texts[..], [text] if text.contains("40 s")), "{texts:?}");
+    }
+
+    /// Returns the code of each problem that mentions a vote store.
+    fn codes(status: &Status, summary: Option<Summary>) -> Vec<String> {
+        let info = info_of(status);
+        let summary = summary.map(|summary| (summary, NOW));
+        info.summary.store(LatestSummary { summary, ..LatestSummary::default() });
+        let mut problems = problems(&context(status, &info));
+        problems.retain(|problem| problem.text.contains("vote store"));
+        problems.into_iter().map(|problem| problem.code).collect()
+    }
+
+    #[test]
+    fn failed_disk_of_another_voter_is_a_warning() {
+        let mut status = fixtures::follower();
+        let leader = status.leader_at(NOW).unwrap();
+        assert!(codes(&status, None).is_empty());
+
+        let mut voter = VoterSummary::default();
+        voter.faults.store_error = Some("I/O error".to_owned());
+        let (leader_id, voters) = (leader.to_string(), [(leader.to_string(), voter)].into());
+        let summary = Summary { leader_id, voters, ..Summary::default() };
+        assert_eq!(codes(&status, Some(summary)), ["vote_not_counted"]);
+
+        let voter = status.voters.iter_mut().find(|voter| voter.id == leader).unwrap();
+        voter.last_response = Some((NOW, LastResponse::PreVoteRejected(Refusal::Store)));
+        assert_eq!(codes(&status, None), ["vote_not_counted"]);
+    }
+}
