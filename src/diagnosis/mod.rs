@@ -22,11 +22,11 @@ mod kinds;
 mod leader_work;
 mod leadership;
 mod local_node;
+mod locks;
 mod network;
 pub(crate) mod peers;
 mod services;
 mod voters;
-mod work;
 
 use core::time::Duration;
 use ringrift_client::api::Problem;
