@@ -27,9 +27,9 @@ impl<'a> Problems<'a> {
             "The node's log"
         };
 
-        if let Some(Ineligible::WorkFailed { until }) = context.view.status.election.ineligible {
+        if let Some(Ineligible::WorkFailed { until }) = self.view.status.election.ineligible {
             let reason = work.failure.as_deref().unwrap_or("see the log");
-            let remaining = format_duration(context.view.now.until(until));
+            let remaining = format_duration(self.view.now.until(until));
             let text = format!(
                 "Leader work failed on this node: {reason}. It may lead again in {remaining}"
             );
@@ -52,7 +52,7 @@ impl<'a> Problems<'a> {
     /// Reports other voters whose leader work has failed. This node's own failure is reported with
     /// its cause.
     pub(super) fn check_remote_work_failures(&mut self) {
-        let me = self.context.view.status.node;
+        let me = self.view.status.node;
         let failed = self.voters_where(|voter| {
             voter.id != me && voter.priority.eligibility == Eligibility::WorkFailed
         });
@@ -74,7 +74,7 @@ impl<'a> Problems<'a> {
             self.report_unhealthy(Kind::LeaderUnhealthy, &[leader], text);
         }
 
-        let view = self.context.view;
+        let view = self.view;
         let others = self.voters_where(|voter| {
             voter.priority.eligibility == Eligibility::Unhealthy
                 && view.leader != Some(voter.id)
@@ -94,7 +94,7 @@ impl<'a> Problems<'a> {
     /// Completes `text` with the reason why this node, or else the first of `ids`, is unhealthy.
     fn report_unhealthy(&mut self, kind: Kind, ids: &[NodeId], mut text: String) {
         let Some(&first) = ids.first() else { return };
-        let fix = if ids.contains(&self.context.view.status.node)
+        let fix = if ids.contains(&self.view.status.node)
             && let Some(reason) = self.context.info.unhealthy.load_full()
         {
             text += &format!(". On this node, {reason}");
@@ -119,7 +119,7 @@ impl<'a> Problems<'a> {
     fn unhealthy_remedy(&self, reason: &Unhealthy) -> String {
         match reason {
             Unhealthy::CheckPending => "Wait for the next run of the check".to_owned(),
-            Unhealthy::Stranded => stranded_remedy(&[self.context.view.status.node]),
+            Unhealthy::Stranded => stranded_remedy(&[self.view.status.node]),
             Unhealthy::Address(reason) => {
                 let hint = keepalived_hint([reason.as_str()].into_iter());
                 format!("Fix the cause; the node then recovers by itself{hint}")
@@ -153,7 +153,7 @@ impl<'a> Problems<'a> {
 
     /// Returns the leader if it is unhealthy, and is not already handing over.
     fn unhealthy_leader(&self) -> Option<NodeId> {
-        let view = self.context.view;
+        let view = self.view;
         let leader = view.leader?;
         // The summary is preferred because gossip can take more than half a minute to bring a change in
         // the leader's eligibility.
@@ -178,7 +178,7 @@ impl<'a> Problems<'a> {
     }
 
     fn has_healthy_follower(&self) -> bool {
-        let view = self.context.view;
+        let view = self.view;
         view.status.voters.iter().any(|voter| {
             voter.priority.eligibility == Eligibility::Eligible
                 && view.leader != Some(voter.id)
@@ -191,7 +191,7 @@ impl<'a> Problems<'a> {
         let work = self.context.info.work.load();
         work.command.is_some()
             && matches!(work.check, WorkCheck::Failing(_))
-            && WorkState::of(&work, self.context.view.now) == WorkState::Unhealthy
+            && WorkState::of(&work, self.view.now) == WorkState::Unhealthy
     }
 
     /// Says how to get a new run of this leader's command.
@@ -206,7 +206,7 @@ impl<'a> Problems<'a> {
     }
 
     fn could_take_over_command(&self, voter: &VoterStatus) -> bool {
-        if voter.is_self || voter.problem.is_some() || !self.context.view.may_lead(voter.id) {
+        if voter.is_self || voter.problem.is_some() || !self.view.may_lead(voter.id) {
             return false;
         }
 
@@ -240,7 +240,7 @@ impl<'a> Problems<'a> {
             fix += ": `sudo journalctl -u ringrift-p2p`";
         }
 
-        let Some(leader) = self.context.view.leader else { return fix };
+        let Some(leader) = self.view.leader else { return fix };
         let Some(work) = self.work_summary() else { return fix };
         match work.state {
             WorkState::Missing => format!(
@@ -258,7 +258,7 @@ impl<'a> Problems<'a> {
 
     /// Reports voters that are meant to lead if the leader fails, but could not.
     pub(super) fn check_successors(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         for voter in &view.status.voters {
             let is_excused = matches!(
                 voter.priority.eligibility,
@@ -278,7 +278,7 @@ impl<'a> Problems<'a> {
     fn check_missing_work(&mut self, id: NodeId) {
         let Some(work) = self.work_summary() else { return };
         let Some(own) = work.voters.get(id.as_str()) else { return };
-        let is_leader = self.context.view.leader == Some(id);
+        let is_leader = self.view.leader == Some(id);
         let is_outage = work.state == WorkState::Missing && self.describe_work_outage().is_some();
         if own.never_leads || (is_leader && is_outage) {
             return;
@@ -325,7 +325,7 @@ impl<'a> Problems<'a> {
             return;
         }
 
-        let consequence = if self.context.view.leader == Some(id) {
+        let consequence = if self.view.leader == Some(id) {
             "could not lead again"
         } else {
             "could not take over"

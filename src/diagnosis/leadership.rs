@@ -20,7 +20,7 @@ const MAX_SERVICES: usize = 3;
 
 impl Problems<'_> {
     pub(super) fn check_leadership(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         let status = view.status;
         if let Some(bootstrap) = &status.bootstrap {
             let unresponsive = self.without_unreadable(bootstrap.unresponsive.clone());
@@ -50,7 +50,7 @@ impl Problems<'_> {
     }
 
     fn report_no_quorum(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         let missing = self.unreachable_voters();
         let needed = view.status.quorum.saturating_sub(view.voters_alive);
         let restore_hint = match needed {
@@ -78,7 +78,7 @@ impl Problems<'_> {
     }
 
     fn check_lost_leader(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         let Some(lost_leader) = view.lost_leader() else { return };
         let id = lost_leader.id;
 
@@ -105,7 +105,7 @@ impl Problems<'_> {
     }
 
     fn check_reported_leaders(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         // A leader change takes a moment to reach every voter.
         if let Some(election) = view.status.election.history.first()
             && view.now.since(election.started_at + election.took) < PERSISTENCE_THRESHOLD
@@ -170,7 +170,7 @@ impl Problems<'_> {
     /// Groups the stalls of this node and the other voters by the service that they interrupted.
     /// Those that deposed the leader are under `None`.
     fn stall_lengths(&self) -> BTreeMap<Option<LockName>, Vec<Duration>> {
-        let status = self.context.view.status;
+        let status = self.view.status;
         let own: Vec<StallReport> = status.stalls.iter().map(Into::into).collect();
         let mut stalls: Vec<&StallReport> = own.iter().collect();
         if let Some((summary, _)) = self.summary {

@@ -29,7 +29,7 @@ impl Problems<'_> {
 
     fn check_vote_store(&mut self) {
         let context = self.context;
-        let status = context.view.status;
+        let status = self.view.status;
         if !status.election.store_works {
             let reason = status.election.store_problem.as_deref().unwrap_or("see the log");
             let text = format!(
@@ -55,7 +55,7 @@ impl Problems<'_> {
     /// becomes an observer, and its clients still compete for locks and jobs, which the operator
     /// may not expect.
     fn check_removal(&mut self) {
-        let status = self.context.view.status;
+        let status = self.view.status;
         if !status.removed || status.voter_set.contains(status.node) {
             return;
         }
@@ -123,7 +123,7 @@ impl Problems<'_> {
 
     pub(super) fn check_forward_limit(&mut self) {
         let Some(limit) = self.context.info.forward_limit.load_full() else { return };
-        if !limit.is_recent(self.context.view.now) {
+        if !limit.is_recent(self.view.now) {
             return;
         }
 

@@ -42,7 +42,7 @@ impl Problems<'_> {
 
     /// Reports what this node cannot see, so that ignorance is not mistaken for health.
     fn check_summary(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         // Other problems cover a missing or unresponsive leader.
         let Some(leader) = view.leader else { return };
         if view.lost_leader().is_some() {
@@ -78,7 +78,7 @@ impl Problems<'_> {
             && id == leader
         {
             error = self.latest.error.as_ref();
-            is_overdue = self.context.view.now.since(since) >= FIRST_SUMMARY_TIMEOUT;
+            is_overdue = self.view.now.since(since) >= FIRST_SUMMARY_TIMEOUT;
         }
 
         match error {
@@ -138,7 +138,7 @@ impl Problems<'_> {
             (None, None) => return,
         };
 
-        if self.context.view.leader == Some(id) {
+        if self.view.leader == Some(id) {
             let text =
                 format!("The leader, {id}, depends on the other voters' disks, because {cause}");
             self.add(Kind::LockTableFailed, text, fix);
@@ -223,7 +223,7 @@ impl Problems<'_> {
             return;
         };
         let HeldLock { lock, holder, .. } = last;
-        let is_reachable = holder.parse().is_ok_and(|id| self.context.view.is_reachable(id));
+        let is_reachable = holder.parse().is_ok_and(|id| self.view.is_reachable(id));
 
         let names: Vec<&str> = locks.iter().take(MAX_NAMED_LOCKS).map(|held| &*held.lock).collect();
         let (are, them, they_expire) = match locks.len() {

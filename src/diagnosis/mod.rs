@@ -37,6 +37,7 @@ use self::kinds::Kind;
 pub use self::kinds::problem_codes;
 use crate::state::Snapshot;
 use crate::state::summary::{LatestSummary, Summary, VoterSummary};
+use crate::telemetry::View;
 
 /// How long a condition must persist before it stops counting as transient.
 const PERSISTENCE_THRESHOLD: Duration = Duration::from_secs(10);
@@ -54,6 +55,7 @@ pub(crate) fn codes(context: &Snapshot<'_>) -> Vec<(&'static str, bool)> {
 /// holds.
 struct Problems<'a> {
     context: &'a Snapshot<'a>,
+    view: View<'a>,
     latest: &'a LatestSummary,
     /// The current leader's summary and its age, if this node has a recent one.
     summary: Option<(&'a Summary, Duration)>,
@@ -70,8 +72,9 @@ pub fn problems(context: &Snapshot<'_>) -> Vec<Problem> {
 /// Runs every check, and returns the problems in the order in which they were found.
 fn diagnose(context: &Snapshot<'_>) -> Vec<(Kind, Problem)> {
     let latest = context.info.summary.load();
-    let summary = latest.get(context.view.leader, context.view.now);
-    let mut problems = Problems { context, latest: &latest, summary, entries: Vec::new() };
+    let view = context.view;
+    let summary = latest.get(view.leader, view.now);
+    let mut problems = Problems { context, view, latest: &latest, summary, entries: Vec::new() };
 
     problems.check_leadership();
     problems.check_tailscale();
@@ -106,8 +109,7 @@ impl<'a> Problems<'a> {
     }
 
     fn voters_where(&self, predicate: impl Fn(&VoterStatus) -> bool) -> Vec<NodeId> {
-        self.context
-            .view
+        self.view
             .status
             .voters
             .iter()

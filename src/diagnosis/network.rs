@@ -36,7 +36,7 @@ impl Problems<'_> {
     }
 
     pub(super) fn check_paths(&mut self) {
-        let status = self.context.view.status;
+        let status = self.view.status;
         for (&id, &actual) in &status.paths.outdated {
             self.check_outdated_list(id, actual);
         }
@@ -86,7 +86,7 @@ impl Problems<'_> {
     }
 
     fn check_outdated_list(&mut self, id: NodeId, actual: IpAddr) {
-        let view = self.context.view;
+        let view = self.view;
         // Until the host responds there, it may be the voter set that is outdated.
         let responds = view.is_reachable(id)
             && view.status.listed_address(id).is_some_and(|address| address.ip() == actual);
@@ -125,7 +125,7 @@ impl Problems<'_> {
 
     /// Returns the pairs of voters that cannot reach each other although other voters reach both.
     pub(super) fn unconnected_voters(&self) -> BTreeSet<[NodeId; 2]> {
-        let view = self.context.view;
+        let view = self.view;
         let mut pairs: BTreeSet<[NodeId; 2]> = BTreeSet::new();
         for row in &view.status.reachability {
             // Just after startup, this node has not heard from the others yet.
@@ -154,7 +154,7 @@ impl Problems<'_> {
     /// Returns whether a node has been listed as alive for long enough that the reachability rows,
     /// both its own and those of the others, should have caught up.
     fn is_steadily_alive(&self, id: NodeId) -> bool {
-        let view = self.context.view;
+        let view = self.view;
         if let Some(member) = view.status.member(id)
             && view.now.since(member.since) < PERSISTENCE_THRESHOLD
         {

@@ -22,7 +22,7 @@ const MAX_SENDERS: usize = 5;
 impl Problems<'_> {
     pub(super) fn check_peers(&mut self) {
         let context = self.context;
-        for member in &context.view.status.members {
+        for member in &self.view.status.members {
             if let Some(text) = conflict(member) {
                 let fix = "If it runs on a machine that was replaced, uninstall it there. Otherwise give it a different name with `--node`".to_owned();
                 self.add(Kind::NameTaken, sentence(context, &text), fix);
@@ -32,7 +32,7 @@ impl Problems<'_> {
             }
         }
 
-        if let Some(limit) = context.view.status.exceeded_member_limit {
+        if let Some(limit) = self.view.status.exceeded_member_limit {
             let text = format!(
                 "A node cannot join, because this node has reached its limit of {limit} members"
             );
@@ -49,7 +49,7 @@ impl Problems<'_> {
     }
 
     fn check_settings(&mut self) {
-        let status = self.context.view.status;
+        let status = self.view.status;
         let mismatches = &status.settings_mismatches;
         if mismatches.is_empty() {
             return;
@@ -82,7 +82,7 @@ impl Problems<'_> {
 
     /// Returns the members whose datagrams cannot be decoded, each with its error.
     fn unreadable(&self) -> Vec<(NodeId, DecodeError)> {
-        let view = self.context.view;
+        let view = self.view;
         let unreadable = self.context.info.unreadable.load();
 
         let mut failures = Vec::new();
@@ -117,7 +117,7 @@ impl Problems<'_> {
     }
 
     fn check_key_mismatch(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         let mut failures = self.unreadable();
         failures
             .retain(|(_, error)| !matches!(error, DecodeError::Version(_) | DecodeError::Cluster));
@@ -208,7 +208,7 @@ impl Problems<'_> {
         let unreadable = self.context.info.unreadable.load();
         let senders: Vec<String> = unreadable
             .iter()
-            .filter(|(_, peer)| peer.is_recent(self.context.view.now))
+            .filter(|(_, peer)| peer.is_recent(self.view.now))
             .filter(|(_, peer)| peer.last_at.since(peer.first_at) >= PERSISTENCE_THRESHOLD)
             .filter(|(ip, _)| !self.is_member_address(**ip))
             .take(MAX_SENDERS)
@@ -230,7 +230,7 @@ impl Problems<'_> {
     }
 
     fn is_member_address(&self, ip: IpAddr) -> bool {
-        let members = &self.context.view.status.members;
+        let members = &self.view.status.members;
         members
             .iter()
             .filter_map(|member| self.context.gossip_address(member.id))

@@ -223,7 +223,7 @@ impl Problems<'_> {
             && is_healthy_name(&next.health)
             && next.addresses.is_empty()
             && let Ok(node) = next.node.parse()
-            && self.context.view.status.paths.stranded.contains_key(&node)
+            && self.view.status.paths.stranded.contains_key(&node)
         {
             self.add(Kind::ServiceNoFailover, text, stranded_remedy(&[node]));
             return;

@@ -14,7 +14,7 @@ impl Problems<'_> {
         self.check_suppressed_voters();
         self.check_missing_voters();
         self.check_lost_stores();
-        for voter in &self.context.view.status.voters {
+        for voter in &self.view.status.voters {
             self.check_vote(voter);
         }
         self.check_foreign_voters();
@@ -29,7 +29,7 @@ impl Problems<'_> {
     /// Reports voters that respond again but are still listed as dead, because flap damping has
     /// suppressed them.
     fn check_suppressed_voters(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         for id in view.status.voters.iter().map(|voter| voter.id) {
             let Some(until) = view.status.suppressed_until(id) else { continue };
             let text = format!(
@@ -44,7 +44,7 @@ impl Problems<'_> {
 
     /// Reports unreachable voters, unless a more specific problem covers them.
     fn check_missing_voters(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         let lost_leader = view.lost_leader().map(|leader| leader.id);
         let mut missing = self.without_unreadable(self.unreachable_voters());
         missing.retain(|&id| lost_leader != Some(id));
@@ -65,11 +65,11 @@ impl Problems<'_> {
 
     /// Returns the unreachable voters.
     pub(super) fn unreachable_voters(&self) -> Vec<NodeId> {
-        self.voters_where(|voter| !self.context.view.is_reachable(voter.id))
+        self.voters_where(|voter| !self.view.is_reachable(voter.id))
     }
 
     fn describe_silence(&self, ids: &[NodeId]) -> String {
-        let view = self.context.view;
+        let view = self.view;
         describe_unresponsive(view.now, ids, |&id| {
             view.status.member(id).and_then(|member| member.last_heard)
         })
@@ -77,7 +77,7 @@ impl Problems<'_> {
 
     /// Returns a warning to append if only a bare quorum is left, otherwise the empty string.
     pub(super) fn bare_quorum_warning(&self) -> &'static str {
-        let view = self.context.view;
+        let view = self.view;
         let is_operational = view.quorum_ok && view.status.bootstrap.is_none();
         if is_operational && view.voters_alive == view.status.quorum {
             ". If one more voter fails, no leader can be elected"
@@ -89,7 +89,7 @@ impl Problems<'_> {
     /// Reports voters that have lost their vote store, if no quorum is left to elect a leader that
     /// could readmit them.
     fn check_lost_stores(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         let lost = self.voters_where(|voter| voter.problem == Some(VoteProblem::LostStore));
         if lost.is_empty() || view.quorum_ok {
             return;
@@ -113,7 +113,7 @@ impl Problems<'_> {
         let Some(problem) = &voter.problem else { return };
         let id = voter.id;
         let (description, fix) = match problem {
-            VoteProblem::LostStore if !self.context.view.quorum_ok => return,
+            VoteProblem::LostStore if !self.view.quorum_ok => return,
             VoteProblem::LostStore => {
                 ("has lost its vote store, and will vote again once the leader readmits it", None)
             }
@@ -143,7 +143,7 @@ impl Problems<'_> {
     /// Describes why another voter cannot write its vote store, if that is the case.
     fn store_failure(&self, voter: &VoterStatus) -> Option<String> {
         let id = voter.id;
-        let view = self.context.view;
+        let view = self.view;
         if voter.is_self || !view.is_reachable(id) {
             return None;
         }
@@ -169,7 +169,7 @@ impl Problems<'_> {
 
     /// Reports a voter that responds to probes, but not to the leader's heartbeats.
     fn report_unacknowledged(&mut self, id: NodeId) {
-        let Some(leader) = self.context.view.leader else { return };
+        let Some(leader) = self.view.leader else { return };
         if self.unconnected_voters().contains(&[id.min(leader), id.max(leader)]) {
             return;
         }
@@ -195,7 +195,7 @@ impl Problems<'_> {
 
     fn check_foreign_voters(&mut self) {
         // The election remembers a foreign node for minutes, even once the real voter is back.
-        let mut foreign = self.context.view.status.election.foreign.clone();
+        let mut foreign = self.view.status.election.foreign.clone();
         foreign.retain(|&id| !self.follows_leader(id));
         if foreign.is_empty() {
             return;
@@ -209,7 +209,7 @@ impl Problems<'_> {
     }
 
     fn follows_leader(&self, id: NodeId) -> bool {
-        self.context.view.leader != Some(id)
+        self.view.leader != Some(id)
             && self.voter_summary(id).is_some_and(|seen| seen.unacknowledged_seconds.is_none())
     }
 
@@ -236,7 +236,7 @@ impl Problems<'_> {
             self.add(Kind::Drained, text, command(self.context, *first, "resume"));
         }
 
-        let view = self.context.view;
+        let view = self.view;
         let status = view.status;
         if status.drained && view.voter(status.node).is_none() {
             let text = format!(
@@ -250,7 +250,7 @@ impl Problems<'_> {
     /// Reports a two-machine cluster. The second machine looks like a spare, but failover needs a
     /// third, because one of two machines is not a majority.
     fn check_redundancy(&mut self) {
-        let view = self.context.view;
+        let view = self.view;
         if view.peers.total() != 1 || view.status.bootstrap.is_some() {
             return;
         }
