@@ -44,7 +44,8 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     let (run_on, lost) = context.view.rescue()?;
     let prefix = if context.view.is_witness(run_on) && context.info.config.local.is_some() {
         format!(
-            "A witness cannot lead. On {run_on}, run `sudo ringrift-p2p setup --witness=false`, which still finds no leader, and then: "
+            "A witness cannot lead. On {run_on}, run `sudo ringrift-p2p setup --witness=false`, \
+             which still finds no leader, and then: "
         )
     } else if context.view.is_witness(run_on) {
         format!(
@@ -61,7 +62,8 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
 /// Returns a sentence to append if one of `reasons` says that the virtual IP is already in use.
 pub(super) fn keepalived_hint<'a>(mut reasons: impl Iterator<Item = &'a str>) -> &'static str {
     if reasons.any(is_address_in_use) {
-        ". A leftover keepalived is a likely cause: `sudo systemctl disable --now keepalived` on the host that has the address"
+        ". A leftover keepalived is a likely cause: `sudo systemctl disable --now keepalived` on \
+         the host that has the address"
     } else {
         ""
     }

@@ -32,33 +32,39 @@ kinds! {
     NoLeader = "no_leader" Critical: "there is no leader, for a reason other than quorum loss",
     StoreFailed = "store_failed" Critical: "this node cannot write its vote store",
     LeaderUnhealthy = "leader_unhealthy" Critical:
-        "the leader's work has not been served for its allowance, or its health check or command is failing and no healthy voter can take over",
+        "the leader's work has not been served for its allowance, or its health check or command \
+         is failing and no healthy voter can take over",
     CommitsStalled = "commits_stalled" Critical:
         "a majority of the voters has not stored a change to the lock table for ten seconds",
     LocksQuarantined = "locks_quarantined" Critical:
         "the leader grants no locks, because the record of earlier grants may be incomplete",
     HolderSilent = "holder_silent" Critical: "the holder of a lock has not renewed it for 15 seconds",
     ServiceDown = "service_down" Critical:
-        "a service has not been served for its allowance, has had no healthy machine for ten seconds, or is installed but has been stopped everywhere for 30",
+        "a service has not been served for its allowance, has had no healthy machine for ten \
+         seconds, or is installed but has been stopped everywhere for 30",
     ServiceAddressLapsing = "service_address_lapsing" Critical:
         "late renewals have kept a held virtual IP down for five seconds, or interrupted it three times in a minute",
     ProgramFailing = "program_failing" Critical:
         "an installed program keeps failing within five minutes of its start, on every machine that runs it",
-    ServiceClaimFailing = "service_claim_failing" Warning: "the `--claim` command of a service has failed on a machine, and not succeeded there since",
+    ServiceClaimFailing = "service_claim_failing" Warning:
+        "the `--claim` command of a service has failed on a machine, and not succeeded there since",
     ServiceNoFailover = "service_no_failover" Warning: "no other machine could take over a service",
     ServiceUnreachable = "service_unreachable" Warning:
         "a machine that waits for a service gets no reply from the holder's virtual IP",
     ServicePreferenceTied = "service_preference_tied" Warning:
         "two machines of a service claim the same position in `--prefer`",
-    ServiceAddressesDiffer = "service_addresses_differ" Warning: "the machines of a service disagree about its addresses, or only some have `--claim`",
+    ServiceAddressesDiffer = "service_addresses_differ" Warning:
+        "the machines of a service disagree about its addresses, or only some have `--claim`",
     ServiceAddressShared = "service_address_shared" Warning:
         "two services, or a service and the leader, claim the same address",
-    TailscaleDown = "tailscale_down" Warning: "Tailscale is stopped or logged out on this machine, or its daemon is down",
+    TailscaleDown = "tailscale_down" Warning:
+        "Tailscale is stopped or logged out on this machine, or its daemon is down",
     TailscaleKeyExpiring = "tailscale_key_expiring" Warning: "this machine's Tailscale key expires within two weeks",
     PathDown = "path_down" Warning: "a live host cannot be reached at one of the addresses in its list",
     LockTableFailed = "lock_table_failed" Warning: "this node or the leader cannot write its copy of the lock table",
     CannotTakeOver = "cannot_take_over" Warning:
-        "a voter could not replace the leader, because it lacks the leader work or cannot run it, or its lock table is behind",
+        "a voter could not replace the leader, because it lacks the leader work or cannot run it, \
+         or its lock table is behind",
     JobFailed = "job_failed" Warning: "the latest run of a job failed, was interrupted or was lost",
     JobHistoryFull = "job_history_full" Warning: "the job history is at least 90% full, in total or for one user",
     SummaryMissing = "summary_missing" Warning:
@@ -74,10 +80,12 @@ kinds! {
         "another node runs an incompatible release; upgrade the older one",
     NameTaken = "name_taken" Warning: "two processes use the same node name",
     VotersMissing = "voters_missing" Warning: "one or more voters are not responding",
-    VoteNotCounted = "vote_not_counted" Warning: "a voter is reachable, but cannot vote or does not acknowledge the leader",
+    VoteNotCounted = "vote_not_counted" Warning:
+        "a voter is reachable, but cannot vote or does not acknowledge the leader",
     VotersUnconnected = "voters_unconnected" Warning:
         "two voters cannot reach each other, although others reach both",
-    OtherCluster = "other_cluster" Warning: "a node belongs to another cluster or still has its voter set, or another cluster keeps contacting this node",
+    OtherCluster = "other_cluster" Warning:
+        "a node belongs to another cluster or still has its voter set, or another cluster keeps contacting this node",
     VoterSetsDiffer = "voter_sets_differ" Warning: "a voter missed the latest change to the voter set",
     LeadersDiffer = "leaders_differ" Warning: "voters have reported different leaders for more than ten seconds",
     OldLeaders = "old_leaders" Warning:
@@ -89,12 +97,15 @@ kinds! {
     KeyFileUnusable = "key_file_unusable" Warning: "this node would fail to read its gossip keys on the next start",
     Configuration = "configuration" Warning:
         "the node warned about its configuration at startup, or its settings differ from another node's",
-    Stalls = "stalls" Info: "short outages have deposed the leader or interrupted a virtual IP three times in three days",
+    Stalls = "stalls" Info:
+        "short outages have deposed the leader or interrupted a virtual IP three times in three days",
     TailscaleRelayed = "tailscale_relayed" Info: "Tailscale reaches a voter only through a relay",
     SummaryIncomplete = "summary_incomplete" Info:
-        "the leader is new or runs an earlier release, or cannot fetch a voter's faults, so some problems may be missing",
+        "the leader is new or runs an earlier release, or cannot fetch a voter's faults, so some \
+         problems may be missing",
     Drained = "drained" Info: "a voter or this node is drained",
-    Removed = "removed" Info: "an operator has replaced this node or removed it from the voters, but it is still running",
+    Removed = "removed" Info:
+        "an operator has replaced this node or removed it from the voters, but it is still running",
     FileChanged = "file_changed" Info:
         "the configuration file has changed since the node started",
 }

@@ -132,7 +132,8 @@ impl<'a> Problems<'a> {
                 };
                 if self.runs_command_that_fails_check() {
                     return format!(
-                        "Check the log for details{log_hint}. If the program does not recover once the cause is fixed, {}",
+                        "Check the log for details{log_hint}. If the program does not recover \
+                         once the cause is fixed, {}",
                         self.restart_advice()
                     );
                 }

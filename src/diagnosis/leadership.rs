@@ -205,7 +205,8 @@ fn ttl_advice(lock: LockName, longest: Duration) -> String {
 /// `can_remember` is whether a long memory would lengthen the lease.
 fn lease_advice(longest: Duration, can_remember: bool, has_work: bool) -> String {
     let (setting, cost) = if can_remember && longest <= Duration::from_secs(9) {
-        let cost = "After a stall, replacing a lost leader then takes up to 10 s, and a virtual IP up to 24 s, for 10 to 20 days";
+        let cost = "After a stall, replacing a lost leader then takes up to 10 s, and a virtual \
+            IP up to 24 s, for 10 to 20 days";
         ("`election.lease_memory: long` on every voter".to_owned(), cost.to_owned())
     } else {
         // A fixed lease spans five heartbeats, of which one may just have been due.
@@ -214,7 +215,8 @@ fn lease_advice(longest: Duration, can_remember: bool, has_work: bool) -> String
             "Replacing a lost leader then takes {lease} s, and default TTLs grow to outlast that"
         );
         if has_work {
-            cost += ". With a fixed lease, a step-down gives the leader's work only `hooks.grace` to stop, by default a quarter of the lease";
+            cost += ". With a fixed lease, a step-down gives the leader's work only `hooks.grace` \
+                to stop, by default a quarter of the lease";
         }
         (format!("`election.lease: {lease}s` on every voter, without a `heartbeat_interval`"), cost)
     };

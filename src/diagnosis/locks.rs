@@ -60,7 +60,8 @@ impl Problems<'_> {
         for (id, voter) in &summary.voters {
             let Some(error) = &voter.fetch_error else { continue };
             let text = format!(
-                "The leader, {leader}, cannot fetch the faults of {id}, so whether {id} could take over is not known: {error}"
+                "The leader, {leader}, cannot fetch the faults of {id}, so whether {id} could \
+                 take over is not known: {error}"
             );
             let check = on(self.context, leader) + "`ringrift-p2p check --net`";
             self.add(
@@ -97,7 +98,8 @@ impl Problems<'_> {
                     _ => String::new(),
                 };
                 let text = format!(
-                    "The state of locks and jobs is not known, because this node cannot fetch it from the leader, {leader}{cause}"
+                    "The state of locks and jobs is not known, because this node cannot fetch it \
+                     from the leader, {leader}{cause}"
                 );
                 let fix = format!(
                     "Allow TCP from this machine to {leader}. To test it: `ringrift-p2p check --net`"
@@ -153,18 +155,21 @@ impl Problems<'_> {
             && summary.table.is_none()
         {
             let text = format!(
-                "No lock can be granted or renewed, and no job can start: the leader, {}, has been recovering the lock table for {}",
+                "No lock can be granted or renewed, and no job can start: the leader, {}, has \
+                 been recovering the lock table for {}",
                 summary.leader_id,
                 format_duration(duration(stall.seconds) + age)
             );
-            let fix = "A large table takes a while to fetch over slow links. To check them: `ringrift-p2p members --reachability`";
+            let fix = "A large table takes a while to fetch over slow links. To check them: \
+                `ringrift-p2p members --reachability`";
             return self.add(Kind::CommitsStalled, text, fix.to_owned());
         }
 
         let have = if stall.voters.len() == 1 { "has" } else { "have" };
         let voters = join(&stall.voters, stall.voters.len());
         let mut text = format!(
-            "No lock can be granted or released, and no job can start: {voters} {have} not stored a change to the lock table for {}",
+            "No lock can be granted or released, and no job can start: {voters} {have} not stored \
+             a change to the lock table for {}",
             format_duration(duration(stall.seconds) + age)
         );
         if let Some((summary, _)) = self.summary {
@@ -178,7 +183,8 @@ impl Problems<'_> {
         }
 
         let fix = format!(
-            "Check that the data directory is writable and has free space on {voters}: `df -h`. Avoid a change of leader until then, because it would stop the holders"
+            "Check that the data directory is writable and has free space on {voters}: `df -h`. \
+             Avoid a change of leader until then, because it would stop the holders"
         );
         self.add(Kind::CommitsStalled, text, fix);
     }
@@ -242,7 +248,10 @@ impl Problems<'_> {
         // The leader refuses to break the lock of a machine that responds.
         let fix = if is_reachable {
             format!(
-                "The node on {holder} responds, so the program that holds {lock} there is frozen, or was lost to a kill or a reboot. Resume it, or wait for the lock to expire. If it is certainly gone, stop the node on {holder}, run {break_lock} on another machine, and start the node again"
+                "The node on {holder} responds, so the program that holds {lock} there is frozen, \
+                 or was lost to a kill or a reboot. Resume it, or wait for the lock to expire. If \
+                 it is certainly gone, stop the node on {holder}, run {break_lock} on another \
+                 machine, and start the node again"
             )
         } else {
             let others = if locks.len() > 1 { ", and likewise for the others" } else { "" };
@@ -288,11 +297,13 @@ impl Problems<'_> {
         let HistoryUsage { user, jobs, limit } = usage;
         let owner = user.as_ref().map(|user| format!(" of user {user}")).unwrap_or_default();
         let text = format!(
-            "The job history{owner} holds {jobs} of at most {limit} names. Once it is full, a job with a new name may be refused"
+            "The job history{owner} holds {jobs} of at most {limit} names. Once it is full, a job \
+             with a new name may be refused"
         );
         let forget = admin_command(self.context, "jobs forget NAME");
         let fix = format!(
-            "Keep dates and IDs out of job names. List the jobs with `ringrift-p2p jobs`, and remove the retired ones: {forget}"
+            "Keep dates and IDs out of job names. List the jobs with `ringrift-p2p jobs`, and \
+             remove the retired ones: {forget}"
         );
         self.add(Kind::JobHistoryFull, text, fix);
     }

@@ -80,7 +80,8 @@ impl Problems<'_> {
                 "This node reaches {} from an address or port that is not listed there",
                 describe(&unrecognized)
             );
-            let fix = "Give every machine the same `hosts`. Behind NAT, list the translated address, and keep the port unchanged";
+            let fix = "Give every machine the same `hosts`. Behind NAT, list the translated \
+                address, and keep the port unchanged";
             self.add(Kind::PathDown, text, fix.to_owned());
         }
     }

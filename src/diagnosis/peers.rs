@@ -24,7 +24,9 @@ impl Problems<'_> {
         let context = self.context;
         for member in &self.view.status.members {
             if let Some(text) = conflict(member) {
-                let fix = "If it runs on a machine that was replaced, uninstall it there. Otherwise give it a different name with `--node`".to_owned();
+                let fix = "If it runs on a machine that was replaced, uninstall it there. \
+                    Otherwise give it a different name with `--node`"
+                    .to_owned();
                 self.add(Kind::NameTaken, sentence(context, &text), fix);
             }
             if let Some(text) = address_refused(member) {

@@ -163,7 +163,8 @@ impl Problems<'_> {
             );
             let unit = format!("ringrift-lock@{lock}.service");
             let fix = format!(
-                "Start it there: `sudo systemctl start {unit}`. If it exits again, see `sudo journalctl -u {unit}`. If it is retired: `sudo systemctl disable {unit}`"
+                "Start it there: `sudo systemctl start {unit}`. If it exits again, see `sudo \
+                 journalctl -u {unit}`. If it is retired: `sudo systemctl disable {unit}`"
             );
             self.add(Kind::ServiceDown, text, fix);
         }
@@ -181,7 +182,8 @@ impl Problems<'_> {
             "The program of {lock} keeps failing within five minutes of its start, on every machine that runs it"
         );
         let fix = format!(
-            "See its log there: `sudo journalctl -u ringrift-lock@{lock}.service`. A program that ends on purpose must exit with status 0"
+            "See its log there: `sudo journalctl -u ringrift-lock@{lock}.service`. A program that \
+             ends on purpose must exit with status 0"
         );
         self.add(Kind::ProgramFailing, text, fix);
     }
@@ -191,7 +193,9 @@ impl Problems<'_> {
         let move_lock = admin_command(self.context, &format!("locks move {lock} {node}"));
         let unit = format!("ringrift-lock@{lock}.service");
         let fix = format!(
-            "{}. If it was started with --install, its log there is `sudo journalctl -u {unit}`. This clears when a claim succeeds on {node}, for example after {move_lock}, or when its lock command restarts: `sudo systemctl restart {unit}`",
+            "{}. If it was started with --install, its log there is `sudo journalctl -u {unit}`. \
+             This clears when a claim succeeds on {node}, for example after {move_lock}, or when \
+             its lock command restarts: `sudo systemctl restart {unit}`",
             claim_remedy(node)
         );
         self.add(Kind::ServiceClaimFailing, text, fix);
@@ -199,10 +203,13 @@ impl Problems<'_> {
 
     fn report_lapsing(&mut self, LapsingService { lock, holder }: &LapsingService) {
         let text = format!(
-            "{holder} holds the service {lock}, but its renewals arrive so late that the address is down or keeps lapsing"
+            "{holder} holds the service {lock}, but its renewals arrive so late that the address \
+             is down or keeps lapsing"
         );
         let fix = format!(
-            "Look for congestion or overload on {holder} and on the voters: `ringrift-p2p members` shows the round trips. To ride it out, give the lock command a longer --ttl on every machine. {CHANGE_OPTIONS}"
+            "Look for congestion or overload on {holder} and on the voters: `ringrift-p2p \
+             members` shows the round trips. To ride it out, give the lock command a longer --ttl \
+             on every machine. {CHANGE_OPTIONS}"
         );
         self.add(Kind::ServiceAddressLapsing, text, fix);
     }
@@ -250,7 +257,8 @@ impl Problems<'_> {
     fn report_unreachable(&mut self, unreachable: &UnreachableAddress) {
         let UnreachableAddress { lock, address, holder, waiter } = unreachable;
         let text = format!(
-            "{waiter} gets no reply from {address}, which {holder} holds for the service {lock}. Either clients cannot reach it now, or they could not after a failover"
+            "{waiter} gets no reply from {address}, which {holder} holds for the service {lock}. \
+             Either clients cannot reach it now, or they could not after a failover"
         );
         let move_lock = admin_command(self.context, &format!("locks move {lock} {waiter}"));
         let fix = format!(
@@ -262,7 +270,8 @@ impl Problems<'_> {
     fn report_tie(&mut self, tie: &TiedPreference) {
         let TiedPreference { lock, nodes: [first, second], position } = tie;
         let text = format!(
-            "{first} and {second} both claim position {} in --prefer for the service {lock}, so it does not return from one to the other",
+            "{first} and {second} both claim position {} in --prefer for the service {lock}, so \
+             it does not return from one to the other",
             u16::from(*position) + 1
         );
         let fix = format!("Use the same --prefer list on every machine. {CHANGE_OPTIONS}");
@@ -288,7 +297,8 @@ impl Problems<'_> {
     fn report_missing_claim(&mut self, claim: &MissingClaim) {
         let MissingClaim { lock, missing_on, present_on } = claim;
         let text = format!(
-            "{missing_on} lacks the --claim that {present_on} has for the service {lock}, so traffic would not follow the service there"
+            "{missing_on} lacks the --claim that {present_on} has for the service {lock}, so \
+             traffic would not follow the service there"
         );
         let fix = format!("Use --claim on every machine. {CHANGE_OPTIONS}");
         self.add(Kind::ServiceAddressesDiffer, text, fix);
@@ -361,7 +371,8 @@ fn repair<'a>(lock: &str, candidates: impl Iterator<Item = &'a CandidateInfo>) -
     let nodes: Vec<&str> = faulty.iter().map(|candidate| candidate.node.as_str()).collect();
     let hint = keepalived_hint(faulty.iter().filter_map(|candidate| candidate.reason.as_deref()));
     format!(
-        "Repair the {subject} on {}{hint}. If it was started with --install, its log there is `sudo journalctl -u ringrift-lock@{lock}.service`",
+        "Repair the {subject} on {}{hint}. If it was started with --install, its log there is \
+         `sudo journalctl -u ringrift-lock@{lock}.service`",
         nodes.join(" or ")
     )
 }
