@@ -264,7 +264,7 @@ groups:
         # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps
         # recovering and failing again may never reach its own alert.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
           or max by (job, problem) (changes(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m
         labels: {severity: warning}
@@ -279,6 +279,15 @@ groups:
           summary: 'The Tailscale key of {{ $labels.instance }} expires within two weeks'
           description: Disable key expiry in Tailscale's admin console, for every machine of the cluster.
           runbook: docs/tailscale.md#when-tailscale-fails
+      - alert: RingriftNoSuccessor
+        # With two servers and a witness, every drain leaves no successor, so this must outlast a reboot.
+        expr: max by (job) (ringrift_p2p_problem{problem="no_successor"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'Drains have left the leader of {{ $labels.job }} without a successor for an hour'
+          description: If it fails, no leader can be elected. `ringrift-p2p status` names the voters to resume.
+          runbook: docs/runbook.md#change-the-leader
       - alert: RingriftDrained
         expr: ringrift_p2p_drained == 1
         for: 4h

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use core::fmt::Write as _;
 use ringrift_client::api::{
     ElectionStatusResponse, ExtendedVotersResponse, Ineligibility, MemberState, MembersResponse,
-    VoterChangeRequest, VoterEntry, VotersResponse,
+    RankedVoter, VoterChangeRequest, VoterEntry, VotersResponse,
 };
 use ringrift_proto::node::status::VoteProblem;
 
@@ -111,10 +111,11 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
             VoterChangeRequest { add: Some(name), address, ..defaults }
         }
         Some(VotersCommand::Remove { name, yes }) => {
-            let (_, voters) = node.read_as_admin::<VotersResponse>("/voters")?;
+            let (_, response) = node.read_as_admin::<ExtendedVotersResponse>("/voters")?;
             if !yes {
-                check_removal(&voters, name)?;
+                check_removal(&response, name)?;
             }
+            let voters = response.base;
             if voters.voters.iter().all(|voter| voter.node_id != *name) {
                 let (_, members) = node.read_as_admin::<MembersResponse>("/members")?;
                 text = describe_non_voter_removal(&voters, &members, name);
@@ -167,7 +168,7 @@ fn list(node: &NodeUrl, args: &VotersArgs) -> Result<String, Failure> {
         return Ok(json);
     }
 
-    let mut text = render(&voters.base, &witnesses(node), args.color.painter())?;
+    let mut text = render(&voters, &ranking(node), args.color.painter())?;
     for (name, to) in voters.pending_moves.iter() {
         writeln!(text, "pending: {name} moves to {to} once every voter reaches it there")?;
     }
@@ -193,17 +194,12 @@ fn removed_node(change: &VoterChangeRequest) -> Option<&str> {
     }
 }
 
-/// Returns the voters that never lead. They are only marked in the table, so a failure is ignored.
-fn witnesses(node: &NodeUrl) -> Vec<String> {
-    let Ok((_, election)) = node.read::<ElectionStatusResponse>("/election/status") else {
-        return Vec::new();
-    };
-    election
-        .priority
-        .into_iter()
-        .filter(|voter| voter.ineligibility() == Some(Ineligibility::NeverLeads))
-        .map(|voter| voter.node_id)
-        .collect()
+/// Returns the voters' ranking. It only adds notes to the table, so a failure is ignored.
+fn ranking(node: &NodeUrl) -> Vec<RankedVoter> {
+    match node.read::<ElectionStatusResponse>("/election/status") {
+        Ok((_, election)) => election.priority,
+        Err(_) => Vec::new(),
+    }
 }
 
 /// Describes the effect of `voters remove` on a node that is not a voter.
@@ -237,14 +233,16 @@ fn with_port(address: &str) -> String {
     }
 }
 
-/// Fails if removing `name` would leave the cluster unable to survive a failure. `--yes` skips this
+/// Fails if removing `name` would leave the quorum unable to survive a failure. `--yes` skips this
 /// check.
-fn check_removal(voters: &VotersResponse, name: &str) -> Result<(), Failure> {
+fn check_removal(response: &ExtendedVotersResponse, name: &str) -> Result<(), Failure> {
+    let voters = &response.base;
     let remaining: Vec<&VoterEntry> =
         voters.voters.iter().filter(|voter| voter.node_id != name).collect();
     let alive = remaining.iter().filter(|voter| voter.state() == Some(MemberState::Alive)).count();
-    // If the cluster already cannot survive a failure, nothing is lost as long as a quorum remains.
-    let is_no_worse = voters.survives == 0 && alive > remaining.len() / 2;
+    // If the quorum already cannot survive a failure, nothing is lost as long as it remains.
+    let tolerance = response.quorum_tolerance.unwrap_or(voters.survives);
+    let is_no_worse = tolerance == 0 && alive > remaining.len() / 2;
     if remaining.len() == voters.voters.len() || alive > remaining.len() / 2 + 1 || is_no_worse {
         return Ok(());
     }
@@ -270,34 +268,36 @@ fn confirm(lost: &[String], confirmed: &[String]) -> Result<(), Failure> {
 
 /// Formats the voter table with its summary line and notes.
 fn render(
-    voters: &VotersResponse,
-    witnesses: &[String],
+    response: &ExtendedVotersResponse,
+    ranking: &[RankedVoter],
     painter: Painter,
 ) -> Result<String, Failure> {
+    let voters = &response.base;
     if let Some(waiting) = &voters.waiting {
         return Ok(wrap(waiting, 0) + "\n");
     }
 
     let mut rows = Vec::new();
     for voter in &voters.voters {
-        let is_witness = witnesses.contains(&voter.node_id);
+        let ranked = ranking.iter().find(|ranked| ranked.node_id == voter.node_id);
+        let ineligibility = ranked.and_then(RankedVoter::ineligibility);
         rows.push([
             Cell::plain(&voter.node_id),
             Cell { text: voter.state.clone(), style: painter.state_style(&voter.state) },
             Cell::plain(&voter.address),
-            note_cell(voter, voters.leader_id.as_deref(), is_witness),
+            note_cell(voter, voters.leader_id.as_deref(), ineligibility),
         ]);
     }
     let rows = with_header(["VOTER", "STATE", "ADDRESS", "NOTE"], rows);
 
-    let mut out = summary_line(voters);
+    let mut out = summary_line(voters, &response.indispensable);
     table(&mut out, &rows, painter, Cell::own_style)?;
     render_notes(&mut out, voters)?;
     Ok(out)
 }
 
 /// Says how many voters there are, and how many more may fail.
-fn summary_line(voters: &VotersResponse) -> String {
+fn summary_line(voters: &VotersResponse, indispensable: &[String]) -> String {
     let count = voters.voters.len();
     let target_size = voters.wanted;
     let of_target = if count == target_size { String::new() } else { format!(" of {target_size}") };
@@ -308,6 +308,9 @@ fn summary_line(voters: &VotersResponse) -> String {
         0 if available < voters.quorum_size => {
             format!("no quorum ({available} available, {} needed)", voters.quorum_size)
         }
+        0 if (1..available).contains(&indispensable.len()) => {
+            format!("cannot survive the loss of {}", indispensable.join(" or "))
+        }
         0 => "cannot survive another failure".to_owned(),
         1 => "survives 1 more failure".to_owned(),
         more => format!("survives {more} more failures"),
@@ -315,19 +318,27 @@ fn summary_line(voters: &VotersResponse) -> String {
     format!("{count}{of_target} {noun}, version {}; {tolerance}\n", voters.version)
 }
 
-fn note_cell(voter: &VoterEntry, leader: Option<&str>, is_witness: bool) -> Cell {
+fn note_cell(
+    voter: &VoterEntry,
+    leader: Option<&str>,
+    ineligibility: Option<Ineligibility>,
+) -> Cell {
     let note = if leader == Some(voter.node_id.as_str()) {
         Cell::styled(Style::Good, "leader")
     } else {
         Cell::styled(Style::Warn, follower_note(voter, leader))
     };
 
-    if !is_witness {
-        note
-    } else if note.text.is_empty() {
-        Cell::plain("witness")
+    let reason = match ineligibility {
+        Some(Ineligibility::NeverLeads) => Cell::plain("witness"),
+        Some(Ineligibility::Drained) => Cell::styled(Style::Warn, "drained"),
+        Some(Ineligibility::WorkFailed) => Cell::styled(Style::Warn, "leader work failed"),
+        _ => return note,
+    };
+    if note.text.is_empty() {
+        reason
     } else {
-        Cell::styled(Style::Warn, format!("witness; {}", note.text))
+        Cell::styled(Style::Warn, format!("{}; {}", reason.text, note.text))
     }
 }
 
@@ -448,20 +459,22 @@ mod tests {
         }
     }
 
-    fn cluster(states: [&str; 3]) -> VotersResponse {
+    fn cluster(states: [&str; 3]) -> ExtendedVotersResponse {
         let voters: Vec<VoterEntry> = ["a", "b", "c"]
             .into_iter()
             .zip(states)
             .map(|(name, state)| voter(name, state))
             .collect();
-        VotersResponse {
+        let mut response = ExtendedVotersResponse::default();
+        response.base = VotersResponse {
             version: 7,
             wanted: 3,
             survives: 1,
             leader_id: Some("a".to_owned()),
             voters,
             ..VotersResponse::default()
-        }
+        };
+        response
     }
 
     #[test]
@@ -474,11 +487,32 @@ mod tests {
     }
 
     #[test]
+    fn summary_names_the_voters_that_must_stay() {
+        let mut cluster = cluster(["alive"; 3]).base;
+        cluster.survives = 0;
+        let all = ["a", "b", "c"].map(str::to_owned);
+        assert!(summary_line(&cluster, &all[..1]).ends_with("; cannot survive the loss of a\n"));
+        // A node that runs 1.0.0 names none.
+        for indispensable in [&all[..], &[]] {
+            let line = summary_line(&cluster, indispensable);
+            assert!(line.ends_with("; cannot survive another failure\n"), "{line}");
+        }
+    }
+
+    #[test]
+    fn drains_do_not_disable_the_guard_of_a_removal() {
+        let mut cluster = cluster(["alive"; 3]);
+        cluster.base.survives = 0;
+        cluster.quorum_tolerance = Some(1);
+        assert!(check_removal(&cluster, "c").is_err());
+    }
+
+    #[test]
     fn standbys_are_explained() {
         let mut cluster = cluster(["alive"; 3]);
         assert!(!render(&cluster, &[], Painter::default()).unwrap().contains("standby"));
         let (node_id, state) = ("d".to_owned(), "alive".to_owned());
-        cluster.standbys.push(StandbyEntry { node_id, state, since_seconds: 1.0 });
+        cluster.base.standbys.push(StandbyEntry { node_id, state, since_seconds: 1.0 });
         let text = render(&cluster, &[], Painter::default()).unwrap();
         assert!(text.contains("standbys: d\nA standby does not vote"), "{text}");
     }
@@ -494,7 +528,7 @@ mod tests {
 
     #[test]
     fn export_is_a_valid_configuration() {
-        let mut cluster = cluster(["alive"; 3]);
+        let mut cluster = cluster(["alive"; 3]).base;
         // Unquoted, YAML would parse this name as a number.
         cluster.voters[1].node_id = "1e5".to_owned();
         let text = to_yaml(&cluster);

@@ -65,6 +65,7 @@ kinds! {
     CannotTakeOver = "cannot_take_over" Warning:
         "a voter could not replace the leader, because it lacks the leader work or cannot run it, \
          or its lock table is behind",
+    NoSuccessor = "no_successor" Warning: "every other voter that could replace the leader is drained",
     JobFailed = "job_failed" Warning: "the latest run of a job failed, was interrupted or was lost",
     JobHistoryFull = "job_history_full" Warning: "the job history is at least 90% full, in total or for one user",
     SummaryMissing = "summary_missing" Warning:

@@ -270,7 +270,7 @@ impl<'a> Problems<'a> {
             }
 
             self.check_missing_work(voter.id);
-            self.check_programs(voter);
+            self.check_programs(voter.id);
             self.check_table_replica(voter);
         }
     }
@@ -313,15 +313,8 @@ impl<'a> Problems<'a> {
     }
 
     /// Reports a voter that cannot run the programs of the leader work.
-    fn check_programs(&mut self, voter: &VoterStatus) {
-        let id = voter.id;
-        let broken_programs = if voter.is_self {
-            Vec::clone(&self.context.info.broken_programs.load())
-        } else if let Some(seen) = self.voter_summary(id) {
-            seen.faults.broken_programs.clone()
-        } else {
-            Vec::new()
-        };
+    fn check_programs(&mut self, id: NodeId) {
+        let broken_programs = self.context.broken_programs(id);
         if broken_programs.is_empty() {
             return;
         }

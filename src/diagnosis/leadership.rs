@@ -96,11 +96,11 @@ impl Problems<'_> {
 
         let silence = format_duration(view.now.since(lost_leader.heard_at));
         let lease_left = format_duration(view.now.until(lost_leader.valid_until()));
-        let successor = view.top_voter_except(id);
-        let successor = successor.as_ref().map_or("another voter", NodeId::as_str);
-        let text = format!(
-            "The leader, {id}, has not responded for {silence}; {successor} will take over within {lease_left}"
-        );
+        let outlook = match self.context.successors().first() {
+            Some(successor) => format!("{successor} will take over within {lease_left}"),
+            None => "no other reachable voter may lead".to_owned(),
+        };
+        let text = format!("The leader, {id}, has not responded for {silence}; {outlook}");
         self.add(Kind::LeaderLost, text, unreachable_remedy(self.context, &[id]));
     }
 
@@ -226,6 +226,21 @@ fn lease_advice(longest: Duration, can_remember: bool, has_work: bool) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnosis::fixtures::texts;
+    use crate::telemetry::fixtures::{self, NOW};
+
+    #[test]
+    fn takeover_is_promised_only_if_a_voter_may_lead() {
+        let mut status = fixtures::follower();
+        let leader = status.leader_at(NOW).unwrap();
+        status.leader_suspected = true;
+        assert!(texts(&status, "leader_lost", leader)[0].contains("will take over"));
+
+        for voter in &mut status.voters {
+            voter.priority.eligibility = Eligibility::Drained;
+        }
+        assert!(!texts(&status, "leader_lost", leader)[0].contains("will take over"));
+    }
 
     #[test]
     fn advice_outlasts_the_longest_stall() {

@@ -20,6 +20,7 @@ impl Problems<'_> {
         self.check_foreign_voters();
         self.check_voter_sets();
         self.check_drained();
+        self.check_drained_successors();
         self.check_health();
         self.check_remote_work_failures();
         self.check_voter_connectivity();
@@ -247,6 +248,31 @@ impl Problems<'_> {
         }
     }
 
+    /// Reports drains that leave the leader without a successor. A cluster with only one voter that is
+    /// meant to lead has none by design.
+    fn check_drained_successors(&mut self) {
+        let view = self.context.view;
+        let Some(leader) = view.leader else { return };
+        if !self.context.successors().is_empty() {
+            return;
+        }
+
+        let drained = self.voters_where(|voter| {
+            voter.priority.eligibility == Eligibility::Drained
+                && voter.id != leader
+                && !self.context.never_leads(voter.id)
+        });
+        let reachable = drained.iter().find(|&&id| view.is_reachable(id));
+        let Some(&first) = reachable.or(drained.first()) else { return };
+
+        let are = if drained.len() == 1 { "is" } else { "are" };
+        let text = format!(
+            "If {leader} fails, no other voter can lead, because {} {are} drained",
+            format_list(&drained)
+        );
+        self.add(Kind::NoSuccessor, text, command(self.context, first, "resume"));
+    }
+
     /// Reports a two-machine cluster. The second machine looks like a spare, but failover needs a
     /// third, because one of two machines is not a majority.
     fn check_redundancy(&mut self) {
@@ -271,13 +297,15 @@ impl Problems<'_> {
 #[cfg(test)]
 mod tests {
     use core::time::Duration;
+    use ringrift_client::api::Problem;
     use ringrift_proto::membership::Health;
     use ringrift_proto::node::status::{LastResponse, Status};
-    use ringrift_wire::Refusal;
+    use ringrift_wire::{Eligibility, Refusal};
 
     use crate::diagnosis::fixtures::{other_live_voter, texts};
     use crate::diagnosis::problems;
     use crate::http::fixtures::{context, info_of};
+    use crate::state::leader_work::{WorkSetup, WorkSummary};
     use crate::state::summary::{LatestSummary, Summary, VoterSummary};
     use crate::telemetry::fixtures::{self, NOW};
 
@@ -293,6 +321,43 @@ mod tests {
         assert_eq!(status.voters_alive(), voters_alive);
         let texts = texts(&status, "voters_missing", id);
         assert!(matches!(&texts[..], [text] if text.contains("40 s")), "{texts:?}");
+    }
+
+    /// Returns the problems `no_successor` if each voter but the leader has this eligibility, except
+    /// for the last, which is drained.
+    fn no_successor(others: Eligibility, is_last_a_witness: bool) -> Vec<Problem> {
+        let mut status = fixtures::follower();
+        let leader = status.leader_at(NOW).unwrap();
+        for voter in status.voters.iter_mut().filter(|voter| voter.id != leader) {
+            voter.priority.eligibility = others;
+        }
+        let last = status.voters.iter_mut().rfind(|voter| voter.id != leader).unwrap();
+        last.priority.eligibility = Eligibility::Drained;
+
+        let setup = WorkSetup { never_leads: is_last_a_witness, ..WorkSetup::default() };
+        let voters = [(last.id.to_string(), setup)].into();
+        let work = Some(WorkSummary { voters, ..WorkSummary::default() });
+        let summary = Summary { leader_id: leader.to_string(), work, ..Summary::default() };
+        let info = info_of(&status);
+        info.summary.store(LatestSummary { summary: Some((summary, NOW)), ..Default::default() });
+
+        let mut problems = problems(&context(&status, &info));
+        problems.retain(|problem| problem.code == "no_successor");
+        problems
+    }
+
+    #[test]
+    fn drains_warn_only_if_they_leave_no_successor() {
+        for (others, is_witness, expected) in [
+            (Eligibility::Eligible, false, 0),
+            (Eligibility::Unhealthy, false, 0),
+            (Eligibility::Drained, false, 1),
+            (Eligibility::NeverLeads, false, 1),
+            (Eligibility::NeverLeads, true, 0),
+        ] {
+            let problems = no_successor(others, is_witness);
+            assert_eq!(problems.len(), expected, "{others:?}, {is_witness}: {problems:?}");
+        }
     }
 
     /// Returns the code of each problem that mentions a vote store.

@@ -12,6 +12,7 @@ mod node_info;
 pub(crate) mod query;
 pub(crate) mod services;
 mod snapshot;
+mod succession;
 pub mod summary;
 
 pub(crate) use host_metrics::{HostMetrics, HostUsage};

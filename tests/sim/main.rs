@@ -39,6 +39,7 @@ mod scenarios;
 mod script;
 mod services;
 mod supervisor;
+mod survival;
 mod table_disk;
 mod timeline;
 mod transcript;

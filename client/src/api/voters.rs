@@ -20,7 +20,8 @@ pub struct VotersResponse {
     pub wanted: usize,
     /// The number of voters that form a quorum.
     pub quorum_size: usize,
-    /// The failure tolerance: how many more voters can fail without losing the quorum.
+    /// The failure tolerance: how many more voters can fail while a quorum remains, with a voter
+    /// that may lead. Up to 1.0.0, this is [`ExtendedVotersResponse::quorum_tolerance`].
     pub survives: usize,
     /// The pending second step of a voter replacement, which either adds or removes a node.
     pub next: Option<NextVoter>,
@@ -62,6 +63,13 @@ pub struct ExtendedVotersResponse {
     /// Only voters report this.
     #[serde(default, skip_serializing_if = "ByName::is_empty")]
     pub pending_moves: ByName<String>,
+    /// How many more voters can fail without a loss of quorum, whether or not any of the rest may
+    /// lead. `None` up to 1.0.0.
+    #[serde(default)]
+    pub quorum_tolerance: Option<usize>,
+    /// The voters without any one of which there can be no leader. Empty up to 1.0.0.
+    #[serde(default)]
+    pub indispensable: Vec<String>,
 }
 
 /// The node that is added to or removed from the voter set next.

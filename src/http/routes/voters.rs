@@ -36,6 +36,8 @@ fn is_standby(context: &RequestContext<'_>) -> bool {
 pub(super) fn response(context: &RequestContext<'_>) -> ExtendedVotersResponse {
     let mut response = ExtendedVotersResponse::default();
     response.base = base_response(context);
+    response.quorum_tolerance = Some(context.view.status.failure_tolerance());
+    response.indispensable = names(context.electorate().indispensable());
     for (id, to) in &context.view.status.pending_moves {
         response.pending_moves.insert(id.to_string(), to.to_string());
     }
@@ -63,7 +65,7 @@ fn base_response(context: &RequestContext<'_>) -> VotersResponse {
         confirmed: status.voters_confirmed,
         wanted: usize::from(voter_set.target_size),
         quorum_size: status.quorum,
-        survives: status.failure_tolerance(),
+        survives: context.electorate().survives(),
         next: voter_set
             .next
             .map(|id| NextVoter { node_id: id.to_string(), joins: !voter_set.contains(id) }),
@@ -210,7 +212,37 @@ fn parse_address(text: &str) -> Result<SocketAddr, HttpResponse> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::fixtures::{context, info};
+    use crate::state::summary::{LatestSummary, Summary, VoterSummary};
+    use crate::telemetry::fixtures::{self, NOW};
     use hyper::StatusCode;
+    use ringrift_proto::node::status::ReachabilityRow;
+
+    #[test]
+    fn voter_that_cannot_run_the_work_is_no_spare() {
+        let (mut status, info) = (fixtures::leader(), info());
+        status.reachability.clear();
+        for voter in &status.voters {
+            status.reachability.push(ReachabilityRow {
+                reporter: voter.id,
+                stable_since: NOW,
+                received_at: NOW,
+                links: Vec::new(),
+            });
+        }
+        assert_eq!(response(&context(&status, &info)).base.survives, 2);
+
+        let mut broken = VoterSummary::default();
+        broken.faults.broken_programs.push("cannot run hooks.on_gain".to_owned());
+        let voters = status.voters.iter().map(|voter| (voter.id.to_string(), broken.clone()));
+        let leader_id = status.node.to_string();
+        let summary = Summary { leader_id, voters: voters.collect(), ..Summary::default() };
+        info.summary.store(LatestSummary { summary: Some((summary, NOW)), ..Default::default() });
+
+        let response = response(&context(&status, &info));
+        assert_eq!((response.base.survives, response.quorum_tolerance), (0, Some(2)));
+        assert_eq!(response.indispensable, [status.node.as_str()]);
+    }
 
     #[test]
     fn body_requires_exactly_one_change() {

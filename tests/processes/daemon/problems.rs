@@ -91,6 +91,41 @@ fn drain_is_reported_and_resumed_cluster_wide() {
     }
 }
 
+/// The manual's reboot procedure reads the first line of `voters`.
+#[test]
+fn drains_without_a_successor_protect_only_the_leader() {
+    let mut cluster = three_voters();
+    cluster.start_all();
+    cluster.wait_settled();
+    cluster.transfer_to(0);
+    let wait_summary = |expected: &str| {
+        for node in ALL {
+            wait_for(expected, || {
+                let (_, printed) = run(&cluster, cluster.cli(node, &["voters"]));
+                printed.lines().next()?.ends_with(expected).then_some(())
+            });
+        }
+    };
+
+    cluster.request(1, "POST", "/election/drain");
+    wait_problem(&cluster, 0, "drained");
+    wait_summary("survives 1 more failure");
+
+    cluster.request(2, "POST", "/election/drain");
+    wait_summary(&format!("cannot survive the loss of {}", NAMES[0]));
+    for node in ALL {
+        wait_problem(&cluster, node, "no_successor");
+    }
+    let (_, printed) = run(&cluster, cluster.cli(1, &["status"]));
+    assert!(!printed.contains("is replaced"), "{printed}");
+    let (code, printed) = run(&cluster, cluster.cli(0, &["voters", "remove", NAMES[2]]));
+    assert_eq!(code, Some(75), "{printed}");
+
+    cluster.request(2, "POST", "/election/resume");
+    wait_summary("survives 1 more failure");
+    wait_no_problem(&cluster, 0, "no_successor");
+}
+
 #[test]
 fn isolated_voter_reports_no_quorum() {
     let mut cluster = on_loopback(3, Timing::STEADY);

@@ -1,0 +1,107 @@
+//! Compares the failures that the nodes promise to survive with those that the cluster survives.
+
+use ringrift_proto::node::{Electorate, Status};
+use ringrift_proto::rng::Rng;
+use ringrift_wire::NodeId;
+
+use crate::host::CrashKind;
+use crate::operator::Operation;
+use crate::options::{Nanos, Options, between, chance};
+use crate::scenarios::{LEASE, Sim};
+use crate::world::World;
+
+const SEEDS: u64 = if cfg!(debug_assertions) { 8 } else { 60 };
+
+/// Long enough for an election, and for its news to reach every node.
+const SETTLE_TIME: Nanos = 8 * LEASE;
+
+fn status(world: &World, host: usize) -> Option<Status> {
+    let host = &world.hosts[host];
+    Some(host.process.as_ref()?.node.status(host.clock.local(world.now)))
+}
+
+/// Returns a cluster of three to five voters and an observer, with random witnesses, drains, failing
+/// health checks and lost voters. A seed always gives the same cluster.
+fn random_cluster(seed: u64) -> Sim {
+    let rng = &mut Rng::new(seed);
+    let voters = between(rng, 3, 5) as usize;
+    let ineligible = if chance(rng, 500) { rng.below(voters as u64) as usize } else { 0 };
+    let mut sim =
+        Sim::started(Options { seed, ineligible, observers: 1, ..Options::quiet(voters) });
+    sim.advance(SETTLE_TIME);
+
+    for host in 0..voters {
+        if chance(rng, 300) {
+            sim.operate(host, Operation::Drain);
+        }
+        if chance(rng, 200) {
+            sim.operate(host, Operation::Health(false));
+        }
+        sim.advance(LEASE);
+        if chance(rng, 100) {
+            sim.crash(host, CrashKind::Killed);
+        }
+    }
+    sim.advance(SETTLE_TIME);
+    sim
+}
+
+/// Returns whether the cluster of this seed has a leader after it has lost these hosts.
+fn survives(seed: u64, lost: &[usize]) -> bool {
+    let mut sim = random_cluster(seed);
+    for &host in lost {
+        sim.crash(host, CrashKind::Killed);
+    }
+    sim.advance(SETTLE_TIME);
+    sim.leader().is_some()
+}
+
+/// Returns every choice of `count` of the `hosts`.
+fn choices(hosts: &[usize], count: usize) -> Vec<Vec<usize>> {
+    let mut choices = Vec::new();
+    for mask in (0..1_u32 << hosts.len()).filter(|mask| mask.count_ones() as usize == count) {
+        let chosen = (0..hosts.len()).filter(|index| mask >> index & 1 == 1);
+        choices.push(chosen.map(|index| hosts[index]).collect());
+    }
+    choices
+}
+
+/// Tries failures of the `running` voters, and returns how many the cluster always survives.
+fn survived_failures(seed: u64, running: &[usize]) -> usize {
+    let mut count = 0;
+    while count < running.len()
+        && choices(running, count + 1).iter().all(|lost| survives(seed, lost))
+    {
+        count += 1;
+    }
+    count
+}
+
+#[test]
+fn every_node_promises_exactly_what_the_cluster_survives() {
+    let mut limited_by_leaders = 0;
+    for seed in 0..SEEDS {
+        let sim = random_cluster(seed);
+        let voters = 0..sim.options.voters;
+        let running: Vec<usize> = voters.filter(|&host| status(&sim, host).is_some()).collect();
+        let survived = survived_failures(seed, &running);
+        let indispensable: Vec<NodeId> = running
+            .iter()
+            .filter(|&&host| survived == 0 && !survives(seed, &[host]))
+            .map(|&host| sim.hosts[host].id)
+            .collect();
+
+        for status in (0..sim.hosts.len()).filter_map(|host| status(&sim, host)) {
+            let electorate = Electorate::new(&status, &status.eligible_voters());
+            assert_eq!(electorate.survives(), survived, "seed {seed}, on {}", status.node);
+            assert_eq!(
+                electorate.indispensable(),
+                indispensable,
+                "seed {seed}, on {}",
+                status.node
+            );
+            limited_by_leaders += usize::from(status.failure_tolerance() > survived);
+        }
+    }
+    assert!(limited_by_leaders > 0, "in every cluster, only the quorum mattered");
+}
