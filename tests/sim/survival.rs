@@ -1,5 +1,6 @@
 //! Compares the failures that the nodes promise to survive with those that the cluster survives.
 
+use ringrift_proto::election::VoterChange;
 use ringrift_proto::node::{Electorate, Status};
 use ringrift_proto::rng::Rng;
 use ringrift_wire::NodeId;
@@ -104,4 +105,34 @@ fn every_node_promises_exactly_what_the_cluster_survives() {
         }
     }
     assert!(limited_by_leaders > 0, "in every cluster, only the quorum mattered");
+}
+
+/// The abort raises the version of the voter set once more, without changing the voters.
+#[test]
+fn voter_that_restarts_after_an_aborted_replacement_is_connected() {
+    let (old, new) = (4, 5);
+    let mut sim = Sim::started(Options { observers: 1, ..Options::quiet(5) });
+    sim.advance(SETTLE_TIME);
+    sim.crash(old, CrashKind::Killed);
+    sim.advance(SETTLE_TIME);
+
+    let version = sim.hosts[0].voters().id.version;
+    let change = VoterChange::Replace { old: sim.hosts[old].id, new: sim.hosts[new].id };
+    sim.operate(0, Operation::Voters(change));
+    sim.wait_until(LEASE, "the removal", |world| {
+        status(world, 0).is_some_and(|status| status.voters.len() == 4)
+    });
+    sim.crash(new, CrashKind::Killed);
+    sim.advance(SETTLE_TIME);
+    let voters = sim.hosts[0].voters();
+    assert_eq!((voters.len(), voters.id.version), (4, version + 2));
+
+    sim.crash(1, CrashKind::Killed);
+    sim.advance(SETTLE_TIME);
+    sim.start(1);
+    sim.advance(SETTLE_TIME);
+    for status in (0..4).filter_map(|host| status(&sim, host)) {
+        let links = status.reachability.iter().flat_map(|row| &row.links);
+        assert_eq!(links.filter(|(_, link)| link.is_some()).count(), 4 * 3, "on {}", status.node);
+    }
 }
