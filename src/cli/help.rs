@@ -42,6 +42,7 @@ Exit status:
   70  Internal error: an invariant was violated
   74  The vote store (persistent term and vote) cannot be locked, read or written
   75  The request was refused, and nothing has changed
+      voters replace: the message says if one of its two steps has taken effect
       lock, once: the lock was not acquired in time, or was lost
 
 Environment:

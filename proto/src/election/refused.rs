@@ -22,6 +22,33 @@ impl fmt::Display for Seconds {
     }
 }
 
+/// What remains in effect of a voter change that was aborted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    Nothing,
+    /// A replacement has only removed this voter.
+    Removed(NodeId),
+    /// A replacement has only added this voter.
+    Added(NodeId),
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nothing => write!(f, "nothing has changed"),
+            Self::Removed(id) => {
+                write!(f, "{id} has already been removed, so finish with `ringrift-p2p voters add`")
+            }
+            Self::Added(id) => {
+                write!(
+                    f,
+                    "{id} has already been added, so finish with `ringrift-p2p voters remove`"
+                )
+            }
+        }
+    }
+}
+
 macro_rules! refusals {
     ($($name:ident $({ $($field:ident: $type:ty),* })? = $code:literal, $message:literal;)*) => {
         /// Why a command was refused.
@@ -86,18 +113,19 @@ refusals! {
     NotAVoter { id: NodeId } = "NOT_A_VOTER", "{id} is not a voter; use `voters add`";
     AlreadyAVoter { id: NodeId } = "ALREADY_A_VOTER", "{id} is already a voter; use `voters remove`";
     NoAddress { id: NodeId } = "NO_ADDRESS", "the address of {id} is unknown; specify it as {id}=ADDRESS";
-    Unresponsive { id: NodeId } = "NOT_READY", "{id} is not acknowledging heartbeats; nothing has changed";
+    Unresponsive { id: NodeId, progress: Progress } = "NOT_READY", "{id} is not acknowledging heartbeats; {progress}";
     UnresponsiveAt { id: NodeId, at: SocketAddr } =
         "NOT_READY", "{id} is not acknowledging heartbeats at {at}; nothing has changed";
-    Unreachable { id: NodeId } =
-        "NOT_REACHED", "too few of the other voters can reach {id}, so it would not add fault tolerance; the voter \
-                        set is unchanged. Run `ringrift-p2p check --net` on that node";
-    TooFewAcknowledgements =
-        "NO_QUORUM", "too few of the other voters are acknowledging heartbeats; nothing has changed";
-    TableNotReplicated =
-        "NO_QUORUM", "a majority of the voters has not stored the lock table yet; check their logs for disk errors, and \
-                      try again";
-    RolledBack = "NO_QUORUM", "a majority of the new voter set did not respond; the change was rolled back";
+    Unreachable { id: NodeId, progress: Progress } =
+        "NOT_REACHED", "too few of the other voters can reach {id}, so it would not add fault tolerance; {progress}. \
+                        Run `ringrift-p2p check --net` on {id}";
+    TooFewAcknowledgements { progress: Progress } =
+        "NO_QUORUM", "too few of the other voters are acknowledging heartbeats; {progress}";
+    TableNotReplicated { progress: Progress } =
+        "NO_QUORUM", "a majority of the voters has not stored the lock table yet; {progress}. Check their logs for disk \
+                      errors before you try again";
+    RolledBack { progress: Progress } =
+        "NO_QUORUM", "a majority of the new voter set did not respond, so it was withdrawn; {progress}";
 
     // Bootstrap and rescue.
     ClusterExists =

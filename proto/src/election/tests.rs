@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::auto_lease::{HEARTBEAT, LeaseCause, LeaseRange};
 use super::record::{Restored, RestoredPromise, VoteRecord};
+use super::refused::Progress;
 use super::safety::Output::Send;
 use super::test_network::{LEASE, STORE, TestNetwork, id, params, setup, voter_set};
 use super::{
@@ -422,9 +423,27 @@ fn unresponsive_node_is_not_added() {
     net.kill("c");
     assert!(matches!(
         change(&mut net, "a", replace_dead),
-        Reply::Refused(Refused::Unresponsive { .. })
+        Reply::Refused(Refused::Unresponsive { progress: Progress::Nothing, .. })
     ));
     assert_eq!(voters_of(&net, "a"), "abc");
+}
+
+#[test]
+fn aborted_replacement_reports_the_removal() {
+    let mut net = TestNetwork::with_leader(&["a", "b", "c", "e", "f"], |_| {});
+    net.start("d");
+    net.kill("c");
+    let replacement = VoterChange::Replace { old: id("c"), new: id("d") };
+    let command = Command::ChangeVoters { change: replacement, address: None, if_version: None };
+    net.with(id("a"), |node, now| node.command(now, 1, command));
+    net.wait_for("the removal", |net| voters_of(net, "a") == "abef");
+    net.kill("d");
+
+    net.wait_for("the reply", |net| !net.replies.is_empty());
+    let refusal = Refused::Unresponsive { id: id("d"), progress: Progress::Removed(id("c")) };
+    assert!(!refusal.to_string().contains("nothing has changed"), "{refusal}");
+    assert_eq!(net.reply(1), &Reply::Refused(refusal));
+    assert_eq!(voters_of(&net, "a"), "abef");
 }
 
 /// Replacing a dead voter starts by removing it. The published set names its replacement.
