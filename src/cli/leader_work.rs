@@ -15,15 +15,7 @@ pub(super) fn describe(own: Option<&WorkInfo>, summary: Option<&Summary>) -> Opt
         return Some(prefix(own_command) + &own?.state);
     };
 
-    let state = match work.state {
-        WorkState::Idle => return None,
-        WorkState::Missing => "missing",
-        WorkState::Preparing => "starting",
-        WorkState::Restarting => "restarting",
-        WorkState::Crashing | WorkState::Unhealthy | WorkState::Serving => "running",
-        WorkState::Stopping => "ending",
-        WorkState::Other => "unknown",
-    };
+    let state = work.state.word()?;
     let command = own_command.or(work.program.as_deref());
     let mut text = format!("{}{state} on {leader_id}", prefix(command));
 

@@ -8,8 +8,8 @@ use core::fmt;
 use core::fmt::Write as _;
 use core::time::Duration;
 use ringrift_client::api::{
-    ElectionStatusResponse, ExtendedLocksResponse, Ineligibility, LeaseMode, Problem, ProblemCode,
-    Severity, StatusResponse, VoterInfo,
+    ElectionStatusResponse, ExtendedLocksResponse, LeaseMode, Problem, ProblemCode, Severity,
+    StatusResponse, VoterInfo,
 };
 use serde::Deserialize;
 use std::io::{self, IsTerminal as _};
@@ -21,6 +21,7 @@ use crate::exit::{Exit, Failure};
 use crate::node_client::NodeUrl;
 use crate::state::leader_work::WorkState;
 use crate::state::summary::{MAX_LISTED_LOCKS, ServicesSummary, Summary, VirtualIp};
+use crate::state::verdicts::{Verdicts, current_vote};
 use crate::terminal::text::{INDENT, describe_lease_memory, line, millis, or_dash, seconds, wrap};
 use crate::terminal::{self, Cell, Painter, Style};
 
@@ -117,6 +118,7 @@ struct StatusBody {
     #[serde(flatten)]
     status: StatusResponse,
     summary: Option<Summary>,
+    verdicts: Option<Verdicts>,
     #[serde(flatten)]
     lease_memory: Option<LeaseMemoryInfo>,
 }
@@ -132,7 +134,7 @@ struct LeaseMemoryInfo {
 
 /// Returns the text to print, and whether the cluster has a leader and no critical problem.
 fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
-    let (json, StatusBody { status, summary, lease_memory }) = node.read("/status")?;
+    let (json, StatusBody { status, summary, verdicts, lease_memory }) = node.read("/status")?;
     let is_critical =
         status.problems.iter().any(|problem| problem.severity() == Some(Severity::Critical));
     let is_healthy = status.leader_id.is_some() && !is_critical;
@@ -142,7 +144,14 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
 
     let mut text = String::new();
     let painter = args.show.color.painter();
-    render(&mut text, &status, summary.as_ref(), lease_memory.as_ref(), painter)?;
+    render(
+        &mut text,
+        &status,
+        summary.as_ref(),
+        verdicts.as_ref(),
+        lease_memory.as_ref(),
+        painter,
+    )?;
     if summary.is_none() {
         render_lock_table(&mut text, node, &status, painter)?;
     }
@@ -244,6 +253,7 @@ fn render(
     out: &mut String,
     status: &StatusResponse,
     summary: Option<&Summary>,
+    verdicts: Option<&Verdicts>,
     lease_memory: Option<&LeaseMemoryInfo>,
     painter: Painter,
 ) -> fmt::Result {
@@ -258,7 +268,7 @@ fn render(
 
     out.push('\n');
     render_reachability(out, status, painter)?;
-    render_lease(out, status, summary, lease_memory);
+    render_lease(out, status, summary, verdicts, lease_memory);
     if let Some(work) = leader_work::describe(status.work.as_ref(), summary) {
         out.push_str(&line("work", &work));
     }
@@ -302,6 +312,7 @@ fn render_lease(
     out: &mut String,
     status: &StatusResponse,
     summary: Option<&Summary>,
+    verdicts: Option<&Verdicts>,
     lease_memory: Option<&LeaseMemoryInfo>,
 ) {
     if status.lease_length <= 0.0 || status.leader_id.is_none() {
@@ -313,9 +324,10 @@ fn render_lease(
         None => String::new(),
     };
     let length = seconds(status.lease_length);
-    let lease = match no_failover_reason(status, summary) {
-        None => format!("a failed leader is replaced within {length}{reason_suffix}"),
-        Some(reason) => format!("{length}{reason_suffix}; no failover: {reason}"),
+    let lease = match verdicts.map(|verdicts| &verdicts.no_failover) {
+        Some(None) => format!("a failed leader is replaced within {length}{reason_suffix}"),
+        Some(Some(reason)) => format!("{length}{reason_suffix}; no failover: {reason}"),
+        None => format!("{length}{reason_suffix}"),
     };
     out.push_str(&line("lease", &lease));
 
@@ -344,35 +356,6 @@ fn render_this_node(out: &mut String, status: &StatusResponse) {
         uptime => seconds(uptime.floor()),
     };
     out.push_str(&line("this node", &format!("{node} ({role}), up {up}, version {version}")));
-}
-
-/// Returns the reason why no other voter could replace the leader now, if there is one. The web
-/// page applies the same rule.
-fn no_failover_reason(status: &StatusResponse, summary: Option<&Summary>) -> Option<&'static str> {
-    let others: Vec<_> = status
-        .voters
-        .iter()
-        .filter(|&(id, _)| status.leader_id.as_ref() != Some(id))
-        .filter(|(id, voter)| voter.alive && acknowledges(summary, id))
-        .collect();
-
-    if status.voters.len() == 1 {
-        Some("the leader is the only voter")
-    } else if others.len() < status.voter_quorum_size {
-        Some("there is no quorum without the leader")
-    } else if !others.iter().any(|(id, voter)| may_lead(summary, id, voter)) {
-        Some("no other reachable voter may lead")
-    } else {
-        None
-    }
-}
-
-fn may_lead(summary: Option<&Summary>, id: &str, voter: &VoterInfo) -> bool {
-    if matches!(voter.ineligibility(), Some(Ineligibility::Drained | Ineligibility::NeverLeads)) {
-        return false;
-    }
-    let seen = summary.and_then(|summary| summary.voters.get(id));
-    seen.is_none_or(|seen| seen.faults.broken_programs.is_empty())
 }
 
 fn acknowledges(summary: Option<&Summary>, voter: &str) -> bool {
@@ -459,7 +442,7 @@ fn voter_rows(
             state,
             Cell::plain(or_dash(voter.rtt_ms.map(millis))),
             Cell::plain(if voter.is_self { String::from("self") } else { or_dash(last_seen) }),
-            Cell::plain(or_dash(voter.voted_for.as_ref())),
+            Cell::plain(or_dash(current_vote(status, voter))),
         ]);
     }
     terminal::with_header(header, rows)
@@ -482,10 +465,16 @@ mod tests {
         let b = VoterInfo {
             rtt_ms: Some(1.26),
             voted_for: Some("a".to_owned()),
+            term: Some(7),
             ineligible: Some("drained".to_owned()),
             ..voter(2, "alive", Some(0.2))
         };
-        let voters = [("c", voter(3, "dead", Some(75.0))), ("a", a), ("b", b)];
+        let c = VoterInfo {
+            voted_for: Some("c".to_owned()),
+            term: Some(6),
+            ..voter(3, "dead", Some(75.0))
+        };
+        let voters = [("c", c), ("a", a), ("b", b)];
         StatusResponse {
             node_id: "a".to_owned(),
             role: "leader".to_owned(),
@@ -509,7 +498,9 @@ mod tests {
 
     fn rendered(status: &StatusResponse) -> String {
         let mut text = String::new();
-        render(&mut text, status, None, None, Painter::default()).unwrap();
+        let no_failover = Some("there is no quorum without the leader".to_owned());
+        let verdicts = Verdicts { no_failover, ..Verdicts::default() };
+        render(&mut text, status, None, Some(&verdicts), None, Painter::default()).unwrap();
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         text
     }
@@ -527,7 +518,7 @@ mod tests {
                 ..status()
             };
             let mut text = String::new();
-            render_lease(&mut text, &status, None, Some(&memory));
+            render_lease(&mut text, &status, None, None, Some(&memory));
             assert_eq!(text.contains("lease_memory"), is_shown, "{text}");
         }
     }
@@ -564,17 +555,13 @@ mod tests {
     }
 
     #[test]
-    fn failover_is_promised_only_if_another_voter_could_be_elected() {
-        let mut status = status();
-        status.voters.get_mut("c").unwrap().alive = true;
-        assert!(rendered(&status).contains("a failed leader is replaced within 3.5 s"));
-        status.voters.get_mut("c").unwrap().ineligible = Some("never_leads".to_owned());
-        assert_eq!(no_failover_reason(&status, None), Some("no other reachable voter may lead"));
-        status.voters.retain(|id, _| id == "a");
-        (status.voters_alive, status.voter_quorum_size) = (1, 1);
-        assert_eq!(no_failover_reason(&status, None), Some("the leader is the only voter"));
-        let text = rendered(&status);
-        assert!(text.contains("(quorum 1)") && !text.contains("is replaced"), "{text}");
+    fn failover_is_promised_only_if_the_node_does() {
+        for (verdicts, is_promised) in [(Some(Verdicts::default()), true), (None, false)] {
+            let mut text = String::new();
+            render_lease(&mut text, &status(), None, verdicts.as_ref(), None);
+            assert_eq!(text.contains("a failed leader is replaced within 3.5 s"), is_promised);
+            assert!(text.contains("3.5 s") && !text.contains("no failover"), "{text}");
+        }
     }
 
     #[test]

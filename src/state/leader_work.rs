@@ -121,6 +121,19 @@ impl WorkState {
             Self::Serving
         }
     }
+
+    /// Returns the word that operators are shown, or `None` if there is no work.
+    pub(crate) const fn word(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Idle => return None,
+            Self::Missing => "missing",
+            Self::Preparing => "starting",
+            Self::Restarting => "restarting",
+            Self::Crashing | Self::Unhealthy | Self::Serving => "running",
+            Self::Stopping => "stopping",
+            Self::Other => "unknown",
+        })
+    }
 }
 
 /// The work that a voter would run as the leader.

@@ -14,6 +14,7 @@ pub(crate) mod services;
 mod snapshot;
 mod succession;
 pub mod summary;
+pub(crate) mod verdicts;
 
 pub(crate) use host_metrics::{HostMetrics, HostUsage};
 pub use installation::{DEMO_VARIABLE, Installation};

@@ -383,3 +383,17 @@ fn former_leader_shows_no_votes_or_responses_of_its_own_term() {
     browser.wait(&shows_leader(successor));
     browser.wait(&format!("!{shows_acks} && !{shows_votes}"));
 }
+
+#[test]
+fn stopped_voters_are_counted_and_take_the_failover_with_them() {
+    let (mut cluster, browser) = start_cluster(|_| {});
+    let (leader, _) = cluster.wait_agreed(&ALL);
+    open(&cluster, &browser, leader);
+    browser.wait("document.getElementById('lease-why').innerText.includes('is replaced within')");
+
+    for offset in [1, 2] {
+        cluster.signal((leader + offset) % ALL.len(), rustix::process::Signal::TERM);
+    }
+    browser.wait("document.getElementById('alive-note').innerText === '2 left'");
+    browser.wait("document.getElementById('lease-why').innerText.includes('No failover')");
+}

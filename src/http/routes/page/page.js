@@ -316,26 +316,11 @@
   const acknowledges = id =>
     (data.status.summary?.voters[id]?.unacknowledged_seconds ?? null) === null;
 
-  // The same rule as in `ringrift-p2p status`.
-  function noFailoverReason(status) {
-    const others = Object.entries(status.voters).filter(
-      ([id, voter]) => id !== status.leader_id && voter.alive && acknowledges(id)
-    );
-    if (status.voter_node_ids.length === 1) return "the leader is the only voter";
-    if (others.length < status.voter_quorum_size) return "there is no quorum without the leader";
-
-    for (const [id, voter] of others) {
-      const isExcluded = ["drained", "never_leads"].includes(voter.ineligible);
-      if (!isExcluded && !status.summary?.voters[id]?.broken_programs.length) return "";
-    }
-    return "no other reachable voter may lead";
-  }
-
   function renderLeader(status, election) {
     renderSeverity(status);
     patch($("leader"), headline(status));
     renderTenure();
-    renderWork(status.summary);
+    renderWork(status);
     renderVirtualIp(status);
     patch($("because"), electionCause());
     patch($("lease-why"), failoverNote(status));
@@ -402,7 +387,7 @@
       text = `${next.node_id} takes over ${when}, because it has a higher priority. `;
     }
 
-    const obstacle = noFailoverReason(status);
+    const obstacle = status.verdicts.no_failover;
     if (obstacle) return codeIn(`${text}No failover: ${obstacle}.`);
 
     text += `An unresponsive leader is replaced within ${duration(status.lease_length)}`;
@@ -442,29 +427,16 @@
       )
     );
 
-    setText($("alive"), `${status.alive_peers + 1} of ${Object.keys(status.all_peers).length + 1}`);
-    const unknown = data.members.members.filter(member => member.state === "unknown").length;
-    const bad = listOf(
-      unknown && `${unknown} unknown`,
-      status.suspect_peers && `${status.suspect_peers} suspect`,
-      status.dead_peers && `${status.dead_peers} dead`
-    );
-    setText($("alive-note"), bad || "none suspect or dead");
+    const peers = Object.keys(status.all_peers).length;
+    setText($("alive"), `${status.alive_peers + 1} of ${peers + 1}`);
+    const absent = data.members.members.filter(member => member.state !== "alive");
+    const allClear = status.alive_peers === peers ? "none suspect or dead" : "";
+    setText($("alive-note"), countStates(absent) || allClear);
   }
 
-  const WORK_STATES = {
-    missing: "missing",
-    preparing: "starting",
-    restarting: "restarting",
-    stopping: "stopping",
-    crashing: "running",
-    unhealthy: "running",
-    serving: "running"
-  };
-
-  function renderWork(summary) {
+  function renderWork({ summary, verdicts }) {
     const work = summary?.work;
-    const word = WORK_STATES[work?.state];
+    const word = verdicts.work;
     $("work").hidden = !word;
     if (!word) return;
 
@@ -613,8 +585,6 @@
 
     // Followers hear from each other only during an election, so under a leader, what they last
     // heard is history.
-    const isVoteCurrent =
-      !status.leader_id || (voter.voted_for === status.leader_id && voter.term === status.term);
     const maxAge = Math.min(
       status.leader_for_seconds,
       status.is_leader ? Infinity : status.lease_length
@@ -637,7 +607,7 @@
       ),
       cell("Round trip", "n", voter.is_self ? "–" : millis(voter.rtt_ms)),
       cell("Last seen", "n", lastSeen(voter)),
-      cell("Voted for", "half nb", (isVoteCurrent && voter.voted_for) || "–"),
+      cell("Voted for", "half nb", status.verdicts.votes[id] || "–"),
       cell("Last response", "wide", said ? `${said.text}, ${duration(said.seconds_ago)} ago` : "–")
     );
   }

@@ -20,6 +20,7 @@ use crate::diagnosis;
 use crate::http::context::{RequestContext, name, names, seconds};
 use crate::http::response::HttpResponse;
 use crate::state::summary::Summary;
+use crate::state::verdicts::Verdicts;
 
 /// The body of `/status`. New fields go here, because the released [`StatusResponse`] cannot gain
 /// any.
@@ -31,6 +32,7 @@ struct StatusBody<'a> {
     legacy: LegacyStatusFields<'a>,
     /// The state of the work in the whole cluster; `None` while it is not known.
     summary: Option<Summary>,
+    verdicts: Verdicts,
     /// This node's `election.lease_memory`, which a node started with `--join` adopts.
     lease_memory: &'static str,
     lease_memory_reason: &'static str,
@@ -52,12 +54,14 @@ pub(crate) fn page(
     }
 
     let (lease_memory, lease_memory_reason) = info.config.lease_memory(info.work.load().configured);
+    let summary = summary::current(context);
     let body = StatusBody {
         lease_memory: lease_memory.as_str(),
         lease_memory_reason,
         status: &status,
         legacy: LegacyStatusFields::new(&status),
-        summary: summary::current(context),
+        verdicts: Verdicts::new(context, &status, summary.as_ref()),
+        summary,
         http: info.config.http.access_keys(),
     };
     HttpResponse::json(StatusCode::OK, &fields::merge(&body))

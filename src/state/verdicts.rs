@@ -1,0 +1,124 @@
+//! The conclusions that `status` and the web page both show. The node draws them, so that the two
+//! cannot disagree.
+
+use ringrift_client::api::{StatusResponse, VoterInfo};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use super::Snapshot;
+use super::summary::Summary;
+
+/// The field `verdicts` of `/status`, which nodes up to 1.0.0 lack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Verdicts {
+    /// Why no other voter could replace the leader now, as a clause.
+    pub(crate) no_failover: Option<String>,
+    /// The [current vote](current_vote) of each voter that has one.
+    pub(crate) votes: BTreeMap<String, String>,
+    /// The state of the leader's work, in one word.
+    pub(crate) work: Option<String>,
+}
+
+impl Verdicts {
+    pub(crate) fn new(
+        context: &Snapshot<'_>,
+        status: &StatusResponse,
+        summary: Option<&Summary>,
+    ) -> Self {
+        let mut votes = BTreeMap::new();
+        for (id, voter) in status.voters.iter() {
+            if let Some(vote) = current_vote(status, voter) {
+                votes.insert(id.clone(), vote.to_owned());
+            }
+        }
+
+        let work = summary.and_then(|summary| summary.work.as_ref());
+        Self {
+            no_failover: no_failover_reason(context).map(str::to_owned),
+            votes,
+            work: work.and_then(|work| work.state.word()).map(str::to_owned),
+        }
+    }
+}
+
+fn no_failover_reason(context: &Snapshot<'_>) -> Option<&'static str> {
+    let status = context.view.status;
+    let leader = context.view.leader?;
+    let others = status.voters.iter().filter(|voter| voter.id != leader && status.can_vote(voter));
+
+    if status.voters.len() == 1 {
+        Some("the leader is the only voter")
+    } else if others.count() < status.quorum {
+        Some("there is no quorum without the leader")
+    } else if context.successors().is_empty() {
+        Some("no other reachable voter may lead")
+    } else {
+        None
+    }
+}
+
+/// Returns a voter's last known vote, unless it is from an earlier term or lost the election.
+/// Followers hear from each other only during elections, so most of what they know is history.
+pub(crate) fn current_vote<'a>(status: &StatusResponse, voter: &'a VoterInfo) -> Option<&'a str> {
+    let vote = voter.voted_for.as_deref()?;
+    let has_lost = status.leader_id.as_deref().is_some_and(|leader| leader != vote);
+    if voter.term != Some(status.term) || has_lost {
+        return None;
+    }
+    Some(vote)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::fixtures::{context, info};
+    use crate::telemetry::fixtures;
+    use ringrift_proto::node::Status;
+    use ringrift_proto::node::status::{VoteProblem, VoterStatus};
+    use ringrift_wire::Eligibility;
+
+    fn reason_after(edit: impl Fn(&mut VoterStatus)) -> Option<&'static str> {
+        let mut status: Status = fixtures::leader();
+        status.voters.iter_mut().filter(|voter| !voter.is_self).for_each(edit);
+        no_failover_reason(&context(&status, &info()))
+    }
+
+    #[test]
+    fn failover_is_promised_only_if_another_voter_could_be_elected() {
+        let no_candidate = Some("no other reachable voter may lead");
+        for (eligibility, expected) in [
+            (Eligibility::Eligible, None),
+            (Eligibility::Unhealthy, None),
+            (Eligibility::Drained, no_candidate),
+            (Eligibility::NeverLeads, no_candidate),
+            (Eligibility::WorkFailed, no_candidate),
+        ] {
+            assert_eq!(reason_after(|voter| voter.priority.eligibility = eligibility), expected);
+        }
+
+        let reason = reason_after(|voter| voter.problem = Some(VoteProblem::Moved));
+        assert_eq!(reason, Some("there is no quorum without the leader"));
+    }
+
+    #[test]
+    fn only_votes_of_this_term_are_current() {
+        for (leader, vote, term, is_current) in [
+            (Some("a"), "a", 7, true),
+            (Some("a"), "a", 6, false),
+            (Some("a"), "b", 7, false),
+            (None, "b", 7, true),
+            (None, "b", 6, false),
+        ] {
+            let leader_id = leader.map(str::to_owned);
+            let status = StatusResponse { leader_id, term: 7, ..StatusResponse::default() };
+            let voted_for = Some(vote.to_owned());
+            let voter = VoterInfo { voted_for, term: Some(term), ..VoterInfo::default() };
+            assert_eq!(
+                current_vote(&status, &voter).is_some(),
+                is_current,
+                "{leader:?}, {voter:?}"
+            );
+        }
+    }
+}
