@@ -320,7 +320,8 @@ impl Context {
     /// Records the priority and term that a peer reported.
     pub(super) fn record_priority(&mut self, from: NodeId, priority: Priority, term: u64) {
         if let Some(peer) = self.peers.get_mut(from) {
-            (peer.priority, peer.term) = (Some(priority), Some(term));
+            peer.priority = Some(priority);
+            peer.record_term(term);
         }
     }
 

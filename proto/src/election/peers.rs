@@ -57,7 +57,7 @@ pub struct PeerState {
     pub successor: Option<Successor>,
     /// The voter's last reported term.
     pub term: Option<u64>,
-    /// The candidate that it voted for, as far as this node observed.
+    /// The candidate that it voted for in that term, as far as this node observed.
     pub voted_for: Option<NodeId>,
     /// The ID of its last reported voter set.
     pub set: Option<VoterSetId>,
@@ -69,6 +69,15 @@ pub struct PeerState {
     pub last_response: Option<(Instant, LastResponse)>,
     /// The release sent when this process started, to be resent on first contact.
     pub(super) missed_release: Option<Release>,
+}
+
+impl PeerState {
+    /// Records the term that the voter has reported. A vote belongs to the term in which it was cast.
+    pub(super) fn record_term(&mut self, term: u64) {
+        if self.term.replace(term) != Some(term) {
+            self.voted_for = None;
+        }
+    }
 }
 
 /// The other voters, by name.
@@ -225,6 +234,16 @@ mod tests {
             peers.set_voters(&with_store(1), &with_store(listed), me);
             assert_eq!(peers.get(other).unwrap().store, expected);
         }
+    }
+
+    #[test]
+    fn vote_is_not_attributed_to_a_later_term() {
+        let voted_for = "a".parse().ok();
+        let mut peer = PeerState { term: Some(7), voted_for, ..PeerState::default() };
+        peer.record_term(7);
+        assert_eq!(peer.voted_for, voted_for);
+        peer.record_term(8);
+        assert_eq!((peer.term, peer.voted_for), (Some(8), None));
     }
 
     #[test]

@@ -1095,7 +1095,7 @@ impl Election {
     fn on_pre_vote_reply(&mut self, now: Instant, from: NodeId, reply: &PreVoteReply) {
         let cx = &mut self.cx;
         if let Some(peer) = cx.peers.get_mut(from) {
-            peer.term = Some(reply.term);
+            peer.record_term(reply.term);
             if let PreVoteResult::Outranked(priority) = reply.result {
                 peer.priority = Some(priority);
             }
@@ -1213,7 +1213,8 @@ impl Election {
         };
 
         if let Some(peer) = cx.peers.get_mut(from) {
-            (peer.term, peer.store) = (Some(reply.term), Some(reply.store));
+            peer.record_term(reply.term);
+            peer.store = Some(reply.store);
             if vote == VoteOutcome::Granted {
                 peer.voted_for = Some(cx.setup.id);
             }
@@ -1238,7 +1239,7 @@ impl Election {
 
         let cx = &mut self.cx;
         if let Some(peer) = cx.peers.get_mut(from) {
-            peer.term = Some(heartbeat.term);
+            peer.record_term(heartbeat.term);
             (peer.voted_for, peer.reports_leader) = (Some(from), Some(from));
         }
         cx.peers.forget_sets_of_followers(from);
@@ -1287,7 +1288,8 @@ impl Election {
             if matches!(self.role, Role::Leader(_)) {
                 self.cx.auto_lease.on_heartbeat_reply(now, sender.id, sender.boot.nonce);
             }
-            (peer.priority, peer.term) = (Some(reply.priority), Some(reply.term));
+            peer.priority = Some(reply.priority);
+            peer.record_term(reply.term);
             (peer.set, peer.store) = (Some(reply.set), Some(reply.store));
         }
         match &mut self.role {
