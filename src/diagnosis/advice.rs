@@ -12,6 +12,25 @@ pub(crate) const REBUILD_REMEDY: &str = "If `setup` has founded a new cluster on
     run `sudo ringrift-p2p setup --remove --purge` there, which deletes its data and /etc/ringrift, \
     and rejoin with `setup --join TOKEN`";
 
+/// Returns whether a node whose gossip key differs from another's should replace its own. A key that
+/// works with the leader, or with a quorum that is about to elect one, is the cluster's.
+pub(crate) const fn doubts_own_key(knows_leader: bool, has_quorum: bool) -> bool {
+    !knows_leader && !has_quorum
+}
+
+/// Returns the remedy, as a clause, for a node that [doubts its own key](doubts_own_key).
+pub(crate) fn fetch_key_remedy(file: &str) -> String {
+    format!(
+        "copy {file} from a node that knows the leader to this one, and run `ringrift-p2p reload-keys`. If no \
+         node knows a leader, give them all the newest key file"
+    )
+}
+
+/// Returns the remedy, as a clause, for `peers` that lack the cluster's key.
+pub(crate) fn send_key_remedy(file: &str, peers: &str) -> String {
+    format!("copy {file} from this node to {peers}, and run `ringrift-p2p reload-keys` there")
+}
+
 /// Returns how to run an admin command. With an admin group, as after `setup`, it takes `sudo`.
 pub(super) fn admin_command(context: &Snapshot<'_>, command: &str) -> String {
     let sudo = if context.info.config.http.admin_group.is_some() { "sudo " } else { "" };

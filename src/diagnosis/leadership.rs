@@ -27,7 +27,7 @@ impl Problems<'_> {
             let fix = if unresponsive.is_empty() {
                 None
             } else {
-                Some(unreachable_remedy(self.context, &unresponsive))
+                Some(self.key_hint().to_owned() + &unreachable_remedy(self.context, &unresponsive))
             };
             self.add(Kind::NoLeader, sentence(self.context, &status.no_leader_reason), fix);
         } else if !view.quorum_ok {
@@ -74,7 +74,21 @@ impl Problems<'_> {
             } else {
                 Some(unreachable_remedy(self.context, &missing) + &restore_hint)
             };
+        let fix = fix.map(|fix| self.key_hint().to_owned() + &fix);
         self.add(Kind::NoQuorum, sentence(self.context, &view.status.no_leader_reason), fix);
+    }
+
+    /// Returns a sentence to put first if the voters may merely be ignoring this node. They keep
+    /// sending to a lost voter, which then reports `other_key`, but not to an unknown worker.
+    fn key_hint(&self) -> &'static str {
+        let view = self.context.view;
+        let has_key = !self.context.info.keys.load().public.keys.is_empty();
+        if has_key && view.voters_alive == 0 && view.voter(view.status.node).is_none() {
+            "If the voters are running, this node's gossip key may have been revoked: \
+             `ringrift-p2p check --net` compares it with theirs. "
+        } else {
+            ""
+        }
     }
 
     fn check_lost_leader(&mut self) {

@@ -8,7 +8,7 @@ use ringrift_proto::node::{Event, format_list};
 use ringrift_wire::{DecodeError, NodeId};
 use std::collections::BTreeSet;
 
-use super::advice::{REBUILD_REMEDY, sentence};
+use super::advice::{REBUILD_REMEDY, doubts_own_key, fetch_key_remedy, send_key_remedy, sentence};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 use crate::config::settings::SECTIONS;
 use crate::telemetry::events;
@@ -132,9 +132,7 @@ impl Problems<'_> {
             None => "the key file".to_owned(),
         };
 
-        // If this node disagrees with several others and reaches none, its own key is the wrong
-        // one.
-        let is_own_key_wrong = ids.len() > 1 && view.peers.reachable() == 0;
+        let is_own_key_suspect = doubts_own_key(view.leader.is_some(), view.quorum_ok);
         let (text, fix) = match error {
             DecodeError::Sealed => (
                 format!("Gossip from {peers} is encrypted, but this node has no key"),
@@ -146,17 +144,13 @@ impl Problems<'_> {
                     "set gossip.key_file on {peers} as on this node, and restart ringrift-p2p there"
                 ),
             ),
-            _ if is_own_key_wrong => (
+            _ if is_own_key_suspect => (
                 format!("This node's gossip key differs from the key on {peers}"),
-                format!(
-                    "copy {file} from another node to this one, and run `ringrift-p2p reload-keys`"
-                ),
+                fetch_key_remedy(&file),
             ),
             _ => (
                 format!("Gossip from {peers} is encrypted with a different key"),
-                format!(
-                    "copy {file} from this node to {peers}, and run `ringrift-p2p reload-keys` there"
-                ),
+                send_key_remedy(&file, &peers),
             ),
         };
 
@@ -267,7 +261,7 @@ mod tests {
     use super::*;
     use crate::diagnosis::problems;
     use crate::http::fixtures::{context_at, info};
-    use crate::state::UnreadablePeer;
+    use crate::state::{UnreadablePeer, UnreadablePeers};
     use crate::telemetry::fixtures::{self, NOW};
 
     /// Returns the mismatches after a dead member or a stranger has sent undecodable gossip for
@@ -297,6 +291,33 @@ mod tests {
         for (length, silence, expected) in [(0, 20, 0), (9, 0, 0), (10, 0, 1), (10, 30, 0)] {
             let problems = mismatches(false, DecodeError::Seal, length, silence);
             assert_eq!(problems.len(), expected, "{length} s, {silence} s ago");
+        }
+    }
+
+    /// Two voters that have both missed a rotation reach each other, but no leader.
+    #[test]
+    fn minority_without_a_leader_doubts_its_own_key() {
+        for (lost, has_leader, expected) in
+            [(3, false, "to this one"), (2, true, "from this node"), (2, false, "from this node")]
+        {
+            let mut status = fixtures::follower();
+            if !has_leader {
+                status.follows = None;
+            }
+
+            let mut senders = UnreadablePeers::default();
+            let voters = Arc::clone(&status.voter_set);
+            for member in status.members.iter_mut().filter(|m| voters.contains(m.id)).take(lost) {
+                member.health = Health::Dead;
+                let peer = UnreadablePeer { error: DecodeError::Seal, first_at: NOW, last_at: NOW };
+                senders.insert(member.address.unwrap().ip(), peer);
+            }
+            let info = info();
+            info.unreadable.store(Arc::new(senders));
+
+            let problems = problems(&context_at(&status, &info, NOW));
+            let problem = problems.iter().find(|problem| problem.code == "other_key").unwrap();
+            assert!(problem.fix.as_ref().unwrap().contains(expected), "{lost}: {problem:?}");
         }
     }
 

@@ -9,6 +9,7 @@
 //! 2. It never sends a datagram that a node would act on, so it cannot disturb a running cluster.
 
 mod disk;
+mod keys;
 mod probe;
 mod report;
 mod socket;
@@ -22,6 +23,7 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
+use self::keys::LocalKeys;
 use self::probe::{Responder, Target, VoterResult};
 use self::report::{LocalHost, Report};
 use self::socket::Prober;
@@ -126,7 +128,8 @@ async fn check(
     let tailscale =
         if tailscale_before.is_ok() { tailscale::try_query(true).await } else { tailscale_before };
     let members = query_local(&config, me, ip, "/members").await;
-    add_local_view(&mut findings, &members, &config);
+    let keys = LocalKeys::new(&config, &query_local(&config, me, ip, "/status").await);
+    add_local_view(&mut findings, &members, &keys, &config);
     drop(progress);
 
     // If the local node holds the ports, it responds to other checks, so that is not a problem.
@@ -141,6 +144,7 @@ async fn check(
         outage: outage_of(&tailscale),
         tailscale: tailscale.ok(),
         voters_hash,
+        keys,
     };
     print_report(options, &Report { config: &config, local, findings })
 }
@@ -198,9 +202,19 @@ fn listen(
 }
 
 /// Completes the findings with what the local node reports at `/members`.
-fn add_local_view(findings: &mut [VoterResult], members: &Value, config: &Config) {
+fn add_local_view(
+    findings: &mut [VoterResult],
+    members: &Value,
+    keys: &LocalKeys,
+    config: &Config,
+) {
     let lists = config.address_lists();
     for finding in findings {
+        // The node cannot hear this voter however well the network works.
+        if finding.has_other_key(keys) {
+            continue;
+        }
+
         // If one address of a list is silent, the node may be hearing the voter at another.
         let has_list = lists.keys().any(|id| id.as_str() == finding.id);
         if !has_list || finding.responder != Responder::Unresponsive {

@@ -9,6 +9,7 @@
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use hyper::StatusCode;
+use ringrift_client::api::GossipKeys;
 use ringrift_wire::{MAX_DATAGRAM, NodeId};
 use serde_json::Value;
 use std::io::ErrorKind;
@@ -17,6 +18,7 @@ use std::time::Instant;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::keys::{self, LocalKeys};
 use super::socket::{PADDING_PATH, Prober};
 use crate::config::{Address, is_tailscale};
 use crate::net::check::MIN_LEN;
@@ -137,6 +139,8 @@ pub(super) struct VoterResult {
     pub(super) reported_name: Option<String>,
     /// The cluster name that the responder reported.
     pub(super) cluster: Option<String>,
+    /// The gossip keys that a running node reported.
+    pub(super) keys: Option<GossipKeys>,
     /// The number of short probes sent.
     pub(super) sent: u16,
     /// The number of short probes that arrived, if known.
@@ -153,6 +157,12 @@ pub(super) struct VoterResult {
     /// The relative drift of the remote clock and the error bound of that estimate. Positive means
     /// faster.
     pub(super) clock_drift: Option<(f64, f64)>,
+}
+
+impl VoterResult {
+    pub(super) fn has_other_key(&self, local: &LocalKeys) -> bool {
+        self.keys.as_ref().is_some_and(|theirs| local.conflict_with(theirs))
+    }
 }
 
 /// Probes one voter, waiting up to `wait` for it to start responding.
@@ -373,6 +383,7 @@ async fn identify(ip: IpAddr, port: u16, finding: &mut VoterResult) -> Option<No
         finding.responder = responder;
         finding.reported_name = response["node_id"].as_str().map(str::to_owned);
         finding.cluster = response["cluster"].as_str().map(str::to_owned);
+        finding.keys = keys::from_status(&response);
         finding.voters_hash = response["voter_config_hash"].as_str().map(str::to_owned);
         return Some(url);
     }

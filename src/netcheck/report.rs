@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use std::io;
 
 use super::disk::WriteLatency;
+use super::keys::LocalKeys;
 use super::probe::{Responder, SHORT_PROBES, VoterResult};
 use crate::config::{Config, is_tailscale};
 use crate::diagnosis::advice::REBUILD_REMEDY;
@@ -30,6 +31,7 @@ pub(super) struct LocalHost {
     pub(super) outage: Option<Outage>,
     /// The version and hash of the voter list.
     pub(super) voters_hash: String,
+    pub(super) keys: LocalKeys,
 }
 
 /// The complete results of a check.
@@ -98,8 +100,19 @@ impl Report<'_> {
             }
         }
 
+        advice.extend(self.key_advice());
         advice.extend(self.local_advice());
         advice
+    }
+
+    fn key_advice(&self) -> Option<String> {
+        let voters: Vec<&str> = self
+            .findings
+            .iter()
+            .filter(|finding| finding.has_other_key(&self.local.keys))
+            .map(|finding| finding.id.as_str())
+            .collect();
+        if voters.is_empty() { None } else { Some(self.local.keys.advice(&voters)) }
     }
 
     /// Returns whether a Tailscale outage on this machine explains why the voter is unreachable.

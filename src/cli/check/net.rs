@@ -9,7 +9,7 @@ use crate::terminal::ColorMode;
 /// The arguments of `check` that concern the network.
 #[derive(Debug, Args)]
 pub struct NetArgs {
-    /// Test connectivity to every other voter
+    /// Test connectivity to every other voter, and compare gossip keys
     ///
     /// Each voter must be running one of: `run`, `check --net` or `check --net --listen`. Start
     /// `check --net` on several machines at the same time, or start it with --listen on the others

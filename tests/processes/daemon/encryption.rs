@@ -141,6 +141,33 @@ fn wrong_or_missing_key_is_rejected_and_counted() {
 }
 
 #[test]
+fn worker_with_a_revoked_key_is_told_to_fetch_the_new_one() {
+    let mut cluster = encrypted_cluster("deny");
+    write_keys(&cluster, &['2']);
+    cluster.start_all();
+    cluster.wait_agreed(&ALL);
+
+    // The voters keep the key that they have read.
+    write_keys(&cluster, &['1']);
+    let store = cluster.dir.path().join("worker");
+    let _worker = cluster.start_extra("worker", "127.0.0.9", &store);
+    let run = |args: &[&str]| {
+        let output = program(cluster.net(0)).args(args).output().expect("run the binary");
+        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    wait_for("a hint at the key", || {
+        let (_, status) = run(&["status", "--json", "--url", "127.0.0.9"]);
+        status.contains("gossip key may have been revoked").then_some(())
+    });
+
+    let config = cluster.config.path().to_str().expect("the path should be UTF-8");
+    let (code, report) = run(&["check", "--net", "--json", "--node", "worker", "--config", config]);
+    assert_eq!(code, Some(69), "{report}");
+    assert!(report.contains("from a node that knows the leader to this one"), "{report}");
+    assert!(!report.contains("datagrams are lost"), "{report}");
+}
+
+#[test]
 fn invalid_key_file_fails_start_but_not_reload() {
     let mut cluster = encrypted_cluster("deny");
     let output = cluster.supervised_command(0).output().expect("run the binary");
