@@ -117,6 +117,48 @@ tests:
       - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
         eval_time: 3m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftTwoLeaders fires for two discovered nodes in one term
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="10.0.0.1",node="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="10.0.0.1",node="a"}', values: '7x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="10.0.0.1",node="a",member="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="10.0.0.2",node="b"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="10.0.0.2",node="b"}', values: '7x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="10.0.0.2",node="b",member="b"}', values: '1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftTwoLeaders fires for a static target and its clone
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="10.0.0.1"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="10.0.0.1"}', values: '7x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="10.0.0.1",member="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="10.0.0.9"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="10.0.0.9"}', values: '8x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="10.0.0.9",member="a"}', values: '1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftTwoLeaders is quiet if one leader is several targets
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="a"}', values: '7x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="a",member="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="10.0.0.1"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="10.0.0.1"}', values: '7x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="10.0.0.1",member="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="10.0.0.1",node="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="10.0.0.1",node="a"}', values: '7x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="10.0.0.1",node="a",member="a"}', values: '1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: []
   - name: RingriftTwoLeaders is quiet during a transfer
     interval: 15s
     input_series:

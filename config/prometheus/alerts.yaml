@@ -66,7 +66,13 @@ groups:
           description: Only a bare majority of the voters of {{ $labels.job }} is reachable.
           runbook: docs/runbook.md#a-node-is-down
       - alert: RingriftTwoLeaders
-        expr: sum by (job) (ringrift_p2p_is_leader) > 1
+        # A node may be scraped at several addresses, so leaders are told apart by their name, which is the label `member`, and
+        # by their term, in case a clone has the same name. If those metrics are dropped, every target counts.
+        expr: >-
+          (count by (job) (count_values by (job, member) ("term",
+          max by (job, instance) (ringrift_p2p_term and ringrift_p2p_is_leader == 1)
+          + on (job, instance) group_right () 0 * ringrift_quorum_margin))
+          or sum by (job) (ringrift_p2p_is_leader)) > 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -215,7 +221,8 @@ groups:
       - alert: RingriftForgery
         expr: >-
           increase(ringrift_p2p_foreign_addresses_total[10m]) > 0
-          or sum by (job, instance) (increase(ringrift_p2p_datagrams_rejected_total{reason!~"replayed|network_check"}[10m])) > 60
+          or max by (job, instance) (
+          sum without (reason) (increase(ringrift_p2p_datagrams_rejected_total{reason!~"replayed|network_check"}[10m]))) > 60
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} is receiving datagrams from an unexpected source'

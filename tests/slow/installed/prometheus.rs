@@ -232,6 +232,7 @@ fn stat_panels_show_only_the_present() {
 #[test]
 fn tiles_say_none_only_if_a_node_is_scraped() {
     const LEADER: &str = r#"ringrift_p2p_is_leader{job="$job",instance="a"}"#;
+    const MARGIN: &str = r#"ringrift_quorum_margin{job="$job",instance="a",member="a"}"#;
     const PROBLEM: &str = r#"ringrift_p2p_problem{job="$job",instance="a",problem="stalls"}"#;
 
     let mut promtool = tool("promtool");
@@ -241,7 +242,7 @@ fn tiles_say_none_only_if_a_node_is_scraped() {
 
     let mut checks = Vec::new();
     for (title, present, none, color_of_none) in [
-        ("Leader", LEADER, r#"{instance="none"}"#, "red"),
+        ("Leader", r#"{instance="a"}"#, r#"{instance="none"}"#, "red"),
         ("Problems", r#"{problem="stalls"}"#, r#"{problem="none"}"#, "transparent"),
     ] {
         let panel =
@@ -260,7 +261,55 @@ fn tiles_say_none_only_if_a_node_is_scraped() {
         }
     }
 
-    let series = [LEADER, PROBLEM].map(|series| json!({"series": series, "values": "1 0 stale"}));
+    let series =
+        [LEADER, MARGIN, PROBLEM].map(|series| json!({"series": series, "values": "1 0 stale"}));
+    let tests =
+        json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]});
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, tests.to_string()).unwrap();
+    run_checked(promtool.args(["test", "rules"]).arg(file.path()));
+}
+
+#[test]
+fn dashboard_counts_a_node_once_however_often_it_is_scraped() {
+    let mut promtool = tool("promtool");
+    let dashboard: Value =
+        serde_json::from_str(&read_repo_file("config/grafana/ringrift.json")).unwrap();
+    let mut queries = Vec::new();
+    collect_queries(&dashboard, &mut queries);
+    // These add up nodes. The others take a maximum, or have a line for each target.
+    queries.retain(|query| {
+        ["sum", "count", "group"].iter().any(|operator| query.starts_with(operator))
+    });
+    assert!(queries.len() > 10, "{queries:?}");
+
+    // The node is one target of the job `once`, and three of the job `thrice`.
+    let mut series = Vec::new();
+    for metric in metrics_of(&queries.join(" ")) {
+        let member = if metric == "ringrift_quorum_margin" { r#",member="a""# } else { "" };
+        let values = match metric.as_str() {
+            "ringrift_p2p_store_works" => "0x10",
+            counter if counter.ends_with("_total") => "0+60x10",
+            _ => "1x10",
+        };
+        for target in [
+            r#"job="once",instance="a""#,
+            r#"job="thrice",instance="a""#,
+            r#"job="thrice",instance="10.0.0.1""#,
+            r#"job="thrice",instance="10.0.0.1",node="a""#,
+        ] {
+            let name = format!("{metric}{{{target}{member}}}");
+            series.push(json!({"series": name, "values": values}));
+        }
+    }
+
+    let mut checks = Vec::new();
+    for query in &queries {
+        let [once, thrice] = ["once", "thrice"].map(|job| query.replace("$job", job));
+        let is_equal = format!("sum({once}) > 0 == bool sum({thrice})");
+        let samples = json!([{"labels": "{}", "value": 1}]);
+        checks.push(json!({"expr": is_equal, "eval_time": "10m", "exp_samples": samples}));
+    }
     let tests =
         json!({"tests": [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]});
     let file = tempfile::NamedTempFile::new().unwrap();
