@@ -43,7 +43,8 @@ pub struct StatusArgs {
     /// Explain why there is no leader, why this node is not the leader, or why no other voter takes
     /// over
     ///
-    /// Also prints each voter's last response and the last 10 elections. `history` goes further back.
+    /// Also prints for how long the lease remembers stalls, each voter's last response and the last
+    /// 10 elections. `history` goes further back.
     #[arg(long, conflicts_with = "json")]
     pub why: bool,
     /// Refresh periodically, every 2 seconds by default
@@ -144,6 +145,8 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
 
     let mut text = String::new();
     let painter = args.show.color.painter();
+    // In a healthy cluster, this setting reads like a fault.
+    let lease_memory = if args.why { lease_memory } else { None };
     render(
         &mut text,
         &status,

@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 
 use super::{ALL, three_voters};
-use support::cluster::Cluster;
+use support::cluster::{Cluster, Timing, on_loopback};
 use support::{NAMES, wait_for};
 
 /// Runs a command on `node`, and returns its output on one line.
@@ -82,4 +82,15 @@ fn followers_show_what_the_leader_announced() {
     cluster.signal_node(leader, Signal::KILL);
     let others: Vec<usize> = ALL.into_iter().filter(|node| *node != leader).collect();
     wait_everywhere(&cluster, &others, "ended: its process crashed or was killed");
+}
+
+#[test]
+fn only_why_mentions_the_memory_of_the_lease() {
+    let mut cluster = on_loopback(3, Timing::AUTO);
+    cluster.start_all();
+    wait_output(&cluster, 0, &["status", "--why"], "stalls are remembered");
+    wait_for("a status with a lease, but without that line", || {
+        let status = output(&cluster, 0, &["status"]);
+        (status.contains("is replaced within") && !status.contains("remembered")).then_some(())
+    });
 }
