@@ -1,6 +1,7 @@
 //! Builds the commands that problems suggest, adapted to this machine and cluster.
 
 use ringrift_p2p_address::{Problem, Refusal};
+use ringrift_proto::membership::Health;
 use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
 
@@ -118,17 +119,30 @@ pub(super) fn unreachable_remedy(context: &Snapshot<'_>, ids: &[NodeId]) -> Stri
         return format!("Type {} at the `ringrift-p2p cluster` prompt", commands.join(" and "));
     }
 
-    let have = if ids.len() == 1 { "has" } else { "have" };
+    let (stopped, silent): (Vec<NodeId>, Vec<NodeId>) =
+        ids.iter().partition(|&&id| context.view.health_of(id) == Health::Left);
+    let mut remedy = String::new();
+    if !stopped.is_empty() {
+        let were = if stopped.len() == 1 { "was" } else { "were" };
+        remedy += &format!("{} {were} stopped or shut down. ", format_list(&stopped));
+    }
+    if silent.is_empty() {
+        remedy += "Start the node there";
+    } else {
+        let have = if silent.len() == 1 { "has" } else { "have" };
+        let place = if stopped.is_empty() { "there" } else { "on each machine" };
+        remedy += &format!(
+            "Check that {} {have} power and network, then start the node {place}",
+            format_list(&silent)
+        );
+    }
+
     let log_hint = if installation.is_service {
         ". If it exits again, see `sudo journalctl -u ringrift-p2p`"
     } else {
         ""
     };
-    format!(
-        "Check that {} {have} power and network, then start the node there: `{}`{log_hint}",
-        format_list(ids),
-        installation.start_command
-    )
+    format!("{remedy}: `{}`{log_hint}", installation.start_command)
 }
 
 /// Lists the first names of `total`, for example `a, b and 3 more`.
@@ -162,6 +176,20 @@ mod tests {
         info.keys.store(Arc::new(crate::state::ActiveKeys { public, ..Default::default() }));
         let advice = command(&context, other, "resume");
         assert_eq!(advice, "`ringrift-p2p resume --node hetzner-cpu1`");
+    }
+
+    #[test]
+    fn stopped_node_is_not_suspected_of_a_power_cut() {
+        let (mut status, info) = (fixtures::leader(), info());
+        status.members[0].health = Health::Left;
+        status.members[1].health = Health::Dead;
+        let ids @ [left, dead] = [status.members[0].id, status.members[1].id];
+        let context = context_at(&status, &info, NOW);
+
+        assert!(!unreachable_remedy(&context, &[left]).contains("power"));
+        let remedy = unreachable_remedy(&context, &ids);
+        assert!(remedy.starts_with(&format!("{left} was stopped")), "{remedy}");
+        assert!(remedy.contains(&format!("Check that {dead} has power")), "{remedy}");
     }
 
     #[test]
