@@ -189,7 +189,8 @@ impl ElectionCause {
             Self::LeaderReleased => "it resigned or lost its lease, without naming a successor",
             Self::LeaseExpired => "its lease expired",
             Self::Prompted => "another voter became a candidate",
-            Self::HandedOver => "it transferred leadership",
+            // The successor may never have been elected.
+            Self::HandedOver => "it resigned and named a successor",
             Self::Triggered | Self::HigherTerm => self.reason().text,
         };
         Reason { text, ..self.reason() }

@@ -67,7 +67,7 @@ fn followers_show_what_the_leader_announced() {
         nodes.iter().for_each(|node| wait_output(cluster, *node, &["status", "--why"], expected));
     };
     cluster.transfer_to(1);
-    wait_everywhere(&cluster, &ALL[1..], "ended: it transferred leadership");
+    wait_everywhere(&cluster, &ALL[1..], "ended: it resigned and named a successor");
 
     let drained = cluster.request(1, "POST", "/election/drain");
     assert_eq!(drained.map(|response| response.status), Some(200));
