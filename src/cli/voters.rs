@@ -79,6 +79,9 @@ pub enum VotersCommand {
     /// reachable, or while any machine named as lost responds. If a lost machine is in fact still
     /// running, there can be two leaders until the two sides can reach each other again.
     ///
+    /// The command exits as soon as the rescue has begun. The rescue is aborted if any other member,
+    /// even a worker, stops responding during its wait. `status` on this machine shows the outcome.
+    ///
     /// No lock is granted and no job runs for an hour afterwards: see `locks end-quarantine`.
     Rescue {
         /// The lost machines, separated by commas
@@ -153,7 +156,8 @@ pub fn run(args: &VotersArgs) -> Result<String, Failure> {
         text += "The change is still in progress. Check `ringrift-p2p voters` before you stop the node.\n";
     }
     if change.rescue_without.is_some() {
-        text += "`ringrift-p2p status` shows the progress, or why the rescue was aborted.\n\
+        text += "The rescue has only begun. Repeat `ringrift-p2p status` until it shows this node\n\
+                 as the leader, or why the rescue was aborted.\n\
                  No lock will be granted and no job will run for an hour, because the lost machines\n\
                  may have granted locks that this node does not know of. Once all earlier lock\n\
                  holders have stopped, or if there were none, run ";
