@@ -9,7 +9,9 @@ service highly available: it keeps a program or a virtual IP on one healthy mach
 
 Nodes track each other's liveness by gossip over UDP. The voters elect at most one leader, which \
 holds a lease granted by a majority. Each node serves its status, metrics and admin API over HTTP \
-on the same port number as gossip, 8770 by default.";
+on the same port number as gossip, 8770 by default.
+
+Start with `cluster` for a demo on this machine, or with `setup` to install a node.";
 
 /// The search order for the configuration file. This is a macro so that `concat!` can use it.
 macro_rules! config_search_order {
