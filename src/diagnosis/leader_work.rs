@@ -341,7 +341,7 @@ fn missing_work_remedy(id: NodeId) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnosis::fixtures::{other_live_voter, texts};
+    use crate::diagnosis::tests::{other_live_voter, texts};
     use crate::telemetry::fixtures;
 
     #[test]

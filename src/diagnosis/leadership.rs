@@ -240,7 +240,7 @@ fn lease_advice(longest: Duration, can_remember: bool, has_work: bool) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnosis::fixtures::texts;
+    use crate::diagnosis::tests::texts;
     use crate::telemetry::fixtures::{self, NOW};
 
     #[test]

@@ -16,8 +16,6 @@
 //! 3. Messages name actual nodes, and every command in them can be copied as is.
 
 pub(crate) mod advice;
-#[cfg(test)]
-mod fixtures;
 mod kinds;
 mod leader_work;
 mod leadership;
@@ -26,6 +24,8 @@ mod locks;
 mod network;
 pub(crate) mod peers;
 mod services;
+#[cfg(test)]
+mod tests;
 mod voters;
 
 use core::time::Duration;

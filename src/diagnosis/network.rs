@@ -186,7 +186,7 @@ mod tests {
     use ringrift_proto::node::status::{LinkQuality, ReachabilityRow, Status};
 
     use super::*;
-    use crate::diagnosis::fixtures::{other_live_voter, texts};
+    use crate::diagnosis::tests::{other_live_voter, texts};
     use crate::telemetry::fixtures::{self, NOW};
 
     #[test]

@@ -302,8 +302,8 @@ mod tests {
     use ringrift_proto::node::status::{LastResponse, Status};
     use ringrift_wire::{Eligibility, Refusal};
 
-    use crate::diagnosis::fixtures::{other_live_voter, texts};
     use crate::diagnosis::problems;
+    use crate::diagnosis::tests::{other_live_voter, texts};
     use crate::http::fixtures::{context, info_of};
     use crate::state::leader_work::{WorkSetup, WorkSummary};
     use crate::state::summary::{LatestSummary, Summary, VoterSummary};

@@ -1,4 +1,4 @@
-//! Test fixtures that the checks of several subjects share.
+//! Helpers that the tests of several subjects share.
 
 use ringrift_proto::node::Status;
 use ringrift_wire::NodeId;
