@@ -3,6 +3,7 @@
 use core::time::Duration;
 use ringrift_proto::election::auto_lease::LeaseMemory;
 use ringrift_proto::locks::ADDRESS_MARGIN;
+use ringrift_proto::membership::Health;
 use ringrift_proto::node::{RescueStatus, format_list};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, LockName, NodeId};
@@ -26,8 +27,13 @@ impl Problems<'_> {
             let unresponsive = self.without_unreadable(bootstrap.unresponsive.clone());
             let fix = if unresponsive.is_empty() {
                 None
+            } else if view.voter(status.node).is_some() {
+                // The first voters of a new cluster have to wait for the others.
+                Some(unreachable_remedy(self.context, &unresponsive))
             } else {
-                Some(self.key_hint().to_owned() + &unreachable_remedy(self.context, &unresponsive))
+                Some(
+                    self.key_hint(&unresponsive) + &unreachable_remedy(self.context, &unresponsive),
+                )
             };
             self.add(Kind::NoLeader, sentence(self.context, &status.no_leader_reason), fix);
         } else if !view.quorum_ok {
@@ -74,21 +80,30 @@ impl Problems<'_> {
             } else {
                 Some(unreachable_remedy(self.context, &missing) + &restore_hint)
             };
-        let fix = fix.map(|fix| self.key_hint().to_owned() + &fix);
+        let fix = fix.map(|fix| self.key_hint(&missing) + &fix);
         self.add(Kind::NoQuorum, sentence(self.context, &view.status.no_leader_reason), fix);
     }
 
-    /// Returns a sentence to put first if the voters may merely be ignoring this node. They keep
-    /// sending to a lost voter, which then reports `other_key`, but not to an unknown worker.
-    fn key_hint(&self) -> &'static str {
-        let view = self.context.view;
+    /// Returns a sentence to put first if the `missing` voters may merely be unable to decrypt this
+    /// node's gossip. There is no `other_key` then if they send nothing to it, as to an unknown
+    /// worker, or if it has their key but does not encrypt with it.
+    fn key_hint(&self, missing: &[NodeId]) -> String {
+        let status = self.view.status;
         let has_key = !self.context.info.keys.load().public.keys.is_empty();
-        if has_key && view.voters_alive == 0 && view.voter(view.status.node).is_none() {
-            "If the voters are running, this node's gossip key may have been revoked: \
-             `ringrift-p2p check --net` compares it with theirs. "
-        } else {
-            ""
+        // A voter that has really failed was heard once, and has been silent since.
+        let may_be_running = |id: &NodeId| {
+            let Some(member) = status.member(*id) else { return true };
+            member.last_heard.is_none_or(|at| member.health == Health::Dead && at > member.since)
+        };
+        if !has_key || !missing.iter().any(may_be_running) {
+            return String::new();
         }
+
+        format!(
+            "If those voters are running, this node's gossip key may have been revoked. To compare \
+             the keys: `ringrift-p2p check --net --node {}`. ",
+            status.node
+        )
     }
 
     fn check_lost_leader(&mut self) {
@@ -239,9 +254,38 @@ fn lease_advice(longest: Duration, can_remember: bool, has_work: bool) -> String
 
 #[cfg(test)]
 mod tests {
+    use ringrift_client::api::GossipKeys;
+    use std::sync::Arc;
+
     use super::*;
+    use crate::diagnosis::problems;
     use crate::diagnosis::tests::texts;
+    use crate::http::fixtures::{context, info};
+    use crate::state::ActiveKeys;
     use crate::telemetry::fixtures::{self, NOW};
+
+    #[test]
+    fn key_is_suspected_unless_the_voters_have_fallen_silent() {
+        let info = info();
+        let public = GossipKeys { keys: vec!["0badcafe".to_owned()], ..GossipKeys::default() };
+        info.keys.store(Arc::new(ActiveKeys { public, ..ActiveKeys::default() }));
+
+        let died_at = NOW - Duration::from_secs(20);
+        let before = died_at - Duration::from_secs(5);
+        for (last_heard, is_suspected) in [(None, true), (Some(NOW), true), (Some(before), false)] {
+            let mut status = fixtures::follower();
+            status.follows = None;
+            for member in &mut status.members {
+                member.health = Health::Dead;
+                member.since = died_at;
+                member.last_heard = last_heard;
+            }
+
+            let problems = problems(&context(&status, &info));
+            let fix = problems[0].fix.as_ref().unwrap();
+            assert_eq!(fix.contains("gossip key"), is_suspected, "{fix}");
+        }
+    }
 
     #[test]
     fn takeover_is_promised_only_if_a_voter_may_lead() {
