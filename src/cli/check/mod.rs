@@ -6,6 +6,7 @@ mod net;
 use clap::Args;
 use ringrift_client::api::{Ineligibility, ProblemCode};
 use ringrift_proto::election::auto_lease::LeaseRange;
+use ringrift_proto::node::format_list;
 use ringrift_proto::time::format_duration;
 use ringrift_wire::NodeId;
 use std::path::{Path, PathBuf};
@@ -203,7 +204,13 @@ fn describe_fault_tolerance(config: &Config, runs_exec: bool) -> String {
     let quorum = derived.quorum;
     let total = config.voters.len();
     let tolerated = derived.failures_tolerated;
-    let mut out = line("quorum", &format!("{quorum} of {total} voters; {tolerated} may be down"));
+    let mut tolerance = format!("{quorum} of {total} voters; {tolerated} may be down");
+    let leaders: Vec<NodeId> =
+        config.voters.iter().copied().filter(|&id| !never_leads(config, id)).collect();
+    if (1..=tolerated).contains(&leaders.len()) {
+        tolerance += &format!(", but only {} may lead", format_list(&leaders));
+    }
+    let mut out = line("quorum", &tolerance);
 
     let LeaseRange { min, max } = derived.lease;
     let shortest = format_duration(min);
@@ -233,8 +240,14 @@ fn describe_fault_tolerance(config: &Config, runs_exec: bool) -> String {
         "{usual}; at worst {worst_near} with round-trip times below 25 ms, or {worst_far} with \
          500 ms"
     );
-    let no_failover = "none (requires at least three voters)";
-    out += &line("failover", if total < 3 { no_failover } else { &failover });
+    let failover = if total < 3 {
+        "none (requires at least three voters)"
+    } else if leaders.len() < 2 {
+        "none (requires a second voter that may lead)"
+    } else {
+        &failover
+    };
+    out += &line("failover", failover);
 
     if config.has_short_worker_ttls(runs_exec) {
         let advice = "give services on machines without an address list `--ttl 15s`, so that they \
@@ -360,6 +373,16 @@ mod tests {
         let text = summary(&loaded, me.map(|me| me.parse().unwrap()), &env, &cluster, None, false);
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         text
+    }
+
+    #[test]
+    fn only_possible_leader_has_no_failover() {
+        let text = summary_of(
+            "voters: [a, b, c]\nhosts: {a: {}, b: {priority: never}, c: {priority: never}}\n",
+            None,
+        );
+        assert!(text.contains("1 may be down, but only a may lead"), "{text}");
+        assert!(text.contains("failover  none"), "{text}");
     }
 
     #[test]
