@@ -5,14 +5,15 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-const SIGNALS: [Signal; 3] = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM];
+const SIGNALS: [Signal; 5] =
+    [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGTSTP];
 
 /// Blocks the signals. No other thread may be running, because it would still receive them.
 pub(super) fn defer() -> io::Result<()> {
     Ok(SigSet::from_iter(SIGNALS).thread_block()?)
 }
 
-/// Unblocks the signals. If one has arrived meanwhile, it now ends the process.
+/// Unblocks the signals. If one has arrived meanwhile, it now takes effect.
 pub(super) fn deliver() -> io::Result<()> {
     Ok(SigSet::from_iter(SIGNALS).thread_unblock()?)
 }
