@@ -11,6 +11,7 @@ use super::steps::{Step, command};
 use crate::exit::ERROR_PREFIX;
 use crate::node_client::admin;
 use crate::node_client::target::Target;
+use crate::system::unit_file;
 
 const SERVICE: &str = "ringrift-p2p";
 
@@ -50,7 +51,15 @@ pub fn property(name: &str) -> String {
 /// Returns a property of any unit, or an empty string without systemd.
 pub fn unit_property(unit: &str, name: &str) -> String {
     // Use `-p` with `--value`, because the shorter `-P` needs systemd 246.
-    output(&["systemctl", "show", "-p", name, "--value", unit]).trim().to_owned()
+    let value = output(&["systemctl", "show", "-p", name, "--value", unit]).trim().to_owned();
+    if !value.ends_with("[unprintable]") {
+        return value;
+    }
+
+    // Before systemd 242, `systemctl` cannot format a list such as `BindPaths=`, even an empty one.
+    let files = output(&["systemctl", "cat", unit]);
+    let assignment = unit_file::settings(&files).rfind(|(key, _)| *key == name);
+    assignment.map(|(_, value)| value.to_owned()).unwrap_or_default()
 }
 
 fn output(words: &[&str]) -> String {
