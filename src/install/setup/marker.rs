@@ -11,7 +11,7 @@ use super::steps::Step;
 use crate::config::STATE_DIRECTORY;
 use crate::exit::Failure;
 use crate::install::account::uid_and_gid;
-use crate::system::entry::{Entry, children, set_owner};
+use crate::system::entry::{Entry, children, is_untrusted_link, set_owner};
 
 pub(super) struct Marker {
     pub(super) data_dir: PathBuf,
@@ -36,10 +36,13 @@ impl Marker {
     }
 
     fn describe(&self, error: &PathError) -> String {
-        format!(
-            "cannot use {}: {error}. Move it away, or change `data_dir` or the node's name",
-            self.data_dir.display()
-        )
+        let remedy = match error {
+            PathError::Io(error) if is_untrusted_link(error) => {
+                "Replace that link with a bind mount"
+            }
+            _ => "Move it away, or change `data_dir` or the node's name",
+        };
+        format!("cannot use {}: {error}. {remedy}", self.data_dir.display())
     }
 
     /// Opens the data directory. If it is a configured one that changes owner, checks its contents.
