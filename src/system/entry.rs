@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{self, Path, PathBuf};
@@ -124,26 +124,33 @@ impl Entry {
         self.unlink(AtFlags::REMOVEDIR)
     }
 
-    /// Removes whatever has this name, with its contents.
-    pub fn remove_all(&self) -> io::Result<()> {
+    /// Removes whatever has this name, with its contents. Mount points, their contents and the
+    /// directories that lead to them remain. Returns whether the name is gone.
+    pub fn remove_all(&self) -> io::Result<bool> {
         match self.handle() {
-            Ok(handle) => self.remove_tree(&handle),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Ok(handle) if is_same_mount(&handle, &self.directory)? => self.remove_tree(&handle),
+            Ok(_) => Ok(false),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
             Err(error) => Err(error),
         }
     }
 
-    /// Like [`Self::remove_all`], but empties only the directory that the caller has checked through
-    /// `handle`, even if another has taken its name since.
-    pub fn remove_tree(&self, handle: &File) -> io::Result<()> {
+    /// Like [`Self::remove_all`], but empties the directory that the caller has checked through
+    /// `handle`, even if it is a mount point, or if another has taken its name since.
+    pub fn remove_tree(&self, handle: &File) -> io::Result<bool> {
         if !handle.metadata()?.is_dir() {
-            return self.remove_file();
+            self.remove_file()?;
+            return Ok(true);
         }
 
+        let mut is_removable = is_same_mount(handle, &self.directory)?;
         for child in children(handle)? {
-            child.remove_all()?;
+            is_removable &= child.remove_all()?;
         }
-        self.remove_dir()
+        if is_removable {
+            self.remove_dir()?;
+        }
+        Ok(is_removable)
     }
 
     fn unlink(&self, flags: AtFlags) -> io::Result<()> {
@@ -164,6 +171,21 @@ pub fn children(directory: &File) -> io::Result<Vec<Entry>> {
         }
     }
     Ok(children)
+}
+
+/// Returns whether two open files were reached through the same mount.
+pub fn is_same_mount(a: &File, b: &File) -> io::Result<bool> {
+    match (mount_id(a), mount_id(b)) {
+        (Some(a), Some(b)) => Ok(a == b),
+        // This misses a bind mount from the same file system.
+        _ => Ok(a.metadata()?.dev() == b.metadata()?.dev()),
+    }
+}
+
+/// Reads the ID from `/proc`, because `statx` reports it only since Linux 5.8.
+fn mount_id(file: &File) -> Option<u64> {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()
 }
 
 /// Changes the owner of an open file, or of an [`Entry::handle`].

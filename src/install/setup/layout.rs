@@ -3,6 +3,7 @@
 use ringrift_client::api::StatusResponse;
 use ringrift_wire::NodeId;
 use rustix::fs::{StatVfsMountFlags, statvfs};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +15,7 @@ use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::account::find_user;
 use crate::node_client::target::local;
+use crate::store;
 use crate::system::unit_file::starts_program;
 
 const UNIT: &str = "systemd/system/ringrift-p2p.service";
@@ -186,6 +188,22 @@ impl Layout {
         dirs.extend(data.parent().map(Path::to_owned));
         if let Some(promise) = promise {
             dirs.extend(promise.parent().map(Path::to_owned));
+        }
+        dirs
+    }
+
+    /// Returns the data directories at the default location: that of the node `name`, and any other
+    /// with the vote store of the node that it is named after.
+    pub(super) fn default_data_dirs(&self, name: Option<NodeId>) -> BTreeSet<PathBuf> {
+        let mut dirs = BTreeSet::from_iter(name.map(|name| self.data_dir(None, name)));
+        let Some(Ok(entries)) = self.state_dirs().first().map(fs::read_dir) else { return dirs };
+        for entry in entries.flatten() {
+            if let Ok(id) = entry.file_name().to_string_lossy().parse()
+                && entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && store::stored_voters(&entry.path(), id).is_ok_and(|voters| !voters.is_empty())
+            {
+                dirs.insert(entry.path());
+            }
         }
         dirs
     }

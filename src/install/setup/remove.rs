@@ -33,6 +33,10 @@ pub(super) fn run(
     check_removable(layout, &manifest, options, running.as_ref())?;
 
     let data_dirs = data_dirs(layout);
+    let mut purged_dirs = layout.state_dirs();
+    purged_dirs.extend(configured_data_dir(layout).filter(|path| open_data_dir(path).is_ok()));
+    purged_dirs.push(layout.directory().to_owned());
+
     let steps = plan(layout, &manifest, options.purge);
     let has_nothing_to_do = steps.is_empty();
     if options.dry_run {
@@ -51,9 +55,13 @@ pub(super) fn run(
         service::reload_units()?;
     }
 
-    let kept_dirs = if options.purge { &[] } else { data_dirs.as_slice() };
     let prefix = if has_nothing_to_do { "Nothing to remove.\n" } else { "" };
-    print(&format!("{prefix}{}", describe_remains(layout, kept_dirs, running.as_ref())))
+    let data = if options.purge {
+        describe_mounts(&purged_dirs)
+    } else {
+        describe_kept_data(layout, &data_dirs)
+    };
+    print(&format!("{prefix}{data}{}", describe_remains(layout, running.as_ref())))
 }
 
 /// Fails if the removal must not proceed, or if the user declines to give up the quorum.
@@ -88,6 +96,7 @@ fn plan(layout: &Layout, manifest: &Manifest, purge: bool) -> Vec<Step> {
 
     if purge {
         steps.extend(configured_data_dir(layout).as_deref().and_then(purge_data_dir));
+        steps.extend(default_dirs(layout).into_iter().map(purge_default_dir));
         steps.extend(purged_paths(layout, owns_address_unit).into_iter().map(delete));
     } else if layout.is_service() {
         steps.extend(work::restore_owner(layout));
@@ -177,7 +186,10 @@ fn leftovers(layout: &Layout, manifest: &Manifest, purge: bool) -> BTreeSet<Path
 /// Returns the step that deletes a file of the manifest, or sets it aside to preserve edits.
 pub(super) fn dispose(file: &Path, layout: &Layout, manifest: &Manifest, purge: bool) -> Step {
     if purge || manifest.is_unmodified(file) || file == LocalNode::path(&layout.config) {
-        delete(file.to_owned())
+        let file = file.to_owned();
+        Step::new(format!("remove {}", file.display()), move || {
+            Entry::resolve(&file)?.remove_file()
+        })
     } else {
         keep_as_old(file.to_owned())
     }
@@ -201,19 +213,39 @@ fn remove_links(layout: &Layout, manifest: &Manifest, owns_address_unit: bool) -
     steps
 }
 
-/// Describes what the removal has left for the user to deal with.
-fn describe_remains(
-    layout: &Layout,
-    data_dirs: &[PathBuf],
-    running: Option<&StatusResponse>,
-) -> String {
+/// Says where a removal without `--purge` has left the node's data, and how to delete it.
+fn describe_kept_data(layout: &Layout, data_dirs: &[PathBuf]) -> String {
+    let Some(kept) = data_dirs.iter().find(|directory| directory.exists()) else {
+        return String::new();
+    };
+
+    // A later purge finds only the default directories, and spares a hand-written configuration.
+    let is_default = layout.state_dirs().iter().any(|directory| kept.starts_with(directory));
+    let advice = if is_default && !layout.config.exists() {
+        "`setup --remove --purge` deletes it"
+    } else {
+        "If you no longer need it, delete it yourself"
+    };
+    format!("The node's data is kept in {}. {advice}.\n", kept.display())
+}
+
+/// Names the directories that a purge has had to leave.
+fn describe_mounts(purged_dirs: &[PathBuf]) -> String {
     let mut text = String::new();
-    if let Some(kept) = data_dirs.iter().find(|directory| directory.exists()) {
-        text += &format!(
-            "The node's data is kept in {}. `setup --remove --purge` deletes it.\n",
-            kept.display()
-        );
+    for directory in purged_dirs {
+        if directory.exists() {
+            text += &format!(
+                "{} remains, because a volume is mounted at or below it.\n",
+                directory.display()
+            );
+        }
     }
+    text
+}
+
+/// Describes what else the removal has left for the user to deal with.
+fn describe_remains(layout: &Layout, running: Option<&StatusResponse>) -> String {
+    let mut text = String::new();
     if running.is_some() && !layout.is_service() {
         text += "The node is still running: stop it where it was started.\n";
     }
@@ -341,6 +373,21 @@ fn configured_data_dir(layout: &Layout) -> Option<PathBuf> {
     Some(layout.data_dir(Some(config.data_dir.as_deref()?), name?))
 }
 
+/// Returns the existing directories at the default locations that hold the node's own files,
+/// innermost first.
+fn default_dirs(layout: &Layout) -> Vec<PathBuf> {
+    let name = match layout.installed_node() {
+        Some((config, name)) if config.data_dir.is_none() => name,
+        _ => None,
+    };
+    let mut dirs = Vec::from_iter(layout.default_data_dirs(name));
+    // Of a linked state directory, only the link is removed.
+    dirs.retain(|path| path.parent().is_some_and(|parent| !parent.is_symlink()));
+    dirs.extend(layout.state_dirs());
+    dirs.retain(|path| fs::symlink_metadata(path).is_ok());
+    dirs
+}
+
 /// Returns whether the service's user and settings belong to `setup`. A package that was installed
 /// after `setup` still needs them.
 fn owns_service(layout: &Layout) -> bool {
@@ -377,9 +424,9 @@ fn stop_address_helpers(layout: &Layout) -> Option<Step> {
     }))
 }
 
-/// Returns what `--purge` deletes besides the configuration and a configured data directory.
+/// Returns what `--purge` deletes besides the configuration and the data.
 fn purged_paths(layout: &Layout, owns_address_unit: bool) -> Vec<PathBuf> {
-    let mut paths = layout.state_dirs();
+    let mut paths = Vec::new();
     if matches!(layout.start_method, StartMethod::SetupUnit | StartMethod::Root) {
         paths.extend(BINARY_PATHS.map(|program| PathBuf::from(format!("{program}.old"))));
     }
@@ -435,9 +482,9 @@ fn remove_accounts(layout: &Layout) -> Vec<Step> {
 fn purge_data_dir(path: &Path) -> Option<Step> {
     fs::symlink_metadata(path).ok()?;
     Some(match open_data_dir(path) {
-        Ok((entry, handle)) => {
-            Step::new(format!("remove {}", path.display()), move || entry.remove_tree(&handle))
-        }
+        Ok((entry, handle)) => Step::new(format!("remove {}", path.display()), move || {
+            entry.remove_tree(&handle).map(drop)
+        }),
         Err(error) => {
             let text = format!(
                 "skip {}: {error}. If it holds this node's data, delete it yourself",
@@ -460,9 +507,21 @@ fn open_data_dir(path: &Path) -> Result<(Entry, fs::File), PathError> {
     Ok((entry, handle))
 }
 
+/// Returns the step that deletes one of the [`default_dirs`], or empties it if it is a mount point.
+fn purge_default_dir(path: PathBuf) -> Step {
+    Step::new(format!("remove {}", path.display()), move || {
+        let entry = Entry::resolve(&path)?;
+        match entry.handle() {
+            Ok(handle) => entry.remove_tree(&handle).map(drop),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    })
+}
+
 fn delete(path: PathBuf) -> Step {
     Step::new(format!("remove {}", path.display()), move || match Entry::resolve(&path) {
-        Ok(entry) => entry.remove_all(),
+        Ok(entry) => entry.remove_all().map(drop),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     })

@@ -9,13 +9,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::config::Config;
+use crate::config::{Config, STATE_DIRECTORY};
 use crate::exit::Failure;
 use crate::install::account::uid_and_gid;
 use crate::install::setup::layout::Layout;
 use crate::install::setup::node_files::{self, PathError};
 use crate::install::setup::steps::Step;
-use crate::system::entry::{Entry, children, set_directory_mode, set_owner};
+use crate::system::entry::{Entry, children, is_same_mount, set_directory_mode, set_owner};
 
 /// A path that must belong to the node's user.
 pub(super) struct OwnedPath {
@@ -71,15 +71,23 @@ pub(super) fn owned_paths(
         paths.push(OwnedPath { path, kind: Kind::DefaultDir });
     }
 
-    if let Some(name) = name {
-        let data_dir = layout.data_dir(config.data_dir.as_deref(), name);
-        if let Some(parent) = &config.data_dir
-            && is_dedicated_to(parent, &data_dir)
-        {
-            paths.push(OwnedPath { path: parent.clone(), kind: Kind::DedicatedParent });
+    match (&config.data_dir, name) {
+        (Some(parent), Some(name)) => {
+            let data_dir = layout.data_dir(Some(parent), name);
+            if is_dedicated_to(parent, &data_dir) {
+                paths.push(OwnedPath { path: parent.clone(), kind: Kind::DedicatedParent });
+            } else if parent.starts_with(STATE_DIRECTORY) && owner(parent) == owner(&data_dir) {
+                // It may be a volume, which the node has to enter.
+                paths.push(OwnedPath { path: parent.clone(), kind: Kind::DefaultDir });
+            }
+            paths.push(OwnedPath { path: data_dir, kind: Kind::DataDir });
         }
-        let kind = if config.data_dir.is_some() { Kind::DataDir } else { Kind::DefaultDir };
-        paths.push(OwnedPath { path: data_dir, kind });
+        (Some(_), None) => {}
+        (None, _) => {
+            for path in layout.default_data_dirs(name) {
+                paths.push(OwnedPath { path, kind: Kind::DefaultDir });
+            }
+        }
     }
 
     // systemd hands a credential over itself.
@@ -121,19 +129,26 @@ pub(super) fn steps(paths: &[OwnedPath], user: &str) -> Result<Vec<Step>, Failur
         }
     }
 
-    let mut planned: Vec<(&Path, u32)> = Vec::new();
-    let mut steps = Vec::new();
+    let mut planned: Vec<(&Path, File)> = Vec::new();
     for (path, handle) in opened.into_iter().rev() {
-        let previous_owner = handle.metadata()?.uid();
-        if !planned
-            .iter()
-            .any(|(parent, owner)| path.starts_with(parent) && *owner == previous_owner)
-        {
-            planned.push((path, previous_owner));
-            steps.push(step(path, handle, user.to_owned()));
+        if !is_covered(path, &handle, &planned)? {
+            planned.push((path, handle));
         }
     }
-    Ok(steps)
+    Ok(planned.into_iter().map(|(path, handle)| step(path, handle, user.to_owned())).collect())
+}
+
+/// Returns whether handing over one of the `planned` directories includes `path`.
+fn is_covered(path: &Path, handle: &File, planned: &[(&Path, File)]) -> io::Result<bool> {
+    for (parent, parent_handle) in planned {
+        if path.starts_with(parent)
+            && parent_handle.metadata()?.uid() == handle.metadata()?.uid()
+            && is_same_mount(parent_handle, handle)?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn step(path: &Path, handle: File, user: String) -> Step {
@@ -147,7 +162,8 @@ fn step(path: &Path, handle: File, user: String) -> Step {
     step.required_for_start()
 }
 
-/// Gives the files of `previous_owner` at and below `file` to a new user and group.
+/// Gives the files of `previous_owner` at and below `file` to a new user and group, except for
+/// those on a volume that is mounted below it.
 fn hand_over(file: &File, previous_owner: u32, (uid, gid): (u32, u32)) -> io::Result<()> {
     // Anyone else's file may be a hard link, and a symbolic link must never appear to be root's.
     let metadata = file.metadata()?;
@@ -160,7 +176,10 @@ fn hand_over(file: &File, previous_owner: u32, (uid, gid): (u32, u32)) -> io::Re
 
     // A directory changes after its contents, so that an interrupted run can be repeated.
     for child in children(file)? {
-        hand_over(&child.handle()?, previous_owner, (uid, gid))?;
+        let child = child.handle()?;
+        if is_same_mount(&child, file)? {
+            hand_over(&child, previous_owner, (uid, gid))?;
+        }
     }
     set_owner(file, (uid, gid))?;
 
