@@ -16,7 +16,7 @@ use super::plan::{Context, Plan};
 use super::procedure::Procedure;
 use super::steps::DesiredFile;
 use super::work::root_user;
-use super::{machine, rebuild, refuse};
+use super::{machine, rebuild, refuse, replace};
 use crate::config::generate::for_bootstrap_node;
 use crate::config::identity::{IdentityError, identify};
 use crate::config::local::LocalNode;
@@ -70,13 +70,44 @@ fn name_from_data_dir(layout: &Layout, config: &Config) -> Option<NodeId> {
     }
 }
 
+/// Restores the old name in `config` and `env` if a rename has failed between two files, so that the
+/// same command performs all of it again. A rename writes `node-id`, then `node.json`, and on a lone
+/// node finally the configuration.
+fn ignore_unfinished_rename(context: Context<'_>, config: &mut Config, env: &mut Env) {
+    let Context { layout, manifest, .. } = context;
+    let Some(local) = &mut config.local else { return };
+
+    // A machine that has joined either has seeds, or is listed in its file.
+    if let [founder] = config.voters[..]
+        && local.seeds.is_empty()
+        && !config.hosts.contains_key(&local.name)
+        && manifest.is_unmodified(&layout.config)
+    {
+        local.name = founder;
+    }
+
+    // A name that the administrator has put there counts. The manifest lags behind the file if the
+    // rename has failed between those two, but the marker precedes both.
+    let Some(Ok(text)) = &env.node_file else { return };
+    let Ok(name) = text.parse() else { return };
+    let marker = layout.data_dir(config.data_dir.as_deref(), name).join(replace::MARKER);
+    if manifest.is_unmodified(Path::new(NODE_ID_FILE)) || marker.exists() {
+        env.node_file = None;
+    }
+}
+
 impl<'a> ExistingMachine<'a> {
     /// Loads the configuration, identifies the machine in it, and queries its node.
     pub(super) fn inspect(context: Context<'a>) -> Result<Self, Failure> {
         let Context { options, layout, manifest, .. } = context;
-        let config = config::load(&layout.config)?.config;
+        let mut config = config::load(&layout.config)?.config;
+        let mut env = Env::from_process();
         let is_managed = manifest.lists(&layout.config);
-        let name = match identify(None, &Env::from_process(), &config, machine_has) {
+        if is_managed {
+            ignore_unfinished_rename(context, &mut config, &mut env);
+        }
+
+        let name = match identify(None, &env, &config, machine_has) {
             Err(error @ (IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }))
                 if is_managed =>
             {
