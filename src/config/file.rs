@@ -50,6 +50,8 @@ pub struct Env {
     pub runs_in_home: bool,
     /// Whether the user is root.
     pub is_root: bool,
+    /// `PATH`.
+    pub search_path: Option<OsString>,
     /// `HOME`.
     pub home: Option<PathBuf>,
     /// `XDG_STATE_HOME`.
@@ -87,6 +89,7 @@ impl Env {
                 .is_some_and(|value| value == "1"),
             runs_in_home: variable("RINGRIFT_RUN_IN_HOME").is_some_and(|value| value == "1"),
             is_root: rustix::process::geteuid().is_root(),
+            search_path: variable("PATH"),
             home: absolute_path_value(variable("HOME")),
             state_home: absolute_path_value(variable("XDG_STATE_HOME")),
             runtime_dir: absolute_path_value(variable("XDG_RUNTIME_DIR")),

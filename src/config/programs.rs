@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::{Config, Probe};
+use super::{Config, Env, Probe};
 
 /// Where the C library searches if PATH is unset.
 const DEFAULT_PATH: &str = "/usr/local/bin:/bin:/usr/bin";
@@ -22,6 +22,11 @@ pub fn why_not_executable(program: &str) -> Option<String> {
 /// # Errors
 /// Describes why there is no such executable.
 pub fn locate(program: &OsStr) -> Result<PathBuf, String> {
+    locate_in(program, std::env::var_os("PATH").as_deref())
+}
+
+/// Like [`locate`], for a process whose `PATH` is `search_path`.
+fn locate_in(program: &OsStr, search_path: Option<&OsStr>) -> Result<PathBuf, String> {
     if program.as_encoded_bytes().contains(&b'/') {
         return match problem(Path::new(program)) {
             Some(problem) => Err(problem),
@@ -29,9 +34,9 @@ pub fn locate(program: &OsStr) -> Result<PathBuf, String> {
         };
     }
 
-    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+    let path = search_path.unwrap_or_else(|| DEFAULT_PATH.as_ref());
     let candidates: Vec<PathBuf> =
-        std::env::split_paths(&path).map(|dir| dir.join(program)).collect();
+        std::env::split_paths(path).map(|dir| dir.join(program)).collect();
     if let Some(file) = candidates.iter().find(|file| problem(file).is_none()) {
         return Ok(file.clone());
     }
@@ -48,8 +53,11 @@ pub fn locate(program: &OsStr) -> Result<PathBuf, String> {
 /// show that.
 #[must_use]
 pub fn why_denied(program: &str) -> Option<String> {
-    let file = locate(program.as_ref()).ok()?;
-    let error = rustix::fs::access(&file, Access::EXEC_OK).err()?;
+    denial(&locate(program.as_ref()).ok()?)
+}
+
+fn denial(file: &Path) -> Option<String> {
+    let error = rustix::fs::access(file, Access::EXEC_OK).err()?;
     Some(format!("{}: {}", file.display(), io::Error::from(error)))
 }
 
@@ -85,14 +93,15 @@ impl Config {
     }
 
     /// Returns the key and the reason for each hook or health check that cannot be executed on this
-    /// machine.
+    /// machine, by a node with the environment `env`.
     #[must_use]
-    pub fn broken_programs(&self) -> Vec<(&'static str, String)> {
+    pub fn broken_programs(&self, env: &Env) -> Vec<(&'static str, String)> {
+        let search_path = env.search_path.as_deref();
         let mut broken = Vec::new();
         for (key, program) in self.programs() {
-            let Some(mut reason) = why_not_executable(program) else { continue };
+            let Err(mut reason) = locate_in(program.as_ref(), search_path) else { continue };
             if let Some((first, rest)) = program.split_once(' ')
-                && why_not_executable(first).is_none()
+                && locate_in(first.as_ref(), search_path).is_ok()
             {
                 reason = format!(
                     "the program and its arguments must be separate list items; write [{first}, {rest}]"
@@ -101,6 +110,20 @@ impl Config {
             broken.push((key, reason));
         }
         broken
+    }
+
+    /// Like [`Self::broken_programs`], for those that exist, but that this user may not execute.
+    #[must_use]
+    pub fn denied_programs(&self, env: &Env) -> Vec<(&'static str, String)> {
+        let mut denied = Vec::new();
+        for (key, program) in self.programs() {
+            if let Ok(file) = locate_in(program.as_ref(), env.search_path.as_deref())
+                && let Some(reason) = denial(&file)
+            {
+                denied.push((key, reason));
+            }
+        }
+        denied
     }
 }
 
@@ -125,7 +148,7 @@ mod tests {
     #[test]
     fn unsplit_command_is_recognised() {
         let text = "voters: [a]\nhooks: {on_gain: ['sh -c true'], on_lose: [sh, -c, 'true']}\n";
-        let problems = crate::config::parse(text).unwrap().config.broken_programs();
+        let problems = crate::config::parse(text).unwrap().config.broken_programs(&Env::default());
         assert_eq!(problems.len(), 1);
         assert!(problems[0].0 == "hooks.on_gain" && problems[0].1.contains("write [sh, -c true]"));
     }

@@ -1,12 +1,16 @@
-//! Checks the working directory of the installed service, and the program that it runs under `exec`.
+//! Checks the working directory and the `PATH` of the installed service, and the program that it runs
+//! under `exec`.
 
 use rustix::fs::Access;
-use std::collections::BTreeMap;
-use std::env;
+use std::ffi::{OsStr, OsString};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
+use super::command_line;
 use super::sandbox::Sandbox;
-use super::setup::service::property;
+use super::setup::environment_file;
+use super::setup::service::{manager_environment, property};
 use crate::config::Config;
 
 /// The `PATH` that systemd gives a service.
@@ -57,10 +61,51 @@ fn is_created_by_systemd(directory: &Path) -> bool {
     })
 }
 
+/// Returns the `PATH` of the unit whose settings `setting` returns, without the directories that its
+/// sandbox hides. Returns `None` if it cannot be determined.
+pub(super) fn search_path(setting: impl Fn(&str) -> String, sandbox: &Sandbox) -> Option<OsString> {
+    if !setting("ExecSearchPath").is_empty() {
+        return None;
+    }
+
+    // As in systemd, the last assignment wins.
+    let mut assignments: Vec<String> = manager_environment().lines().map(str::to_owned).collect();
+    assignments.extend(command_line::split(&setting("Environment")));
+    for file in environment_files(&setting("EnvironmentFiles")) {
+        match fs::read(file) {
+            Ok(bytes) => {
+                assignments.extend(String::from_utf8_lossy(&bytes).lines().map(str::to_owned));
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound && file == environment_file::PATH => {
+            }
+            // Any other name may be a pattern, or that of a file that is created at each start.
+            Err(_) => return None,
+        }
+    }
+
+    let variables = environment_file::parse(assignments.iter().map(String::as_str));
+    let path = variables.get("PATH").map_or(DEFAULT_PATH, String::as_str);
+    if environment_file::is_unclear(path) {
+        return None;
+    }
+
+    // A mount of its own may show the service a part of a hidden directory.
+    let is_visible = |entry: &PathBuf| sandbox.has_own_mounts || !sandbox.hides_contents(entry);
+    env::join_paths(env::split_paths(path).filter(is_visible)).ok()
+}
+
+/// Returns the paths in the property `EnvironmentFiles`, which is empty until the unit is installed.
+fn environment_files(property: &str) -> Vec<&str> {
+    if property.is_empty() {
+        return vec![environment_file::PATH];
+    }
+    property.lines().map(|line| line.rsplit_once(" (").map_or(line, |(path, _)| path)).collect()
+}
+
 /// Checks the program of `command`, which is what `systemctl show` prints after `exec --`.
 pub(super) fn check_program(
     command: &str,
-    variables: &BTreeMap<String, String>,
+    search_path: Option<&OsStr>,
     directory: &Path,
     sandbox: &Sandbox,
 ) -> ProgramCheck {
@@ -74,15 +119,13 @@ pub(super) fn check_program(
         let ends = command.match_indices(' ').map(|(index, _)| index).chain([command.len()]);
         ends.map(|end| directory.join(command[..end].replace("$$", "$"))).collect()
     } else {
-        let search_path = variables.get("PATH").map_or(DEFAULT_PATH, String::as_str);
+        let Some(search_path) = search_path else { return ProgramCheck::Unknown };
         env::split_paths(search_path).map(|entry| directory.join(entry).join(first_word)).collect()
     };
 
     let program = match candidates.into_iter().find(|file| file.is_file()) {
         Some(file) => file,
         None if first_word.contains('/') => directory.join(first_word),
-        // Another environment file may set PATH.
-        None if property("EnvironmentFiles").lines().count() > 1 => return ProgramCheck::Unknown,
         None => {
             return ProgramCheck::Failed(format!(
                 "program `{first_word}` not found in the service's PATH"
@@ -129,7 +172,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         symlink("/bin/sh", directory.path().join("my worker")).unwrap();
         let check = |command| {
-            check_program(command, &BTreeMap::new(), directory.path(), &Sandbox::default())
+            check_program(
+                command,
+                Some(DEFAULT_PATH.as_ref()),
+                directory.path(),
+                &Sandbox::default(),
+            )
         };
 
         for command in ["sh -c true ;", "/bin/sh ;", "./my worker --all ;"] {

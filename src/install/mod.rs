@@ -6,7 +6,7 @@
 //! | [`lock`] | `lock --install`: runs a `lock` command line as a unit |
 //! | [`restart`] | predicts for `check` whether the installed node would start |
 //! | `command_line` | reads the arguments of the installed service |
-//! | `launch` | checks the service's working directory and program |
+//! | `launch` | checks the service's working directory, `PATH` and program |
 //! | `sandbox` | tests the access to files as the service would have it |
 //! | `staged_file` | writes a file under a temporary name, and puts it in place |
 //! | `account` | looks up users and groups |

@@ -7,6 +7,7 @@ use core::net::{Ipv6Addr, SocketAddr};
 use ringrift_wire::{Labels, NodeId};
 use rustix::fs::{Access, access};
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -35,6 +36,8 @@ pub struct Service {
     words: Vec<String>,
     /// The service's environment variables, unless this user may not read them.
     variables: Option<BTreeMap<String, String>>,
+    /// The node's `PATH`, if it is known.
+    search_path: Option<OsString>,
     /// The values of `--label` on the service's command line.
     label_flags: Vec<String>,
     /// Whether the command line has syntax that makes `label_flags` unreliable.
@@ -70,8 +73,10 @@ impl Service {
         let text = format!("{} {} {node_command}", property("Environment"), defaults.join(" "));
         let words = text.split([' ', '=', '"', '\'']).filter(|word| !word.is_empty());
 
+        let sandbox = Sandbox::new(property);
         Some(Self {
-            sandbox: Sandbox::new(property),
+            search_path: if is_direct { launch::search_path(property, &sandbox) } else { None },
+            sandbox,
             command: if is_direct { work_command.map(str::to_owned) } else { None },
             words: words.map(str::to_owned).collect(),
             variables,
@@ -109,6 +114,7 @@ impl Service {
             read_token: own.read_token,
             labels: own.labels,
             node: node.map(str::to_owned),
+            search_path: self.search_path.clone().or_else(|| shell_env.search_path.clone()),
             home: own.home,
             runs_in_home: own.runs_in_home,
             state_home: Some("/var/lib".into()),
@@ -170,8 +176,8 @@ impl Service {
         };
 
         let Some(command) = &self.command else { return };
-        let variables = self.variables.clone().unwrap_or_default();
-        match launch::check_program(command, &variables, &directory, &self.sandbox) {
+        match launch::check_program(command, self.search_path.as_deref(), &directory, &self.sandbox)
+        {
             ProgramCheck::Passed => {}
             ProgramCheck::Failed(reason) => {
                 prediction
@@ -415,8 +421,8 @@ fn run_preflight(config: &Config, me: NodeId, env: &Env) -> PreflightErrors {
 
     PreflightErrors {
         startup,
-        programs: preflight::program_errors(config),
-        permissions: preflight::permission_errors(config),
+        programs: preflight::program_errors(config, env),
+        permissions: preflight::permission_errors(config, env),
     }
 }
 

@@ -129,8 +129,7 @@ impl Sandbox {
     /// Returns the user's home directory, unless the service cannot see its contents.
     pub(super) fn visible_home(&self) -> Option<PathBuf> {
         let home = &self.user.as_ref()?.dir;
-        let is_hidden = self.hidden.iter().any(|(directory, _)| home.starts_with(directory));
-        if is_hidden { None } else { Some(home.clone()) }
+        if self.hides_contents(home) { None } else { Some(home.clone()) }
     }
 
     /// Explains why the service cannot see `path`, if the sandbox hides it.
@@ -145,6 +144,11 @@ impl Sandbox {
             }
         }
         None
+    }
+
+    /// Returns whether the sandbox hides the files in `directory`.
+    pub(super) fn hides_contents(&self, directory: &Path) -> bool {
+        self.hidden.iter().any(|(hidden, _)| directory.starts_with(hidden))
     }
 
     /// Explains how to make `directory` writable, if the sandbox protects it.

@@ -88,7 +88,7 @@ pub fn run(
     let shadow = launcher.apply_shadow(&mut config, me, proxy.as_ref())?;
 
     options.check_machine(&config, me, env)?;
-    let member = options.load_member_options(&config, labels)?;
+    let member = options.load_member_options(&config, labels, env)?;
     if !loaded.unknown_keys.is_empty() {
         let keys = loaded.unknown_keys.join(", ");
         debug!(target: log_targets::RUN, keys, "unknown keys in the configuration");
@@ -166,6 +166,7 @@ impl NodeOptions<'_> {
         &self,
         config: &Config,
         labels: Option<Labels>,
+        env: &Env,
     ) -> Result<MemberOptions, Failure> {
         let mut member = MemberOptions::load(config.path.as_deref())?;
         if let Some(labels) = labels {
@@ -180,7 +181,7 @@ impl NodeOptions<'_> {
 
         // In a cluster that chooses its own voters, a missing program does not prevent startup.
         if config.election.voter_count > 0 && !member.non_voting {
-            for problem in preflight::program_errors(config) {
+            for problem in preflight::program_errors(config, env) {
                 warn!(target: log_targets::RUN, problem, "this node could not take over as leader");
             }
         }

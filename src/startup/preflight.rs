@@ -6,7 +6,6 @@ use ringrift_wire::{NodeId, VoterSet};
 
 use crate::config::local_addrs::machine_has;
 use crate::config::member_options::MemberOptions;
-use crate::config::programs::why_denied;
 use crate::config::{self, Bind, Config, Env, Host, in_tailscale_range, is_private, token};
 use crate::driver::key_reload::read_keyring;
 use crate::net::ports;
@@ -20,7 +19,7 @@ const REVERT_HINT: &str = ". If `systemctl revert` has deleted the saved user an
 pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<String> {
     let mut errors = Vec::new();
     if me.is_none_or(|me| needs_programs_to_start(config, me)) {
-        errors.extend(program_errors(config));
+        errors.extend(program_errors(config, env));
     }
     if config.local.as_ref().is_some_and(|local| Some(local.name) == me && local.is_clone()) {
         errors.push(
@@ -67,24 +66,18 @@ pub fn needs_programs_to_start(config: &Config, me: NodeId) -> bool {
 }
 
 /// Returns an error for each hook or health check that cannot be executed on this machine.
-pub fn program_errors(config: &Config) -> Vec<String> {
-    config
-        .broken_programs()
-        .into_iter()
-        .map(|(key, problem)| format!("cannot run {key}: {problem}"))
-        .collect()
+pub fn program_errors(config: &Config, env: &Env) -> Vec<String> {
+    describe_programs(config.broken_programs(env))
 }
 
 /// Returns an error for each hook or health check that exists, but that this user may not execute.
 /// A node starts regardless.
-pub fn permission_errors(config: &Config) -> Vec<String> {
-    let mut errors = Vec::new();
-    for (key, program) in config.programs() {
-        if let Some(problem) = why_denied(program) {
-            errors.push(format!("cannot run {key}: {problem}"));
-        }
-    }
-    errors
+pub fn permission_errors(config: &Config, env: &Env) -> Vec<String> {
+    describe_programs(config.denied_programs(env))
+}
+
+fn describe_programs(problems: Vec<(&str, String)>) -> Vec<String> {
+    problems.into_iter().map(|(key, problem)| format!("cannot run {key}: {problem}")).collect()
 }
 
 /// Returns the voters as of the last run of node `me`, if it has stored any and they can be read.

@@ -6,7 +6,7 @@
 use ringrift_wire::NodeId;
 use std::path::Path;
 
-use crate::config::Config;
+use crate::config::{Config, Env};
 use crate::store;
 
 /// The part that the operator allows a node to play in elections.
@@ -104,7 +104,7 @@ impl Role {
         if self != Self::Ordinary {
             return Ok(());
         }
-        match config.broken_programs().into_iter().next() {
+        match config.broken_programs(&Env::from_process()).into_iter().next() {
             Some((key, problem)) => Err(RoleError::BrokenProgram { key, problem }),
             None => Ok(()),
         }

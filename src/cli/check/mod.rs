@@ -281,7 +281,7 @@ fn warnings(
         // The file is meant for other machines, which may have what this one lacks.
         None => {
             let startup_errors = preflight::startup_errors(config, me, env);
-            let mut program_errors = preflight::program_errors(config);
+            let mut program_errors = preflight::program_errors(config, env);
             program_errors.retain(|error| !startup_errors.contains(error));
             for error in startup_errors {
                 warnings.push(format!("a node would not start on this machine: {error}"));

@@ -62,6 +62,11 @@ pub fn unit_property(unit: &str, name: &str) -> String {
     assignment.map(|(_, value)| value.to_owned()).unwrap_or_default()
 }
 
+/// Returns the assignments that systemd adds to the environment of every service, one per line.
+pub fn manager_environment() -> String {
+    output(&["systemctl", "show-environment"])
+}
+
 fn output(words: &[&str]) -> String {
     match signals::command(words[0]).args(&words[1..]).stdin(Stdio::null()).output() {
         Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
