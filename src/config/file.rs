@@ -40,6 +40,8 @@ pub struct Env {
     /// The contents of `/etc/ringrift/node-id`, or the read error. `None` if the file does not
     /// exist.
     pub node_file: Option<Result<String, String>>,
+    /// The machine's host name.
+    pub host_name: String,
     /// `RINGRIFT_LABELS`.
     pub labels: Option<String>,
     /// Whether `RINGRIFT_P2P_VOTERS` is set.
@@ -69,8 +71,8 @@ pub struct Env {
 }
 
 impl Env {
-    /// Captures the environment variables, the user and `/etc/ringrift/node-id`. Empty variables
-    /// count as unset, except as [`token::is_empty`] describes.
+    /// Captures the environment variables, the user, the host name and `/etc/ringrift/node-id`. Empty
+    /// variables count as unset, except as [`token::is_empty`] describes.
     #[must_use]
     pub fn from_process() -> Self {
         Self::from_variables(|name| env::var_os(name))
@@ -83,6 +85,7 @@ impl Env {
             config: path_value(variable("RINGRIFT_CONFIG")),
             node: text_value(variable("RINGRIFT_NODE_ID")),
             node_file: read_node_file(Path::new(NODE_FILE)),
+            host_name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             labels: text_value(variable("RINGRIFT_LABELS")),
             has_voters_variable: variable("RINGRIFT_P2P_VOTERS").is_some(),
             planned_shutdown: variable("RINGRIFT_PLANNED_SHUTDOWN")

@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use ringrift_wire::NodeId;
 
 use super::scalar::{escaped, strip_quotes};
-use super::{Config, Env};
+use super::{Config, Env, data_dir};
 
 /// The file that contains this node's name.
 pub(super) const NODE_FILE: &str = "/etc/ringrift/node-id";
@@ -27,10 +27,10 @@ pub enum IdentityError {
          `status` or `p2p_enabled` on every node"
     )]
     Retired { origin: &'static str, name: NodeId },
-    /// No name was given, and no configured address belongs to this machine.
+    /// No name was given, and nothing else identifies this machine.
     #[error(
-        "cannot determine this node's name: no host in the configuration has an address of this \
-         machine; {SET_NAME} to one of: {}",
+        "cannot determine this node's name: neither this machine's addresses nor its host name \
+         identify it in the configuration; {SET_NAME} to one of: {}",
         format_names(choices)
     )]
     NotFound { choices: Vec<NodeId> },
@@ -64,6 +64,9 @@ fn format_names(ids: &[NodeId]) -> String {
 ///
 /// Loopback addresses do not count, since every machine has them. A name that is not in the file is
 /// accepted only in an open cluster, where the node joins as an observer.
+///
+/// The host name is left to [`or_host_name`], because it ranks below what Tailscale or a running
+/// node reports, and must not affect the choice of the configuration file.
 ///
 /// # Errors
 /// See [`IdentityError`].
@@ -136,6 +139,50 @@ fn identify_by_address(
     }
 }
 
+/// Falls back to [`by_host_name`] if `identified` shows that nothing else identifies this machine.
+///
+/// # Errors
+/// Returns the original error otherwise.
+pub fn or_host_name(
+    identified: Result<NodeId, IdentityError>,
+    env: &Env,
+    config: &Config,
+) -> Result<NodeId, IdentityError> {
+    match identified {
+        Err(error @ IdentityError::NotFound { .. }) => by_host_name(env, config).ok_or(error),
+        identified => identified,
+    }
+}
+
+/// Returns the only host without an IP address whose name is this machine's host name, in full or up
+/// to the first dot.
+#[must_use]
+pub fn by_host_name(env: &Env, config: &Config) -> Option<NodeId> {
+    let full_name = env.host_name.as_str();
+    let short_name = full_name.split('.').next()?;
+
+    let mut matches = Vec::new();
+    for (id, host) in &config.hosts {
+        let has_name =
+            [full_name, short_name].iter().any(|name| id.as_str().eq_ignore_ascii_case(name));
+        if has_name && host.address.ip().is_none() {
+            matches.push(*id);
+        }
+    }
+    let [me] = matches[..] else { return None };
+
+    // The machine has run as another host, so whatever identified it then may only be late.
+    let has_other_name = config.hosts.keys().any(|id| *id != me && has_run_as(*id, env, config));
+    if has_other_name { None } else { Some(me) }
+}
+
+/// Returns whether this machine has a vote store for the node `id`.
+#[must_use]
+pub fn has_run_as(id: NodeId, env: &Env, config: &Config) -> bool {
+    data_dir(None, config.data_dir.as_deref(), id, env)
+        .is_some_and(|dir| dir.join("votes").exists())
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::local_addrs::machine_has;
@@ -200,6 +247,42 @@ mod tests {
         ));
         let both = name(None, None, None, &["10.0.0.1", "10.0.0.2"]);
         assert!(matches!(both, Err(IdentityError::Ambiguous { choices }) if choices.len() == 2));
+    }
+
+    /// Identifies a machine that has the address 10.0.0.9.
+    fn on_host(host_name: &str, file: &str) -> Option<String> {
+        let config = parse(file).unwrap().config;
+        let env = Env { host_name: host_name.to_owned(), ..Env::default() };
+        let identified = identify(None, &env, &config, |ip| ip == IpAddr::from([10, 0, 0, 9]));
+        or_host_name(identified, &env, &config).ok().map(|id| id.to_string())
+    }
+
+    #[test]
+    fn host_name_is_the_last_resort() {
+        for (host_name, file, expected) in [
+            ("b", "voters: [a, b]", Some("b")),
+            ("WEB1.example.com", "voters: [a, Web1]", Some("Web1")),
+            ("b.example.com", "voters: [a, b.example.com]", Some("b.example.com")),
+            ("w", "voters: [a]\nhosts: {w: {address: w.example.com}}", Some("w")),
+            ("b", "voters: [a, b]\nhosts: {a: 10.0.0.9}", Some("a")),
+            ("b", "voters: [a, b]\nhosts: {b: 10.0.0.2}", None),
+            ("b", "voters: [a]\nhosts: {b: {status: archived}}", None),
+            ("b", "voters: [a]\nmembership: {open: true}", None),
+            ("b.example.com", "voters: [b, b.example.com]", None),
+            ("bb", "voters: [a, b]", None),
+        ] {
+            assert_eq!(on_host(host_name, file).as_deref(), expected, "{host_name} in {file}");
+        }
+    }
+
+    #[test]
+    fn host_name_does_not_rename_a_machine() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = format!("voters: [gpu, gpu-1]\ndata_dir: {}", dir.path().display());
+        std::fs::create_dir(dir.path().join("gpu-1")).unwrap();
+        std::fs::write(dir.path().join("gpu-1/votes"), "").unwrap();
+        assert_eq!(on_host("gpu", &file), None);
+        assert_eq!(on_host("gpu-1", &file).as_deref(), Some("gpu-1"));
     }
 
     #[test]

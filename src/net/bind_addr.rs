@@ -133,7 +133,7 @@ pub fn resolve(config: &Config, me: NodeId) -> Result<BindAddrs, BindAddrUnavail
 ///
 /// If the name depends on an address that the machine does not have yet, this waits for up to the
 /// longest `bind_wait` of any host. A service waits at least [`MIN_SERVICE_WAIT`], because it may
-/// start before the network.
+/// start before the network. Only then does the host name count, unless there is nothing to wait for.
 ///
 /// # Errors
 /// See [`identity::identify`].
@@ -148,15 +148,29 @@ pub fn identify(flag: Option<&str>, env: &Env, config: &Config) -> Result<NodeId
         }
     }
 
-    retry_until(
+    let identified = retry_until(
         timeout,
         || identify_now(flag, env, config, Tailscale::is_running),
-        |error| matches!(error, IdentityError::NotFound { .. }),
-    )
-    .map_err(|(error, _)| error)
+        |error| {
+            matches!(error, IdentityError::NotFound { .. }) && !is_host_name_certain(env, config)
+        },
+    );
+    identity::or_host_name(identified.map_err(|(error, _)| error), env, config)
 }
 
-/// Determines this node's name without waiting.
+/// Returns whether the host name identifies this machine, and no late address would contradict it.
+fn is_host_name_certain(env: &Env, config: &Config) -> bool {
+    let Some(me) = identity::by_host_name(env, config) else { return false };
+    if identity::has_run_as(me, env, config) {
+        return true;
+    }
+
+    // A running Tailscale has had its say, but one that is starting may yet report another name.
+    config.hosts.values().all(|host| host.address.ip().is_none())
+        && tailscale::query_blocking(false).is_none_or(|tailscale| tailscale.is_running())
+}
+
+/// Determines this node's name without waiting, and without regard to the host name.
 ///
 /// If no configured address is local, this queries Tailscale, provided that its state is
 /// `acceptable`. Tailscale knows the machine's MagicDNS name, and knows its address even in

@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use super::NodeUrl;
-use crate::config::identity::identify;
+use crate::config::identity::{identify, or_host_name};
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Address, Config, DEFAULT_PORT, Env, LoadedConfig};
 use crate::exit::Failure;
@@ -144,7 +144,7 @@ fn local_in_cluster_of(node: Option<&str>, file: Option<&Path>) -> Result<NodeUr
 /// Returns the HTTP port of this machine's node. If the machine cannot be identified, returns the
 /// port that all hosts share, if any.
 fn local_port(config: &Config, env: &Env) -> Option<u16> {
-    if let Ok(me) = identify(None, env, config, machine_has) {
+    if let Ok(me) = or_host_name(identify(None, env, config, machine_has), env, config) {
         let mut config = config.clone();
         config.merge_local_node(me);
         // A node that the file does not list uses the default port.

@@ -187,7 +187,7 @@ fn summary(
 
     out += &match me {
         Some(me) => describe_this_node(config, me, env),
-        None => line("this node", "not listed: no host has an IP address of this machine"),
+        None => line("this node", "not identified by its addresses or its host name"),
     };
     if !unknown_keys.is_empty() {
         let shown = unknown_keys.iter().take(10).map(String::as_str).collect::<Vec<_>>();

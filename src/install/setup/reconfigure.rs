@@ -34,7 +34,7 @@ pub(super) struct ExistingMachine<'a> {
     context: Context<'a>,
     config: Config,
     name: NodeId,
-    /// Whether only `--node` identifies the machine.
+    /// Whether neither a file nor an address identifies the machine.
     is_unnamed: bool,
     running: Option<StatusResponse>,
 }
@@ -124,6 +124,7 @@ impl<'a> ExistingMachine<'a> {
                 let name = machine::name(Some(flag))?;
                 identify(Some(name.as_str()), &Env::default(), &config, machine_has)
             }
+            None if is_unnamed => name.or_else(|error| layout.infer_name(&config).ok_or(error)),
             _ => name,
         };
         let name =
@@ -537,7 +538,8 @@ pub(super) struct Keep<'a> {
 }
 
 impl Keep<'_> {
-    /// Plans to save the name given with `--node`, if nothing else identifies the machine.
+    /// Plans to save the name, unless a file or an address identifies the machine. It then survives a
+    /// new host name, and a rollback to a release that ignores the host name.
     pub(super) fn plan(&self) -> Result<Plan, Failure> {
         let Context { options, layout, manifest, .. } = self.machine.context;
         let name = self.machine.name;
@@ -552,12 +554,12 @@ impl Keep<'_> {
         if !self.machine.is_unnamed {
             return Ok(plan);
         }
-        if layout.start_method == StartMethod::User {
-            plan.notes +=
-                &format!("Only root can save the name: start the node with `--node {name}`.\n");
-        } else {
+        if layout.start_method != StartMethod::User {
             let file = DesiredFile::new(Path::new(NODE_ID_FILE), format!("{name}\n"), 0o644);
             plan.steps.extend(file.step(manifest)?);
+        } else if options.node.is_some() {
+            plan.notes +=
+                &format!("Only root can save the name: start the node with `--node {name}`.\n");
         }
         Ok(plan)
     }
