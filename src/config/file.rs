@@ -4,7 +4,7 @@ use ringrift_wire::NodeId;
 use std::env;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use super::convert::parse;
@@ -209,25 +209,46 @@ fn find_with(
 /// # Errors
 /// The file is unreadable, larger than [`MAX_FILE_BYTES`] or invalid.
 pub fn load(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
-    let text = match text::read(path, MAX_FILE_BYTES) {
-        Ok(text) => text,
-        Err(error) => {
-            let remedy = match error.kind() {
-                ErrorKind::NotFound => "create it, or specify another file with --config",
-                ErrorKind::PermissionDenied => "give this user read access to it",
-                _ => "specify a readable file with --config",
-            };
-            let problem = format!("cannot be read: {error}");
-            return Err(ConfigErrors::single(Some(path.to_owned()), problem, remedy));
-        }
-    };
-
+    let bytes = read(path)?;
     let local = LocalNode::load(path)?;
-    let path = Some(path.to_owned());
-    let mut loaded =
-        parse(&text).map_err(|errors| ConfigErrors { path: path.clone(), ..errors })?;
-    loaded.config.path = path;
+    let mut loaded = parse_file(path, &bytes)?;
     loaded.config.local = local;
+    Ok(loaded)
+}
+
+/// Returns the contents of the configuration file at `path`.
+///
+/// # Errors
+/// The file is unreadable, or larger than [`MAX_FILE_BYTES`].
+pub fn read(path: &Path) -> Result<Vec<u8>, ConfigErrors> {
+    let failure = |problem, remedy| ConfigErrors::single(Some(path.to_owned()), problem, remedy);
+    let mut bytes = Vec::new();
+    let result =
+        fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
+    if let Err(error) = result {
+        let remedy = match error.kind() {
+            ErrorKind::NotFound => "create it, or specify another file with --config",
+            ErrorKind::PermissionDenied => "give this user read access to it",
+            _ => "specify a readable file with --config",
+        };
+        return Err(failure(format!("cannot be read: {error}"), remedy));
+    }
+
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(failure(format!("is larger than {} MiB", MAX_FILE_BYTES >> 20), ""));
+    }
+    Ok(bytes)
+}
+
+/// Validates `bytes`, the contents of the file at `path`.
+///
+/// # Errors
+/// They are not a valid configuration.
+pub fn parse_file(path: &Path, bytes: &[u8]) -> Result<LoadedConfig, ConfigErrors> {
+    let path = Some(path.to_owned());
+    let mut loaded = parse(&text::decode(bytes))
+        .map_err(|errors| ConfigErrors { path: path.clone(), ..errors })?;
+    loaded.config.path = path;
     Ok(loaded)
 }
 
@@ -362,6 +383,16 @@ mod tests {
         assert_eq!(read_node_file(&file.join("below")), None);
         let error = read_node_file(dir.path()).unwrap().unwrap_err();
         assert!(error.contains("cannot be read"), "{error}");
+    }
+
+    #[test]
+    fn oversized_file_is_reported_in_mebibytes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(MAX_FILE_BYTES).unwrap();
+        assert!(read(file.path()).is_ok());
+        file.as_file().set_len(MAX_FILE_BYTES + 1).unwrap();
+        let error = load(file.path()).unwrap_err().to_string();
+        assert!(error.ends_with(": is larger than 8 MiB"), "{error}");
     }
 
     #[test]
