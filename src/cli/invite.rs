@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::duration::parse_duration;
 use crate::exit::Failure;
-use crate::install::setup::join_token::{for_local_node, instructions};
+use crate::install::setup::join_token::{closed_cluster_warning, for_local_node, instructions};
 use crate::peer::invitation::MAX_TTL;
 
 /// The arguments of `invite`.
@@ -41,6 +41,10 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
 /// is running on this machine.
 pub fn run(args: &InviteArgs) -> Result<String, Failure> {
     let token = for_local_node(args.config.as_deref(), args.ttl)?;
+    if let Some(warning) = closed_cluster_warning(args.config.as_deref()) {
+        eprintln!("warning: {warning}");
+    }
+
     Ok(if args.quiet {
         format!("{token}\n")
     } else {

@@ -99,9 +99,7 @@ impl Config {
         }
 
         let Some(host) = self.hosts.get(&name) else { return self.membership.open };
-        host.port == DEFAULT_PORT
-            && host.bind.is_none()
-            && (host.omits_address || host.address.ip().is_some())
+        host.port == DEFAULT_PORT && host.bind.is_none()
     }
 
     /// Generates the file for a joining node. Its `hosts` are `known_nodes`, the joining node,

@@ -237,7 +237,7 @@ pub fn add_seeds(config: &Config, params: &mut node::Params) {
         }
 
         match params.setup.peers.iter_mut().find(|peer| peer.id == id) {
-            Some(_) if matches!(config.address_of(id), Some(Address::Name(_))) => {}
+            // A host name overrides this once it resolves, which it may never do on this machine.
             Some(peer) => peer.address = Some(address),
             None => {
                 params.setup.peers.push(node::Peer { id, address: Some(address) });

@@ -2,16 +2,18 @@
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
-use ringrift_client::api::StatusResponse;
+use ringrift_client::api::{MembersResponse, StatusResponse};
 use std::io::{self, BufRead, ErrorKind, IsTerminal as _};
 use std::path::Path;
 use std::time::SystemTime;
 use std::{env, fs};
 
+use super::advice::{ADD_KEY, CHANGE_GUIDE, ENCRYPTION_GUIDE};
 use super::work::DropIn;
 use crate::config::scalar::trimmed;
-use crate::config::{self, Config, DEFAULT_PORT, Env};
+use crate::config::{self, Config, DEFAULT_PORT, Env, PlaintextPolicy};
 use crate::exit::Failure;
+use crate::node_client::NodeUrl;
 use crate::node_client::target::local;
 use crate::peer::invitation::{Invitation, MAX_TTL, Secret, parse_keys};
 use crate::startup::preflight::unreachable_api;
@@ -27,11 +29,18 @@ pub(super) fn local_token(file: Option<&Path>) -> Result<Invitation, Failure> {
 /// Creates a token for the node running on this machine.
 pub fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, Failure> {
     let mut config = config::open(file, &Env::from_process())?.config;
-    let (_, status) = local(file)?.read::<StatusResponse>("/status")?;
-    let host = &status.network.advertise_host;
-    let ip: IpAddr = host.parse().map_err(|_| {
-        Failure::unavailable(format!("the node does not know its address yet: {host}"))
-    })?;
+    let node = local(file)?;
+    let (_, status) = node.read::<StatusResponse>("/status")?;
+    if config.gossip.requires_key()
+        && status.gossip.plaintext.as_deref() != Some(PlaintextPolicy::Deny.as_str())
+    {
+        return Err(Failure::usage(format!(
+            "the node still accepts unencrypted gossip, so it admits no machine with a token. \
+             Apply the configuration as in {ENCRYPTION_GUIDE}"
+        )));
+    }
+
+    let ip = own_address(&node, &status)?;
     if ip.is_loopback() {
         return Err(Failure::usage(format!(
             "other machines cannot reach this node, because its address is {ip}"
@@ -52,6 +61,60 @@ pub fn for_local_node(file: Option<&Path>, ttl: Duration) -> Result<Invitation, 
     token_with_ttl(&config, SocketAddr::new(ip, port), ttl, status.gossip.keys.first())
 }
 
+/// Returns the node's IP address. Its status has only the host name, if that is what is configured.
+fn own_address(node: &NodeUrl, status: &StatusResponse) -> Result<IpAddr, Failure> {
+    let host = &status.network.advertise_host;
+    if let Ok(ip) = host.parse() {
+        return Ok(ip);
+    }
+
+    let (_, members) = node.read::<MembersResponse>("/members")?;
+    if let Some(me) = members.members.iter().find(|member| member.is_self)
+        && let Some(Ok(address)) = me.address.as_deref().map(str::parse::<SocketAddr>)
+        && !address.ip().is_unspecified()
+    {
+        return Ok(address.ip());
+    }
+    Err(Failure::unavailable(format!("the node does not know its address yet: {host}")))
+}
+
+/// Returns a warning if the cluster would ignore an invited machine that its file does not list.
+pub fn closed_cluster_warning(file: Option<&Path>) -> Option<String> {
+    let config = config::open(file, &Env::from_process()).ok()?.config;
+    if config.membership.open {
+        return None;
+    }
+    Some(format!(
+        "this cluster admits only the machines under `hosts`. For any other, first add it there or \
+         set `membership.open: true`, and apply that as in {CHANGE_GUIDE}"
+    ))
+}
+
+/// Explains what to change in a cluster whose nodes do not need a key.
+fn no_key_error(config: &Config) -> Failure {
+    let with_token = if config.gossip.key_file.is_some() {
+        "remove `gossip.plaintext` from the configuration"
+    } else {
+        ADD_KEY
+    };
+    let without_token = if config.membership.open {
+        "run `sudo ./ringrift-p2p setup --config FILE --node NAME` on the new machine, with a copy \
+         of the configuration"
+            .to_owned()
+    } else {
+        format!(
+            "add the new machine under `hosts`, as in `hosts.NAME.address: HOST`, apply that as in \
+             {CHANGE_GUIDE}, and run `sudo ./ringrift-p2p setup --config FILE` on it with the same \
+             file"
+        )
+    };
+    Failure::usage(format!(
+        "this cluster does not require a gossip key, so it admits no machine with a token.\n  \
+         To use tokens, {with_token}, as in {ENCRYPTION_GUIDE}.\n  \
+         Otherwise, {without_token}"
+    ))
+}
+
 /// Creates a token with the default lifetime for the node at `addr`.
 pub(super) fn token(config: &Config, addr: SocketAddr) -> Result<Invitation, Failure> {
     token_with_ttl(config, addr, MAX_TTL, None)
@@ -66,12 +129,7 @@ fn token_with_ttl(
 ) -> Result<Invitation, Failure> {
     let file = match &config.gossip.key_file {
         Some(file) if config.gossip.requires_key() => file,
-        _ => {
-            let message = "gossip in this cluster is not encrypted, so a token cannot restrict who \
-                joins. Copy the configuration file to the new machine, or first give all nodes a key \
-                from `ringrift-p2p keygen`";
-            return Err(Failure::usage(message));
-        }
+        _ => return Err(no_key_error(config)),
     };
     let text = fs::read_to_string(file).map_err(|error| {
         let hint =

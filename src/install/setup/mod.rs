@@ -39,10 +39,11 @@
 //! | `node_guard`, `signals` | keep a failure or a signal from leaving the node stopped |
 //! | `service` | controls the systemd service, and reads its errors |
 //! | `replace` | takes the place of another machine |
-//! | `report` | tells the user what changes, and the outcome |
+//! | `report`, `advice` | tell the user what changes, the outcome, and what to do next |
 //! | `summary` | waits until the cluster has settled, and describes it |
 //! | `remove` | undoes all of this |
 
+mod advice;
 mod configure;
 pub mod environment_file;
 #[cfg(test)]

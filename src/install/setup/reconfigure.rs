@@ -402,6 +402,10 @@ impl<'a> ExistingMachine<'a> {
         if let Some(node) = &self.running {
             members.extend(node.all_peers.values().map(|peer| peer.host.clone()));
         }
+        // A token has an IP address even if the file has host names.
+        if let Some(local) = &self.config.local {
+            members.extend(local.seeds.values().map(|seed| seed.ip().to_string()));
+        }
 
         let mut inviters = token.nodes.iter().filter_map(|node| NodeUrl::from_arg(node).ok());
         inviters.any(|url| members.iter().any(|host| host == url.host().trim_matches(['[', ']'])))

@@ -111,9 +111,9 @@ fn start_manually(
     if should_invite
         && let Some(host) = config.hosts.get(&name)
         && let Some(ip) = host.address.ip()
+        && let Ok(token) = join_token::token(&config, SocketAddr::new(ip, host.http_port))
     {
         text += "\nOnce it is running, you can add a machine: ";
-        let token = join_token::token(&config, SocketAddr::new(ip, host.http_port))?;
         text += &join_token::default_instructions(&token);
     }
     Ok(text)

@@ -85,9 +85,13 @@ pub(super) fn settle(
             layout.setup_hint(&format!("--replace {dead_voter}"))
         );
     }
-    if !has_joined && cluster.alive.len() < cluster.target_size {
+    // A cluster need not accept tokens.
+    if !has_joined
+        && cluster.alive.len() < cluster.target_size
+        && let Ok(token) = join_token::local_token(Some(&layout.config))
+    {
         text += "To add a machine, ";
-        text += &join_token::default_instructions(&join_token::local_token(Some(&layout.config))?);
+        text += &join_token::default_instructions(&token);
     }
     Ok(text)
 }
