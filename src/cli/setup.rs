@@ -3,12 +3,20 @@
 use clap::Args;
 use core::net::IpAddr;
 use ringrift_wire::{MAX_VOTERS, NodeId};
+use std::path::PathBuf;
 
 use crate::install::setup::SetupOptions;
 
 /// The arguments of `setup`.
 #[derive(Clone, Debug, Args)]
 pub struct SetupArgs {
+    /// Install your own configuration file, instead of generating one
+    ///
+    /// Run the same command on every machine that the file lists. The file is validated and copied
+    /// unchanged. It does not replace a different one that is already installed.
+    #[arg(long, short, value_name = "FILE",
+          conflicts_with_all = ["join", "new_cluster", "voters", "remove"])]
+    pub config: Option<PathBuf>,
     /// Join an existing cluster, with a token printed by `setup` or `invite`
     ///
     /// If the inviting node is unreachable, `setup` retries for a minute.
@@ -17,10 +25,11 @@ pub struct SetupArgs {
     /// to standard input, or set RINGRIFT_JOIN_TOKEN instead.
     #[arg(long, value_name = "TOKEN")]
     pub join: Option<String>,
-    /// Found a cluster without first listening for an existing one
+    /// Found a cluster without first looking for an existing one
     ///
-    /// By default, `setup` listens for 5 seconds, and exits with status 75 if a cluster is
-    /// contacting this machine. This option does not remove a machine from its present cluster.
+    /// By default, `setup` exits with status 75 if a cluster contacts this machine within 5 seconds,
+    /// or if the configuration file that `check` would read lists it. This option does not remove a
+    /// machine from its present cluster.
     #[arg(long, conflicts_with_all = ["join", "replace", "remove"])]
     pub new_cluster: bool,
     /// Number of voters in the new cluster, which must be odd
@@ -106,6 +115,7 @@ fn parse_voter_count(text: &str) -> Result<u8, String> {
 impl From<SetupArgs> for SetupOptions {
     fn from(args: SetupArgs) -> Self {
         Self {
+            config: args.config,
             join: args.join,
             new_cluster: args.new_cluster,
             voters: args.voters,

@@ -71,7 +71,7 @@ pub(super) fn search_path(setting: impl Fn(&str) -> String, sandbox: &Sandbox) -
     // As in systemd, the last assignment wins.
     let mut assignments: Vec<String> = manager_environment().lines().map(str::to_owned).collect();
     assignments.extend(command_line::split(&setting("Environment")));
-    for file in environment_files(&setting("EnvironmentFiles")) {
+    for file in environment_files(&property("EnvironmentFiles")) {
         match fs::read(file) {
             Ok(bytes) => {
                 assignments.extend(String::from_utf8_lossy(&bytes).lines().map(str::to_owned));

@@ -85,6 +85,12 @@ impl Service {
         })
     }
 
+    /// Describes the service that `setup` is about to install. `setting` returns its settings.
+    pub(super) fn planned(setting: impl Fn(&str) -> String) -> Self {
+        let sandbox = Sandbox::new(&setting);
+        Self { search_path: launch::search_path(setting, &sandbox), sandbox, ..Self::default() }
+    }
+
     fn value_of(&self, key: &str) -> Option<&str> {
         self.words.windows(2).rfind(|pair| pair[0] == key).map(|pair| pair[1].as_str())
     }
@@ -378,9 +384,54 @@ pub fn predict(
     match bind_addr::resolve(&config, me) {
         Err(error) => prediction.startup_errors.push(error.to_string()),
         Ok(bind) if is_deployed => {
-            prediction.startup_errors.extend(ports_in_use(&config, me, bind));
+            prediction.startup_errors.extend(ports_in_use(&config, me, bind, true));
         }
         Ok(_) => {}
+    }
+    prediction
+}
+
+/// Like [`predict`], for a node that `setup` has yet to install, and to give its key. `service` is
+/// the [planned](Service::planned) one. Unless the node `may_be_running`, its ports must be free.
+pub(super) fn predict_after_setup(
+    config: &Config,
+    me: NodeId,
+    service: Option<&Service>,
+    may_be_running: bool,
+) -> Prediction {
+    let mut prediction = Prediction::default();
+    let mut env = Env::from_process();
+    match service {
+        None => {
+            let key_error =
+                config.gossip.key_file.as_deref().and_then(|path| Keyring::read(path).err());
+            prediction.startup_errors.extend(key_error.map(|error| error.to_string()));
+            prediction.program_errors = preflight::program_errors(config, &env);
+        }
+        // Its files may look different to the service.
+        Some(service) if service.sandbox.has_own_mounts => {}
+        Some(service) => {
+            if let Some(path) = &config.gossip.key_file
+                && !path.starts_with("/run/credentials")
+                && let Some(error) = service.key_error(path, true)
+            {
+                prediction.startup_errors.push(error.to_string());
+            }
+            prediction.startup_errors.extend(service.sandbox_errors(config));
+
+            env.search_path = service.search_path.clone().or(env.search_path);
+            let errors = &mut prediction.program_errors;
+            errors.extend(service.sandbox.run(|| preflight::program_errors(config, &env)));
+            errors.extend(service.sandbox.run(|| preflight::permission_errors(config, &env)));
+            errors.extend(service.hidden_programs(config));
+        }
+    }
+
+    match bind_addr::resolve(config, me) {
+        Ok(bind) => {
+            prediction.startup_errors.extend(ports_in_use(config, me, bind, may_be_running))
+        }
+        Err(error) => prediction.startup_errors.push(error.to_string()),
     }
     prediction
 }
@@ -445,8 +496,13 @@ fn startup_labels(
     Ok(Some(labels::given(flags, env)?.unwrap_or(saved)))
 }
 
-/// Reports the node's ports that another program has bound.
-fn ports_in_use(config: &Config, me: NodeId, bind: bind_addr::BindAddrs) -> Vec<String> {
+/// Reports the node's ports that are bound, except by a node if this one `may_be_running`.
+fn ports_in_use(
+    config: &Config,
+    me: NodeId,
+    bind: bind_addr::BindAddrs,
+    may_be_running: bool,
+) -> Vec<String> {
     let Some(host) = config.hosts.get(&me) else { return Vec::new() };
     let unspecified = Ipv6Addr::UNSPECIFIED.into();
     let required_ports =
@@ -459,7 +515,7 @@ fn ports_in_use(config: &Config, me: NodeId, bind: bind_addr::BindAddrs) -> Vec<
         let Some(holder) = ports::holder(transport, SocketAddr::new(ip, port)) else { continue };
         let Ok(arguments) = fs::read(format!("/proc/{}/cmdline", holder.pid)) else { continue };
         let is_node = arguments.split(|byte| *byte == 0).any(|word| word == b"--supervised");
-        if !is_node {
+        if !is_node || !may_be_running {
             errors.push(format!("{transport} port {port} is taken by {holder}"));
         }
     }

@@ -158,7 +158,7 @@ impl Sandbox {
         }
         Some(format!(
             "the service cannot write to {0}: add `ReadWritePaths={0}` with `systemctl edit \
-             ringrift-p2p`",
+             --force ringrift-p2p`",
             directory.display()
         ))
     }

@@ -29,6 +29,7 @@ pub(super) fn id(name: &str) -> NodeId {
 /// Returns the options of a `setup` without arguments.
 pub(super) fn no_options() -> SetupOptions {
     SetupOptions {
+        config: None,
         join: None,
         new_cluster: false,
         voters: None,
@@ -90,6 +91,7 @@ impl Fixture {
             member: &member,
             layout: &self.layout,
             manifest: &manifest,
+            supplied: None,
             chosen_user: None,
         });
         assert_eq!(self.contents(), before);

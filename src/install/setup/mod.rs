@@ -28,6 +28,7 @@
 //! | `install` | plans the binary, the units and the user |
 //! | `environment_file` | reads and amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
+//! | `supplied_file` | validates the file of `--config`, and plans its installation |
 //! | `member_options` | resolves the labels and the role, and plans `member.json` |
 //! | `work` | plans the command that runs on the leader, and its user |
 //! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
@@ -71,6 +72,7 @@ pub mod service;
 mod signals;
 pub mod steps;
 mod summary;
+mod supplied_file;
 pub(super) mod work;
 
 use std::time::SystemTime;
@@ -84,6 +86,7 @@ use self::procedure::Procedure;
 use self::reconfigure::Replacement;
 use self::report::Report;
 use self::steps::{Aborted, Manifest, Outcome, Step, execute, preview};
+use self::supplied_file::SuppliedFile;
 use self::work::WorkPlan;
 use super::staged_file::reset_umask;
 use crate::config::local::LocalNode;
@@ -113,6 +116,10 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     if token.is_some() {
         check_join_options(options)?;
     }
+    let supplied = match &options.config {
+        Some(path) => Some(SuppliedFile::read(path, &layout)?),
+        None => None,
+    };
     let member = Member::resolve(options, &layout)?;
     let saved_node = LocalNode::load(&layout.config)?;
     let work = WorkPlan::resolve(options, member.role(saved_node.as_ref()), &layout, &manifest)?;
@@ -121,6 +128,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         member: &member,
         layout: &layout,
         manifest: &manifest,
+        supplied: supplied.as_ref(),
         chosen_user: work.as_ref().and_then(|work| work.user.as_deref()),
     };
 
@@ -157,6 +165,9 @@ fn plan_changes(
     let (mut steps, package_note) = install::steps(context)?;
     let member_step = member.step(layout, manifest)?;
     let (mut plan, mut work_steps) = plan_with_work(context, token, work, guard)?;
+    if let Some(file) = context.supplied {
+        file.complete(&mut plan, context, work)?;
+    }
     if let Some(step) = member_step {
         // This goes first, so that an interrupted run cannot leave a node without its options.
         plan.steps.insert(0, step);
@@ -197,8 +208,14 @@ fn refuse(reason: &str) -> Failure {
     Failure::refused(reason).nothing_changed()
 }
 
-/// Refuses the options that apply only to the first machine of a cluster.
+/// Refuses the options that do not apply to a machine that joins with a token.
 fn check_join_options(options: &SetupOptions) -> Result<(), Failure> {
+    if options.config.is_some() {
+        return Err(Failure::usage(
+            "--config cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN",
+        )
+        .nothing_changed());
+    }
     if options.new_cluster {
         return Err(Failure::usage(
             "--new-cluster cannot be used with a join token: unset RINGRIFT_JOIN_TOKEN",

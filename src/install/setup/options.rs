@@ -2,10 +2,12 @@
 
 use core::net::IpAddr;
 use ringrift_wire::NodeId;
+use std::path::PathBuf;
 
 /// What the user has asked for. Each field is the command-line option of the same name.
 #[derive(Clone, Debug)]
 pub struct SetupOptions {
+    pub config: Option<PathBuf>,
     /// The join token, or `-` to read it from standard input.
     pub join: Option<String>,
     pub new_cluster: bool,

@@ -8,6 +8,7 @@ use super::member_options::Member;
 use super::options::SetupOptions;
 use super::replace;
 use super::steps::{Manifest, Step};
+use super::supplied_file::SuppliedFile;
 use crate::config::local::LocalNode;
 use crate::config::local_addrs::machine_has;
 use crate::config::{Config, in_tailscale_range};
@@ -20,11 +21,18 @@ pub(super) struct Context<'a> {
     pub(super) member: &'a Member,
     pub(super) layout: &'a Layout,
     pub(super) manifest: &'a Manifest,
+    /// The file of `--config`.
+    pub(super) supplied: Option<&'a SuppliedFile>,
     /// The user who is to run the service, if `setup` decides that. See `work`.
     pub(super) chosen_user: Option<&'a str>,
 }
 
 impl Context<'_> {
+    /// Returns whether the machine has a configuration that `setup` has generated or received.
+    pub(super) fn is_managed(&self) -> bool {
+        self.layout.config.exists() && self.manifest.has_generated(&self.layout.config)
+    }
+
     /// Returns the owner of the node's key and data, or `None` for the current user.
     pub(super) fn file_owner(&self) -> Option<String> {
         self.layout.file_owner(self.chosen_user)

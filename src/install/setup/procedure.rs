@@ -3,6 +3,7 @@
 use super::configure::{Bootstrap, Join};
 use super::plan::Context;
 use super::reconfigure::{ExistingMachine, Keep, Rejoin, Update};
+use super::supplied_file::check_for_unused_file;
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
 
@@ -19,7 +20,7 @@ pub(super) enum Procedure<'a> {
     Rejoin(Box<Rejoin<'a>>),
     /// A machine that `setup` has configured applies the options that have changed.
     Update(Box<Update<'a>>),
-    /// A machine keeps a configuration that `setup` did not write.
+    /// A machine uses the user's own configuration, which `setup` never edits.
     Keep(Box<Keep<'a>>),
 }
 
@@ -33,12 +34,15 @@ impl<'a> Procedure<'a> {
         context: Context<'a>,
         token: Option<&'a Invitation>,
     ) -> Result<Self, Failure> {
-        if context.layout.config.exists() {
+        if context.layout.config.exists() || context.supplied.is_some() {
             return ExistingMachine::inspect(context)?.choose_procedure(token);
         }
         match token {
             Some(token) => Join::new(context, token).map(Self::Join),
-            None => Bootstrap::new(context).map(Self::Bootstrap),
+            None => {
+                check_for_unused_file(context.options, context.layout)?;
+                Bootstrap::new(context).map(Self::Bootstrap)
+            }
         }
     }
 }

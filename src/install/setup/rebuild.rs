@@ -9,6 +9,7 @@ use ringrift_wire::{DecodeError, MAX_DATAGRAM, NodeId};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::UdpSocket;
+use std::path::Path;
 use tokio::time::timeout;
 
 use super::join::fetch_status;
@@ -89,6 +90,12 @@ fn is_gossip(datagram: &[u8]) -> bool {
     has_header && check::Datagram::decode(datagram).is_none()
 }
 
+/// Returns whether `data_dir` makes the node `name` the only voter of a cluster.
+pub(super) fn would_lead_alone(data_dir: &Path, name: NodeId) -> bool {
+    data_dir.join(BOOTSTRAP_MARKER).exists()
+        || store::stored_voters(data_dir, name).is_ok_and(|voters| voters.ids().eq([name]))
+}
+
 /// Checks the data that `setup --remove` has kept, before `name` joins the cluster of `config`.
 ///
 /// # Errors
@@ -102,9 +109,7 @@ pub(super) fn check_leftover_data(
     layout: &Layout,
 ) -> Result<(), Failure> {
     let directory = layout.data_dir(config.data_dir.as_deref(), name);
-    let would_lead_alone = directory.join(BOOTSTRAP_MARKER).exists()
-        || store::stored_voters(&directory, name).is_ok_and(|voters| voters.ids().eq([name]));
-    if config.voters != [name] || !would_lead_alone {
+    if config.voters != [name] || !would_lead_alone(&directory, name) {
         return Ok(());
     }
 

@@ -29,7 +29,7 @@ use crate::startup::role::{self, Role};
 use crate::store;
 use crate::terminal::text::seconds;
 
-/// A machine that has been configured before.
+/// A machine that has been configured before, or is given a file with `--config`.
 pub(super) struct ExistingMachine<'a> {
     context: Context<'a>,
     config: Config,
@@ -99,10 +99,13 @@ fn ignore_unfinished_rename(context: Context<'_>, config: &mut Config, env: &mut
 impl<'a> ExistingMachine<'a> {
     /// Loads the configuration, identifies the machine in it, and queries its node.
     pub(super) fn inspect(context: Context<'a>) -> Result<Self, Failure> {
-        let Context { options, layout, manifest, .. } = context;
-        let mut config = config::load(&layout.config)?.config;
+        let Context { options, layout, supplied, .. } = context;
+        let mut config = match supplied {
+            Some(file) if !file.is_installed => file.config().clone(),
+            _ => config::load(&layout.config)?.config,
+        };
         let mut env = Env::from_process();
-        let is_managed = manifest.lists(&layout.config);
+        let is_managed = context.is_managed();
         if is_managed {
             ignore_unfinished_rename(context, &mut config, &mut env);
         }
@@ -127,25 +130,26 @@ impl<'a> ExistingMachine<'a> {
             None if is_unnamed => name.or_else(|error| layout.infer_name(&config).ok_or(error)),
             _ => name,
         };
-        let name =
-            name.map_err(|error| Failure::usage(format!("{}: {error}", layout.config.display())))?;
+        let file = config.path.as_deref().unwrap_or(&layout.config);
+        let name = name.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
 
+        // The service does not inherit the RINGRIFT_NODE_ID of this command.
+        let is_named_by_caller = supplied.is_some() && env.node.is_some();
         let running = layout.running_node().filter(|node| node.node_id == name.as_str());
-        Ok(Self { context, config, name, is_unnamed, running })
+        Ok(Self { context, config, name, is_unnamed: is_unnamed || is_named_by_caller, running })
     }
 
     pub(super) fn choose_procedure(
         self,
         token: Option<&'a Invitation>,
     ) -> Result<Procedure<'a>, Failure> {
-        let Context { layout, manifest, .. } = self.context;
         if let Some(token) = token {
             self.check_cluster(token)?;
         }
         self.check_voter_count()?;
 
         match self.saved_node() {
-            Some(local) if manifest.lists(&layout.config) => self.choose_managed(local, token),
+            Some(local) if self.context.is_managed() => self.choose_managed(local, token),
             _ => self.choose_unmanaged(),
         }
     }
@@ -223,7 +227,7 @@ impl<'a> ExistingMachine<'a> {
         };
         Err(refuse(&format!(
             "this machine is configured as {name} by {}: change `{key}` there",
-            layout.config.display()
+            self.config.path.as_deref().unwrap_or(&layout.config).display()
         )))
     }
 
@@ -535,7 +539,7 @@ impl Update<'_> {
     }
 }
 
-/// A machine that keeps a configuration that `setup` did not write.
+/// A machine with the user's own configuration.
 pub(super) struct Keep<'a> {
     machine: ExistingMachine<'a>,
     pub(super) replacement: Replacement,
@@ -548,6 +552,10 @@ impl Keep<'_> {
         let Context { options, layout, manifest, .. } = self.machine.context;
         let name = self.machine.name;
         let mut plan = Plan { replaces: self.replacement.pending(), ..Plan::new(name) };
+        if !layout.config.exists() {
+            // The node will not read the file at its present path.
+            plan.new_config = Some(Config { path: None, ..self.machine.config.clone() });
+        }
         if let Some(url) = &options.proxy {
             plan.notes += &format!(
                 "The proxy is not saved, because `setup` did not write this configuration: start \

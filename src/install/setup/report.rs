@@ -65,7 +65,8 @@ impl Report {
         let summary = if layout.is_service() || (runs_under_planned_name && !self.needs_restart) {
             summary::settle(layout, plan, self.has_join_token, started)?
         } else {
-            start_manually(layout, plan.name, running.is_some(), !self.has_join_token)?
+            let should_invite = !self.has_join_token && options.config.is_none();
+            start_manually(layout, plan.name, running.is_some(), should_invite)?
         };
         let up_to_date_note = if self.is_up_to_date { "Already up to date.\n" } else { "" };
         print(&format!("{up_to_date_note}{summary}"))

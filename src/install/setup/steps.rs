@@ -135,35 +135,72 @@ pub(super) fn execute(steps: Vec<Step>, manifest: &mut Manifest) -> Result<(), A
     Ok(())
 }
 
+/// Where the contents of a file that `setup` writes come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Generated,
+    /// The file is a copy of the user's own.
+    Supplied,
+}
+
+impl Origin {
+    /// Returns what precedes the path in the manifest. `sha256sum` accepts both forms. Releases before
+    /// 1.1.0 skip the second, so they never rewrite a supplied file either.
+    const fn separator(self) -> &'static str {
+        match self {
+            Self::Generated => "  ",
+            Self::Supplied => " *",
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Record {
+    checksum: String,
+    origin: Origin,
+}
+
 /// The files that `setup` has written and their checksums, stored in the format of `sha256sum`.
 #[derive(Debug)]
 pub(super) struct Manifest {
     path: PathBuf,
-    checksums: BTreeMap<PathBuf, String>,
+    records: BTreeMap<PathBuf, Record>,
 }
 
 impl Manifest {
     pub(super) fn read(path: &Path) -> Self {
         let text = fs::read_to_string(path).unwrap_or_default();
-        let lines = text.lines().filter_map(|line| line.split_once("  "));
-        let checksums = lines.map(|(sum, file)| (PathBuf::from(file), sum.to_owned())).collect();
-        Self { path: path.to_owned(), checksums }
+        let mut records = BTreeMap::new();
+        for line in text.lines() {
+            for origin in [Origin::Generated, Origin::Supplied] {
+                if let Some((checksum, file)) = line.split_once(origin.separator())
+                    && !checksum.contains(' ')
+                {
+                    records.insert(file.into(), Record { checksum: checksum.to_owned(), origin });
+                }
+            }
+        }
+        Self { path: path.to_owned(), records }
     }
 
     /// Returns whether `setup` wrote this file and it has not been modified since.
     pub(super) fn is_unmodified(&self, file: &Path) -> bool {
-        self.checksums
-            .get(file)
-            .is_some_and(|sum| fs::read(file).is_ok_and(|bytes| checksum(&bytes) == *sum))
+        let Some(record) = self.records.get(file) else { return false };
+        fs::read(file).is_ok_and(|bytes| checksum(&bytes) == record.checksum)
     }
 
     /// Returns whether `setup` has written this file, even if it was edited since.
     pub(super) fn lists(&self, file: &Path) -> bool {
-        self.checksums.contains_key(file)
+        self.records.contains_key(file)
+    }
+
+    /// Like [`Self::lists`], but not for a copy of the user's own file.
+    pub(super) fn has_generated(&self, file: &Path) -> bool {
+        self.records.get(file).is_some_and(|record| record.origin == Origin::Generated)
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
-        self.checksums.keys().map(PathBuf::as_path)
+        self.records.keys().map(PathBuf::as_path)
     }
 
     /// Deletes the manifest itself.
@@ -179,10 +216,14 @@ impl Manifest {
     }
 
     /// Adds a file, and stages the version of the manifest that lists it.
-    fn insert(&mut self, file: &Path, bytes: &[u8]) -> io::Result<StagedFile> {
-        self.checksums.insert(file.to_owned(), checksum(bytes));
-        let lines = self.checksums.iter().map(|(file, sum)| format!("{sum}  {}\n", file.display()));
-        StagedFile::new(&self.path, lines.collect::<String>().as_bytes(), 0o600)
+    fn insert(&mut self, file: &Path, bytes: &[u8], origin: Origin) -> io::Result<StagedFile> {
+        self.records.insert(file.to_owned(), Record { checksum: checksum(bytes), origin });
+
+        let mut text = String::new();
+        for (file, Record { checksum, origin }) in &self.records {
+            text += &format!("{checksum}{}{}\n", origin.separator(), file.display());
+        }
+        StagedFile::new(&self.path, text.as_bytes(), 0o600)
     }
 }
 
@@ -199,11 +240,19 @@ pub(super) struct DesiredFile {
     pub(super) owner: Option<String>,
     /// Replace the file even if it was edited.
     pub(super) overwrite: bool,
+    pub(super) origin: Origin,
 }
 
 impl DesiredFile {
     pub(super) fn new(path: &Path, bytes: impl Into<Vec<u8>>, mode: u32) -> Self {
-        Self { path: path.to_owned(), bytes: bytes.into(), mode, owner: None, overwrite: false }
+        Self {
+            path: path.to_owned(),
+            bytes: bytes.into(),
+            mode,
+            owner: None,
+            overwrite: false,
+            origin: Origin::Generated,
+        }
     }
 
     /// Returns the step that writes the file, or `None` if it is up to date.
@@ -211,7 +260,7 @@ impl DesiredFile {
     /// # Errors
     /// Exit status 75 if the file exists with contents that `setup` did not write.
     pub(super) fn step(self, manifest: &Manifest) -> Result<Option<Step>, Failure> {
-        let Self { path, bytes, mode, owner, overwrite } = self;
+        let Self { path, bytes, mode, owner, overwrite, origin } = self;
         let exists = match fs::read(&path) {
             // An interrupted run or a manual upgrade has replaced the file without updating its
             // checksum.
@@ -236,7 +285,7 @@ impl DesiredFile {
         let verb = if exists { "replace" } else { "write" };
         Ok(Some(Step::staged(format!("{verb} {}", path.display()), move |manifest| {
             let file = StagedFile::new(&path, &bytes, mode)?;
-            let manifest = manifest.insert(&path, &bytes)?;
+            let manifest = manifest.insert(&path, &bytes, origin)?;
             Ok(move || commit(file, manifest, owner.as_deref(), exists))
         })))
     }
@@ -264,7 +313,7 @@ fn commit(
 }
 
 /// Returns the step that gives an existing key file to `owner`, or `None` if it is theirs already.
-fn change_key_owner(
+pub(super) fn change_key_owner(
     path: &Path,
     mode: u32,
     owner: Option<String>,

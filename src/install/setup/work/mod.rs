@@ -28,7 +28,7 @@ use std::path::{self, Path};
 use self::action::{Action, FileState};
 pub use self::drop_in::{DropIn, PATH as DROP_IN_PATH};
 use self::ownership::OwnedPath;
-use self::settings::Settings;
+pub(super) use self::settings::Settings;
 use super::install::unit_text;
 use super::layout::Layout;
 use super::options::SetupOptions;
@@ -251,6 +251,15 @@ impl WorkPlan {
         }
         Ok(steps)
     }
+}
+
+/// Returns the settings that the service will have once `work` has been applied.
+pub(super) fn planned_settings(layout: &Layout, work: Option<&WorkPlan>) -> Settings {
+    let drop_in = match work {
+        Some(work) => work.text.clone(),
+        None => fs::read_to_string(DROP_IN_PATH).ok(),
+    };
+    Settings::read(unit_text(layout), drop_in.unwrap_or_default())
 }
 
 /// Describes the command and its account. `previous_account` is empty on a new machine.

@@ -18,7 +18,7 @@ const LISTS: [&str; 6] = [
 ];
 
 /// The texts of the unit and of its drop-ins.
-pub(super) struct Settings {
+pub struct Settings {
     unit: String,
     ours: String,
     /// The administrator's drop-ins, in the order in which systemd applies them.
@@ -52,7 +52,7 @@ impl Settings {
     }
 
     /// Returns the effective value of a setting, which is empty if it is unset.
-    pub(super) fn value(&self, key: &str) -> String {
+    pub fn value(&self, key: &str) -> String {
         let others = self.others.iter().map(|(_, text)| text);
         let mut values = Vec::new();
         for text in [&self.unit, &self.ours].into_iter().chain(others) {

@@ -1,0 +1,202 @@
+//! `setup --config`: validates the user's own configuration file, and plans its installation.
+//!
+//! The copy is installed unchanged. From then on `setup` treats it like a file that was installed by
+//! hand, except that `--remove` deletes it.
+
+use ringrift_wire::NodeId;
+use std::fs;
+use std::path::Path;
+
+use super::advice::{self, ADD_KEY, CHANGE_GUIDE, ENCRYPTION_GUIDE};
+use super::layout::Layout;
+use super::options::SetupOptions;
+use super::plan::{Context, Plan};
+use super::rebuild::would_lead_alone;
+use super::steps::{DesiredFile, Origin, Step, change_key_owner};
+use super::work::{self, WorkPlan};
+use super::{refuse, service};
+use crate::config::identity::or_host_name;
+use crate::config::local::LocalNode;
+use crate::config::{self, Config, Env, LoadedConfig, SERVICE_USER};
+use crate::exit::Failure;
+use crate::install::account::find_user;
+use crate::install::restart::{self, Service};
+use crate::net::bind_addr;
+use crate::startup::check::{self, LocalErrors, Machine};
+use crate::startup::preflight;
+
+/// Every clone of the repository has this file where a node looks first.
+const SHIPPED_EXAMPLE: &str = include_str!("../../../config/distributed_hosts.yaml");
+
+/// A valid file that is either not installed yet, or identical to the installed one.
+pub(super) struct SuppliedFile {
+    bytes: Vec<u8>,
+    loaded: LoadedConfig,
+    pub(super) is_installed: bool,
+}
+
+impl SuppliedFile {
+    /// Reads the file once, so that what is installed is what has been validated.
+    ///
+    /// # Errors
+    /// Exit status 64 if the file is invalid or another user could have written its hooks, and 75 if
+    /// a different one is installed.
+    pub(super) fn read(path: &Path, layout: &Layout) -> Result<Self, Failure> {
+        let bytes = config::read(path)?;
+        let mut loaded = config::parse_file(path, &bytes)?;
+        config::may_run_hooks(&loaded.config, Some(path), &Env::from_process())?;
+        loaded.config.local = LocalNode::load(&layout.config)?;
+
+        let is_installed = layout.config.exists();
+        if is_installed && config::read(&layout.config)? != bytes {
+            return Err(refuse(&format!(
+                "{} differs from the installed {}. To apply it to this machine's cluster, follow \
+                 {CHANGE_GUIDE}. To leave that cluster instead, first run {}",
+                path.display(),
+                layout.config.display(),
+                layout.setup_hint("--remove --purge")
+            )));
+        }
+        Ok(Self { bytes, loaded, is_installed })
+    }
+
+    pub(super) const fn config(&self) -> &Config {
+        &self.loaded.config
+    }
+
+    /// Checks that the node of `plan` would start, and adds the steps that install the file.
+    ///
+    /// # Errors
+    /// Exit status 64 if the node would not start or could not lead, and 75 if the machine has the
+    /// data of another cluster.
+    pub(super) fn complete(
+        &self,
+        plan: &mut Plan,
+        context: Context<'_>,
+        work: Option<&WorkPlan>,
+    ) -> Result<(), Failure> {
+        let Context { layout, manifest, .. } = context;
+        let mut loaded = self.loaded.clone();
+        loaded.config.merge_local_node(plan.name);
+        let config = &loaded.config;
+
+        let settings = layout.is_service().then(|| work::planned_settings(layout, work));
+        let service = settings.as_ref().map(|settings| Service::planned(|key| settings.value(key)));
+        self.check_start(&loaded, plan.name, service.as_ref())?;
+        if !self.is_installed {
+            check_leftover_data(config, plan.name, layout)?;
+        }
+
+        plan.warnings.extend(loaded.warnings.iter().map(ToString::to_string));
+        plan.warnings.extend(preflight::access_warnings(config, Some(plan.name), &Env::default()));
+        plan.notes += &describe_encryption(config);
+
+        // If `setup` chooses the user, `work` hands the key over.
+        if let Some(settings) = &settings
+            && context.chosen_user.is_none()
+        {
+            plan.steps.extend(key_step(config, settings.value("User"))?);
+        }
+        if !self.is_installed {
+            // Write this file last, because its presence marks the machine as set up.
+            let file = DesiredFile::new(&layout.config, self.bytes.clone(), 0o644);
+            plan.steps.extend(DesiredFile { origin: Origin::Supplied, ..file }.step(manifest)?);
+        }
+        Ok(())
+    }
+
+    /// Gives the verdict that `check` will give once the file is installed.
+    fn check_start(
+        &self,
+        loaded: &LoadedConfig,
+        name: NodeId,
+        service: Option<&Service>,
+    ) -> Result<(), Failure> {
+        let env = Env::from_process();
+        let config = &loaded.config;
+        let may_be_running = self.is_installed || (service.is_some() && service::is_active());
+        let prediction = restart::predict_after_setup(config, name, service, may_be_running);
+
+        let errors = LocalErrors {
+            startup: &prediction.startup_errors,
+            programs: &prediction.program_errors,
+        };
+        let machine = Machine { node_id: Ok(name), running: None };
+        check::verdict(loaded, config.hooks.clone(), Some(name), &env, machine, Some(errors))
+            .map(drop)
+            .map_err(Failure::nothing_changed)
+    }
+}
+
+/// Fails if the node would lead a single-node cluster that an earlier `setup` has founded.
+fn check_leftover_data(config: &Config, name: NodeId, layout: &Layout) -> Result<(), Failure> {
+    let directory = layout.data_dir(config.data_dir.as_deref(), name);
+    if config.voters == [name] || !would_lead_alone(&directory, name) {
+        return Ok(());
+    }
+    Err(refuse(&format!(
+        "{} holds the data of a cluster whose only voter is {name}, so the node would ignore the \
+         voters in this file. Delete that directory, and repeat this command",
+        directory.display()
+    )))
+}
+
+/// Returns the step that gives the key to the service's `user`, who may not exist yet.
+fn key_step(config: &Config, user: String) -> Result<Option<Step>, Failure> {
+    let Some(path) = &config.gossip.key_file else { return Ok(None) };
+    // systemd hands a credential over itself, and a dynamic user can own no file.
+    if path.starts_with("/run/credentials") || (user != SERVICE_USER && find_user(&user).is_err()) {
+        return Ok(None);
+    }
+    change_key_owner(path, 0o600, Some(user))
+}
+
+fn describe_encryption(config: &Config) -> String {
+    match &config.gossip.key_file {
+        Some(file) if config.gossip.requires_key() => {
+            format!("Gossip is encrypted with the key in {}.\n", file.display())
+        }
+        Some(_) => format!(
+            "Gossip is not fully encrypted until you remove `gossip.plaintext`, as in \
+             {ENCRYPTION_GUIDE}.\n"
+        ),
+        None => format!(
+            "Gossip is not encrypted, so anyone who can reach the node's port can forge messages.\n\
+             To encrypt it, {ADD_KEY}, as in {ENCRYPTION_GUIDE}.\n"
+        ),
+    }
+}
+
+/// Keeps a plain `setup` from founding a cluster on a machine that a configuration file lists.
+///
+/// # Errors
+/// Exit status 75 if the file that `check` would read identifies this machine, unless
+/// `--new-cluster` is given.
+pub(super) fn check_for_unused_file(
+    options: &SetupOptions,
+    layout: &Layout,
+) -> Result<(), Failure> {
+    if options.new_cluster {
+        return Ok(());
+    }
+    let env = Env::from_process();
+    let node = options.node.as_deref();
+    let Ok(LoadedConfig { config, .. }) = config::open_for(None, node, &env) else { return Ok(()) };
+    let Some(path) = &config.path else { return Ok(()) };
+    if fs::read_to_string(path).is_ok_and(|text| text.lines().eq(SHIPPED_EXAMPLE.lines())) {
+        return Ok(());
+    }
+
+    let identified = bind_addr::identify_now(node, &env, &config, |_| true);
+    // An open cluster accepts any name, so only a listed one shows that the file is meant.
+    match or_host_name(identified, &env, &config) {
+        Ok(name) if config.hosts.contains_key(&name) => Err(Failure::refused(format!(
+            "{} lists this machine as {name}, but a plain `setup` would ignore that file and found \
+             a separate cluster. Nothing has changed. To install the file, run:\n\n    {}\n\n\
+             To found a separate cluster anyway, add `--new-cluster`",
+            path.display(),
+            advice::config_command(path, options, layout)
+        ))),
+        _ => Ok(()),
+    }
+}
