@@ -103,7 +103,7 @@
         validate: /opt/ringrift-p2p check --config %s
       register: ringrift_config
 
-    # These start together, because `setup` waits for a leader and a new cluster needs all voters.
+    # These start together, because a new cluster needs all its voters.
     - name: Start the nodes that are not running
       ansible.builtin.command: /opt/ringrift-p2p setup --node {{ inventory_hostname }}
       when: ringrift_node.status != 200

@@ -41,6 +41,7 @@
 //! | `service` | controls the systemd service, and reads its errors |
 //! | `replace` | takes the place of another machine |
 //! | `report`, `advice` | tell the user what changes, the outcome, and what to do next |
+//! | `missing_voters` | waits for the other voters of a new cluster from the user's file |
 //! | `summary` | waits until the cluster has settled, and describes it |
 //! | `remove` | undoes all of this |
 
@@ -57,6 +58,7 @@ mod layout;
 mod machine;
 mod marker;
 mod member_options;
+mod missing_voters;
 mod node_files;
 mod node_guard;
 mod options;

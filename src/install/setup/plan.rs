@@ -47,6 +47,8 @@ pub(super) struct Plan {
     pub(super) replaces: Option<NodeId>,
     /// The configuration of a machine that has none yet.
     pub(super) new_config: Option<Config>,
+    /// The voters in the user's own file, who may not all be set up yet.
+    pub(super) listed_voters: Vec<NodeId>,
     /// Text to print before the summary.
     pub(super) notes: String,
     pub(super) warnings: Vec<String>,
@@ -59,6 +61,7 @@ impl Plan {
             steps: Vec::new(),
             replaces: None,
             new_config: None,
+            listed_voters: Vec::new(),
             notes: String::new(),
             warnings: Vec::new(),
         }

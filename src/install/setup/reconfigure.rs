@@ -552,6 +552,7 @@ impl Keep<'_> {
         let Context { options, layout, manifest, .. } = self.machine.context;
         let name = self.machine.name;
         let mut plan = Plan { replaces: self.replacement.pending(), ..Plan::new(name) };
+        plan.listed_voters.clone_from(&self.machine.config.voters);
         if !layout.config.exists() {
             // The node will not read the file at its present path.
             plan.new_config = Some(Config { path: None, ..self.machine.config.clone() });

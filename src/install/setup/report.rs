@@ -9,7 +9,7 @@ use super::layout::Layout;
 use super::member_options::Member;
 use super::options::SetupOptions;
 use super::plan::Plan;
-use super::{join_token, summary};
+use super::{join_token, missing_voters, summary};
 use crate::config;
 use crate::exit::Failure;
 use crate::terminal::print;
@@ -63,13 +63,31 @@ impl Report {
         let runs_under_planned_name =
             running.as_ref().is_some_and(|node| node.node_id == plan.name.as_str());
         let summary = if layout.is_service() || (runs_under_planned_name && !self.needs_restart) {
-            summary::settle(layout, plan, self.has_join_token, started)?
+            self.wait_for_cluster(options, layout, started)?
         } else {
             let should_invite = !self.has_join_token && options.config.is_none();
             start_manually(layout, plan.name, running.is_some(), should_invite)?
         };
         let up_to_date_note = if self.is_up_to_date { "Already up to date.\n" } else { "" };
         print(&format!("{up_to_date_note}{summary}"))
+    }
+
+    /// Describes the settled cluster, or the next step if a new one lacks some of its voters.
+    fn wait_for_cluster(
+        &self,
+        options: &SetupOptions,
+        layout: &Layout,
+        started: SystemTime,
+    ) -> Result<String, Failure> {
+        let plan = &self.plan;
+        // A token or a replacement shows that the cluster exists.
+        if !plan.listed_voters.is_empty() && !self.has_join_token && options.replace.is_none() {
+            let missing = missing_voters::wait(layout, &plan.listed_voters, started)?;
+            if !missing.is_empty() {
+                return Ok(missing_voters::next_step(plan.name, &missing, options, layout));
+            }
+        }
+        summary::settle(layout, plan, self.has_join_token, started)
     }
 }
 

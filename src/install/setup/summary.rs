@@ -23,7 +23,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const JOURNAL_INTERVAL: Duration = Duration::from_secs(2);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The cluster as the local node sees it.
 struct ClusterState {
@@ -211,7 +211,10 @@ fn with_diagnosis(layout: &Layout, error: Failure) -> Failure {
     let Some(worst) = status.problems.first() else { return error };
 
     let fix = worst.fix.as_ref().map(|fix| format!(" {fix}")).unwrap_or_default();
-    Failure::unavailable(format!("this machine is set up, but {}{fix}", worst.text))
+    Failure::unavailable(format!(
+        "this machine is set up, but the cluster is not ready. {}{fix}",
+        worst.text
+    ))
 }
 
 fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
