@@ -70,6 +70,19 @@ fn name_from_data_dir(layout: &Layout, config: &Config) -> Option<NodeId> {
     }
 }
 
+/// Infers the node's name, unless the node is running under another, as it may with `run --node`.
+fn infer_name(layout: &Layout, config: &Config) -> Option<NodeId> {
+    let name = layout.infer_name(config)?;
+    if let Some(node) = layout.running_node()
+        && let Ok(running_name) = node.node_id.parse()
+        && running_name != name
+        && config.hosts.contains_key(&running_name)
+    {
+        return None;
+    }
+    Some(name)
+}
+
 /// Restores the old name in `config` and `env` if a rename has failed between two files, so that the
 /// same command performs all of it again. A rename writes `node-id`, then `node.json`, and on a lone
 /// node finally the configuration.
@@ -127,7 +140,7 @@ impl<'a> ExistingMachine<'a> {
                 let name = machine::name(Some(flag))?;
                 identify(Some(name.as_str()), &Env::default(), &config, machine_has)
             }
-            None if is_unnamed => name.or_else(|error| layout.infer_name(&config).ok_or(error)),
+            None if is_unnamed => name.or_else(|error| infer_name(layout, &config).ok_or(error)),
             _ => name,
         };
         let file = config.path.as_deref().unwrap_or(&layout.config);
@@ -406,10 +419,17 @@ impl<'a> ExistingMachine<'a> {
         if let Some(node) = &self.running {
             members.extend(node.all_peers.values().map(|peer| peer.host.clone()));
         }
+
         // A token has an IP address even if the file has host names.
+        let mut addresses: Vec<SocketAddr> = Vec::new();
         if let Some(local) = &self.config.local {
-            members.extend(local.seeds.values().map(|seed| seed.ip().to_string()));
+            addresses.extend(local.seeds.values());
         }
+        if let Some(node) = &self.running {
+            addresses
+                .extend(node.voters.values().flat_map(|voter| voter.address.parse::<SocketAddr>()));
+        }
+        members.extend(addresses.iter().map(|address| address.ip().to_string()));
 
         let mut inviters = token.nodes.iter().filter_map(|node| NodeUrl::from_arg(node).ok());
         inviters.any(|url| members.iter().any(|host| host == url.host().trim_matches(['[', ']'])))
