@@ -32,10 +32,9 @@ pub(super) fn run(
     let running = layout.running_node();
     check_removable(layout, &manifest, options, running.as_ref())?;
 
+    // The configuration that locates these is about to be deleted.
     let data_dirs = data_dirs(layout);
-    let mut purged_dirs = layout.state_dirs();
-    purged_dirs.extend(configured_data_dir(layout).filter(|path| open_data_dir(path).is_ok()));
-    purged_dirs.push(layout.directory().to_owned());
+    let purged_dirs = purged_dirs(layout);
 
     let steps = plan(layout, &manifest, options.purge);
     let has_nothing_to_do = steps.is_empty();
@@ -186,10 +185,7 @@ fn leftovers(layout: &Layout, manifest: &Manifest, purge: bool) -> BTreeSet<Path
 /// Returns the step that deletes a file of the manifest, or sets it aside to preserve edits.
 pub(super) fn dispose(file: &Path, layout: &Layout, manifest: &Manifest, purge: bool) -> Step {
     if purge || manifest.is_unmodified(file) || file == LocalNode::path(&layout.config) {
-        let file = file.to_owned();
-        Step::new(format!("remove {}", file.display()), move || {
-            Entry::resolve(&file)?.remove_file()
-        })
+        removal(file.to_owned(), Entry::remove_file)
     } else {
         keep_as_old(file.to_owned())
     }
@@ -220,7 +216,7 @@ fn describe_kept_data(layout: &Layout, data_dirs: &[PathBuf]) -> String {
     };
 
     // A later purge finds only the default directories, and spares a hand-written configuration.
-    let is_default = layout.state_dirs().iter().any(|directory| kept.starts_with(directory));
+    let is_default = layout.state_dirs().contains(kept);
     let advice = if is_default && !layout.config.exists() {
         "`setup --remove --purge` deletes it"
     } else {
@@ -368,6 +364,14 @@ fn data_dirs(layout: &Layout) -> Vec<PathBuf> {
     configured_data_dir(layout).into_iter().chain(layout.state_dirs()).collect()
 }
 
+/// Returns the directories that a purge deletes, unless a mount point prevents that.
+fn purged_dirs(layout: &Layout) -> Vec<PathBuf> {
+    let mut dirs = layout.state_dirs();
+    dirs.extend(configured_data_dir(layout).filter(|path| open_data_dir(path).is_ok()));
+    dirs.push(layout.directory().to_owned());
+    dirs
+}
+
 fn configured_data_dir(layout: &Layout) -> Option<PathBuf> {
     let (config, name) = layout.installed_node()?;
     Some(layout.data_dir(Some(config.data_dir.as_deref()?), name?))
@@ -509,21 +513,20 @@ fn open_data_dir(path: &Path) -> Result<(Entry, fs::File), PathError> {
 
 /// Returns the step that deletes one of the [`default_dirs`], or empties it if it is a mount point.
 fn purge_default_dir(path: PathBuf) -> Step {
-    Step::new(format!("remove {}", path.display()), move || {
-        let entry = Entry::resolve(&path)?;
-        match entry.handle() {
-            Ok(handle) => entry.remove_tree(&handle).map(drop),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error),
-        }
-    })
+    removal(path, |entry| entry.remove_tree(&entry.handle()?).map(drop))
 }
 
 fn delete(path: PathBuf) -> Step {
-    Step::new(format!("remove {}", path.display()), move || match Entry::resolve(&path) {
-        Ok(entry) => entry.remove_all().map(drop),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
+    removal(path, |entry| entry.remove_all().map(drop))
+}
+
+/// Returns the step that applies `remove` to `path`, unless an earlier step has deleted it.
+fn removal(path: PathBuf, remove: fn(&Entry) -> io::Result<()>) -> Step {
+    Step::new(format!("remove {}", path.display()), move || {
+        match Entry::resolve(&path).and_then(|entry| remove(&entry)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     })
 }
 
