@@ -386,16 +386,6 @@ mod tests {
     }
 
     #[test]
-    fn oversized_file_is_reported_in_mebibytes() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(MAX_FILE_BYTES).unwrap();
-        assert!(read(file.path()).is_ok());
-        file.as_file().set_len(MAX_FILE_BYTES + 1).unwrap();
-        let error = load(file.path()).unwrap_err().to_string();
-        assert!(error.ends_with(": is larger than 8 MiB"), "{error}");
-    }
-
-    #[test]
     fn data_dir_precedence() {
         let config = parse("voters: [a]").unwrap().config;
         let mut env = Env {

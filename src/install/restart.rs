@@ -429,7 +429,7 @@ pub(super) fn predict_after_setup(
 
     match bind_addr::resolve(config, me) {
         Ok(bind) => {
-            prediction.startup_errors.extend(ports_in_use(config, me, bind, may_be_running))
+            prediction.startup_errors.extend(ports_in_use(config, me, bind, may_be_running));
         }
         Err(error) => prediction.startup_errors.push(error.to_string()),
     }

@@ -765,7 +765,7 @@ fn unreadable_or_malformed_file() {
     assert!(load("bomb", &vec![b'['; 1 << 20]).is_err());
     assert!(load("list", b"- a\n").unwrap_err().contains("expected a mapping"));
     let oversized_len = usize::try_from(config::MAX_FILE_BYTES).unwrap() + 1;
-    assert!(load("long", &vec![b'#'; oversized_len]).unwrap_err().contains("longer than"));
+    assert!(load("long", &vec![b'#'; oversized_len]).unwrap_err().ends_with("than 8 MiB"));
     assert!(load("good", b"voters: [a]").is_ok());
 }
 

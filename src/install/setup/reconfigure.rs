@@ -426,8 +426,9 @@ impl<'a> ExistingMachine<'a> {
             addresses.extend(local.seeds.values());
         }
         if let Some(node) = &self.running {
-            addresses
-                .extend(node.voters.values().flat_map(|voter| voter.address.parse::<SocketAddr>()));
+            for voter in node.voters.values() {
+                addresses.extend(voter.address.parse::<SocketAddr>().ok());
+            }
         }
         members.extend(addresses.iter().map(|address| address.ip().to_string()));
 

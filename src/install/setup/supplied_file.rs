@@ -49,12 +49,17 @@ impl SuppliedFile {
 
         let is_installed = layout.config.exists();
         if is_installed && config::read(&layout.config)? != bytes {
+            // `--remove` refuses a machine on which `setup` has installed nothing.
+            let removal = if layout.manifest.exists() {
+                format!("run {}", layout.setup_hint("--remove --purge"))
+            } else {
+                "stop the node, and delete the installed file and the node's data".to_owned()
+            };
             return Err(refuse(&format!(
                 "{} differs from the installed {}. To apply it to this machine's cluster, follow \
-                 {CHANGE_GUIDE}. To leave that cluster instead, first run {}",
+                 {CHANGE_GUIDE}. To leave that cluster instead, first {removal}",
                 path.display(),
-                layout.config.display(),
-                layout.setup_hint("--remove --purge")
+                layout.config.display()
             )));
         }
         Ok(Self { bytes, loaded, is_installed })

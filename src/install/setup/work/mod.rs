@@ -210,7 +210,7 @@ impl WorkPlan {
         {
             let owned = ownership::owned_paths(layout, config, name);
             user_change::check_locations(config, name)?;
-            user_change::check_config(user, &self.sandbox, config, &owned)?;
+            user_change::check_config(user, &self.sandbox, config, layout, &owned)?;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use crate::exit::Failure;
 use crate::install::restart::{self, Service};
 use crate::install::sandbox::Sandbox;
 use crate::install::setup::environment_file;
+use crate::install::setup::layout::Layout;
 
 /// Fails if the node could not read its admin token in `sandbox`, or would find another one there
 /// than in its `current` sandbox.
@@ -106,6 +107,7 @@ pub(super) fn check_config(
     user: &str,
     sandbox: &Sandbox,
     config: &Config,
+    layout: &Layout,
     owned: &[OwnedPath],
 ) -> Result<(), Failure> {
     if let Some(error) = virtual_ip_error(user, config) {
@@ -122,7 +124,10 @@ pub(super) fn check_config(
     let mut required: Vec<(&Path, Access)> = Vec::new();
     required.extend(config.path.as_deref().map(|file| (file, Access::READ_OK)));
     for parent in owned.iter().filter_map(|owned| owned.path.parent()) {
-        if !owned.iter().any(|owned| parent.starts_with(&owned.path)) {
+        // `setup` opens the configuration directory to the user itself.
+        if parent != layout.directory()
+            && !owned.iter().any(|owned| parent.starts_with(&owned.path))
+        {
             required.push((parent, Access::EXEC_OK));
         }
     }
