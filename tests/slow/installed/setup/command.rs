@@ -319,6 +319,26 @@ fn changed_or_lost_command_is_reported() {
 }
 
 #[test(part = "systemd")]
+fn check_finds_programs_in_the_path_of_the_service() {
+    const CHECK: &str = "/usr/local/bin/ringrift-p2p check";
+
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster; echo 'health.command: [probe]' >>{CONFIG}"));
+        a.run("install -D /bin/true /opt/own/probe; install /bin/true /home/probe");
+        a.assert_fails(&format!("PATH=/opt/own:$PATH {CHECK}"), "not found in PATH");
+
+        write_override(&a, "Environment=PATH=/opt/own");
+        a.run(CHECK);
+        a.run("echo 'PATH=/home:$PATH' >>/etc/default/ringrift-p2p");
+        a.assert_fails(CHECK, "not found in PATH");
+
+        a.run("echo PATH=/opt/own >/etc/more");
+        write_override(&a, "EnvironmentFile=/etc/more");
+        a.run(CHECK);
+    });
+}
+
+#[test(part = "systemd")]
 fn check_rejects_a_fifo() {
     on_machines(|[a]| {
         a.run(&format!("{SETUP} --new-cluster {SETUP_ARGUMENTS}; systemctl stop ringrift-p2p"));

@@ -1,7 +1,8 @@
 //! A `setup` that fails or is interrupted leaves the node running, or reports it as down.
 
+use super::CONFIG;
 use super::booted::SETUP;
-use super::command::{DROP_INS, assert_node_belongs_to, on_machines};
+use super::command::{DROP_INS, assert_node_belongs_to, on_machines, write_override};
 use support::harness::needs;
 use support::systemd::machine::Machine;
 
@@ -55,7 +56,7 @@ fn signals_and_a_broken_output_do_not_abandon_the_node() {
         // Like a terminal, this signals the whole process group of `setup`.
         b.install(
             "systemctl",
-            r#"[ "$1" != stop ] || for signal in HUP INT TERM; do kill -s $signal -- -$PPID; done
+            r#"[ "$1" != stop ] || for signal in HUP INT QUIT TERM TSTP; do kill -s $signal -- -$PPID; done
                exec /bin/systemctl "$@""#,
         );
         for arguments in ["-- sleep 600", &format!("{join} --node c")] {
@@ -69,6 +70,65 @@ fn signals_and_a_broken_output_do_not_abandon_the_node() {
         // The cluster refuses this name, but only after the node has stopped.
         b.assert_fails(&format!("{SETUP} {join} --node a"), "The node is running");
         assert!(is_active(&b));
+    });
+}
+
+/// Runs `command` while `file` cannot be replaced, and then again as `setup` recommends.
+fn fail_and_repeat(machine: &Machine, file: &str, command: &str) {
+    machine.run(&format!("mount --bind {file} {file}"));
+    machine.assert_fails(command, "run the same command");
+    machine.run(&format!("umount {file}; {command}"));
+}
+
+#[test(part = "systemd")]
+fn repeated_rename_completes_a_failed_one() {
+    on_machines(|[a, b]| {
+        a.run(&format!("{SETUP} --new-cluster"));
+        fail_and_repeat(&a, CONFIG, &format!("{SETUP} --new-cluster --node web1"));
+        assert_eq!(a.run("ringrift-p2p leader"), "web1");
+
+        let join = format!("{SETUP} --join {}", a.run("ringrift-p2p invite --quiet"));
+        b.run(&format!("{join} --witness"));
+        for (file, name) in [("node.json", "w1"), ("made-by-setup", "w2")] {
+            fail_and_repeat(&b, &format!("/etc/ringrift/{file}"), &format!("{join} --node {name}"));
+            let saved = b.run("jq -j '.name, .witness' /etc/ringrift/node.json");
+            assert_eq!(saved, format!("{name}true"));
+        }
+    });
+}
+
+#[test(part = "systemd")]
+fn replacement_behind_a_link_works_with_the_recommended_mount() {
+    on_machines(|[a, b]| {
+        a.run(&format!(
+            "{SETUP} --new-cluster; echo 'data_dir: /home/coordinator/data' >>{CONFIG}"
+        ));
+        let token = a.run("ringrift-p2p invite --quiet");
+        let replace = format!("{SETUP} --join {token} --replace a --dry-run");
+
+        b.run("mkdir /srv/data; ln -s /srv/data /home/coordinator/data");
+        b.assert_fails(&replace, "Replace that link with a bind mount");
+        b.run("cd /home/coordinator; rm data; mkdir data; mount --bind /srv/data data");
+        b.run(&replace);
+    });
+}
+
+#[test(part = "systemd")]
+fn unusable_key_is_noticed_with_systemd_239() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster -- sleep 600"));
+        a.install(
+            "systemctl",
+            r#"case "$1 $3" in "show Bind"*) echo "$3=[unprintable]"; exit; esac
+               exec /bin/systemctl "$@""#,
+        );
+        write_override(&a, "BindReadOnlyPaths=/srv");
+        assert!(a.run("ringrift-p2p check | tr -s ' \\n' ' '").contains("mounts of its own"));
+
+        write_override(&a, "BindReadOnlyPaths=/srv\nBindReadOnlyPaths=");
+        a.run("chmod 640 /etc/ringrift/keys");
+        a.assert_fails(&format!("{SETUP} --label a=b"), "would not start again");
+        assert!(is_active(&a));
     });
 }
 

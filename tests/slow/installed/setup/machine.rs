@@ -48,6 +48,12 @@ impl<'a> Machine<'a> {
         self.dir.path().join(name)
     }
 
+    /// Writes a file, creating its directory.
+    pub fn write(&self, path: &str, text: &str) {
+        fs::write(self.shared_path("upload"), text).unwrap();
+        self.run_ok(&format!("install -D -m 644 upload {path}"));
+    }
+
     /// Runs `setup` with these options, starts the node, and waits until it knows a leader.
     #[track_caller]
     pub fn set_up(&self, options: &str) -> Process {

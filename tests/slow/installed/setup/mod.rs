@@ -9,9 +9,12 @@ mod cluster;
 mod command;
 mod failures;
 mod foreign_files;
+mod host_names;
 mod hosts;
 mod keys;
 mod machine;
+mod mounts;
+mod own_file;
 mod rebuild;
 mod workers;
 

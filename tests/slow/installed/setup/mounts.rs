@@ -1,0 +1,72 @@
+//! `setup` tells the node's own directory from a volume that is mounted below it.
+
+use super::CONFIG;
+use super::booted::SETUP;
+use super::command::on_machines;
+use support::systemd::machine::Machine;
+
+const STATE: &str = "/var/lib/ringrift-p2p";
+
+/// Moves `directory` to /srv/NAME, and mounts it back. The node is stopped meanwhile.
+fn move_to_volume(machine: &Machine, directory: &str, name: &str) {
+    machine.run(&format!(
+        "systemctl stop ringrift-p2p
+         mv {directory} /srv/{name}; mkdir {directory}; mount --bind /srv/{name} {directory}
+         systemctl start ringrift-p2p"
+    ));
+}
+
+#[test(part = "systemd")]
+fn only_the_nodes_own_volume_changes_owner_and_is_purged() {
+    const LISTING: &str = "find /srv/models -printf '%p %U %s\\n' | sort";
+
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster"));
+        move_to_volume(&a, &format!("{STATE}/a"), "a");
+        a.run(&format!(
+            "mkdir /srv/models; echo text | tee /srv/models/{{lock,weights}}
+             chown -R ringrift-p2p /srv/models
+             for path in {STATE}/models {STATE}/a/cache/models /etc/ringrift/models; do
+                 mkdir -p $path; mount --bind /srv/models $path
+             done"
+        ));
+        let before = a.run(LISTING);
+
+        a.run(&format!("{SETUP} --user coordinator -- sleep 600"));
+        assert_eq!(a.run("stat -c %U /srv/a/votes"), "coordinator");
+        assert_eq!(a.run(LISTING), before);
+
+        // The second command no longer has a configuration that names the node.
+        assert!(a.run(&format!("{SETUP} --remove")).contains("--purge` deletes it"));
+        let output = a.run(&format!("{SETUP} --remove --purge"));
+        assert!(output.contains(&format!("{STATE} remains")), "{output}");
+        assert_eq!(a.run(LISTING), before);
+        assert_eq!(a.run("ls /srv/a /etc/ringrift"), "/etc/ringrift:\nmodels\n\n/srv/a:\ncache");
+    });
+}
+
+#[test(part = "systemd")]
+fn purge_empties_a_mounted_state_directory() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster"));
+        move_to_volume(&a, STATE, "state");
+        a.run(&format!("{SETUP} --remove --purge"));
+        a.run("rmdir /srv/state; test ! -e /etc/ringrift; test ! -e /usr/local/bin/ringrift-p2p");
+    });
+}
+
+#[test(part = "systemd")]
+fn configured_data_directory_on_a_volume_follows_the_user_and_outlasts_a_removal() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster; systemctl stop ringrift-p2p"));
+        a.run(&format!(
+            "install -d -m 700 -o ringrift-p2p /srv/disk /srv/disk/lost+found {STATE}/disk
+             mv {STATE}/a /srv/disk; mount --bind /srv/disk {STATE}/disk
+             echo 'data_dir: {STATE}/disk' >>{CONFIG}"
+        ));
+        a.run(&format!("{SETUP} --user coordinator -- sleep 600"));
+
+        let output = a.run(&format!("{SETUP} --remove"));
+        assert!(output.contains("delete it yourself") && !output.contains("--purge"), "{output}");
+    });
+}
