@@ -26,6 +26,7 @@ install -D -m 644 distributed_hosts.yaml /etc/ringrift/distributed_hosts.yaml
 systemctl enable --now ringrift-p2p
 wait_until 'systemctl status ringrift-p2p | grep -E "(leader|following [abc]) in term [0-9]+; 3 of 3 voters reachable"'
 ringrift-p2p status
+cp /usr/bin/ringrift-p2p .
 SHADOW
 wait_until 'curl -s localhost:8771/status | jq -e ".shadow.fields | .leader_id.agrees and .voters_alive.agrees"'
 systemctl show -P User,ExecMainStatus ringrift-shadow

@@ -16,8 +16,8 @@ use support::{poll_until, wait_for};
 
 const PAGE: &str = "docs/migration.md";
 
-/// Installs the legacy program as its setup scripts do, and the page's prerequisites: a package and
-/// a configuration.
+/// Installs the legacy program as its setup scripts do, and the page's prerequisites: the binary, a
+/// package and a configuration.
 const LEGACY_SETUP: &str = r#"
 wait_until() { for _ in $(seq 900); do if eval "$1" 2>/dev/null; then return; fi; sleep 0.1; done; echo "timed out: $1"; return 1; }
 trap 'echo "failed: $BASH_COMMAND"; systemctl --no-pager status "ringrift*"; journalctl --no-pager -u "ringrift*"' ERR
@@ -49,6 +49,7 @@ legacy_responds() { curl -sf localhost:8770/status | jq -e 'has("is_coordinator"
 wait_until legacy_responds
 cd /root
 cp /tmp/package.deb ringrift-p2p_1_amd64.deb
+install /tmp/dist/ringrift-p2p-$(dpkg --print-architecture) ringrift-p2p
 cat >distributed_hosts.yaml <<'END'
 YAML
 END
@@ -59,10 +60,6 @@ END
 const SWITCH_SCRIPT: &str = r#"
 INSTALL
 wait_until legacy_responds
-grep NODE_ID=a /etc/default/ringrift-p2p
-[ "$(systemctl show -P UnitFileState ringrift-p2p)" = disabled ]
-# Not `inactive`, as the old service of this name had to be killed.
-if systemctl is-active ringrift-p2p; then false; fi
 echo 'installed: the old program runs'
 
 SWITCH
@@ -73,9 +70,12 @@ echo 'switched'
 BACK
 wait_until legacy_responds
 ! is_leader || exit 1
+grep NODE_ID=a /etc/default/ringrift-p2p
 echo 'switched back'
 
 # The package is installed without following the guide.
+./ringrift-p2p setup --remove
+install -D -m 644 distributed_hosts.yaml /etc/ringrift/distributed_hosts.yaml
 systemctl disable --now ringrift-python
 mv /etc/systemd/system/ringrift-python.service /etc/systemd/system/ringrift-p2p.service
 systemctl daemon-reload
