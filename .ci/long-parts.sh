@@ -117,10 +117,10 @@ part_mesh() {
   run_tests cargo test --release --test slow netns::mesh -- --ignored --nocapture --test-threads 1
 }
 
-# Builds the fleet of docs/fleet.md, operates it, and checks its alerts, metrics and dashboard.
+# Operates the fleet of docs/fleet.md and checks its instruments, and installs one from a file of host names.
 part_fleet() {
   need system_packages tailnet_binaries
-  run_tests cargo test --test tailnet fleet -- --ignored --nocapture
+  run_tests cargo test --test tailnet fleet -- --ignored --nocapture --test-threads 1
 }
 
 # Missing, misspelt and outdated address lists on real Tailscale, compared with no lists.
