@@ -19,8 +19,8 @@ pub(crate) const ERROR_PREFIX: &str = "error: ";
 pub enum Exit {
     /// 0: the command succeeded, or the node shut down cleanly.
     Success,
-    /// 1: there is no leader, or there is another critical problem. Only `leader` and
-    /// `status --check` use this.
+    /// 1: there is no leader, or there is another critical problem. Only `leader`, `status --check`
+    /// and `work` use this.
     NoLeader,
     /// 64: the arguments or the configuration are invalid, so a restart will not help.
     Usage,

@@ -408,7 +408,7 @@ impl Cluster {
                 }
                 Output::Notify(Event::Member(membership::Event::NameTaken { .. })) => exits = true,
                 Output::Reply { .. } => state.pending_changes -= 1,
-                Output::Notify(_) | Output::StopWork { .. } => {}
+                Output::Notify(_) | Output::StartWork { .. } | Output::StopWork { .. } => {}
             }
         }
         if exits {

@@ -613,6 +613,9 @@ impl Oracle {
                     self.table_inputs.push_back(Input::TableStored { succeeded: true });
                 }
                 Some(Output::Notify(event)) => self.on_event(event),
+                Some(Output::StartWork { term, .. }) => {
+                    assert!(self.node.is_leader(self.now), "work of term {term} without a lease");
+                }
                 Some(Output::StopWork { by, .. }) => {
                     let before = by - Duration::from_nanos(1);
                     assert!(self.node.is_leader(before), "work may last to {by}, beyond the lease");

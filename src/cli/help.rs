@@ -38,9 +38,11 @@ pub(super) const AFTER_LONG_HELP: &str = concat!(
 Exit status:
    0  Success, or the node shut down cleanly
    1  No leader (leader, status --check), or a critical problem (status --check)
+      work restart, work start: the new run has failed
   64  Invalid arguments or configuration
   69  The node is unreachable
       run, exec: the port is in use, or another running node has the same name
+      work: the outcome is not known
   70  Internal error: an invariant was violated
   74  The vote store (persistent term and vote) cannot be locked, read or written
   75  The request was refused, and nothing has changed
@@ -64,7 +66,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Run services, locks and jobs", &["lock", "once", "locks", "jobs"]),
     (
         "Operate a cluster",
-        &["voters", "step-down", "transfer", "drain", "resume", "trigger", "reload-keys"],
+        &["work", "voters", "step-down", "transfer", "drain", "resume", "trigger", "reload-keys"],
     ),
     ("Get help", &["example", "completions", "man", "version", "help"]),
 ];

@@ -30,6 +30,7 @@ mod setup;
 mod status;
 mod target;
 mod voters;
+mod work;
 
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use std::ffi::OsString;
@@ -111,6 +112,12 @@ pub enum CliCommand {
     ///
     /// --json prints only the last 50 elections that this node has seen since it started.
     History(history::HistoryArgs),
+    /// Restart, stop or start the leader's work
+    ///
+    /// The work is the command of `exec`, the `on_gain` and `on_lose` hooks, and the virtual IP.
+    /// These commands can be run on any node. They do not move leadership, and do not affect locks,
+    /// services, jobs, or programs that follow /leader.
+    Work(work::WorkArgs),
     /// Transfer leadership to the highest-ranked other voter
     StepDown(operator::NodeArgs),
     /// Transfer leadership to a specific voter
@@ -202,6 +209,7 @@ fn dispatch(subcommand: CliCommand) -> Exit {
         CliCommand::Members(args) => members::run(&args),
         CliCommand::Events(args) => return finish(events::run(&args)),
         CliCommand::History(args) => history::run(&args),
+        CliCommand::Work(args) => work::run(&args),
         CliCommand::StepDown(args) => operator::step_down(&args),
         CliCommand::Transfer(args) => operator::transfer(&args),
         CliCommand::Drain(args) => operator::drain(&args),

@@ -5,12 +5,14 @@
 //! | `target` | finds the node that the user has selected |
 //! | `admin` | sends admin commands, and explains refusals |
 //! | `voters` | changes the voter set |
+//! | `work` | waits for a run of the leader's work |
 //! | `members` | reads and watches the member list |
 
 pub mod admin;
 pub mod members;
 pub mod target;
 pub mod voters;
+pub mod work;
 
 use core::net::IpAddr;
 use core::time::Duration;

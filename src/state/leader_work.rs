@@ -9,6 +9,8 @@ use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::summary::MIN_START_TIMEOUT;
+use crate::config::Config;
 use crate::telemetry::work::{WorkCheck, WorkStatus};
 
 /// The leader's account of its work.
@@ -34,6 +36,10 @@ pub struct WorkSummary {
     pub voters: BTreeMap<String, WorkSetup>,
     /// Not from 0.8.0 or earlier.
     pub failures: RecentFailures,
+    /// The term of the latest `work restart` during this leadership. A voter that sees it forgets its
+    /// own failures. Not from 1.0.0 or earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restarted_in_term: Option<u64>,
 }
 
 /// The failures that one leader passes on to the next.
@@ -76,6 +82,11 @@ pub struct WorkPlacement {
     pub last_resorts: BTreeSet<NodeId>,
     /// Whether this leader has taken over from an unhealthy one.
     pub has_relieved: bool,
+    /// The highest [`WorkSummary::restarted_in_term`] that this node has seen.
+    pub restarted_in_term: u64,
+    /// Whether too few of the reachable voters can write their vote stores to re-elect this leader.
+    /// An attempt would cost it the lease, because they stop acknowledging once a write has failed.
+    pub cannot_raise_term: bool,
 }
 
 /// The first part of the work that does not function.
@@ -186,4 +197,18 @@ pub struct WorkOutage {
     pub length: Duration,
     /// The current obstacle, as a clause.
     pub reason: String,
+}
+
+/// Returns how long healthy work may take to move to another voter.
+pub(crate) fn allowance(config: &Config, lease: Duration) -> Duration {
+    let mut allowance = lease + config.planned_grace().max(config.hooks.grace);
+    if config.hooks.on_gain.is_some() {
+        allowance += config.hooks.deadline;
+    }
+    match &config.health {
+        Some(check) => {
+            allowance + check.start_period.max(MIN_START_TIMEOUT) + check.interval * check.rise
+        }
+        None => allowance + MIN_START_TIMEOUT,
+    }
 }

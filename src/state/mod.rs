@@ -15,6 +15,7 @@ mod snapshot;
 mod succession;
 pub mod summary;
 pub(crate) mod verdicts;
+pub(crate) mod work_run;
 
 pub(crate) use host_metrics::{HostMetrics, HostUsage};
 pub use installation::{DEMO_VARIABLE, Installation};

@@ -10,7 +10,7 @@
 //! These types are exchanged between releases, so every field has a default.
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
-use core::sync::atomic::AtomicBool;
+use core::sync::atomic::{AtomicBool, AtomicU64};
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::node::status::{Status, VoteProblem};
@@ -24,6 +24,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::leader_work::{WorkOutage, WorkPlacement, WorkSetup, WorkSummary};
+use super::work_run::WorkRun;
 
 /// The route at which a node serves its [`SummaryResponse`].
 pub const PATH: &str = "/summary";
@@ -33,6 +34,9 @@ pub const MAX_LISTED_LOCKS: usize = 20;
 
 /// How long the first summary of a new leader may take to arrive.
 pub const FIRST_SUMMARY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The least time that a new holder or leader has to bring the work up.
+pub const MIN_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The age at which a summary is discarded, unless its source has confirmed it since.
 const MAX_AGE: Duration = Duration::from_secs(20);
@@ -547,6 +551,10 @@ pub struct SummaryFeed {
     pub work_placement: ArcSwap<WorkPlacement>,
     /// See [`LocalFaults::is_last_resort`].
     pub is_last_resort: AtomicBool,
+    /// The run that an operator has last asked this node for.
+    pub work_run: ArcSwapOption<WorkRun>,
+    /// See [`WorkSummary::restarted_in_term`]; zero stands for `None`.
+    pub restarted_in_term: AtomicU64,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,
     faults_version: watch::Sender<u64>,

@@ -146,6 +146,11 @@ events! {
             ELECTION INFO "term raised" { term = term }
             says format_args!("this node remains the leader in term {term}");
     }
+    work_restarted: "this leader is restarting its work in place, in a new term" {
+        Event::Election(ElectionEvent::WorkRestarting { term, cause }) =>
+            ELECTION INFO "restarting leader work" { term = term, cause = cause.as_str() }
+            says format_args!("this node remains the leader, and runs its work in term {term}: {cause}");
+    }
     campaign_started: "this node started a pre-vote" {
         Event::Election(ElectionEvent::CampaignStarted { cause }) =>
             ELECTION INFO "campaign started" { cause = cause.as_str() }

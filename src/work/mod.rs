@@ -47,7 +47,7 @@ use crate::process::reaper::Job;
 use crate::process::{SELF_EXE, descendants};
 use crate::telemetry::work::{CommandExits, Unhealthy, WorkCheck, WorkStatus};
 use crate::work::supervisor::{SupervisorMessage, WorkDeadline};
-use ringrift_proto::election::{Fact, LossCause};
+use ringrift_proto::election::{Fact, LossCause, StopCause};
 use ringrift_proto::time::Instant;
 pub use runner::{Gain, RunnerCommand, RunnerHandle, RunnerReport};
 
@@ -289,6 +289,22 @@ impl Work {
         self.hook_failures.clear();
     }
 
+    /// Returns the term whose work runs or is about to, unless it has been told to stop.
+    #[must_use]
+    pub const fn current_term(&self) -> Option<u64> {
+        match self.stage {
+            Stage::Running { term, .. } => Some(term),
+            Stage::Idle | Stage::Stopping { .. } => self.next_term,
+        }
+    }
+
+    /// Like [`Self::on_gained`], but for a node that was already the leader.
+    pub fn start_in_place(&mut self, term: u64, lease_end: Option<Instant>) {
+        // `on_gain` must not be told to fence a predecessor, which may long be a healthy follower.
+        self.recent_leaders = [Some(self.me), None];
+        self.on_gained(term, lease_end);
+    }
+
     /// Starts the work of `term`, under a lease that expires at `lease_end` unless it is renewed.
     pub fn on_gained(&mut self, term: u64, lease_end: Option<Instant>) {
         if !self.config.has_work() || self.exit_code.is_some() {
@@ -318,16 +334,18 @@ impl Work {
 
     /// Stops the work of `term` by the deadline `by`. Returns the acknowledgement immediately if no
     /// work is running.
-    pub fn stop(&mut self, term: u64, cause: LossCause, by: Instant) -> Option<WorkAction> {
-        if self.next_term.take_if(|next| *next == term).is_some() {
-            return Some(WorkAction::Report(Fact::WorkEnded { term }));
-        }
-
+    pub fn stop(
+        &mut self,
+        term: u64,
+        cause: impl Into<StopCause>,
+        by: Instant,
+    ) -> Option<WorkAction> {
+        self.next_term = None;
         match &mut self.stage {
             Stage::Idle => return Some(WorkAction::Report(Fact::WorkEnded { term })),
             Stage::Running { term: running_term, .. } => {
                 let running_term = *running_term;
-                self.request_stop(running_term, cause, by, AfterStop::Acknowledge(term));
+                self.request_stop(running_term, cause.into(), by, AfterStop::Acknowledge(term));
             }
             Stage::Stopping { by: deadline, after, .. } => {
                 *after = AfterStop::Acknowledge(term);
@@ -342,7 +360,7 @@ impl Work {
     pub fn on_lost(&mut self, now: Instant, cause: LossCause) {
         self.next_term = None;
         if let Stage::Running { term, .. } = self.stage {
-            self.request_stop(term, cause, now, AfterStop::Nothing);
+            self.request_stop(term, cause.into(), now, AfterStop::Nothing);
         }
         if let Stage::Stopping { by, act_at, after, .. } = &mut self.stage {
             *by = now;
@@ -414,7 +432,7 @@ impl Work {
         match (self.stage, expiring) {
             (Stage::Running { term, .. }, Some(end)) => {
                 self.expiring_lease.send_replace(expiring);
-                self.request_stop(term, LossCause::LeaseExpiring, end, AfterStop::Resign);
+                self.request_stop(term, LossCause::LeaseExpiring.into(), end, AfterStop::Resign);
                 true
             }
             // Without this hook, the command may use all the time until its reaper kills it.
@@ -525,7 +543,7 @@ impl Work {
     }
 
     /// Tells the runner to stop the work of `term`.
-    fn request_stop(&mut self, term: u64, cause: LossCause, by: Instant, after: AfterStop) {
+    fn request_stop(&mut self, term: u64, cause: StopCause, by: Instant, after: AfterStop) {
         let act_at = by - self.config.hung_stop_margin();
         self.stage = Stage::Stopping { term, by, act_at, after };
         // Set the deadline first: it interrupts the running hook, which would otherwise block the

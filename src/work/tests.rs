@@ -215,6 +215,21 @@ fn new_term_waits_for_previous_work() {
     assert_eq!(harness.take_requests(), [("end", 8)]);
 }
 
+/// The node must not start another run, or hand over, while the work of an earlier term is left.
+#[test]
+fn stop_of_a_deferred_term_waits_for_previous_work() {
+    let mut harness = harness();
+    harness.work.on_gained(7, Some(at(60_000)));
+    harness.work.on_lost(at(5), LossCause::LeaseExpired);
+    harness.work.on_gained(8, Some(at(60_000)));
+    assert_eq!(harness.work.stop(9, LossCause::SteppedDown, at(900)), None);
+
+    let action = harness.work.on_report(at(6), RunnerReport::Stopped { term: 7 });
+    assert_eq!(action, Some(WorkAction::Report(Fact::WorkEnded { term: 9 })));
+    harness.work.tick(at(7), Some(at(60_000)));
+    assert_eq!(harness.take_requests(), [("gain", 7), ("end", 7)]);
+}
+
 #[test]
 fn leader_change_hook_gets_previous_leader() {
     let mut harness = harness();

@@ -74,6 +74,7 @@ pub(crate) enum CoveragePoint {
     Preempted,
     PreemptionSeen,
     WorkStarted,
+    WorkRestarted,
     WorkStoppedInTime,
     WorkKilled,
     StopReportDelayed,
@@ -89,7 +90,7 @@ pub(crate) enum CoveragePoint {
 }
 
 /// Every coverage point with its description for the report.
-pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 81] = [
+pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 82] = [
     (CoveragePoint::LeaderElected, "a leader was elected"),
     (CoveragePoint::LeaderStopped, "a leader stopped on request"),
     (CoveragePoint::LeaseLapsed, "a lease lapsed"),
@@ -162,6 +163,7 @@ pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 81] = [
     (CoveragePoint::Preempted, "a higher-priority voter took over"),
     (CoveragePoint::PreemptionSeen, "a higher-priority voter took over in a healed quorum"),
     (CoveragePoint::WorkStarted, "leader work started"),
+    (CoveragePoint::WorkRestarted, "an operator restarted the leader work"),
     (CoveragePoint::WorkStoppedInTime, "leader work stopped in time"),
     (CoveragePoint::WorkKilled, "leader work was killed"),
     (CoveragePoint::StopReportDelayed, "the exit of leader work was reported late"),

@@ -418,7 +418,6 @@ impl World {
             ElectionEvent::LeadershipGained { term, .. } => {
                 self.leading[host] = Some(*term);
                 self.checkers.preemptions.on_leader(self.now, host, self.hosts[host].id_owner);
-                self.start_work(host, *term);
                 self.checkers.retention.on_leadership_gained(self.now, host);
                 CoveragePoint::LeaderElected
             }
@@ -472,6 +471,7 @@ impl World {
             | ElectionEvent::ElectionStarted { .. }
             | ElectionEvent::TransferEnded { .. }
             | ElectionEvent::LeaderChanged { .. }
+            | ElectionEvent::WorkRestarting { .. }
             | ElectionEvent::VoteGranted { .. } => return,
         };
         self.coverage.hit(point);

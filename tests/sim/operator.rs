@@ -1,7 +1,7 @@
 //! Operator commands and their replies, and the checks of voluntary leadership changes.
 
 use ringrift_p2p::internals::telemetry::View;
-use ringrift_proto::election::{LossCause, Reply, VoterChange, rank};
+use ringrift_proto::election::{LossCause, Reply, VoterChange, WorkOperation, rank};
 use ringrift_proto::node::{Command, Fact, Input};
 use ringrift_proto::rng::Rng;
 use ringrift_wire::{Eligibility, NodeId};
@@ -33,6 +33,8 @@ pub(crate) enum Operation {
     Resume,
     /// The host's leader work fails.
     GiveUp,
+    /// Controls the leader's work.
+    Work(WorkOperation),
     /// The host's health check passes or fails.
     Health(bool),
     /// Changes the voter set.
@@ -45,7 +47,8 @@ pub(crate) enum Operation {
 
 /// Draws a random operation.
 pub(crate) fn draw(options: &Options, rng: &mut Rng) -> Operation {
-    match rng.below(14) {
+    let work_operations = if options.work_grace > 0 { 4 } else { 0 };
+    match rng.below(14 + work_operations) {
         0 | 1 => Operation::StepDown,
         2..5 => {
             Operation::Transfer(rng.below(options.voters as u64 + 1) as usize % options.hosts())
@@ -54,7 +57,8 @@ pub(crate) fn draw(options: &Options, rng: &mut Rng) -> Operation {
         7..10 => Operation::Resume,
         10 => Operation::Trigger,
         11 => Operation::GiveUp,
-        roll => Operation::Health(roll == 12),
+        roll @ (12 | 13) => Operation::Health(roll == 12),
+        _ => Operation::Work(WorkOperation::Restart),
     }
 }
 
@@ -70,6 +74,7 @@ impl World {
             Operation::Transfer(to) => Command::Transfer { to: self.hosts[to].id },
             Operation::Drain => Command::Drain,
             Operation::Resume => Command::Resume,
+            Operation::Work(operation) => Command::Work(operation),
             Operation::GiveUp => {
                 let fact = Fact::GiveUp { cause: LossCause::WorkFailed };
                 return self.feed(host, Input::Fact(fact));
@@ -117,6 +122,7 @@ impl World {
             Command::Transfer { to } => Operation::Transfer(index_of(*to)),
             Command::Drain => Operation::Drain,
             Command::Resume => Operation::Resume,
+            Command::Work(operation) => Operation::Work(*operation),
             Command::ChangeVoters { change, .. } => Operation::Voters(*change),
             Command::StartWithout { missing } => {
                 Operation::StartWithout(missing.first().map_or(0, |&id| index_of(id)))
@@ -186,6 +192,9 @@ impl World {
             }
             (Ok(Operation::Resume), Reply::Done { .. }) => {
                 self.coverage.hit(CoveragePoint::ResumeDone);
+            }
+            (Ok(Operation::Work(WorkOperation::Restart)), Reply::Done { .. }) => {
+                self.coverage.hit(CoveragePoint::WorkRestarted);
             }
             (Ok(_), Reply::Done { leader: Some(_), .. }) => {
                 self.coverage.hit(CoveragePoint::TransferDone);

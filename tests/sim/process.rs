@@ -125,6 +125,7 @@ impl World {
         let mut records = Vec::new();
         let mut replies = Vec::new();
         let mut leadership_changed = false;
+        let mut started_term = None;
         for output in process.outputs.iter().skip(first_new) {
             match output {
                 Output::Notify(event) => events.push(*event),
@@ -133,6 +134,7 @@ impl World {
                 }
                 Output::Send { message: Message::Release(_), .. } => leadership_changed = true,
                 Output::Reply { number, reply } => replies.push((*number, reply.clone())),
+                Output::StartWork { term, .. } => started_term = Some(*term),
                 Output::Persist { .. }
                 | Output::StoreTable(_)
                 | Output::StoreRemovals(_)
@@ -146,6 +148,9 @@ impl World {
         for event in events {
             leadership_changed |= crate::observe::changes_leadership(&event);
             self.on_event(host, &event);
+        }
+        if let Some(term) = started_term {
+            self.start_work(host, term);
         }
         for record in records {
             self.check_record_write(host, record);
@@ -221,7 +226,7 @@ impl World {
                     self.note(host, || format!("reply #{number}: {reply:?}"));
                 }
                 Some(Output::StopWork { term, by, .. }) => self.stop_work(host, term, by),
-                Some(Output::Notify(_)) | None => {}
+                Some(Output::Notify(_) | Output::StartWork { .. }) | None => {}
             }
         }
         let left = self.hosts[host].process.as_ref().map_or(0, |process| process.outputs.len());

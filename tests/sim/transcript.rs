@@ -103,6 +103,9 @@ impl Transcript {
             }
             ElectionEvent::LeadershipGained { term: t, .. } => format!("LEADS term {}", term(t)),
             ElectionEvent::TermRaised { term: t } => format!("REMAINS LEADER in term {}", term(t)),
+            ElectionEvent::WorkRestarting { cause, .. } => {
+                format!("restarts its work: {}", cause.as_str())
+            }
             ElectionEvent::LeadershipLost { term: t, cause } => {
                 format!("stops leading term {}: {}", term(t), describe_loss(*cause))
             }

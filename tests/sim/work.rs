@@ -1,5 +1,5 @@
-//! Simulated leader work, which stands in for both hooks and `exec`. It starts when a host gains
-//! leadership and runs until the driver stops it, which takes a random time or hangs. Work that is
+//! Simulated leader work, which stands in for both hooks and `exec`. It starts when the node
+//! asks for it and runs until the driver stops it, which takes a random time or hangs. Work that is
 //! still running is killed at the node's deadline, when the lease expires, or when the process
 //! dies.
 
@@ -43,11 +43,8 @@ enum Stage {
 }
 
 impl World {
-    /// Starts leader work on a host that has gained leadership.
+    /// Handles the node's request to start the work of `term`.
     pub(crate) fn start_work(&mut self, host: usize, term: u64) {
-        if self.options.work_grace == 0 {
-            return;
-        }
         self.sequence += 1;
         let id = self.sequence;
         self.coverage.hit(CoveragePoint::WorkStarted);

@@ -63,6 +63,8 @@ named_enum! {
         NoHolder = "NO_HOLDER",
         /// The local user who sent an admin command is not an admin.
         NotAdmin = "NOT_ADMIN",
+        /// The route does not exist, for example because the node runs an earlier release.
+        NotFound = "NOT_FOUND",
         /// Another node has to found the cluster.
         NotFounder = "NOT_FOUNDER",
         /// The command applies only to a lock that is held.

@@ -226,6 +226,26 @@ impl Context {
         length
     }
 
+    /// Returns whether this node runs anything while it leads.
+    pub(super) const fn has_work(&self) -> bool {
+        !self.params.work_grace.is_zero()
+    }
+
+    /// Returns by when work that is told to stop now must have ended. The work gets `planned_grace`
+    /// if that exceeds its ordinary grace period, and otherwise `grace`, within the current lease.
+    pub(super) fn work_deadline(
+        &self,
+        now: Instant,
+        planned_grace: Duration,
+        grace: Duration,
+    ) -> Instant {
+        if planned_grace > self.params.work_grace {
+            return now + planned_grace;
+        }
+        let lease_end = self.safety.lease().map_or(now, |lease| lease.ends_at);
+        (now + grace).min(lease_end)
+    }
+
     /// Returns the time added to an automatic lease so that leader work can stop within it.
     pub(super) fn work_grace_in_lease(&self) -> Duration {
         let params = &self.params;

@@ -74,6 +74,11 @@ pub enum Event {
     TermRaised {
         term: u64,
     },
+    /// This leader is replacing the run of its work with one in `term`.
+    WorkRestarting {
+        term: u64,
+        cause: WorkCause,
+    },
     /// This node stopped leading.
     LeadershipLost {
         term: u64,
@@ -145,6 +150,7 @@ impl Event {
             | Self::LeadershipLost { .. }
             | Self::LeaderChanged { .. }
             | Self::TermRaised { .. }
+            | Self::WorkRestarting { .. }
             | Self::VotersChanged { .. } => true,
             // An unauthenticated peer can trigger most of these with a single datagram, and
             // publishing is expensive.
@@ -225,6 +231,39 @@ reasons! {
         StoreFailed = "store_failed": "its vote store failed",
         CommitsStalled = "commits_stalled": "it could not reach a majority that stores the lock table",
         Superseded = "superseded": "another leader changed the voter set",
+    }
+}
+
+reasons! {
+    /// Why a leader replaces the run of its work, and remains the leader.
+    pub enum WorkCause {
+        Restart = "work_restart": "an operator restarted its work",
+    }
+}
+
+/// Why leader work has to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopCause {
+    /// Leadership is ending.
+    Loss(LossCause),
+    /// This node remains the leader.
+    InPlace(WorkCause),
+}
+
+impl StopCause {
+    /// Returns the code that `on_lose` receives.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Loss(cause) => cause.as_str(),
+            Self::InPlace(cause) => cause.as_str(),
+        }
+    }
+}
+
+impl From<LossCause> for StopCause {
+    fn from(cause: LossCause) -> Self {
+        Self::Loss(cause)
     }
 }
 

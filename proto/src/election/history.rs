@@ -4,7 +4,7 @@ use core::time::Duration;
 use ringrift_wire::{Eligibility, NodeId, Release, VoterNotice, VoterSet};
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{ElectionCause, LossCause, Reason};
+use super::{ElectionCause, LossCause, Reason, WorkCause};
 use crate::latest::push_bounded;
 use crate::time::Instant;
 
@@ -60,7 +60,8 @@ impl PastElection {
 /// Counters since the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ElectionCounters {
-    /// Terms in which this node campaigned, voted or saw a winner.
+    /// Terms in which this node campaigned, voted or saw a winner, except those that a leader began
+    /// by itself while it led.
     pub elections: u64,
     /// How often a new leader became known, including after a leaderless period.
     pub leader_changes: u64,
@@ -104,6 +105,8 @@ pub(super) struct Journal {
     unexplained: Option<(NodeId, u64, Instant)>,
     /// The highest term that was counted as an election.
     counted_term: u64,
+    /// The leader and its term as of the last count.
+    current_leader: Option<(NodeId, u64)>,
     /// When this node last lost track of the leader; `None` while a leader is known.
     pub(super) leaderless_since: Option<Instant>,
     /// When the reported leader was elected, by its own account.
@@ -121,6 +124,7 @@ impl Journal {
             reported: None,
             unexplained: None,
             counted_term: term,
+            current_leader: None,
             leaderless_since,
             leader_since: None,
             history,
@@ -138,11 +142,24 @@ impl Journal {
         self.counted_term = self.counted_term.max(term);
     }
 
-    pub(super) fn count_term(&mut self, highest: u64) {
-        if highest > self.counted_term {
-            self.counted_term = highest;
-            self.counters.elections += 1;
+    /// Counts `highest` as an election if it is a new term. `leader` is the current leader and its term.
+    ///
+    /// A leader that restarts its work, or needs more lock tokens, takes the very next term without a
+    /// break. That is no sign of instability. A voter's higher term makes it skip at least one.
+    pub(super) fn count_term(&mut self, highest: u64, leader: Option<(NodeId, u64)>) {
+        let previous = core::mem::replace(&mut self.current_leader, leader);
+        if highest <= self.counted_term {
+            return;
         }
+
+        self.counted_term = highest;
+        let is_renewal = match (previous, leader) {
+            (Some((previous, term)), Some((current, _))) => {
+                previous == current && highest - 1 == term
+            }
+            _ => false,
+        };
+        self.counters.elections += u64::from(!is_renewal);
     }
 
     /// Records a change of leader. `reason` is why the previous leadership ended.
@@ -219,10 +236,21 @@ impl Journal {
 
     /// Records that this node, already the leader, has moved to a higher term. The votes of a
     /// re-election are not kept.
-    pub(super) fn record_reelection(&mut self, now: Instant, me: NodeId, term: u64) {
-        let cause = ElectionCause::HigherTerm.reason();
+    pub(super) fn record_reelection(
+        &mut self,
+        now: Instant,
+        me: NodeId,
+        term: u64,
+        work_cause: Option<WorkCause>,
+    ) {
+        let higher_term = ElectionCause::HigherTerm.reason();
+        let (cause, ending) = match work_cause {
+            Some(cause) => (cause.reason(), cause.reason()),
+            None => {
+                (higher_term, Reason { text: "it was re-elected in a higher term", ..higher_term })
+            }
+        };
         if let Some((_, previous)) = self.reported.as_mut().filter(|(leader, _)| *leader == me) {
-            let ending = Reason { text: "it was re-elected in a higher term", ..cause };
             self.history.record_end(core::mem::replace(previous, term), now, ending);
         }
         self.history.insert(PastElection::new(now, term, cause, Some(me)));
@@ -347,7 +375,7 @@ mod tests {
         let mut journal = Journal::new(Instant::ZERO, 0);
         journal.history.insert(election(7, Some("a")));
         journal.leader_changed(Instant::ZERO, me, Some((me, 7)), ElectionCause::NoLeader);
-        journal.record_reelection(Instant::from_nanos(5), me, 9);
+        journal.record_reelection(Instant::from_nanos(5), me, 9, None);
         journal.leader_changed(Instant::from_nanos(8), me, None, ElectionCause::LeaseExpired);
         let ends = journal.history.iter().map(|past| (past.term, past.ended.unwrap().1.code));
         assert_eq!(ends.collect::<Vec<_>>(), [(9, "lease_expired"), (7, "higher_term")]);

@@ -5,7 +5,7 @@ use core::time::Duration;
 use ringrift_wire::{Beacon, LockResult, Message, NodeId};
 
 use super::record::Persisted;
-use super::{Event, LossCause, PeerHealth, Refused, Succession, safety};
+use super::{Event, LossCause, PeerHealth, Refused, StopCause, Succession, safety};
 use crate::locks::LockCommand;
 use crate::sender::Sender;
 use crate::time::Instant;
@@ -61,6 +61,8 @@ pub enum Fact {
     /// Leader work failed or was stopped early: transfer leadership to a voter that is ready,
     /// or resign.
     GiveUp { cause: LossCause },
+    /// An operator has restarted the work, so its earlier failures on this voter no longer count.
+    ForgetWorkFailures,
     /// This voter's health has changed.
     SetHealth { is_healthy: bool },
     /// This voter's probation has started or ended. A voter on probation is healthy again after a
@@ -88,6 +90,8 @@ pub enum Command {
     Drain,
     /// Allow the node to lead again.
     Resume,
+    /// Control the leader's work. Only valid on the leader, which replies with the term of the run.
+    Work(WorkOperation),
     /// Change the voter set. Only valid on the leader.
     ChangeVoters {
         change: VoterChange,
@@ -110,6 +114,13 @@ pub enum Command {
     /// Resign and leave the cluster, because the process is shutting down. A leader may remain
     /// leader for up to a second while it looks for a successor.
     Stop,
+}
+
+/// What an operator wants done with the leader's work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WorkOperation {
+    /// Stop the current run, and start another on the same leader.
+    Restart,
 }
 
 /// A change to the voter set.
@@ -182,16 +193,24 @@ pub enum Output {
     /// [`Input::Persisted`].
     Core(safety::Output),
     Notify(Event),
-    /// Stop leader work (hooks and the `exec` command), then report [`Fact::WorkEnded`].
+    /// Start leader work: the hooks and the `exec` command.
+    StartWork {
+        /// The fencing token of this run.
+        term: u64,
+        /// Whether this node was already the leader.
+        is_in_place: bool,
+    },
+    /// Stop leader work, then report [`Fact::WorkEnded`].
     ///
-    /// Until then this node remains leader and releases no promises. After `by` it stops renewing
-    /// its lease, so leadership ends even if the work does not. `by` only exceeds the current lease
-    /// if the lease is renewed until then. The request is repeated if a shutdown brings `by` forward.
+    /// Until then this node remains leader, releases no promises and starts no other run. If it is
+    /// giving up leadership, it stops renewing its lease after `by`, so leadership ends even if the work
+    /// does not. `by` only exceeds the current lease if the lease is renewed until then. The request is
+    /// repeated if a shutdown brings `by` forward.
     StopWork {
         /// The term that the work belongs to.
         term: u64,
         /// Why the work has to stop.
-        cause: LossCause,
+        cause: StopCause,
         /// The deadline by which the work must have stopped.
         by: Instant,
     },

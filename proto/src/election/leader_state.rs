@@ -14,8 +14,10 @@ use super::retry::Backoff;
 use super::safety::ReplyOutcome;
 use super::transfer::{SHUTDOWN_WORK_TIMEOUT, Stage, Step, Timeouts, Transfer, send_request};
 use super::voter_change::VoterChanger;
+use super::work_control::WorkControl;
 use super::{
     Event, LossCause, Output, PeerHealth, Refused, Reply, Targets, TransferOutcome, VoterChange,
+    WorkCause,
 };
 use crate::sender::Sender;
 use crate::time::Instant;
@@ -51,6 +53,7 @@ pub(super) struct LeaderState {
     /// When a forced election last failed to find a ready successor.
     pub(super) no_target_at: Option<Instant>,
     pub(super) voter_changer: VoterChanger,
+    pub(super) work: WorkControl,
     /// The voters that have not caught up with the lock table, or cannot write it.
     pub(super) lagging: BTreeSet<NodeId>,
     /// Since when the other voters have been too few for a quorum.
@@ -70,7 +73,8 @@ struct Reelection {
 
 impl LeaderState {
     pub(super) fn new(now: Instant, term: u64) -> Self {
-        Self { since: now, term, last_heartbeat: now, next_heartbeat: now, ..Self::default() }
+        let work = WorkControl::new(term);
+        Self { since: now, term, last_heartbeat: now, next_heartbeat: now, work, ..Self::default() }
     }
 
     /// Renews the lease and keeps the term current. Transfers are driven by
@@ -90,6 +94,7 @@ impl LeaderState {
         self.tick_reelection(now, cx);
         // A sole voter wins as soon as it requests votes.
         self.adopt_won_term(now, cx);
+        self.work.tick(now, cx, self.is_resigning());
 
         // A successor has verified its quorum against the current set, so leave it unchanged.
         if self.transfer.is_none() {
@@ -197,7 +202,8 @@ impl LeaderState {
         self.term = term;
         self.reelection = self.reelection.filter(|reelection| term <= reelection.above_term);
         cx.out.notify(Event::TermRaised { term });
-        cx.journal.record_reelection(now, cx.setup.id, term);
+        let work_cause = self.work.on_reelected(cx, term);
+        cx.journal.record_reelection(now, cx.setup.id, term, work_cause);
     }
 
     /// Drives the re-election, if one is pending.
@@ -235,6 +241,35 @@ impl LeaderState {
         let is_viable = cx.safety.tally().is_some_and(|tally| tally.term() > reelection.above_term);
         let deadline = if is_viable { reelection.deadline } else { Instant::NEVER };
         cx.out.wake_at(reelection.next_at.min(deadline), "re-election");
+    }
+
+    // ---- Leader work ------------------------------------------------------------------------
+
+    /// Starts the re-election with which the work is restarted.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason for refusing. Nothing has changed in that case.
+    pub(super) fn control_work(
+        &mut self,
+        now: Instant,
+        cx: &mut Context,
+        cause: WorkCause,
+        reply_to: Option<u64>,
+    ) -> Result<(), Refused> {
+        if self.is_resigning() {
+            return Err(Refused::Resigning);
+        }
+        self.work.begin(now, cx, cause, reply_to)?;
+        self.raise_term(now);
+        Ok(())
+    }
+
+    /// Returns whether leadership will end, whatever the current transfer finds.
+    fn is_resigning(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| {
+            !transfer.is_searching() || transfer.cause.consequences().is_unconditional
+        })
     }
 
     // ---- Voter changes and preemption -------------------------------------------------------
@@ -282,7 +317,7 @@ impl LeaderState {
                 Stage::StoppingWork { by, .. } if must_exit_quickly && exit_by < *by => {
                     *by = exit_by;
                     let Transfer { term, cause, .. } = *current;
-                    cx.out.push(Output::StopWork { term, cause, by: exit_by });
+                    cx.out.push(Output::StopWork { term, cause: cause.into(), by: exit_by });
                 }
                 Stage::StoppingWork { .. } | Stage::Overdue { .. } => {}
                 // Do not restart the search of a process that is shutting down.
@@ -429,26 +464,23 @@ impl LeaderState {
         let is_planned =
             transfer.cause.consequences().is_planned || (is_shutdown && cx.params.planned_shutdown);
         let limit = if is_shutdown && !is_planned { SHUTDOWN_WORK_TIMEOUT } else { grace };
-        let lease_end = cx.safety.lease().map_or(now, |lease| lease.ends_at);
         // Workers cannot renew their locks while a stranded leader waits for its work.
         let is_urgent = cx.is_stranded && transfer.cause == LossCause::Unhealthy;
-        let planned_grace = if is_urgent { Duration::ZERO } else { cx.params.planned_grace };
-        let by = if is_planned && planned_grace > grace {
-            now + planned_grace
-        } else {
-            (now + grace.min(limit)).min(lease_end)
-        };
+        let planned_grace =
+            if is_planned && !is_urgent { cx.params.planned_grace } else { Duration::ZERO };
+        let by = cx.work_deadline(now, planned_grace, grace.min(limit));
 
         transfer.stage = Stage::StoppingWork { to, by };
-        if grace.is_zero() {
+        if !cx.has_work() {
             return Step::Resign;
         }
-        cx.out.push(Output::StopWork { term: transfer.term, cause: transfer.cause, by });
+        cx.out.push(Output::StopWork { term: transfer.term, cause: transfer.cause.into(), by });
         Step::Continue
     }
 
     /// Returns the next step now that the leader work of `term` has stopped.
-    pub(super) fn work_ended(&self, term: u64) -> Step {
+    pub(super) fn work_ended(&mut self, term: u64) -> Step {
+        self.work.on_work_ended(term);
         match &self.transfer {
             Some(transfer) if !transfer.is_searching() && transfer.term == term => Step::Resign,
             Some(_) | None => Step::Continue,
@@ -513,6 +545,8 @@ impl LeaderState {
             None
         } else if cx.own_priority(now).eligibility.is_excluded() {
             Some(LossCause::Drained)
+        } else if self.work.is_stuck(now) {
+            Some(LossCause::WorkFailed)
         } else if cx.voters().next == Some(cx.setup.id)
             && cx.safety.is_confirmed()
             && !self.voter_changer.is_active()

@@ -150,6 +150,10 @@ impl OwnRank {
     /// Clears the step-down cooldown and the work backoff, when an operator resumes the voter.
     pub(super) fn clear_penalties(&mut self, params: &Params) {
         self.step_down_cooldown_until = Instant::ZERO;
+        self.clear_work_backoff(params);
+    }
+
+    pub(super) fn clear_work_backoff(&mut self, params: &Params) {
         self.work = work_backoff(params, Instant::ZERO);
     }
 

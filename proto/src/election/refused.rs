@@ -104,6 +104,16 @@ refusals! {
         "STORE", "cannot write the vote store: the change is in effect until this process exits, and will be \
                   persisted once the store recovers; see the log";
 
+    // The leader's work.
+    NoWork { leader: NodeId } =
+        "NO_WORK", "the leader, {leader}, has no command, hooks or address to run; nothing has changed";
+    WorkCommandInProgress = "IN_PROGRESS", "another `work` command is in progress; nothing has changed";
+    Resigning = "IN_PROGRESS", "the leader is giving up leadership; nothing has changed. Try again once another leads";
+    CannotRaiseTerm =
+        "STORE", "the leader cannot write its vote store, which a new term needs; nothing has changed";
+    NotReelected =
+        "NO_QUORUM", "the leader was not re-elected in a new term, so nothing has changed; see `ringrift-p2p status`";
+
     // Voter changes.
     ChangeInProgress =
         "CHANGE_IN_PROGRESS", "another voter change or a leadership transfer is in progress; nothing has changed";

@@ -20,9 +20,9 @@ use super::bootstrap::{BootstrapStatus, Discovery};
 use super::campaign::Campaign;
 use super::campaign_gate::CampaignGate;
 use super::context::{Context, Outbox};
-use super::event::{ElectionCause, ElectionLoss, Event, LossCause, TransferOutcome};
+use super::event::{ElectionCause, ElectionLoss, Event, LossCause, TransferOutcome, WorkCause};
 use super::history::{Departure, Journal, PastElection, VoteOutcome};
-use super::io::{Command, Fact, Input, Output, Reply, VoterChange};
+use super::io::{Command, Fact, Input, Output, Reply, VoterChange, WorkOperation};
 use super::last_response::LastResponse;
 use super::leader_state::LeaderState;
 use super::leader_view::{LeaderHint, LeaderView};
@@ -300,12 +300,13 @@ impl Election {
     fn on_fact(&mut self, now: Instant, fact: Fact) {
         match fact {
             Fact::WorkEnded { term } => {
-                if let Role::Leader(leader) = &self.role {
+                if let Role::Leader(leader) = &mut self.role {
                     let step = leader.work_ended(term);
                     self.apply_step(now, step);
                 }
             }
             Fact::GiveUp { cause } => self.start_transfer(now, cause, None, None),
+            Fact::ForgetWorkFailures => self.cx.rank.clear_work_backoff(&self.cx.params),
             Fact::SetHealth { is_healthy } => self.cx.rank.is_unhealthy = !is_healthy,
             Fact::SetProbation { is_on_probation } => self.cx.rank.set_probation(is_on_probation),
             Fact::SetSuccession(succession) => self.cx.succession = succession,
@@ -320,6 +321,7 @@ impl Election {
             Command::Transfer { to } => self.transfer_to(now, request_id, Some(to)),
             Command::Drain => self.set_drained(now, request_id, true),
             Command::Resume => self.set_drained(now, request_id, false),
+            Command::Work(operation) => self.control_work(now, request_id, operation),
             Command::ChangeVoters { change, if_version, address: _ } => {
                 self.change_voters(now, request_id, change, if_version);
             }
@@ -821,7 +823,7 @@ impl Election {
     fn report_leader_change(&mut self, now: Instant) {
         let cx = &mut self.cx;
         let (leader, highest_term) = (cx.leader_and_term(now), cx.term());
-        cx.journal.count_term(highest_term);
+        cx.journal.count_term(highest_term, leader);
 
         let id = leader.map(|(id, _)| id);
         if id == cx.journal.leader() {
@@ -998,7 +1000,8 @@ impl Election {
         cx.leader.release(cx.setup.id, cx.setup.boot.nonce, term);
         cx.gate.open(now, cause.consequences().election_cause);
 
-        let Role::Leader(leader) = role else { return };
+        let Role::Leader(mut leader) = role else { return };
+        leader.work.on_leadership_lost(cx);
         if matches!(cause, LossCause::LeaseExpired | LossCause::LeaseExpiring) {
             // A process that was paused notices the end of its lease late.
             let takes_effect_at = now.min(leader.anchor + cx.lease());
@@ -1626,6 +1629,22 @@ impl Election {
 
         self.cx.out.reply(request_id, reply);
         true
+    }
+
+    // ---- Leader work ------------------------------------------------------------------------
+
+    /// Handles an operator's command for the leader's work.
+    fn control_work(&mut self, now: Instant, command_id: u64, operation: WorkOperation) {
+        let Self { cx, role, .. } = self;
+        let Role::Leader(leader) = role else {
+            let leader = cx.leader.leader(now).map(|hint| hint.id);
+            return cx.out.reply(command_id, Reply::NotLeader { leader });
+        };
+
+        let WorkOperation::Restart = operation;
+        if let Err(why) = leader.control_work(now, cx, WorkCause::Restart, Some(command_id)) {
+            cx.out.reply(command_id, Reply::Refused(why));
+        }
     }
 
     // ---- Voter changes and rescue -----------------------------------------------------------

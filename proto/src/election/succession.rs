@@ -18,7 +18,8 @@ pub struct Succession {
     pub tried: Vec<NodeId>,
     /// The unhealthy voters that relieve this one if no healthy voter does.
     pub last_resorts: BTreeSet<NodeId>,
-    /// The work has failed here, but its current run may be the recovery.
+    /// The current run has yet to be judged: it may be the recovery from a failure here, or an operator
+    /// is waiting for it.
     pub is_deferred: bool,
 }
 

@@ -35,6 +35,8 @@ pub(super) struct TestNetwork {
     pub(super) events: Vec<(Instant, NodeId, Event)>,
     /// Every command reply, with its time, node and request ID.
     pub(super) replies: Vec<(Instant, NodeId, u64, Reply)>,
+    /// Every [`Output::StartWork`], as its time, node and term.
+    pub(super) work_starts: Vec<(Instant, NodeId, u64)>,
     /// Every [`Output::StopWork`], as its time, node, term and deadline.
     pub(super) end_work_requests: Vec<(Instant, NodeId, u64, Instant)>,
     /// Messages that match this predicate are dropped.
@@ -140,6 +142,7 @@ impl TestNetwork {
             nodes: BTreeMap::new(),
             events: Vec::new(),
             replies: Vec::new(),
+            work_starts: Vec::new(),
             end_work_requests: Vec::new(),
             drop_if: |_, _, _| false,
             sent: Vec::new(),
@@ -259,6 +262,7 @@ impl TestNetwork {
                 }
                 Output::Notify(event) => self.events.push((self.now, node_id, event)),
                 Output::RoundTrip { .. } => {}
+                Output::StartWork { term, .. } => self.work_starts.push((self.now, node_id, term)),
                 Output::Reply { request_id, reply } => {
                     self.replies.push((self.now, node_id, request_id, reply));
                 }

@@ -7,7 +7,7 @@ use ringrift_wire::{Boot, Envelope, Message, NodeId, Removal};
 
 use super::{Event, Persisted, Setup, StandbyParams};
 use crate::election::record::Write;
-use crate::election::{self, Command, Fact, LossCause, Reply};
+use crate::election::{self, Command, Fact, Reply, StopCause};
 use crate::locks::TableWrite;
 use crate::membership;
 use crate::path_monitor::PathReport;
@@ -88,13 +88,20 @@ pub enum Output {
         to: SocketAddr,
         message: Message,
     },
-    /// Stop the leader work (the hooks and the `exec` command that run only on the leader), and
-    /// then send [`Fact::WorkEnded`]. Until then the node remains leader and does not release the
-    /// voters from their promises. After the deadline `by` it stops renewing its lease.
+    /// Start the leader work: the hooks and the `exec` command that run only on the leader.
+    StartWork {
+        /// The fencing token of this run.
+        term: u64,
+        /// Whether this node was already the leader.
+        is_in_place: bool,
+    },
+    /// Stop the leader work, and then send [`Fact::WorkEnded`]. Until then the node remains leader
+    /// and does not release the voters from their promises. If it is giving up leadership, it stops
+    /// renewing its lease after the deadline `by`.
     StopWork {
         /// The term that the work belongs to.
         term: u64,
-        cause: LossCause,
+        cause: StopCause,
         /// The deadline. It exceeds the end of the lease only while the lease is being renewed.
         by: Instant,
     },

@@ -29,6 +29,7 @@
 //!    successor. It reports this with its faults and not in its priority, so no ranking changes.
 //! 10. A last resort that has relieved an unhealthy leader keeps its whole start period. It is still
 //!     unhealthy meanwhile, and would otherwise hand back as soon as the other's hold-down ended.
+//! 11. Work that is restarted in place gets the start period, even if the check runs on every voter.
 
 use core::mem;
 use core::time::Duration;
@@ -37,6 +38,7 @@ use ringrift_proto::time::Instant;
 use std::sync::Arc;
 
 use super::failure_memory::FailureMemory;
+use super::run_watch::CheckEvidence;
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
 use crate::state::leader_work::WorkPlacement;
@@ -51,6 +53,7 @@ pub struct HealthTracker {
     /// The check of whether this machine could hold the virtual IP.
     address: Option<Arc<CheckResults>>,
     is_stranded: bool,
+    is_awaited: bool,
     leadership: Option<Leadership>,
     memory: FailureMemory,
     /// The health that was last reported to the node.
@@ -76,6 +79,10 @@ struct Leadership {
     first_pass: Option<Instant>,
     verdict: Verdict,
     crash_loop: Option<CrashLoop>,
+    /// Whether `since` is a restart of the work in place, and not the election.
+    is_restarted: bool,
+    /// The term of the work that is being judged, once it has started.
+    work_term: Option<u64>,
 }
 
 /// How the status of the check counts against the leader.
@@ -109,7 +116,21 @@ impl Leadership {
             first_pass: None,
             verdict: Verdict::Ignored,
             crash_loop: None,
+            is_restarted: false,
+            work_term: None,
         }
+    }
+
+    /// Starts over when the work runs in another term, because nothing that the check has said so far
+    /// applies to the new run (rule 11).
+    fn follow_restart(&mut self, now: Instant, work: &WorkStatus) {
+        if work.is_stopping || work.term.is_none() {
+            return;
+        }
+        if self.work_term.is_some() && self.work_term != work.term {
+            *self = Self { is_restarted: true, ..Self::new(now) };
+        }
+        self.work_term = work.term;
     }
 
     /// Records the check's first pass, and begins another start period when that run has exited.
@@ -140,13 +161,14 @@ impl Leadership {
         let &CheckStatus::Failing { since, .. } = status else { return Verdict::Ignored };
         let is_starting = now < self.start_period_from + check.start_period
             && !work.exits.is_restart_overdue(now);
+        let has_start_period = check.only_leader || self.is_restarted;
 
         match self.first_pass {
             // Failures that began before the first pass are ignored, even if `rise` has not been
             // reached yet.
             Some(first_pass_at) if since > first_pass_at => Verdict::Lasting,
-            None if check.only_leader && !is_starting => Verdict::Lasting,
-            None if !check.only_leader && since >= self.since => Verdict::Transient,
+            None if has_start_period && !is_starting => Verdict::Lasting,
+            None if !has_start_period && since >= self.since => Verdict::Transient,
             Some(_) | None => Verdict::Ignored,
         }
     }
@@ -259,6 +281,19 @@ impl HealthTracker {
         }
     }
 
+    /// Returns how the check bears on the current run, as of the last update.
+    pub(super) fn evidence(&self) -> CheckEvidence {
+        CheckEvidence {
+            tests_work: self.check.as_ref().is_some_and(|check| check.only_leader),
+            has_failed: self.leadership.is_some_and(|run| run.verdict != Verdict::Ignored),
+        }
+    }
+
+    /// Sets whether an operator is waiting for the current run, which a failback must then not end.
+    pub(super) const fn set_awaited(&mut self, is_awaited: bool) {
+        self.is_awaited = is_awaited;
+    }
+
     /// Records whether this machine is [stranded](ringrift_proto::path_monitor).
     pub(super) const fn set_stranded(&mut self, is_stranded: bool) {
         self.is_stranded = is_stranded;
@@ -288,6 +323,7 @@ impl HealthTracker {
     /// Judges the check and the program, and remembers a lasting failure of either.
     fn update_as_leader(&mut self, now: Instant, work: &WorkStatus) {
         let leadership = self.leadership.get_or_insert(Leadership::new(now));
+        leadership.follow_restart(now, work);
         if let Some(check) = &self.check {
             leadership.follow_check(check, work);
             leadership.verdict = leadership.judge(now, check, &self.check_status, work);
@@ -408,7 +444,8 @@ impl HealthTracker {
             return succession;
         }
         // A voter of 0.8.0 that lacks the work advertises itself as healthy, and would attract a failback.
-        Succession { equipped, lacking: placement.incomplete.clone(), ..Succession::default() }
+        let lacking = placement.incomplete.clone();
+        Succession { equipped, lacking, is_deferred: self.is_awaited, ..Succession::default() }
     }
 }
 
@@ -514,6 +551,15 @@ mod tests {
         fn is_deferred_after(&mut self, seconds: u32) -> bool {
             assert!(self.is_unhealthy_after(seconds, true));
             self.health.succession(false, &WorkPlacement::default()).is_deferred
+        }
+
+        /// Replaces the run with one in the next term, as `work restart` does.
+        fn restart_in_place(&mut self) {
+            self.work.is_stopping = true;
+            self.is_unhealthy_after(1, true);
+            self.work.is_stopping = false;
+            self.work.term = self.work.term.map(|term| term + 1);
+            self.is_unhealthy_after(1, true);
         }
 
         /// Lets the check pass, and returns how many seconds the follower stays unhealthy.
@@ -827,5 +873,24 @@ mod tests {
         harness.exit();
         harness.set_failing();
         assert!(harness.is_unhealthy_after(6, true));
+    }
+
+    #[test]
+    fn restarted_work_gets_a_start_period_and_needs_a_pass_of_its_own() {
+        for only_leader in [true, false] {
+            let mut harness = Harness::new(only_leader);
+            harness.work.term = Some(7);
+            harness.is_unhealthy_after(100, true);
+            harness.set_passing();
+            assert!(!harness.is_unhealthy_after(1, true));
+
+            harness.restart_in_place();
+            assert_eq!(harness.health.work_check(), WorkCheck::Pending);
+            harness.set_failing();
+            assert!(!harness.is_unhealthy_after(58, true), "{only_leader}");
+            assert!(!harness.health.evidence().has_failed);
+            assert!(harness.is_unhealthy_after(2, true), "{only_leader}");
+            assert!(harness.health.evidence().has_failed);
+        }
     }
 }

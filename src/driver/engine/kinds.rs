@@ -26,6 +26,7 @@ pub(super) const fn changes_leadership(output: &Output) -> bool {
         | Output::StoreRemovals(_)
         | Output::StoreLegacyVoters(_)
         | Output::Send { .. }
+        | Output::StartWork { .. }
         | Output::StopWork { .. }
         | Output::Reply { .. } => false,
     }

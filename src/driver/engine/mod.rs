@@ -10,6 +10,7 @@
 //! | `kinds.rs` | classifies datagrams and outputs for ordering |
 //! | `publish.rs` | schedules status snapshots |
 //! | `health.rs`, `failure_memory.rs` | decide whether this voter is healthy enough to lead |
+//! | `run_watch.rs` | follows the run that `work restart` or `work start` waits for |
 //! | `disk_watchdog.rs` | detects a failed or hung disk |
 //! | `unreadable.rs`, `version_skew.rs` | detect peers with a different key, cluster or release |
 //! | `clock_steps.rs`, `leaderless.rs` | log clock steps and the lack of a leader |
@@ -39,6 +40,7 @@ mod kinds;
 mod leaderless;
 mod protocol;
 mod publish;
+mod run_watch;
 mod unreadable;
 mod version_skew;
 
@@ -84,7 +86,7 @@ use kinds::{changes_leadership, is_election, may_change_crash_release};
 use leaderless::Leaderless;
 pub use protocol::Protocol;
 use publish::PublishSchedule;
-use ringrift_proto::election::Event as ElectionEvent;
+use ringrift_proto::election::{Event as ElectionEvent, LossCause, WorkCause};
 use ringrift_proto::locks::TableWrite;
 use ringrift_proto::membership;
 use ringrift_proto::node::{
@@ -93,6 +95,7 @@ use ringrift_proto::node::{
 use ringrift_proto::path_monitor::PathReport;
 use ringrift_proto::paths::Transport;
 use ringrift_proto::time::Instant;
+use run_watch::RunWatch;
 use unreadable::UnreadableTracker;
 use version_skew::VersionSkew;
 
@@ -156,6 +159,9 @@ pub struct Engine<M, S, C> {
     /// Actions that the leader work has requested, and that have yet to run.
     work_actions: VecDeque<WorkAction>,
     health: HealthTracker,
+    run_watch: RunWatch,
+    /// The term of the latest `work restart` that has cleared this node's failures.
+    cleared_in_term: u64,
     publishing: PublishSchedule,
     /// How long leader work may take to stop in a planned shutdown, if this node's are planned.
     shutdown_grace: Option<Duration>,
@@ -211,6 +217,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             work: None,
             work_actions: VecDeque::new(),
             health: HealthTracker::default(),
+            run_watch: RunWatch::default(),
+            cleared_in_term: 0,
             publishing: PublishSchedule::new(),
             shutdown_grace: None,
             stop_deadline: None,
@@ -401,13 +409,23 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
 
         if let Some(reply) = reply {
-            if self.replies.len() >= MAX_COMMANDS {
-                let _ = reply.send(Reply::Refused(Refused::TooBusy));
+            if let Some(why) = self.reason_to_refuse(&command) {
+                let _ = reply.send(Reply::Refused(why));
                 return;
             }
             self.replies.insert(self.next_request_id, reply);
         }
         self.submit(command);
+    }
+
+    /// Returns why a command must not reach the node.
+    fn reason_to_refuse(&self, command: &Command) -> Option<Refused> {
+        if self.replies.len() >= MAX_COMMANDS {
+            return Some(Refused::TooBusy);
+        }
+        let placement = self.handles.info.summary.work_placement.load();
+        (matches!(command, Command::Work(_)) && placement.cannot_raise_term)
+            .then_some(Refused::CannotRaiseTerm)
     }
 
     /// Handles a call to the lock service.
@@ -440,6 +458,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     pub fn on_paths(&mut self, report: PathReport) {
         self.health.set_stranded(report.stranded.contains_key(&self.sender.id));
         self.handle(Input::Paths(report));
+        self.tick_work();
         self.tick_health();
     }
 
@@ -514,6 +533,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         if let RunnerReport::Failed { term, why } = &report {
             warn!(term, why, "cannot start leader work; resigning");
             self.handles.metrics.totals.work_failures.add(1);
+        }
+        if let Some(why) = report.failure_of(self.work.as_ref().and_then(Work::current_term)) {
+            self.run_watch.fail(why);
         }
         if matches!(report, RunnerReport::CommandRestarts { .. }) {
             self.handles.metrics.totals.work_restarts.add(1);
@@ -611,7 +633,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 }
             }
             // Handled by `update_work`.
-            Output::StopWork { .. } => {}
+            Output::StartWork { .. } | Output::StopWork { .. } => {}
         }
     }
 
@@ -723,15 +745,14 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
     /// Passes an output of the node to the leader work and the health tracker.
     fn update_work(&mut self, now: Instant, output: &Output) {
-        if let Output::Notify(Event::Election(ElectionEvent::LeadershipLost { term, cause })) =
-            *output
-            && let Some(why) =
-                self.health.on_lost(now, cause, self.handles.info.unhealthy.load().as_deref())
-        {
-            self.handles.metrics.totals.work_failures.add(1);
-            if let Some(work) = &mut self.work {
-                work.record_failure(term, &why);
+        match *output {
+            Output::Notify(Event::Election(ElectionEvent::LeadershipLost { term, cause })) => {
+                self.on_leadership_lost(now, term, cause);
             }
+            Output::Notify(Event::Election(ElectionEvent::WorkRestarting { term, cause })) => {
+                self.on_work_restarting(now, term, cause);
+            }
+            _ => {}
         }
 
         let Some(work) = &mut self.work else {
@@ -742,15 +763,18 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         };
 
         match output {
+            Output::StartWork { term, is_in_place: false } => {
+                work.on_gained(*term, self.node.lease_end());
+            }
+            Output::StartWork { term, is_in_place: true } => {
+                work.start_in_place(*term, self.node.lease_end());
+            }
             Output::StopWork { term, cause, by } => {
                 if let Some(action) = work.stop(*term, *cause, *by) {
                     self.work_actions.push_back(action);
                 }
             }
             Output::Notify(Event::Election(event)) => match event {
-                ElectionEvent::LeadershipGained { term, .. } => {
-                    work.on_gained(*term, self.node.lease_end());
-                }
                 ElectionEvent::LeadershipLost { cause, .. } => work.on_lost(now, *cause),
                 ElectionEvent::LeaderChanged { leader, term } => {
                     work.on_leader_changed(*leader, *term);
@@ -758,6 +782,38 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 _ => {}
             },
             _ => {}
+        }
+    }
+
+    fn on_leadership_lost(&mut self, now: Instant, term: u64, cause: LossCause) {
+        self.run_watch.on_leadership_lost(cause);
+        self.handles.info.summary.restarted_in_term.store(0, Ordering::Relaxed);
+
+        let problem = self.handles.info.unhealthy.load();
+        if let Some(why) = self.health.on_lost(now, cause, problem.as_deref()) {
+            self.handles.metrics.totals.work_failures.add(1);
+            if let Some(work) = &mut self.work {
+                work.record_failure(term, &why);
+            }
+        }
+    }
+
+    fn on_work_restarting(&mut self, now: Instant, term: u64, cause: WorkCause) {
+        match cause {
+            WorkCause::Restart => {
+                self.handles.info.summary.restarted_in_term.store(term, Ordering::Relaxed);
+                self.forget_failures_before(term);
+                self.run_watch.begin(now, term);
+                // The reply follows, and its client then reads the run.
+                self.publish_run();
+            }
+        }
+    }
+
+    fn publish_run(&self) {
+        let published = &self.handles.info.summary.work_run;
+        if published.load().as_deref() != self.run_watch.run() {
+            published.store(self.run_watch.run().cloned().map(Arc::new));
         }
     }
 
@@ -836,8 +892,17 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     /// Reports changes in this voter's health to the node and the HTTP API.
     fn tick_health(&mut self) {
         let now = self.clock.now();
+        let placement = self.handles.info.summary.work_placement.load();
+        self.forget_failures_before(placement.restarted_in_term);
+        self.run_work_actions();
+
         let is_leader = self.node.lease_end().is_some();
-        self.health.update(now, is_leader, &self.handles.info.work.load());
+        let work = self.handles.info.work.load();
+        self.health.update(now, is_leader, &work);
+        self.run_watch.update(now, &work, self.health.evidence());
+        self.publish_run();
+        self.health.set_awaited(self.run_watch.is_waiting());
+
         let problem = self.health.current_problem(now);
         let is_healthy = problem.is_none();
 
@@ -849,9 +914,17 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let is_last_resort = self.health.is_last_resort(now);
         self.handles.info.summary.is_last_resort.store(is_last_resort, Ordering::Relaxed);
 
-        let placement = self.handles.info.summary.work_placement.load();
         for fact in self.health.take_changes(is_healthy, &placement) {
             self.handle(Input::Fact(fact));
+        }
+    }
+
+    /// Clears past failures once for each `work restart`, on whichever leader it ran in `term`.
+    fn forget_failures_before(&mut self, term: u64) {
+        if term > self.cleared_in_term {
+            self.cleared_in_term = term;
+            self.forget_failed_work();
+            self.work_actions.push_back(WorkAction::Report(Fact::ForgetWorkFailures));
         }
     }
 

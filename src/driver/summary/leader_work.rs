@@ -10,6 +10,7 @@
 mod coverage;
 mod failures;
 
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use ringrift_proto::node::Status;
 use ringrift_proto::time::Instant;
@@ -20,10 +21,11 @@ use std::sync::Arc;
 use self::coverage::Coverage;
 use self::failures::FailureTracker;
 use super::compile::{Condition, seconds};
-use super::outage::MIN_START_TIMEOUT;
 use crate::config::Config;
 use crate::state::NodeInfo;
-use crate::state::leader_work::{WorkOutage, WorkPlacement, WorkSetup, WorkState, WorkSummary};
+use crate::state::leader_work::{
+    WorkOutage, WorkPlacement, WorkSetup, WorkState, WorkSummary, allowance,
+};
 use crate::state::summary::{FIRST_SUMMARY_TIMEOUT, duration, truncate};
 use crate::telemetry::View;
 use crate::telemetry::work::{WorkCheck, WorkStatus, describe_exit};
@@ -46,6 +48,8 @@ pub struct WorkTracker {
     was_served: bool,
     /// The latest successful exit that has been counted.
     completed_at: Option<Instant>,
+    /// The term of the latest `work restart` on this node or, as far as it has heard, on another.
+    restarted_in_term: u64,
 }
 
 /// Whether the lack of a leader leaves work unserved.
@@ -108,6 +112,11 @@ impl WorkTracker {
             reason = Some(format!("it lacks the {} that other voters have", part.noun()));
         }
 
+        let restarted_in_term = info.summary.restarted_in_term.load(Ordering::Relaxed);
+        if restarted_in_term > self.restarted_in_term {
+            self.restarted_in_term = restarted_in_term;
+            self.failures = FailureTracker::default();
+        }
         self.failures.lead(view, &work, state, elapsed);
         let failing_for = self.failures.outage();
         if failing_for.is_some() && state == WorkState::Serving {
@@ -143,6 +152,7 @@ impl WorkTracker {
             times_served: self.times_served,
             voters: self.voters.clone(),
             failures: self.failures.summarize(),
+            restarted_in_term: (restarted_in_term > 0).then_some(restarted_in_term),
         };
         self.publish_placement(status, info);
         self.publish(info, describe_outage(status.node.as_str(), &summary));
@@ -204,6 +214,7 @@ impl WorkTracker {
     fn adopt(&mut self, work: &WorkSummary, age: Duration, elapsed: Duration) {
         self.on_evidence(work.state);
         self.failures.adopt(&work.failures, age);
+        self.restarted_in_term = self.restarted_in_term.max(work.restarted_in_term.unwrap_or(0));
         if self.voters != work.voters {
             self.voters.clone_from(&work.voters);
         }
@@ -250,6 +261,8 @@ impl WorkTracker {
             incomplete: coverage.incomplete(),
             last_resorts,
             has_relieved: self.failures.has_relieved(),
+            restarted_in_term: self.restarted_in_term,
+            cannot_raise_term: cannot_raise_term(status, info),
         };
         if **info.summary.work_placement.load() != placement {
             info.summary.work_placement.store(Arc::new(placement));
@@ -295,18 +308,13 @@ fn last_resorts(status: &Status, info: &NodeInfo, lacking: &BTreeSet<NodeId>) ->
     if voters.len() < otherwise_unhealthy { BTreeSet::new() } else { voters }
 }
 
-/// Returns how long healthy work may take to move to another voter.
-fn allowance(config: &Config, lease: Duration) -> Duration {
-    let mut allowance = lease + config.planned_grace().max(config.hooks.grace);
-    if config.hooks.on_gain.is_some() {
-        allowance += config.hooks.deadline;
-    }
-    match &config.health {
-        Some(check) => {
-            allowance + check.start_period.max(MIN_START_TIMEOUT) + check.interval * check.rise
-        }
-        None => allowance + MIN_START_TIMEOUT,
-    }
+/// See [`WorkPlacement::cannot_raise_term`].
+fn cannot_raise_term(status: &Status, info: &NodeInfo) -> bool {
+    let latest = info.summary.load();
+    let Some((summary, _)) = latest.get(Some(status.node), status.taken_at) else { return false };
+
+    let failed = summary.voters.values().filter(|voter| voter.faults.store_error.is_some()).count();
+    failed > 0 && summary.voters.len() - failed <= status.voters.len() / 2
 }
 
 /// Describes why the leader's own work is not served, as a clause in which "it" is the leader.

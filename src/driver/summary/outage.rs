@@ -9,10 +9,7 @@ use ringrift_wire::Stage;
 
 use super::compile::seconds;
 use crate::state::services::{Service, Verdict};
-use crate::state::summary::Outage;
-
-/// The least time that a new holder or leader has to bring the work up.
-pub(super) const MIN_START_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::state::summary::{MIN_START_TIMEOUT, Outage};
 
 #[derive(Debug, Default)]
 pub(super) struct OutageClock {

@@ -17,10 +17,11 @@ mod probes;
 pub(crate) mod status;
 pub(super) mod summary;
 mod voters;
+pub(super) mod work;
 
-use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
+use hyper::{StatusCode, Uri};
 use ringrift_proto::node::Command;
 use ringrift_wire::NodeId;
 use serde::Serialize;
@@ -52,6 +53,8 @@ pub(super) enum Route {
     Jobs,
     /// The summary, or a long poll for its next change.
     Summary,
+    /// The run that a `work` command has started.
+    Work,
     Post(Action),
 }
 
@@ -65,7 +68,7 @@ impl Route {
             Self::Get(Page { is_expensive: false, .. }) | Self::LockHolder => {
                 &["GET", "HEAD", "OPTIONS"]
             }
-            Self::Get(_) | Self::Events | Self::Locks | Self::Jobs | Self::Summary => {
+            Self::Get(_) | Self::Events | Self::Locks | Self::Jobs | Self::Summary | Self::Work => {
                 &["GET", "HEAD"]
             }
         }
@@ -120,7 +123,7 @@ pub(super) enum Action {
 }
 
 /// The path, required access level and handler of every route.
-const ROUTES: [(&str, Access, Route); 31] = [
+const ROUTES: [(&str, Access, Route); 33] = [
     ("/", Read, expensive(web_page)),
     ("/health", Public, probe(health)),
     ("/ready", Read, probe(|request| probes::ready(request.context))),
@@ -151,6 +154,8 @@ const ROUTES: [(&str, Access, Route); 31] = [
     ("/election/transfer", Admin, Route::Post(Action::Command(operator::transfer))),
     ("/election/drain", Admin, Route::Post(Action::Command(operator::drain))),
     ("/election/resume", Admin, Route::Post(Action::Command(operator::resume))),
+    ("/work", Read, Route::Work),
+    ("/work/restart", Admin, Route::Post(Action::Command(work::restart))),
     ("/keys/reload", Admin, Route::Post(Action::ReloadKeys)),
     ("/voters", Admin, Route::Post(Action::Command(voters::command))),
     ("/locks", Read, Route::Locks),
@@ -186,7 +191,8 @@ pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
         | Route::Locks
         | Route::LockHolder
         | Route::Jobs
-        | Route::Summary => ("GET", *path),
+        | Route::Summary
+        | Route::Work => ("GET", *path),
         Route::Post(_) => ("POST", *path),
     })
 }
@@ -226,7 +232,8 @@ pub(super) fn resolve(
         | Route::Locks
         | Route::LockHolder
         | Route::Jobs
-        | Route::Summary => {
+        | Route::Summary
+        | Route::Work => {
             guard::admit_get(parts, info)?;
         }
     }
@@ -268,8 +275,8 @@ pub(super) fn action_at(path: &str) -> Option<Action> {
 /// # Errors
 /// Returns a 400 response if the name is invalid, so that the command is not run on this node by
 /// mistake.
-pub(super) fn target_node(parts: &Parts) -> Result<Option<NodeId>, HttpResponse> {
-    let Some(name) = Query::new(parts.uri.query()).first("node") else {
+pub(super) fn target_node(uri: &Uri) -> Result<Option<NodeId>, HttpResponse> {
+    let Some(name) = Query::new(uri.query()).first("node") else {
         return Ok(None);
     };
     match name.parse() {

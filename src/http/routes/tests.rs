@@ -50,7 +50,7 @@ fn json(response: &HttpResponse) -> Value {
 #[test]
 fn invalid_target_node_is_400() {
     let target_of =
-        |query: &str| target_node(&head(Method::POST, &format!("/election/drain{query}"), &[]));
+        |query: &str| target_node(&head(Method::POST, &format!("/election/drain{query}"), &[]).uri);
     assert_eq!(target_of("").unwrap(), None);
     assert_eq!(target_of("?node=b&x=1").unwrap(), Some(id("b")));
     for invalid_query in ["?node=", "?node=b:8770", "?x=1&node=a%20b"] {

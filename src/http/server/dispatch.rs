@@ -143,6 +143,7 @@ impl Server {
             Ok((Route::Summary, _)) => {
                 self.summary(&parts.uri, &client.slot).await.unwrap_or_else(|error| error)
             }
+            Ok((Route::Work, _)) => self.work(&parts.uri).await.unwrap_or_else(|error| error),
             Ok((Route::Post(action), _)) => {
                 self.post(action, &parts, body, &client).await.unwrap_or_else(|error| error)
             }
@@ -229,7 +230,7 @@ impl Server {
         }
 
         let path = parts.uri.path();
-        if let Some(node) = routes::target_node(parts)?
+        if let Some(node) = routes::target_node(&parts.uri)?
             && node != self.shared.info.node
         {
             return self.forward_command(node, path, &body).await;
@@ -263,7 +264,10 @@ impl Server {
         };
 
         let moves_leadership = matches!(command, Command::StepDown | Command::Transfer { .. });
-        let reply = self.command(command).await?;
+        let reply = match command {
+            Command::Work(operation) => self.control_work(operation).await?,
+            command => self.command(command).await?,
+        };
         let forward_to = match &reply {
             Reply::Refused(Refused::Observer) if moves_leadership => {
                 self.with_context(|context| context.view.leader)

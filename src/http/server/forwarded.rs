@@ -18,9 +18,10 @@ use super::connections::ConnectionSlot;
 use super::state::Server;
 use crate::config::text::decode_strict;
 use crate::http::response::{HttpResponse, Payload};
-use crate::http::routes::{self, admission, history, operator, status};
+use crate::http::routes::{self, admission, history, operator, status, work};
 use crate::peer::{CommandError, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
+use crate::state::work_run::PATH as WORK_PATH;
 
 impl Server {
     /// Forwards a command to another node and returns its response.
@@ -104,6 +105,9 @@ impl Server {
                 Ok(self.election_status_with_timeline(scope).await)
             }
             (Method::GET, SUMMARY_PATH) => self.summary(&parts.uri, slot).await,
+            (Method::GET, WORK_PATH) => {
+                Ok(HttpResponse::json(StatusCode::OK, &self.with_context(work::report)))
+            }
             (Method::GET, "/locks") => Ok(self.locks(&parts.uri).await),
             (Method::GET, path) if path == "/jobs" || path.starts_with("/jobs/") => {
                 self.jobs(&parts.uri).await

@@ -221,7 +221,7 @@ impl Net {
                     let now = self.now;
                     self.processes[index].events.push((now, event));
                 }
-                Output::StopWork { .. } | Output::Reply { .. } => {}
+                Output::StartWork { .. } | Output::StopWork { .. } | Output::Reply { .. } => {}
             }
         }
         self.processes[index].refresh_deadline();

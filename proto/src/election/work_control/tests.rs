@@ -1,0 +1,156 @@
+//! Tests of the `work` commands, under virtual time.
+
+use ringrift_wire::Message;
+
+use super::super::test_network::{INTERVAL, LEASE, TestNetwork, id};
+use super::super::{Command, Fact, LossCause, WorkOperation};
+use super::*;
+
+const GRACE: Duration = Duration::from_secs(15);
+
+/// Returns a cluster in which `a` leads and runs its work.
+fn working() -> TestNetwork {
+    TestNetwork::with_leader(&["a", "b", "c"], |params| {
+        params.work_grace = Duration::from_millis(500);
+        params.planned_grace = GRACE;
+    })
+}
+
+fn command(net: &mut TestNetwork, name: &str, request_id: u64, command: Command) {
+    net.with(id(name), |node, now| node.command(now, request_id, command));
+    net.run(INTERVAL);
+}
+
+fn restart(net: &mut TestNetwork, request_id: u64) {
+    command(net, "a", request_id, Command::Work(WorkOperation::Restart));
+}
+
+/// Reports that the work has ended, in response to the latest request.
+fn end_work(net: &mut TestNetwork) {
+    let &(_, name, term, _) = net.end_work_requests.last().unwrap();
+    net.with(name, |node, now| node.report(now, Fact::WorkEnded { term }));
+    net.run(INTERVAL);
+}
+
+fn runs(net: &TestNetwork) -> Vec<(&str, u64)> {
+    net.work_starts.iter().map(|(_, node, term)| (node.as_str(), *term)).collect()
+}
+
+fn done(term: u64) -> Reply {
+    Reply::Done { leader: Some(id("a")), term, note: None }
+}
+
+#[test]
+fn restart_starts_a_run_in_a_new_term_once_the_old_one_has_ended() {
+    let mut net = working();
+    let term = net.term();
+    restart(&mut net, 1);
+    assert_eq!(*net.reply(1), done(term + 1));
+
+    let &(at, _, _, by) = net.end_work_requests.last().unwrap();
+    assert_eq!(by.since(at), GRACE);
+    net.run(LEASE * 2);
+    assert_eq!(runs(&net), [("a", term)]);
+
+    end_work(&mut net);
+    assert_eq!(runs(&net), [("a", term), ("a", term + 1)]);
+    assert_eq!((net.leader(), net.term()), (Some(id("a")), term + 1));
+}
+
+#[test]
+fn second_restart_replaces_a_run_that_has_not_begun() {
+    let mut net = working();
+    let term = net.term();
+    restart(&mut net, 1);
+    restart(&mut net, 2);
+    assert_eq!(*net.reply(2), done(term + 2));
+
+    end_work(&mut net);
+    assert_eq!(runs(&net), [("a", term), ("a", term + 2)]);
+    assert_eq!(net.end_work_requests.len(), 1);
+}
+
+#[test]
+fn other_reelections_leave_the_work_alone() {
+    let mut net = working();
+    let term = net.term();
+    net.with(id("a"), |node, now| node.raise_term(now));
+    net.run(LEASE);
+    assert_eq!(net.term(), term + 1);
+    assert_eq!((runs(&net), net.end_work_requests.len()), (vec![("a", term)], 0));
+}
+
+#[test]
+fn step_down_during_a_restart_waits_for_the_old_run() {
+    let mut net = working();
+    let term = net.term();
+    restart(&mut net, 1);
+    command(&mut net, "a", 2, Command::StepDown);
+    net.run(LEASE);
+    assert_eq!((net.leader(), runs(&net)), (Some(id("a")), vec![("a", term)]));
+
+    restart(&mut net, 3);
+    assert_eq!(*net.reply(3), Reply::Refused(Refused::Resigning));
+    end_work(&mut net);
+    assert_eq!(runs(&net), [("a", term), ("b", term + 2)]);
+}
+
+#[test]
+fn restart_without_votes_changes_nothing_even_later() {
+    let mut net = working();
+    let term = net.term();
+    net.drop_if = |_, _, message| matches!(message, Message::VoteRequest(_));
+    restart(&mut net, 1);
+    restart(&mut net, 2);
+    assert_eq!(*net.reply(2), Reply::Refused(Refused::WorkCommandInProgress));
+    net.run(REELECTION_TIMEOUT);
+    assert_eq!(*net.reply(1), Reply::Refused(Refused::NotReelected));
+
+    net.drop_if = |_, _, _| false;
+    net.run(LEASE);
+    assert_eq!((runs(&net), net.end_work_requests.len()), (vec![("a", term)], 0));
+}
+
+#[test]
+fn leader_gives_up_if_the_old_run_does_not_end() {
+    let mut net = working();
+    restart(&mut net, 1);
+    net.run(GRACE + STUCK_AFTER + INTERVAL);
+    end_work(&mut net);
+
+    assert_eq!(net.leader(), Some(id("b")));
+    let has_failed =
+        |event: &Event| matches!(event, Event::LeadershipLost { cause: LossCause::WorkFailed, .. });
+    assert!(net.events.iter().any(|(_, _, event)| has_failed(event)));
+}
+
+#[test]
+fn restart_needs_a_leader_with_work() {
+    let mut net = TestNetwork::with_leader(&["a", "b", "c"], |_| {});
+    let term = net.term();
+    restart(&mut net, 1);
+    assert_eq!(*net.reply(1), Reply::Refused(Refused::NoWork { leader: id("a") }));
+    command(&mut net, "b", 2, Command::Work(WorkOperation::Restart));
+    assert_eq!(*net.reply(2), Reply::NotLeader { leader: Some(id("a")) });
+    assert_eq!((net.term(), runs(&net)), (term, vec![]));
+}
+
+/// The alert for too many elections is based on this count.
+#[test]
+fn restart_is_recorded_but_not_counted_as_an_election() {
+    let mut net = working();
+    let counts = |net: &TestNetwork| -> Vec<u64> {
+        net.nodes.values().map(|node| node.status(net.now).counters.elections).collect()
+    };
+    let before = counts(&net);
+    restart(&mut net, 1);
+    assert_eq!(counts(&net), before);
+
+    let history = net.nodes[&id("a")].status(net.now).history;
+    assert!(history.iter().any(|election| election.cause.code == "work_restart"), "{history:?}");
+
+    end_work(&mut net);
+    command(&mut net, "a", 2, Command::StepDown);
+    end_work(&mut net);
+    assert_eq!(counts(&net), before.iter().map(|count| count + 1).collect::<Vec<_>>());
+}

@@ -1,0 +1,230 @@
+//! Decides whether the run that an operator has started serves or has failed.
+//!
+//! The first outcome is final. A client that polls for it can therefore neither miss a failure, nor
+//! mistake a later run for the one that it has asked for.
+
+use core::time::Duration;
+use ringrift_proto::election::LossCause;
+use ringrift_proto::time::Instant;
+
+use crate::state::work_run::{RunState, WorkRun};
+use crate::telemetry::work::{WorkCheck, WorkStatus, describe_exit};
+
+/// How long a program must run if no health check shows that it works.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+
+/// What the health check says about the run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct CheckEvidence {
+    /// Whether there is a check that only the leader's work can pass.
+    pub(super) tests_work: bool,
+    /// Whether its failure counts, because the start period is over or the run has passed it before.
+    pub(super) has_failed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RunWatch {
+    run: Option<WorkRun>,
+    /// When the wait began. An earlier exit does not count.
+    since: Instant,
+}
+
+impl RunWatch {
+    /// Begins to wait for the run of `term`.
+    pub(super) fn begin(&mut self, now: Instant, term: u64) {
+        self.run = Some(WorkRun { term, state: RunState::Starting, detail: String::new() });
+        self.since = now;
+    }
+
+    pub(super) const fn run(&self) -> Option<&WorkRun> {
+        self.run.as_ref()
+    }
+
+    /// Returns whether the outcome is still open.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.state == RunState::Starting)
+    }
+
+    /// Records a failure, unless the outcome is already known.
+    pub(super) fn fail(&mut self, why: String) {
+        self.record(RunState::Failed, why);
+    }
+
+    pub(super) fn on_leadership_lost(&mut self, cause: LossCause) {
+        self.fail(format!("the node has given up leadership: {cause}"));
+    }
+
+    pub(super) fn update(&mut self, now: Instant, work: &WorkStatus, check: CheckEvidence) {
+        if self.is_waiting()
+            && let Some(run) = &self.run
+        {
+            let (state, detail) = self.judge(now, run.term, work, check);
+            self.record(state, detail);
+        }
+    }
+
+    fn record(&mut self, state: RunState, detail: String) {
+        if let Some(run) = &mut self.run
+            && run.state == RunState::Starting
+        {
+            run.state = state;
+            run.detail = detail;
+        }
+    }
+
+    fn judge(
+        &self,
+        now: Instant,
+        term: u64,
+        work: &WorkStatus,
+        check: CheckEvidence,
+    ) -> (RunState, String) {
+        let waiting = |detail: &str| (RunState::Starting, detail.to_owned());
+        if work.term != Some(term) {
+            return waiting("stopping the previous run");
+        }
+        // The reason follows when the leadership ends.
+        if work.is_stopping {
+            return waiting("the run is being stopped");
+        }
+
+        let program = work.command.as_deref().unwrap_or_default();
+        if let Some(exit) = work.exits.last
+            && exit.at >= self.since
+        {
+            let why = format!("`{program}` has ended with {}", describe_exit(exit.code));
+            return (RunState::Failed, why);
+        }
+        if check.has_failed
+            && let WorkCheck::Failing(error) = &work.check
+        {
+            return (RunState::Failed, format!("the health check does not pass: {error}"));
+        }
+
+        if !work.is_ready {
+            return waiting("preparing the work");
+        }
+        if work.describe_crash_loop(now).is_some() {
+            return waiting("waiting for the program to recover from its failures");
+        }
+        if work.check != WorkCheck::Passing || work.exits.is_restarting() {
+            return waiting("waiting for the health check");
+        }
+
+        if check.tests_work {
+            (RunState::Serving, "it has passed its health check".to_owned())
+        } else if work.command.is_none() {
+            (RunState::Serving, "it has started; no health check tests it".to_owned())
+        } else if work.exits.run_time(now) >= SETTLING_TIME {
+            let seconds = SETTLING_TIME.as_secs();
+            (RunState::Serving, format!("it has run for {seconds} s; no health check tests it"))
+        } else {
+            waiting("waiting to see whether the program keeps running")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::telemetry::fixtures::NOW;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const CHECKED: CheckEvidence = CheckEvidence { tests_work: true, has_failed: false };
+
+    fn running(term: u64) -> WorkStatus {
+        let mut work = WorkStatus {
+            configured: true,
+            command: Some("app".to_owned()),
+            term: Some(term),
+            is_ready: true,
+            ..WorkStatus::default()
+        };
+        work.exits.run_started_at = Some(NOW);
+        work
+    }
+
+    fn watch(term: u64) -> RunWatch {
+        let mut watch = RunWatch::default();
+        watch.begin(NOW, term);
+        watch
+    }
+
+    fn state(watch: &RunWatch) -> RunState {
+        watch.run().unwrap().state
+    }
+
+    #[test]
+    fn only_the_run_of_its_term_counts() {
+        let mut watch = watch(8);
+        for other_term in [7, 9] {
+            watch.update(NOW, &running(other_term), CHECKED);
+            assert_eq!(state(&watch), RunState::Starting);
+        }
+
+        watch.update(NOW, &WorkStatus { check: WorkCheck::Pending, ..running(8) }, CHECKED);
+        assert_eq!(state(&watch), RunState::Starting);
+        watch.update(NOW, &running(8), CHECKED);
+        assert_eq!(state(&watch), RunState::Serving);
+    }
+
+    #[test]
+    fn exit_is_a_failure_even_if_the_next_run_serves() {
+        for code in [0, 1] {
+            let mut watch = watch(8);
+            let mut work = running(8);
+            work.exits.record(NOW + SECOND, code, SECOND, SECOND);
+            work.exits.run_started_at = Some(NOW + SECOND * 2);
+            watch.update(NOW + SECOND * 3, &work, CHECKED);
+            assert_eq!(state(&watch), RunState::Failed);
+
+            // `work start` waits again for a run that is not stopped.
+            watch.begin(NOW + SECOND * 4, 8);
+            watch.update(NOW + SECOND * 4, &work, CHECKED);
+            assert_eq!(state(&watch), RunState::Serving);
+        }
+    }
+
+    #[test]
+    fn failing_check_counts_after_the_start_period() {
+        let mut watch = watch(8);
+        let work = WorkStatus { check: WorkCheck::Failing("refused".to_owned()), ..running(8) };
+        watch.update(NOW, &work, CHECKED);
+        assert_eq!(state(&watch), RunState::Starting);
+        watch.update(NOW, &work, CheckEvidence { has_failed: true, ..CHECKED });
+        assert_eq!(state(&watch), RunState::Failed);
+    }
+
+    #[test]
+    fn unchecked_program_must_last_but_hooks_need_not() {
+        let mut program = watch(8);
+        program.update(NOW + SETTLING_TIME - SECOND, &running(8), CheckEvidence::default());
+        assert_eq!(state(&program), RunState::Starting);
+        program.update(NOW + SETTLING_TIME, &running(8), CheckEvidence::default());
+        assert_eq!(state(&program), RunState::Serving);
+
+        let mut hooks = watch(8);
+        let work = WorkStatus { command: None, ..running(8) };
+        hooks.update(
+            NOW,
+            &WorkStatus { is_ready: false, ..work.clone() },
+            CheckEvidence::default(),
+        );
+        assert_eq!(state(&hooks), RunState::Starting);
+        hooks.update(NOW, &work, CheckEvidence::default());
+        assert_eq!(state(&hooks), RunState::Serving);
+    }
+
+    #[test]
+    fn first_outcome_is_final() {
+        let mut served = watch(8);
+        served.update(NOW, &running(8), CHECKED);
+        served.on_leadership_lost(LossCause::SteppedDown);
+        assert_eq!(state(&served), RunState::Serving);
+
+        let mut lost = watch(8);
+        lost.on_leadership_lost(LossCause::SteppedDown);
+        lost.update(NOW, &running(8), CHECKED);
+        assert_eq!(state(&lost), RunState::Failed);
+    }
+}

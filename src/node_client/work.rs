@@ -1,0 +1,103 @@
+//! Waits for one run of the leader's work, which a node and a term identify.
+
+use core::time::Duration;
+use ringrift_client::api::ElectionStatusResponse;
+use std::time::Instant;
+
+use super::NodeUrl;
+use crate::exit::{Exit, Failure};
+use crate::state::summary::{self, SummaryResponse, duration};
+use crate::state::work_run::{PATH, RunState, WorkResponse, WorkRun};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The timeout until the leader has reported its allowance.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long the node that was asked may take to show an outcome. Voters fetch the summary every two
+/// seconds.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Polls `leader` through `node` until the run of `term` serves, and returns the report both as JSON and
+/// parsed. `on_progress` is called with each new step. `timeout` defaults to the work's allowance.
+///
+/// # Errors
+/// Exit status 1 if the run fails or leadership moves, and 69 if the outcome is not known in time.
+pub fn wait_for_run(
+    node: &NodeUrl,
+    leader: &str,
+    term: u64,
+    timeout: Option<Duration>,
+    mut on_progress: impl FnMut(&str),
+) -> Result<(String, WorkRun), Failure> {
+    let started_at = Instant::now();
+    let failed = |why: &str| {
+        let message = format!("the run of term {term} on {leader} has failed: {why}");
+        Failure::new(Exit::NoLeader, message)
+    };
+    let mut allowance = FIRST_REPORT_TIMEOUT;
+    let mut step = String::new();
+
+    loop {
+        let detail = match node.read_as_admin::<WorkResponse>(&format!("{PATH}?node={leader}")) {
+            Ok((json, report)) => {
+                allowance = duration(report.allowance_seconds);
+                let run = match report.run {
+                    Some(run) if run.term == term => run,
+                    Some(run) if run.term > term => {
+                        return Err(failed("another `work` command has replaced it"));
+                    }
+                    _ => return Err(failed("the node has restarted")),
+                };
+                match run.state {
+                    RunState::Serving => return Ok((json, run)),
+                    RunState::Failed => return Err(failed(&run.detail)),
+                    RunState::Starting => run.detail,
+                }
+            }
+            Err(_) => {
+                if let Some(successor) = find_successor(node, leader) {
+                    return Err(failed(&format!("it does not respond, and {successor} leads now")));
+                }
+                format!("waiting for {leader} to respond")
+            }
+        };
+
+        if detail != step {
+            on_progress(&detail);
+            step = detail;
+        }
+        if started_at.elapsed() >= timeout.unwrap_or(allowance) {
+            return Err(Failure::unavailable(format!(
+                "the run of term {term} on {leader} does not serve after {} s ({step}). It may yet do \
+                 so: see `ringrift-p2p status`",
+                started_at.elapsed().as_secs()
+            )));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns the leader that `node` knows, if it is not `leader`.
+fn find_successor(node: &NodeUrl, leader: &str) -> Option<String> {
+    let (_, status) = node.read_as_admin::<ElectionStatusResponse>("/election/status").ok()?;
+    status.leader_id.filter(|current| current != leader)
+}
+
+/// Waits briefly until `node` has a summary of `term` in which the work is served, so that a `status`
+/// that follows the command agrees with it.
+pub fn wait_for_summary(node: &NodeUrl, term: u64) {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    while Instant::now() < deadline {
+        let Ok((_, response)) = node.read_as_admin::<SummaryResponse>(summary::PATH) else {
+            return;
+        };
+        if let Some(summary) = response.summary
+            && summary.term >= term
+            && summary.work.is_none_or(|work| work.reason.is_none())
+        {
+            return;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
