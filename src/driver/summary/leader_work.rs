@@ -253,7 +253,7 @@ impl WorkTracker {
         let coverage = Coverage::new(status, &self.voters, info.work_setup());
         let mut succession = coverage.succession(status.node);
         succession.tried = self.failures.tried();
-        let last_resorts = last_resorts(status, info, &succession.lacking);
+        let last_resorts = last_resorts(status, info, &coverage, &succession.lacking);
 
         let placement = WorkPlacement {
             succession,
@@ -285,7 +285,12 @@ impl WorkTracker {
 ///
 /// Returns none if they are a minority of the unhealthy voters. An outage affects all sound voters alike,
 /// so the few that differ are probably the broken ones, and would keep the work without serving.
-fn last_resorts(status: &Status, info: &NodeInfo, lacking: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+fn last_resorts(
+    status: &Status,
+    info: &NodeInfo,
+    coverage: &Coverage,
+    lacking: &BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
     let mut voters = BTreeSet::new();
     let latest = info.summary.load();
     let Some((summary, _)) = latest.get(Some(status.node), status.taken_at) else { return voters };
@@ -294,7 +299,7 @@ fn last_resorts(status: &Status, info: &NodeInfo, lacking: &BTreeSet<NodeId>) ->
     for (name, voter) in &summary.voters {
         let Ok(id) = name.parse() else { continue };
         // A voter without the work fails its check too, but says nothing about the outage.
-        if lacking.contains(&id) {
+        if lacking.contains(&id) || !coverage.may_lead(id) {
             continue;
         }
 

@@ -33,6 +33,10 @@ impl Coverage {
         Self(setups)
     }
 
+    pub(super) fn may_lead(&self, voter: NodeId) -> bool {
+        self.0.contains_key(&voter)
+    }
+
     /// Returns whether at least half of the voters have `part`.
     fn is_required(&self, part: WorkPart) -> bool {
         let count = self.0.values().flatten().filter(|setup| setup.runs(part)).count();

@@ -307,3 +307,26 @@ fn failure_is_an_outage_only_if_it_continues_a_crash_loop() {
         assert_eq!(node.outage(), None);
     }
 }
+
+/// A witness that shares the servers' file runs their check, and fails it.
+#[test]
+fn witness_does_not_outvote_a_last_resort() {
+    for (eligibility, expected) in [(Eligibility::NeverLeads, 1), (Eligibility::Unhealthy, 0)] {
+        let mut node = Node::new();
+        node.status.voters.truncate(3);
+        node.status.voters[2].priority.eligibility = eligibility;
+
+        let leader_id = node.status.node.to_string();
+        let mut summary = Summary { leader_id, ..Summary::default() };
+        for (index, voter) in node.status.voters.iter().enumerate() {
+            let faults = &mut summary.voters.entry(voter.id.to_string()).or_default().faults;
+            faults.unhealthy = Some("its health check is failing".to_owned());
+            faults.is_last_resort = index == 1;
+        }
+        let summary = Some((summary, node.status.taken_at));
+        node.info.summary.store(LatestSummary { summary, ..LatestSummary::default() });
+
+        node.lead(1, &serving());
+        assert_eq!(node.info.summary.work_placement.load().last_resorts.len(), expected);
+    }
+}
