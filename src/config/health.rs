@@ -27,6 +27,9 @@ group! {
         fall: u32 = integer(1..=100_u32), or 3;
         /// Time allowed for a new leader's service to start before failed checks count.
         start_period: Duration = duration(ms(0)..=DAY), or minutes(1);
+        /// Restart the leader's work in place once its check has counted as failing for this long, because
+        /// no other voter has taken over. The delay doubles up to ten minutes, until the check passes.
+        restart_after: Option<Duration> = duration(seconds(1)..=DAY);
         /// Whether a failed check counts only on the leader. The check runs on every node either way.
         only_leader: Option<bool> = boolean(), "`true` with `exec`, `on_gain` or `on_lose`";
     }

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use ringrift_proto::node::format_list;
-use ringrift_proto::node::status::{Ineligible, VoterStatus};
+use ringrift_proto::node::status::Ineligible;
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId};
 
@@ -133,8 +133,8 @@ impl<'a> Problems<'a> {
                 if self.runs_command_that_fails_check() {
                     return format!(
                         "Check the log for details{log_hint}. If the program does not recover \
-                         once the cause is fixed, {}",
-                        self.restart_advice()
+                         once the cause is fixed: {}",
+                        admin_command(self.context, "work restart")
                     );
                 }
                 format!(
@@ -187,35 +187,12 @@ impl<'a> Problems<'a> {
         })
     }
 
-    /// Returns whether this node's `exec` command runs but fails its check. Nothing restarts it in place.
+    /// Returns whether this node's `exec` command runs but fails its check.
     fn runs_command_that_fails_check(&self) -> bool {
         let work = self.context.info.work.load();
         work.command.is_some()
             && matches!(work.check, WorkCheck::Failing(_))
             && WorkState::of(&work, self.view.now) == WorkState::Unhealthy
-    }
-
-    /// Says how to get a new run of this leader's command.
-    fn restart_advice(&self) -> String {
-        if !self.voters_where(|voter| self.could_take_over_command(voter)).is_empty() {
-            format!("start it on another voter: {}", admin_command(self.context, "step-down"))
-        } else if self.context.info.installation.is_service {
-            "restart this node: `sudo systemctl restart ringrift-p2p`".to_owned()
-        } else {
-            "restart this node".to_owned()
-        }
-    }
-
-    fn could_take_over_command(&self, voter: &VoterStatus) -> bool {
-        if voter.is_self || voter.problem.is_some() || !self.view.may_lead(voter.id) {
-            return false;
-        }
-
-        let setup = self.work_summary().and_then(|work| work.voters.get(voter.id.as_str()));
-        setup.is_none_or(|setup| setup.runs(WorkPart::Exec))
-            && self
-                .voter_summary(voter.id)
-                .is_none_or(|seen| seen.faults.broken_programs.is_empty())
     }
 
     /// Returns whether a voter lacks the work and has reported no other fault. It then ranks as unhealthy,

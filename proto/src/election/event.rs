@@ -238,6 +238,7 @@ reasons! {
     /// Why a leader replaces the run of its work, and remains the leader.
     pub enum WorkCause {
         Restart = "work_restart": "an operator restarted its work",
+        FailingCheck = "restart_after": "it restarted its work, which kept failing the health check",
     }
 }
 

@@ -61,6 +61,8 @@ pub enum Fact {
     /// Leader work failed or was stopped early: transfer leadership to a voter that is ready,
     /// or resign.
     GiveUp { cause: LossCause },
+    /// Leader work has kept failing its health check: restart it in place.
+    WorkHangs,
     /// An operator has restarted the work, so its earlier failures on this voter no longer count.
     ForgetWorkFailures,
     /// This voter's health has changed.

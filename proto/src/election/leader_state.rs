@@ -253,7 +253,7 @@ impl LeaderState {
     pub(super) fn control_work(
         &mut self,
         now: Instant,
-        cx: &mut Context,
+        cx: &Context,
         cause: WorkCause,
         reply_to: Option<u64>,
     ) -> Result<(), Refused> {

@@ -306,6 +306,12 @@ impl Election {
                 }
             }
             Fact::GiveUp { cause } => self.start_transfer(now, cause, None, None),
+            Fact::WorkHangs => {
+                if let Role::Leader(leader) = &mut self.role {
+                    // After a refusal, the driver reports again if the check keeps failing.
+                    let _ = leader.control_work(now, &self.cx, WorkCause::FailingCheck, None);
+                }
+            }
             Fact::ForgetWorkFailures => self.cx.rank.clear_work_backoff(&self.cx.params),
             Fact::SetHealth { is_healthy } => self.cx.rank.is_unhealthy = !is_healthy,
             Fact::SetProbation { is_on_probation } => self.cx.rank.set_probation(is_on_probation),

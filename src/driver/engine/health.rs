@@ -30,6 +30,8 @@
 //! 10. A last resort that has relieved an unhealthy leader keeps its whole start period. It is still
 //!     unhealthy meanwhile, and would otherwise hand back as soon as the other's hold-down ended.
 //! 11. Work that is restarted in place gets the start period, even if the check runs on every voter.
+//! 12. With `restart_after`, a leader whose run keeps failing the check, and which nobody has relieved,
+//!     restarts its work in place. The failure is still remembered.
 
 use core::mem;
 use core::time::Duration;
@@ -38,6 +40,7 @@ use ringrift_proto::time::Instant;
 use std::sync::Arc;
 
 use super::failure_memory::FailureMemory;
+use super::hang_timer::HangTimer;
 use super::run_watch::CheckEvidence;
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
@@ -56,6 +59,10 @@ pub struct HealthTracker {
     is_awaited: bool,
     leadership: Option<Leadership>,
     memory: FailureMemory,
+    /// `None` without `restart_after`.
+    hang_timer: Option<HangTimer>,
+    /// Set until the node has been told to restart the work.
+    is_restart_due: bool,
     /// The health that was last reported to the node.
     reported_healthy: Option<bool>,
     reported_on_probation: bool,
@@ -183,11 +190,12 @@ impl HealthTracker {
         starts_work: bool,
         address: Option<Arc<CheckResults>>,
     ) -> Self {
+        let restart_after = check.as_ref().and_then(|(check, _)| check.restart_after);
         let check = check.map(|(check, state)| {
             let only_leader = check.only_leader.unwrap_or(starts_work);
             Check { state, only_leader, start_period: check.start_period }
         });
-        Self { check, address, ..Self::default() }
+        Self { check, address, hang_timer: restart_after.map(HangTimer::new), ..Self::default() }
     }
 
     /// Returns whether followers are checked too, and therefore start out unhealthy.
@@ -208,6 +216,20 @@ impl HealthTracker {
             self.update_as_follower();
         }
         self.memory.expire(now);
+        self.update_hang_timer(now, work);
+    }
+
+    fn update_hang_timer(&mut self, now: Instant, work: &WorkStatus) {
+        let Some(timer) = &mut self.hang_timer else { return };
+        let Some(leadership) = self.leadership else { return timer.reset() };
+        if leadership.first_pass.is_some() && *self.check_status == CheckStatus::Passing {
+            return timer.reset();
+        }
+
+        // A program that exits is restarted anyway, and a hook has a deadline.
+        let is_running = work.is_ready && !work.exits.is_restarting();
+        let is_failing = is_running && leadership.verdict != Verdict::Ignored;
+        self.is_restart_due |= timer.update(now, is_failing);
     }
 
     /// Returns why this voter is unhealthy as of the last update, or `None` if it is healthy.
@@ -416,6 +438,10 @@ impl HealthTracker {
             // The node acts on each fact at once, so it must never be unhealthy without the restrictions.
             let index = if is_healthy { changes.len() } else { 0 };
             changes.insert(index, Fact::SetSuccession(succession));
+        }
+
+        if mem::take(&mut self.is_restart_due) && !placement.cannot_raise_term {
+            changes.push(Fact::WorkHangs);
         }
         changes
     }

@@ -10,6 +10,7 @@
 //! | `kinds.rs` | classifies datagrams and outputs for ordering |
 //! | `publish.rs` | schedules status snapshots |
 //! | `health.rs`, `failure_memory.rs` | decide whether this voter is healthy enough to lead |
+//! | `hang_timer.rs` | decides when to restart work that keeps failing its check |
 //! | `run_watch.rs` | follows the run that `work restart` or `work start` waits for |
 //! | `disk_watchdog.rs` | detects a failed or hung disk |
 //! | `unreadable.rs`, `version_skew.rs` | detect peers with a different key, cluster or release |
@@ -35,6 +36,7 @@
 mod clock_steps;
 mod disk_watchdog;
 mod failure_memory;
+mod hang_timer;
 pub mod health;
 mod kinds;
 mod leaderless;
@@ -807,6 +809,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 // The reply follows, and its client then reads the run.
                 self.publish_run();
             }
+            WorkCause::FailingCheck => self.handles.metrics.totals.work_restarts.add(1),
         }
     }
 

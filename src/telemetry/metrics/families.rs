@@ -357,7 +357,7 @@ families! {
     COUNTER ringrift_p2p_lease_resignations_total = |s| &s.totals.lease_resignations,
         "Times that this leader stopped its work because its lease was about to expire. These also count as work failures.";
     COUNTER ringrift_p2p_work_restarts_total = |s| &s.totals.work_restarts,
-        "Times that the `exec` command exited and was restarted.";
+        "Times that the `exec` command exited and was restarted, or that `health.restart_after` restarted the work.";
     COUNTER ringrift_p2p_clock_steps_total = |s| &s.totals.clock_steps,
         "Wall clock steps of at least half a second on this machine.";
     COUNTER ringrift_p2p_suspends_total = |s| &s.totals.suspends,

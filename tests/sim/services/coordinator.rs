@@ -40,6 +40,7 @@ pub(super) struct Spec {
     pub(super) start_period: Nanos,
     /// Whether a run that has hung stays so after the repair, until it is restarted.
     pub(super) stays_hung: bool,
+    pub(super) restart_after: Option<Nanos>,
 }
 
 /// The circumstances in which a machine's work runs.
@@ -117,7 +118,14 @@ impl Coordinator {
             _ => between(rng, 0, slowest_start),
         };
         let stays_hung = has_check && chance(rng, 300);
-        let spec = Spec { hook_time, has_check, start_time, start_period, stays_hung };
+        let spec = Spec {
+            hook_time,
+            has_check,
+            start_time,
+            start_period,
+            stays_hung,
+            restart_after: None,
+        };
 
         let lacking_rate = [0, 0, 250, 400][rng.below(4) as usize];
         let mut machines = Vec::new();
@@ -141,6 +149,9 @@ impl Coordinator {
         if self.spec.has_check {
             let seconds = self.spec.start_period / SECOND;
             settings += &format!("health: {{command: [check], start_period: {seconds}s}}\n");
+        }
+        if let Some(delay) = self.spec.restart_after {
+            settings += &format!("health.restart_after: {}s\n", delay / SECOND);
         }
         settings
     }

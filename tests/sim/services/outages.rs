@@ -17,6 +17,7 @@ const PLAIN: Spec = Spec {
     start_time: 0,
     start_period: START_PERIOD,
     stays_hung: false,
+    restart_after: None,
 };
 const CHECKED: Spec = Spec { has_check: true, ..PLAIN };
 const SLOW: Spec = Spec { start_time: 50 * SECOND, ..CHECKED };
@@ -339,4 +340,31 @@ fn hour_of_failures_slows_the_elections_and_costs_no_lock() {
     // The hold-downs of 30 to 480 s fill most of the first two periods.
     assert!(elections[2..].iter().all(|&count| count <= 5), "{elections:?}");
     assert!(fleet.site.services[0].failed_at < since);
+}
+
+/// The first hangs are cured by a failover. After that, no healthy voter is left to take over.
+#[test]
+fn program_that_hangs_on_every_voter_in_turn_is_restarted_in_place() {
+    let hangs = Spec { stays_hung: true, start_time: 2 * SECOND, ..CHECKED };
+    for restart_after in [Some(30 * SECOND), None] {
+        let mut fleet = Fleet::start(Spec { restart_after, ..hangs }, &[]);
+        fleet.drain(&VOTERS[4..]);
+
+        let mut longest_outage = 0;
+        for _ in 0..6 {
+            let leader = fleet.site.world.leader().unwrap();
+            fleet.set(&[leader], Server::Hangs);
+            fleet.run(2);
+            fleet.set(&[leader], Server::Works);
+
+            let hung_at = fleet.site.world.now;
+            fleet.wait(700, "recovery", Fleet::is_served);
+            longest_outage = longest_outage.max(fleet.site.world.now - hung_at);
+            fleet.run(15);
+            if longest_outage > 120 * SECOND {
+                break;
+            }
+        }
+        assert_eq!(longest_outage <= 120 * SECOND, restart_after.is_some(), "{longest_outage}");
+    }
 }
