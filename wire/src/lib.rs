@@ -55,7 +55,7 @@
 //! | `Option` | 0, or 1 followed by the value |
 //! | enum | the zero-based index of the variant as a `u32`, then its fields |
 //! | [`NodeId`] | its length in one byte, then its bytes |
-//! | [`VoterSet`] | its ID, cluster, target size and `next`; the number of voters in one byte, at most [`MAX_VOTERS`]; then the voters, sorted by name |
+//! | [`VoterSet`] | its ID, cluster, target size and `next`; the number of voters in one byte, at most [`MAX_VOTERS`]; then the voters, sorted by name; then a [`WorkStop`], if bit 7 of that byte is set |
 //! | [`Labels`] | their number in one byte; then each key and its value, sorted by key, as a `u16` length followed by UTF-8 |
 //! | `SocketAddr` | 0 and four bytes of IPv4, or 1 and sixteen bytes of IPv6; then the port as a `u16`. IPv6 scope and flow label are not carried |
 //!
@@ -152,7 +152,7 @@ pub use seal::{
 };
 pub use session_key::SessionKey;
 pub use update::{MAX_UPDATES, MemberState, Update, Updates};
-pub use voter_set::{MAX_VOTERS, Voter, VoterSet, VoterSetId};
+pub use voter_set::{MAX_VOTERS, Voter, VoterSet, VoterSetId, WorkStop};
 
 /// The largest datagram that a node sends or accepts, in bytes, header included.
 ///

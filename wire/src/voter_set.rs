@@ -13,6 +13,10 @@ use crate::encoding::BAD_VOTERS;
 /// names.
 pub const MAX_VOTERS: usize = 9;
 
+/// Set in the encoded number of voters if a [`WorkStop`] follows them. Release 1.0.0 rejects such a
+/// number. It therefore never adopts a set whose stop it would ignore, and cannot be elected.
+const HAS_WORK_STOP: u8 = 0x80;
+
 /// Identifies a voter set. A newer set has a greater ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct VoterSetId {
@@ -34,6 +38,15 @@ pub struct Voter {
     pub address: SocketAddr,
 }
 
+/// An operator's order that no leader run its work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct WorkStop {
+    /// When the work was stopped, in Unix seconds.
+    pub since_unix: u64,
+    /// When the stop is reported as overdue, in Unix seconds. It does not end then.
+    pub overdue_unix: u64,
+}
+
 /// A set of voters. The default is the empty set, which a node has until it learns of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VoterSet {
@@ -45,6 +58,9 @@ pub struct VoterSet {
     /// The pending second step of a replacement: this node is removed if it is a voter, and added
     /// otherwise.
     pub next: Option<NodeId>,
+    /// Set while the leader's work is stopped. It is part of the set because a candidate needs an
+    /// up-to-date set, so every later leader knows of it from the moment of its election.
+    pub work_stop: Option<WorkStop>,
     voters: Vec<Voter>,
 }
 
@@ -56,7 +72,7 @@ impl VoterSet {
         voters.sort_by_key(|voter| voter.id);
         voters.dedup_by_key(|voter| voter.id);
         let target_size = u8::try_from(voters.len()).unwrap_or(u8::MAX);
-        Self { id, cluster: 0, target_size, next: None, voters }
+        Self { id, cluster: 0, target_size, next: None, work_stop: None, voters }
     }
 
     /// Returns whether `other` belongs to the same cluster. An empty `other` matches any cluster.
@@ -146,8 +162,10 @@ impl Encode for VoterSet {
         self.cluster.encode(encoder)?;
         self.target_size.encode(encoder)?;
         self.next.encode(encoder)?;
-        (self.voters.len() as u8).encode(encoder)?;
-        self.voters.iter().try_for_each(|voter| voter.encode(encoder))
+        let flag = if self.work_stop.is_some() { HAS_WORK_STOP } else { 0 };
+        (self.voters.len() as u8 | flag).encode(encoder)?;
+        self.voters.iter().try_for_each(|voter| voter.encode(encoder))?;
+        self.work_stop.map_or(Ok(()), |stop| stop.encode(encoder))
     }
 }
 
@@ -157,7 +175,8 @@ impl<Context> Decode<Context> for VoterSet {
         let cluster = u64::decode(decoder)?;
         let target_size = u8::decode(decoder)?;
         let next = Decode::decode(decoder)?;
-        let count = usize::from(u8::decode(decoder)?);
+        let count_and_flag = u8::decode(decoder)?;
+        let count = usize::from(count_and_flag & !HAS_WORK_STOP);
         if count > MAX_VOTERS {
             return Err(DecodeError::Other(BAD_VOTERS));
         }
@@ -165,7 +184,9 @@ impl<Context> Decode<Context> for VoterSet {
         if !voters.is_sorted_by(|a, b| a.id < b.id) {
             return Err(DecodeError::Other(BAD_VOTERS));
         }
-        Ok(Self { id, cluster, target_size, next, voters })
+        let has_work_stop = count_and_flag & HAS_WORK_STOP != 0;
+        let work_stop = if has_work_stop { Some(WorkStop::decode(decoder)?) } else { None };
+        Ok(Self { id, cluster, target_size, next, work_stop, voters })
     }
 }
 

@@ -11,7 +11,7 @@ use ringrift_wire::{
     Ack, Beacon, Boot, Conflict, DecodeError, Eligibility, EncodeError, Envelope, Gossip,
     Heartbeat, MAX_DATAGRAM, MAX_ROW, MAX_UPDATES, MAX_VOTERS, MemberState, Message, NodeId, Ping,
     PingReq, Priority, Reachability, SEAL_LEN, Update, Voter, VoterNotice, VoterSet, VoterSetId,
-    VoterSetReply, decode, encode,
+    VoterSetReply, WorkStop, decode, encode,
 };
 use samples::{CLUSTER, id, samples};
 use std::collections::BTreeSet;
@@ -259,6 +259,7 @@ fn largest_voter_set_fits_sealed_datagram() {
         let voters = (0..count).map(|n| Voter { id: long_name(n), store: u64::MAX, address });
         let mut voters = VoterSet::new(set_id, voters);
         voters.next = Some(long_name(0));
+        voters.work_stop = Some(WorkStop { since_unix: u64::MAX, overdue_unix: u64::MAX });
         let (set, voters) = (set_id, Some(Arc::new(voters)));
         let (term, request_id, lease_ms) = (u64::MAX, u64::MAX, u32::MAX);
         let message = Message::Heartbeat(Heartbeat { set, term, request_id, lease_ms, voters });
@@ -384,9 +385,13 @@ fn any_voters() -> impl Strategy<Value = Arc<VoterSet>> {
     let voter = (any_id(), any_number(), any_address());
     let voters = vec(voter.prop_map(|(id, store, address)| Voter { id, store, address }), 0..=5);
     let next = proptest::option::of(any_id());
-    (any_set_id(), voters, any::<u8>(), next).prop_map(|(id, voters, target_size, next)| {
+    let stop = (any_number(), any_number())
+        .prop_map(|(since_unix, overdue_unix)| WorkStop { since_unix, overdue_unix });
+    let fields = (any_set_id(), voters, any::<u8>(), next, proptest::option::of(stop));
+    fields.prop_map(|(id, voters, target_size, next, work_stop)| {
         let mut set = VoterSet::new(id, voters);
         (set.target_size, set.next) = (target_size, next);
+        set.work_stop = work_stop;
         Arc::new(set)
     })
 }

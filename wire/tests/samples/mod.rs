@@ -6,7 +6,7 @@ use ringrift_wire::{
     NodeId, Ping, PingReq, PreVote, PreVoteReply, PreVoteResult, Priority, Pull, Reachability,
     Refusal, RelayedAck, Release, StepDown, TimeoutNow, TransferRejection, TransferReply,
     TransferRequest, Update, Verdict, VoteReply, VoteRequest, Voter, VoterNotice, VoterSet,
-    VoterSetId, VoterSetReply, VoterSetRequest,
+    VoterSetId, VoterSetReply, VoterSetRequest, WorkStop,
 };
 use ringrift_wire::{
     Addresses, Bulletin, Caller, Candidate, Health, JobRequest, Labels, MemberLabels, Reason,
@@ -283,6 +283,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
         .chain([("bulletin", bulletin())])
         .chain(lock_revisions())
         .chain(label_messages(boot))
+        .chain([("heartbeat_work_stop", heartbeat_with_work_stop())])
         .map(|(name, message)| (name, Envelope { sender, boot, message }))
         .collect()
 }
@@ -467,6 +468,15 @@ fn lock_revisions() -> [(&'static str, Message); 17] {
         ),
         ("service_request_evidence", Message::ServiceRequest(Box::new(request_with_evidence))),
     ]
+}
+
+fn heartbeat_with_work_stop() -> Message {
+    let set = VoterSetId { term: 1_766_000_003, version: 7 };
+    let address = "100.64.0.1:8770".parse().expect("valid address");
+    let mut voters = VoterSet::new(set, [Voter { id: id("cpu1"), store: 1, address }]);
+    voters.work_stop = Some(WorkStop { since_unix: 1_766_000_100, overdue_unix: 1_766_003_700 });
+    let voters = Some(Arc::new(voters));
+    Message::Heartbeat(Heartbeat { set, term: set.term, request_id: 5, lease_ms: 700, voters })
 }
 
 fn bulletin() -> Message {

@@ -238,6 +238,7 @@ fn voters() -> Arc<wire::VoterSet> {
     let mut set = wire::VoterSet::new(SET, voters);
     set.cluster = u64::MAX;
     set.next = Some(name());
+    set.work_stop = Some(wire::WorkStop { since_unix: u64::MAX, overdue_unix: u64::MAX });
     Arc::new(set)
 }
 
