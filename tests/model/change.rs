@@ -8,11 +8,13 @@
 //!
 //! The invariants I1 (one leader per term) and I2 (one leader at a time) are checked in every
 //! state. The mutation tests then disable each voter set rule without modifying the core, and must
-//! find two leaders.
+//! find two leaders. [`work_stop`] uses the same model to check I14.
+
+mod work_stop;
 
 use ringrift_proto::election::record::{Promise, Restored, RestoredPromise, VoteRecord, Write};
-use ringrift_proto::election::safety::{Core, CoreConfig, Output, Renaming};
-use ringrift_wire::{Message, NodeId, Voter, VoterSet, VoterSetId};
+use ringrift_proto::election::safety::{Core, CoreConfig, Output, Renaming, WorkProposal};
+use ringrift_wire::{Message, NodeId, Voter, VoterSet, VoterSetId, WorkStop};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +31,7 @@ const WIPED_STORE: u16 = 10_000;
 /// The nonce of a process on a copied disk, which makes it draw different store IDs from the
 /// original.
 const COPY_NONCE: u8 = 101;
+const STOP: WorkStop = WorkStop { since_unix: 1, overdue_unix: 2 };
 
 /// A voter set rule that the model disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +54,10 @@ enum Mutation {
     NoDriftMargin,
     /// A voter that may have forgotten a promise votes immediately.
     NoAbstention,
+    /// A follower adopts a voter set without its stop of the work.
+    StopDropped,
+    /// A stop of the work is reported as done as soon as the leader has it.
+    StopReportedEarly,
 }
 
 /// The configuration to explore.
@@ -68,6 +75,8 @@ struct ChangeModel {
     may_restart: Vec<u8>,
     /// The processes that may restart without their promise.
     may_reboot: Vec<u8>,
+    /// The processes that may propose to stop or start the work.
+    may_stop_work: Vec<u8>,
     /// The processes whose clocks run at twice the rate of the others.
     fast_clocks: Vec<u8>,
     /// The last process runs on a copy of this process's disk.
@@ -96,6 +105,7 @@ struct Voters {
     version: u8,
     /// The store ID of each voter, or 0 for a non-voter.
     stores: [u16; MAX_PROCESSES],
+    is_work_stopped: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -122,6 +132,8 @@ enum Action {
     Invite(u8, u8),
     /// The leader publishes a voter set that adds or removes this node.
     Publish(u8, u8),
+    /// The leader proposes to stop or start the work with its next re-election.
+    Propose(u8, WorkProposal),
     /// The first process adopts the second's voter set, if it is newer.
     Learn(u8, u8),
     /// Restarts with an empty disk.
@@ -150,6 +162,8 @@ struct State {
     /// The leader of each term, starting with term 1.
     term_leaders: Vec<Option<(u8, u8)>>,
     has_two_leaders_in_term: bool,
+    /// Whether a stop of the work could have been reported as done since the last proposal to start.
+    is_stop_reported: bool,
 }
 
 fn small(value: u64) -> u8 {
@@ -164,7 +178,13 @@ impl Voters {
     fn of(set: &VoterSet) -> Self {
         let store = |process: usize| set.get(id(small(process as u64))).map(|voter| voter.store);
         let stores = core::array::from_fn(|process| store(process).map_or(0, store_id));
-        Self { term: small(set.id.term), version: small(set.id.version.into()), stores }
+        let is_work_stopped = set.work_stop.is_some();
+        Self {
+            term: small(set.id.term),
+            version: small(set.id.version.into()),
+            stores,
+            is_work_stopped,
+        }
     }
 
     fn set(self) -> VoterSet {
@@ -174,7 +194,9 @@ impl Voters {
             store: store.into(),
             address: ADDRESS,
         };
-        VoterSet::new(self.id(), members.map(voter))
+        let mut set = VoterSet::new(self.id(), members.map(voter));
+        set.work_stop = self.is_work_stopped.then_some(STOP);
+        set
     }
 
     fn id(self) -> VoterSetId {
@@ -193,6 +215,7 @@ impl ChangeModel {
             may_wipe: Vec::new(),
             may_restart: Vec::new(),
             may_reboot: Vec::new(),
+            may_stop_work: Vec::new(),
             fast_clocks: Vec::new(),
             copied: None,
             max_term: 2,
@@ -298,7 +321,8 @@ impl ChangeModel {
     fn initial_state(&self) -> State {
         let process = |(me, (members, version)): (u8, &(Vec<u8>, u32))| {
             let version = small((*version).into());
-            let mut voters = Voters { term: 0, version, stores: [0; MAX_PROCESSES] };
+            let mut voters =
+                Voters { term: 0, version, stores: [0; MAX_PROCESSES], is_work_stopped: false };
             members.iter().for_each(|&member| voters.stores[usize::from(member)] = FIRST_STORE);
             let record = VoteRecord::new(duration(LEASE));
             let record = VoteRecord { voters: Arc::new(voters.set()), ..record };
@@ -311,6 +335,7 @@ impl ChangeModel {
             packets: Vec::new(),
             term_leaders: vec![None; max_term],
             has_two_leaders_in_term: false,
+            is_stop_reported: false,
         }
     }
 
@@ -401,7 +426,9 @@ impl ChangeModel {
             Body::Ack { .. } if self.is(Mutation::UnstoredCounts) => set = set.max(own_set),
             _ => {}
         }
-        let voters = Some(packet.set.set()).filter(|voters| !voters.is_empty()).map(Arc::new);
+        let mut voters = packet.set;
+        voters.is_work_stopped &= !self.is(Mutation::StopDropped);
+        let voters = Some(voters.set()).filter(|voters| !voters.is_empty()).map(Arc::new);
         let listed = state.processes[usize::from(packet.to)].core.voters().get(from);
         let listed = listed.filter(|_| self.is(Mutation::IgnoresStoreId));
         let store = listed.map_or(packet.store.into(), |voter| voter.store);
@@ -463,7 +490,16 @@ impl ChangeModel {
         }
     }
 
-    fn finish_step(state: &mut State) {
+    /// Returns whether a process would tell the operator that the work is stopped.
+    fn may_report_stop(&self, core: &Core) -> bool {
+        let is_stored = core.is_confirmed() || self.is(Mutation::StopReportedEarly);
+        let is_stopped = core.voters().work_stop.is_some() && core.work_proposal().is_none();
+        core.leads(NOW) && is_stopped && is_stored
+    }
+
+    fn finish_step(&self, state: &mut State) {
+        state.is_stop_reported |=
+            state.processes.iter().any(|process| self.may_report_stop(&process.core));
         for (me, process) in (0..).zip(&state.processes) {
             let Some(term) = process.core.leading_term().filter(|_| process.core.leads(NOW)) else {
                 continue;
@@ -535,6 +571,10 @@ impl ChangeModel {
                 process.core.send_heartbeats(NOW, &[id(node)]);
             }),
             Action::Publish(me, node) => self.publish(state, me, node)?,
+            Action::Propose(me, proposal) => {
+                state.is_stop_reported &= proposal != WorkProposal::Start;
+                self.step(state, me, |process| process.core.propose_work(Some(proposal)));
+            }
             Action::Learn(me, from) => {
                 let voters = Arc::clone(state.processes[usize::from(from)].core.voters());
                 self.step(state, me, |process| {
@@ -561,7 +601,7 @@ impl ChangeModel {
                 self.start(state, me, store, Some(disk), RestoredPromise::Exact(promise_file));
             }
         }
-        Self::finish_step(state);
+        self.finish_step(state);
         Some(())
     }
 }
@@ -639,6 +679,10 @@ impl Model for ChangeModel {
             }
             if core.leading_term().is_some() {
                 actions.extend([Action::Heartbeat(me), Action::Stop(me)]);
+                if self.may_stop_work.contains(&me) && core.work_proposal().is_none() {
+                    let proposals = [WorkProposal::Stop(STOP), WorkProposal::Start];
+                    actions.extend(proposals.map(|proposal| Action::Propose(me, proposal)));
+                }
                 for &node in self.changeable.iter().filter(|&&node| node != me) {
                     let voter = core.voters().get(id(node));
                     if voter.is_none() && core.invited_store().is_none() {
@@ -677,6 +721,12 @@ impl Model for ChangeModel {
             Property::always("I2", |_, state: &State| {
                 state.processes.iter().filter(|process| process.core.leads(NOW)).count() <= 1
             }),
+            Property::always("I14", |_, state: &State| {
+                let runs_work = |process: &Process| {
+                    process.core.leads(NOW) && process.core.voters().work_stop.is_none()
+                };
+                !state.is_stop_reported || !state.processes.iter().any(runs_work)
+            }),
             Property::sometimes("the voters change", |model: &Self, state: &State| {
                 let newest = model.initial_sets.iter().map(|(_, version)| *version).max();
                 let version = |process: &Process| process.core.voters().id.version;
@@ -693,7 +743,7 @@ fn explore(name: &str, model: ChangeModel, depth: usize) {
     let checker = model.checker().threads(2).target_max_depth(depth).spawn_bfs().join();
     let (states, deepest) = (checker.unique_state_count(), checker.max_depth());
     println!("{name}: {states} states, depth {deepest}, {:?}", started_at.elapsed());
-    for invariant in ["I1", "I2"] {
+    for invariant in ["I1", "I2", "I14"] {
         if let Some(path) = checker.discovery(invariant) {
             panic!("{name}: {invariant} is violated after {:#?}", path.into_actions());
         }

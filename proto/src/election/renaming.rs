@@ -57,6 +57,7 @@ impl Renaming<'_> {
         let mut renamed = VoterSet::new(set.id, voters);
         (renamed.target_size, renamed.next) = (set.target_size, set.next.map(self.name));
         renamed.cluster = set.cluster;
+        renamed.work_stop = set.work_stop;
         Arc::new(renamed)
     }
 

@@ -240,8 +240,12 @@ impl Core {
         // Stamp the set with the new term, which only its winner may do. Heartbeats need not wait
         // for this write: until it completes, the leader just does not count itself as having
         // stored the set.
+        let work_proposal = self.work_proposal();
         let voters = Arc::make_mut(&mut self.record.voters);
         voters.id.term = term;
+        if let Some(proposal) = work_proposal {
+            voters.work_stop = proposal.work_stop();
+        }
         if let Some(address) = self.address {
             voters.set_address(self.config.me, address);
         }
@@ -249,8 +253,14 @@ impl Core {
         let mut confirmation = Confirmation::new(Arc::clone(&self.record.voters));
         confirmation.previous_lease = previous_lease;
         self.write_record();
-        self.role =
-            Role::Leader(Leading { term, acknowledged, anchor, reelection: None, confirmation });
+        self.role = Role::Leader(Leading {
+            term,
+            acknowledged,
+            anchor,
+            reelection: None,
+            confirmation,
+            work_proposal: None,
+        });
         true
     }
 

@@ -17,6 +17,8 @@
 //!   process, whatever the term. A lease starts when the request is sent, and a promise when
 //!   it is received.
 //! - I5: A process that has released a term ignores late replies for it.
+//! - I14: Once a majority has stored a stop of the leader's work, every later leader has it, until
+//!   one proposes a start; see `work_stop`.
 //! - All of these also hold during voter changes; see [`voters`].
 
 mod anchor;
@@ -25,10 +27,12 @@ mod lead;
 mod normalization;
 mod vote;
 pub mod voters;
+mod work_stop;
 
 pub use super::renaming::Renaming;
 pub use lead::ReplyOutcome;
 pub use voters::VoterChangeBlock;
+pub use work_stop::WorkProposal;
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -106,6 +110,7 @@ struct Leading {
     anchor: Box<Anchor>,
     reelection: Option<Candidacy>,
     confirmation: Confirmation,
+    work_proposal: Option<WorkProposal>,
 }
 
 /// The last term that a process released.
