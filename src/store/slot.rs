@@ -6,10 +6,10 @@
 //! | bytes | field |
 //! |---|---|
 //! | 0..8 | `RRVOTES` and a zero |
-//! | 8..12 | format version, 1 |
+//! | 8..12 | format version: 2 while the leader's work is stopped, and otherwise 1 |
 //! | 12..20 | sequence number; the valid slot with the higher one is current |
 //! | 20..36 | sequence and nonce of the last process start |
-//! | 36 | flags: 0x1 = record present, 0x2 = drained, 0x4 = removed from the voters by an operator |
+//! | 36 | flags: 0x1 = record present, 0x2 = drained, 0x4 = removed from the voters by an operator, 0x8 = work stopped |
 //! | 37..101 | voted for: length and name, length 0 for none |
 //! | 101..117 | term, nonce |
 //! | 117..125 | longest lease, nanoseconds |
@@ -21,6 +21,7 @@
 //! | 1077..1085 | FNV-1a hash of the name of the node that owns the store |
 //! | 1085..1093 | store ID: random, and regenerated when the node joins or leaves the voters |
 //! | 1093..1101 | cluster ID |
+//! | 1101..1117 | if the work is stopped: the Unix times of the stop, and of when it is overdue |
 //! | 1532..1536 | CRC-32 of the preceding bytes |
 //!
 //! Integers are little endian. Unlisted bytes are reserved and zero. The magic and the version have
@@ -33,11 +34,13 @@
 //! 1. A write never touches the slot that is known to be on stable storage. After a failed write or
 //!    fdatasync, the page cache may differ from the disk, so the same slot is written again.
 //! 2. A slot without a valid checksum is ignored.
+//! 3. Release 1.0.0 cannot open the file while the work is stopped, because it would ignore the stop.
+//!    It can again as soon as the start has been written.
 
 use core::time::Duration;
 use ringrift_proto::election::record::VoteRecord;
 use ringrift_proto::time::nanos_u64;
-use ringrift_wire::{Boot, MAX_VOTERS, Voter, VoterSet, VoterSetId};
+use ringrift_wire::{Boot, MAX_VOTERS, Voter, VoterSet, VoterSetId, WorkStop};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -59,20 +62,27 @@ pub(super) const FILE_LEN: usize = 2 * STRIDE;
 const MAGIC: &[u8; 8] = b"RRVOTES\0";
 /// The oldest slot version.
 pub(crate) const OLDEST_VERSION: u32 = 1;
-/// The newest supported slot version. It is written only once all voters support it, and is
-/// numbered after the format version ([`ringrift_wire::VERSION`]) that introduced it.
-const VERSION: u32 = if cfg!(feature = "next-version") { 2 } else { OLDEST_VERSION };
-/// The placeholder field that the test-only version 2 appends.
-const V2_PLACEHOLDER: u64 = 0x7269_6e67_7269_6674;
+/// The lowest version of a slot that records a stop of the work.
+const WORK_STOP_VERSION: u32 = 2;
+/// A test-only version, which is written once all voters support [`NEXT_FORMAT_VERSION`].
+const NEXT_VERSION: u32 = 3;
+/// The format version ([`ringrift_wire::VERSION`]) that introduces [`NEXT_VERSION`].
+const NEXT_FORMAT_VERSION: u8 = 2;
+/// The placeholder field that [`NEXT_VERSION`] appends.
+const NEXT_PLACEHOLDER: u64 = 0x7269_6e67_7269_6674;
+/// The newest supported slot version.
+const VERSION: u32 = if cfg!(feature = "next-version") { NEXT_VERSION } else { WORK_STOP_VERSION };
 
 const HAS_RECORD: u8 = 1;
 const DRAINED: u8 = 2;
 const REMOVED: u8 = 4;
+const WORK_STOPPED: u8 = 8;
 
 /// The content of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
-    /// The slot's format version. It never decreases, since newer fields would be lost.
+    /// The slot's format version while the work is not stopped. It never decreases, since newer
+    /// fields would be lost.
     pub(crate) version: u32,
     /// The slot with the higher sequence number is current.
     pub(crate) sequence: u64,
@@ -92,9 +102,18 @@ pub(crate) struct Slot {
 impl Slot {
     /// Upgrades the slot to the newest version that `format_version` allows.
     pub(super) fn raise_version(&mut self, format_version: u8) {
-        if u32::from(format_version) >= VERSION {
-            self.version = VERSION;
+        if VERSION == NEXT_VERSION && format_version >= NEXT_FORMAT_VERSION {
+            self.version = NEXT_VERSION;
         }
+    }
+
+    fn work_stop(&self) -> Option<WorkStop> {
+        self.record.as_ref()?.voters.work_stop
+    }
+
+    /// Returns the version that is written to the disk (invariant 3).
+    fn encoded_version(&self) -> u32 {
+        if self.work_stop().is_some() { self.version.max(WORK_STOP_VERSION) } else { self.version }
     }
 
     /// Returns whether the first 0.1.0 release wrote this slot.
@@ -118,7 +137,7 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
     let mut bytes = [0; SLOT_LEN];
     let mut writer = Writer::new(&mut bytes);
     writer.bytes(MAGIC);
-    writer.u32(slot.version);
+    writer.u32(slot.encoded_version());
     writer.u64(slot.sequence);
     writer.u64(slot.boot.sequence);
     writer.u64(slot.boot.nonce);
@@ -141,21 +160,28 @@ pub(super) fn encode(slot: &Slot) -> [u8; SLOT_LEN] {
     writer.u64(slot.owner);
     writer.u64(slot.store_id);
     writer.u64(slot.record.as_ref().map_or(0, |record| record.voters.cluster));
-    if slot.version > OLDEST_VERSION {
-        writer.u64(V2_PLACEHOLDER);
+    if let Some(stop) = slot.work_stop() {
+        writer.u64(stop.since_unix);
+        writer.u64(stop.overdue_unix);
+    }
+    if slot.version == NEXT_VERSION {
+        writer.u64(NEXT_PLACEHOLDER);
     }
 
     writer.write_checksum();
     bytes
 }
 
-const fn record_flags(record: &VoteRecord) -> u8 {
+fn record_flags(record: &VoteRecord) -> u8 {
     let mut flags = HAS_RECORD;
     if record.drained {
         flags |= DRAINED;
     }
     if record.removed {
         flags |= REMOVED;
+    }
+    if record.voters.work_stop.is_some() {
+        flags |= WORK_STOPPED;
     }
     flags
 }
@@ -228,13 +254,20 @@ fn read_fields(version: u32, reader: &mut Reader<'_>) -> Option<Slot> {
     let owner = reader.u64()?;
     let store = reader.u64()?;
     let cluster = reader.u64()?;
-    if let Some(record) = &mut record {
-        Arc::make_mut(&mut record.voters).cluster = cluster;
+    let mut work_stop = None;
+    if flags & WORK_STOPPED != 0 {
+        work_stop = Some(WorkStop { since_unix: reader.u64()?, overdue_unix: reader.u64()? });
     }
-    if version > OLDEST_VERSION && reader.u64()? != V2_PLACEHOLDER {
+    if let Some(record) = &mut record {
+        let voters = Arc::make_mut(&mut record.voters);
+        voters.cluster = cluster;
+        voters.work_stop = work_stop;
+    }
+    if version == NEXT_VERSION && reader.u64()? != NEXT_PLACEHOLDER {
         return None;
     }
 
+    let version = if version == WORK_STOP_VERSION { OLDEST_VERSION } else { version };
     Some(Slot { version, sequence, boot, record, owner, unclean_starts: unclean, store_id: store })
 }
 
@@ -309,10 +342,21 @@ impl<M: Medium> Slots<M> {
     /// Applies `change` to a copy of the newest slot, and writes it over the older slot.
     ///
     /// # Errors
-    /// The write may not be durable. The newest slot is unchanged.
+    /// The write may not be durable. The newest slot is still valid.
     pub(super) fn write(&mut self, change: impl FnOnce(&mut Slot)) -> io::Result<()> {
+        let previous_version = self.newest.encoded_version();
         let mut next = self.newest.clone();
         change(&mut next);
+        self.replace_older(next)?;
+
+        // An earlier release refuses the file if either slot has a version that it does not know.
+        if self.newest.encoded_version() < previous_version {
+            self.replace_older(self.newest.clone())?;
+        }
+        Ok(())
+    }
+
+    fn replace_older(&mut self, mut next: Slot) -> io::Result<()> {
         next.sequence = self.newest.sequence.saturating_add(1);
 
         let older_index = 1 - self.durable_index;
@@ -471,12 +515,30 @@ mod tests {
     #[test]
     fn newer_version_is_reported() {
         let mut newer_slot = vec![0x5a; STRIDE];
-        newer_slot[..12].copy_from_slice(b"RRVOTES\0\x02\0\0\0");
-        assert_eq!(decode(&newer_slot), Err(2));
+        newer_slot[..12].copy_from_slice(b"RRVOTES\0\x04\0\0\0");
+        assert_eq!(decode(&newer_slot), Err(4));
         let mut file = vec![0; FILE_LEN];
         file[..SLOT_LEN].copy_from_slice(&encode(&slot(9)));
         file[STRIDE..].copy_from_slice(&newer_slot);
-        assert_eq!(newest(&file), Err(2));
+        assert_eq!(newest(&file), Err(4));
+    }
+
+    #[test]
+    fn version_is_raised_only_while_the_work_is_stopped() {
+        let versions = |file: &[u8]| [file[8], file[STRIDE + 8]];
+        let mut stopped = slot(1);
+        let voters = Arc::make_mut(&mut stopped.record.as_mut().unwrap().voters);
+        voters.work_stop = Some(WorkStop { since_unix: 5, overdue_unix: 6 });
+        assert_eq!(decode(&encode(&stopped)), Ok(Some(stopped.clone())));
+
+        let mut slots = Slots::new(MemoryMedium(vec![0; FILE_LEN]), 1, slot(0));
+        slots.write(|next| *next = stopped).unwrap();
+        slots.write(|next| next.boot.sequence += 1).unwrap();
+        assert_eq!(versions(&slots.medium.0), [2, 2]);
+
+        slots.write(|next| next.record = slot(2).record).unwrap();
+        assert_eq!(versions(&slots.medium.0), [1, 1]);
+        assert_eq!(newest(&slots.medium.0).unwrap().unwrap().1.record, slot(2).record);
     }
 
     #[test]

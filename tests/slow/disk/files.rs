@@ -46,10 +46,10 @@ fn newer_store_is_refused_and_left_unchanged() {
     let mut cluster = five_voters();
     write_store(&mut cluster, 0);
     let votes = cluster.store(0).join("votes");
-    edit_slots(&votes, |slot| slot[8] = 2);
+    edit_slots(&votes, |slot| slot[8] = 3);
     let before = fs::read(&votes).unwrap();
     let log = assert_startup_fails(&mut cluster, 0);
-    assert!(log.contains("a later release (format 2). Upgrade this node"), "{log}");
+    assert!(log.contains("a later release (format 3). Upgrade this node"), "{log}");
     assert_eq!(fs::read(&votes).unwrap(), before);
 }
 

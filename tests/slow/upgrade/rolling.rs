@@ -329,7 +329,7 @@ fn format_upgrade_causes_no_unplanned_election() {
         cluster.step_down(leader);
         cluster.wait_agreed(&ALL);
         let is_written =
-            || ALL.iter().all(|&node| stored_version(cluster, node) == 2).then_some(());
+            || ALL.iter().all(|&node| stored_version(cluster, node) == 3).then_some(());
         wait_for("the next version in the vote stores", is_written);
     });
     let mut tenures = watch.check(false);
