@@ -250,6 +250,14 @@ groups:
             Its work does not start, fails its health check, keeps crashing or is missing. `ringrift-p2p status` shows which,
             and `sudo journalctl -u ringrift-p2p` on the leader has the output.
           runbook: docs/runbook.md#work-queue-not-being-processed
+      - alert: RingriftWorkStopOverdue
+        expr: max by (job) (ringrift_p2p_problem{problem="work_stop_overdue"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The leader's work in {{ $labels.job }} has been stopped for longer than planned
+          description: '`ringrift-p2p work start` ends the stop, and `ringrift-p2p work stop --for 1h` extends it.'
+          runbook: docs/runbook.md#work-queue-not-being-processed
       - alert: RingriftOtherKey
         expr: ringrift_p2p_problem{problem="other_key"} == 1
         for: 5m
@@ -271,7 +279,7 @@ groups:
         # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps
         # recovering and failing again may never reach its own alert.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
           or max by (job, problem) (changes(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m
         labels: {severity: warning}

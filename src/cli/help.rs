@@ -38,7 +38,7 @@ pub(super) const AFTER_LONG_HELP: &str = concat!(
 Exit status:
    0  Success, or the node shut down cleanly
    1  No leader (leader, status --check), or a critical problem (status --check)
-      work restart, work start: the new run has failed
+      work: the new run or a hook has failed
   64  Invalid arguments or configuration
   69  The node is unreachable
       run, exec: the port is in use, or another running node has the same name

@@ -4,11 +4,23 @@ use ringrift_client::api::WorkInfo;
 
 use crate::state::leader_work::WorkState;
 use crate::state::summary::Summary;
+use crate::state::work_run::StopReport;
 use crate::terminal::text::seconds;
 
 /// Says where the work runs, for how long, and with how many restarts. `own` is the work of the node
 /// that was asked, whose command includes the arguments for a local user.
-pub(super) fn describe(own: Option<&WorkInfo>, summary: Option<&Summary>) -> Option<String> {
+pub(super) fn describe(
+    own: Option<&WorkInfo>,
+    summary: Option<&Summary>,
+    stop: Option<StopReport>,
+) -> Option<String> {
+    let is_stopping = summary
+        .and_then(|summary| summary.work.as_ref())
+        .is_some_and(|work| work.state == WorkState::Stopping);
+    if !is_stopping && let Some(stop) = stop {
+        return Some(format!("stopped by an operator for {}", seconds(stop.seconds as f64)));
+    }
+
     let own = own.filter(|own| own.term.is_some());
     let own_command = own.and_then(|own| own.command.as_deref());
     let Some(Summary { work: Some(work), leader_id, age_seconds, .. }) = summary else {

@@ -272,7 +272,8 @@ fn render(
     out.push('\n');
     render_reachability(out, status, painter)?;
     render_lease(out, status, summary, verdicts, lease_memory);
-    if let Some(work) = leader_work::describe(status.work.as_ref(), summary) {
+    let stop = verdicts.and_then(|verdicts| verdicts.work_stop);
+    if let Some(work) = leader_work::describe(status.work.as_ref(), summary, stop) {
         out.push_str(&line("work", &work));
     }
     if let Some(summary) = summary {

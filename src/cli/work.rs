@@ -3,13 +3,15 @@
 use clap::{Args, Subcommand};
 use core::time::Duration;
 use ringrift_client::api::{ErrorCode, OperatorResponse};
+use ringrift_proto::time::format_duration;
 use serde::Serialize;
 
 use super::duration::parse_duration;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::node_client::admin;
 use crate::node_client::target::Target;
 use crate::node_client::work::{wait_for_run, wait_for_summary};
+use crate::state::work_run::StopRequest;
 
 /// The arguments of `work`.
 #[derive(Debug, Args)]
@@ -39,6 +41,21 @@ pub enum WorkCommand {
     /// check tests must have run for 10 seconds. The status is 1 if the program exits, a hook fails, the
     /// check's start period ends, or leadership moves.
     Restart(WaitArgs),
+    /// Stop the work on every present and future leader, until `work start`
+    ///
+    /// The command exits with status 0 once a majority of the voters has stored the stop and the work has
+    /// ended. The stop outlasts failovers, reboots and voter changes. Failed health checks do not count
+    /// meanwhile. Every node must run release 1.1.0 or later.
+    Stop {
+        /// Report the stop as critical after this long; it does not end by itself
+        #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
+        length: Duration,
+    },
+    /// End a stop, and wait until the work serves
+    ///
+    /// The exit status is the same as for `work restart`. If the work is not stopped, the command only
+    /// waits for its current run.
+    Start(WaitArgs),
 }
 
 /// The arguments of the commands that wait for a run.
@@ -55,9 +72,38 @@ pub struct WaitArgs {
 /// Exit status 1 if the new run fails, 69 if the outcome is not known, and 75 if the command is refused.
 pub fn run(args: &WorkArgs) -> Result<String, Failure> {
     let target = Target { url: args.url.as_deref(), ..Target::default() };
-    let WorkCommand::Restart(wait) = &args.command;
-    let (_, response) = post(target, "/work/restart", &())?;
+    match &args.command {
+        WorkCommand::Restart(wait) => start_run(target, "/work/restart", wait, args.json),
+        WorkCommand::Start(wait) => start_run(target, "/work/start", wait, args.json),
+        WorkCommand::Stop { length } => stop(target, *length, args.json),
+    }
+}
 
+fn stop(target: Target<'_>, length: Duration, is_json: bool) -> Result<String, Failure> {
+    let request = StopRequest { for_seconds: Some(length.as_secs_f64()) };
+    let (json, response) = post(target, "/work/stop", &request)?;
+    let OperatorResponse { node_id: leader, term, note, .. } = response;
+    wait_for_summary(&target.find()?, term);
+
+    if is_json {
+        return Ok(json);
+    }
+    let note = note.unwrap_or_default();
+    let length = format_duration(length);
+    Ok(format!(
+        "the work is stopped, and {leader} leads in term {term}\nnote: {note}\n\
+         note: the stop is reported as critical after {length}\n"
+    ))
+}
+
+/// Sends a command that results in a run, and waits until that run serves.
+fn start_run(
+    target: Target<'_>,
+    path: &str,
+    wait: &WaitArgs,
+    is_json: bool,
+) -> Result<String, Failure> {
+    let (_, response) = post(target, path, &())?;
     let node = target.find()?;
     let OperatorResponse { node_id: leader, term, note, .. } = response;
     if let Some(note) = note {
@@ -67,7 +113,7 @@ pub fn run(args: &WorkArgs) -> Result<String, Failure> {
     let (json, run) = wait_for_run(&node, &leader, term, wait.timeout, show_progress)?;
     wait_for_summary(&node, term);
 
-    if args.json {
+    if is_json {
         return Ok(json);
     }
     Ok(format!("the work serves on {leader} in term {term}: {}\n", run.detail))
@@ -83,6 +129,9 @@ fn post(
             "this node or the leader runs a release without `work`: upgrade it to 1.1.0 or later. \
              Nothing has changed",
         )),
+        Err(failure) if failure.has_code(ErrorCode::HookFailed) => {
+            Err(Failure::new(Exit::NoLeader, failure.message))
+        }
         result => result,
     }
 }

@@ -34,6 +34,7 @@ kinds! {
     LeaderUnhealthy = "leader_unhealthy" Critical:
         "the leader's work has not been served for its allowance, or its health check or command \
          is failing and no healthy voter can take over",
+    WorkStopOverdue = "work_stop_overdue" Critical: "the leader's work has been stopped for longer than `work stop` announced",
     CommitsStalled = "commits_stalled" Critical:
         "a majority of the voters has not stored a change to the lock table for ten seconds",
     LocksQuarantined = "locks_quarantined" Critical:
@@ -70,6 +71,7 @@ kinds! {
     JobHistoryFull = "job_history_full" Warning: "the job history is at least 90% full, in total or for one user",
     SummaryMissing = "summary_missing" Warning:
         "this node cannot fetch the state of locks and jobs from the leader",
+    WorkStopped = "work_stopped" Warning: "an operator has stopped the leader's work",
     WorkFailed = "work_failed" Warning: "a hook has failed on a voter, which temporarily cannot lead",
     HookFailed = "hook_failed" Warning: "the latest run of `on_lose` or `on_leader_change` on this node failed",
     Unhealthy = "unhealthy" Warning:

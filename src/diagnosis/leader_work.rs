@@ -10,11 +10,30 @@ use super::advice::{admin_command, join, keepalived_hint};
 use super::network::stranded_remedy;
 use super::{Kind, Problems};
 use crate::state::leader_work::{WorkPart, WorkState, WorkSummary};
+use crate::state::work_run::StopReport;
 use crate::telemetry::work::{Unhealthy, WorkCheck};
 
 impl<'a> Problems<'a> {
     fn work_summary(&self) -> Option<&'a WorkSummary> {
         self.summary?.0.work.as_ref()
+    }
+
+    /// Reports a stop of the work. Every node knows of it from its own voter set, even without a leader.
+    pub(super) fn check_work_stop(&mut self) {
+        let Some(stop) = StopReport::of(self.context) else { return };
+        let length = format_duration(Duration::from_secs(stop.seconds));
+        let planned = format_duration(Duration::from_secs(stop.planned_seconds));
+        let text = format!(
+            "An operator stopped the leader's work {length} ago, and planned for {planned}"
+        );
+        let fix = format!("To end the stop: {}", admin_command(self.context, "work start"));
+
+        if stop.is_overdue() {
+            let extend = admin_command(self.context, "work stop --for 1h");
+            self.add(Kind::WorkStopOverdue, text, format!("{fix}. To extend it: {extend}"));
+        } else {
+            self.add(Kind::WorkStopped, text, fix);
+        }
     }
 
     /// Reports the failures of this node's leader work and hooks.

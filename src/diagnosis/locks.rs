@@ -20,6 +20,7 @@ const MAX_NAMED_LOCKS: usize = 5;
 impl Problems<'_> {
     pub(super) fn check_work(&mut self) {
         self.check_summary();
+        self.check_work_stop();
         self.check_work_outage();
         self.check_successors();
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use super::NodeUrl;
 use crate::exit::{Exit, Failure};
+use crate::state::leader_work::WorkState;
 use crate::state::summary::{self, SummaryResponse, duration};
 use crate::state::work_run::{PATH, RunState, WorkResponse, WorkRun};
 
@@ -52,7 +53,8 @@ pub fn wait_for_run(
                 match run.state {
                     RunState::Serving => return Ok((json, run)),
                     RunState::Failed => return Err(failed(&run.detail)),
-                    RunState::Starting => run.detail,
+                    RunState::Stopped => return Err(failed(&run.detail)),
+                    RunState::Pending => run.detail,
                 }
             }
             Err(_) => {
@@ -84,7 +86,7 @@ fn find_successor(node: &NodeUrl, leader: &str) -> Option<String> {
     status.leader_id.filter(|current| current != leader)
 }
 
-/// Waits briefly until `node` has a summary of `term` in which the work is served, so that a `status`
+/// Waits briefly until `node` has a summary of `term` in which the work is served or stopped, so that a `status`
 /// that follows the command agrees with it.
 pub fn wait_for_summary(node: &NodeUrl, term: u64) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
@@ -94,7 +96,9 @@ pub fn wait_for_summary(node: &NodeUrl, term: u64) {
         };
         if let Some(summary) = response.summary
             && summary.term >= term
-            && summary.work.is_none_or(|work| work.reason.is_none())
+            && summary
+                .work
+                .is_none_or(|work| work.reason.is_none() && work.state != WorkState::Stopping)
         {
             return;
         }

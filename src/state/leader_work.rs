@@ -107,6 +107,8 @@ pub enum WorkState {
     Unhealthy,
     Serving,
     Stopping,
+    /// An operator has stopped the work. Not from 1.0.0 or earlier.
+    Stopped,
     /// A state that only a later release knows.
     #[default]
     #[serde(other)]
@@ -142,6 +144,7 @@ impl WorkState {
             Self::Restarting => "restarting",
             Self::Crashing | Self::Unhealthy | Self::Serving => "running",
             Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
             Self::Other => "unknown",
         })
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::Snapshot;
 use super::summary::Summary;
+use super::work_run::StopReport;
 
 /// The field `verdicts` of `/status`, which nodes up to 1.0.0 lack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,7 @@ pub(crate) struct Verdicts {
     pub(crate) votes: BTreeMap<String, String>,
     /// The state of the leader's work, in one word.
     pub(crate) work: Option<String>,
+    pub(crate) work_stop: Option<StopReport>,
 }
 
 impl Verdicts {
@@ -38,6 +40,7 @@ impl Verdicts {
             no_failover: no_failover_reason(context).map(str::to_owned),
             votes,
             work: work.and_then(|work| work.state.word()).map(str::to_owned),
+            work_stop: StopReport::of(context),
         }
     }
 }

@@ -1,17 +1,29 @@
-//! The run of the leader's work that an operator is waiting for.
+//! What the `work` commands have done: the run that an operator is waiting for, and the stop.
 //!
-//! These types are the body of `GET /work`, and are exchanged between releases.
+//! These types are the bodies of `/work`, and are exchanged between releases.
 
 use serde::{Deserialize, Serialize};
+use std::time::UNIX_EPOCH;
+
+use super::Snapshot;
 
 /// The route at which a node serves its [`WorkResponse`].
 pub const PATH: &str = "/work";
+
+/// The body of `POST /work/stop`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StopRequest {
+    /// After how long the stop is overdue.
+    pub for_seconds: Option<f64>,
+}
 
 /// The body of `GET /work`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WorkResponse {
     pub node_id: String,
+    pub stop: Option<StopReport>,
     /// The run that the latest command on that node has started.
     pub run: Option<WorkRun>,
     /// How long the run may take to serve, if it is healthy.
@@ -28,14 +40,42 @@ pub struct WorkRun {
     pub detail: String,
 }
 
-/// The progress of a [`WorkRun`]. `Serving` and `Failed` are final.
+/// The progress of a [`WorkRun`]. Every state but `Pending` is final.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
     Serving,
     Failed,
+    /// The command was `work stop`, and the previous run has ended.
+    Stopped,
     /// This also stands for a state that only a later release knows.
     #[default]
     #[serde(other)]
-    Starting,
+    Pending,
+}
+
+/// A stop of the leader's work, as of the responding node's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StopReport {
+    /// For how long the work has been stopped.
+    pub seconds: u64,
+    /// The age at which the stop is overdue.
+    pub planned_seconds: u64,
+}
+
+impl StopReport {
+    /// Returns the stop in this node's voter set, if there is one.
+    pub(crate) fn of(context: &Snapshot<'_>) -> Option<Self> {
+        let stop = context.view.status.voter_set.work_stop?;
+        let now_unix = context.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        Some(Self {
+            seconds: now_unix.saturating_sub(stop.since_unix),
+            planned_seconds: stop.overdue_unix.saturating_sub(stop.since_unix),
+        })
+    }
+
+    pub(crate) const fn is_overdue(self) -> bool {
+        self.seconds > self.planned_seconds
+    }
 }

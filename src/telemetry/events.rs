@@ -9,7 +9,7 @@
 //! 2. An event's JSON is at most [`MAX_FIELDS_BYTES`] long.
 //! 3. Text supplied by a peer is logged as a field, never as the message.
 
-use ringrift_proto::election::{Event as ElectionEvent, refusal_reason};
+use ringrift_proto::election::{Event as ElectionEvent, WorkCause, refusal_reason};
 use ringrift_proto::locks::LockEvent;
 use ringrift_proto::membership::{Event as Member, Refutation};
 use ringrift_proto::node::Event;
@@ -147,9 +147,23 @@ events! {
             says format_args!("this node remains the leader in term {term}");
     }
     work_restarted: "this leader is restarting its work in place, in a new term" {
-        Event::Election(ElectionEvent::WorkRestarting { term, cause }) =>
+        Event::Election(ElectionEvent::WorkControlled { term, cause: cause @ (WorkCause::Restart | WorkCause::FailingCheck) }) =>
             ELECTION INFO "restarting leader work" { term = term, cause = cause.as_str() }
-            says format_args!("this node remains the leader, and runs its work in term {term}: {cause}");
+            says format_args!("this node runs its work again in term {term}: {cause}");
+        // Every node reports these, with the next two events.
+        Event::Election(ElectionEvent::WorkControlled { term, cause }) =>
+            ELECTION DEBUG "work command applied" { term = term, cause = cause.as_str() }
+            says cause;
+    }
+    work_stopped: "this node learned that an operator has stopped the leader's work" {
+        Event::Election(ElectionEvent::WorkStopped { term }) =>
+            ELECTION INFO "leader work stopped by an operator" { term = term }
+            says "an operator has stopped the leader's work";
+    }
+    work_started: "this node learned that an operator has ended the stop" {
+        Event::Election(ElectionEvent::WorkStarted { term }) =>
+            ELECTION INFO "leader work started by an operator" { term = term }
+            says "an operator has started the leader's work";
     }
     campaign_started: "this node started a pre-vote" {
         Event::Election(ElectionEvent::CampaignStarted { cause }) =>

@@ -140,7 +140,7 @@ pub(crate) mod tests {
     use crate::telemetry::log_queue::MAX_WAITING_LINES;
     use core::time::Duration;
     use ringrift_proto::election::{
-        self, ElectionCause, ElectionLoss, Event as ElectionEvent, LossCause,
+        self, ElectionCause, ElectionLoss, Event as ElectionEvent, LossCause, WorkCause,
     };
     use ringrift_proto::locks::LockEvent;
     use ringrift_proto::membership;
@@ -219,6 +219,19 @@ pub(crate) mod tests {
                 "INFO",
             ),
             (Event::Election(ElectionEvent::TermRaised { term: 3 }), "INFO"),
+            (
+                Event::Election(ElectionEvent::WorkControlled {
+                    term: 3,
+                    cause: WorkCause::Restart,
+                }),
+                "INFO",
+            ),
+            (
+                Event::Election(ElectionEvent::WorkControlled { term: 3, cause: WorkCause::Stop }),
+                "DEBUG",
+            ),
+            (Event::Election(ElectionEvent::WorkStopped { term: 3 }), "INFO"),
+            (Event::Election(ElectionEvent::WorkStarted { term: 3 }), "INFO"),
             (lost(LossCause::LeaseExpired), "WARN"),
             (lost(LossCause::Stopped), "INFO"),
             (lost(LossCause::Triggered), "INFO"),

@@ -298,7 +298,7 @@ impl Work {
         }
     }
 
-    /// Like [`Self::on_gained`], but for a node that was already the leader.
+    /// Like [`Self::on_gained`], but for work that has run before during this leadership.
     pub fn start_in_place(&mut self, term: u64, lease_end: Option<Instant>) {
         // `on_gain` must not be told to fence a predecessor, which may long be a healthy follower.
         self.recent_leaders = [Some(self.me), None];

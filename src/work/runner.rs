@@ -137,9 +137,13 @@ impl RunnerReport {
         }
     }
 
-    /// Describes the failure, if this report means that the work of `term` is over.
+    /// Describes the failure, if this report means that the work of `term` is over, or may not be the
+    /// only one.
     pub(crate) fn failure_of(&self, term: Option<u64>) -> Option<String> {
         match self {
+            Self::HookFinished { hook: "on_lose", failure: Some(why) } => {
+                Some(format!("{why}, so the previous run may not have stopped"))
+            }
             _ if self.term() != term => None,
             Self::Failed { why, .. } => Some(why.clone()),
             Self::CommandExited { code, .. } => {

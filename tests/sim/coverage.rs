@@ -75,6 +75,8 @@ pub(crate) enum CoveragePoint {
     PreemptionSeen,
     WorkStarted,
     WorkRestarted,
+    WorkStopConfirmed,
+    ElectedDuringStop,
     WorkStoppedInTime,
     WorkKilled,
     StopReportDelayed,
@@ -90,7 +92,7 @@ pub(crate) enum CoveragePoint {
 }
 
 /// Every coverage point with its description for the report.
-pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 82] = [
+pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 84] = [
     (CoveragePoint::LeaderElected, "a leader was elected"),
     (CoveragePoint::LeaderStopped, "a leader stopped on request"),
     (CoveragePoint::LeaseLapsed, "a lease lapsed"),
@@ -164,6 +166,8 @@ pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 82] = [
     (CoveragePoint::PreemptionSeen, "a higher-priority voter took over in a healed quorum"),
     (CoveragePoint::WorkStarted, "leader work started"),
     (CoveragePoint::WorkRestarted, "an operator restarted the leader work"),
+    (CoveragePoint::WorkStopConfirmed, "an operator stopped the leader work"),
+    (CoveragePoint::ElectedDuringStop, "a leader was elected while the work was stopped"),
     (CoveragePoint::WorkStoppedInTime, "leader work stopped in time"),
     (CoveragePoint::WorkKilled, "leader work was killed"),
     (CoveragePoint::StopReportDelayed, "the exit of leader work was reported late"),

@@ -299,6 +299,13 @@ fn mutation_no_preemption() {
 
 /// The previous leader's work overlaps with its successor's.
 #[test]
+fn mutation_ignores_work_stop() {
+    assert_caught(Mutation::IgnoresWorkStop, &["I14"], &[FaultKind::Operator], |options| {
+        options.work_grace = options.lease / 8;
+    });
+}
+
+#[test]
 fn mutation_work_keeps_running() {
     assert_caught(Mutation::WorkKeepsRunning, &["I11"], &[FaultKind::Operator], |options| {
         options.work_grace = options.lease / 8;

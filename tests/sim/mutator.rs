@@ -74,6 +74,8 @@ pub(crate) enum Mutation {
     NoPreemption,
     /// Leader work is reported as stopped but keeps running.
     WorkKeepsRunning,
+    /// A new leader starts its work although an operator has stopped it.
+    IgnoresWorkStop,
     /// A supervisor sends the crash release while its process is still leading.
     PrematureCrashRelease,
     /// Every second reply to an operator is lost.

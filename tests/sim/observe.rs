@@ -17,6 +17,7 @@ use crate::checkers::promises::{self, Commitment};
 use crate::checkers::statuses::{self, Published};
 use crate::coverage::CoveragePoint;
 use crate::host::Host;
+use crate::mutator::Mutation;
 use crate::options::{MS, Nanos};
 use crate::world::{Action, World};
 use ringrift_proto::election::record::RestoredPromise;
@@ -419,6 +420,12 @@ impl World {
                 self.leading[host] = Some(*term);
                 self.checkers.preemptions.on_leader(self.now, host, self.hosts[host].id_owner);
                 self.checkers.retention.on_leadership_gained(self.now, host);
+                if self.checkers.leader_work.is_stopped() {
+                    self.coverage.hit(CoveragePoint::ElectedDuringStop);
+                    if self.mutator.has(Mutation::IgnoresWorkStop) {
+                        self.start_work(host, *term);
+                    }
+                }
                 CoveragePoint::LeaderElected
             }
             ElectionEvent::TermRaised { term } => {
@@ -471,7 +478,9 @@ impl World {
             | ElectionEvent::ElectionStarted { .. }
             | ElectionEvent::TransferEnded { .. }
             | ElectionEvent::LeaderChanged { .. }
-            | ElectionEvent::WorkRestarting { .. }
+            | ElectionEvent::WorkControlled { .. }
+            | ElectionEvent::WorkStopped { .. }
+            | ElectionEvent::WorkStarted { .. }
             | ElectionEvent::VoteGranted { .. } => return,
         };
         self.coverage.hit(point);

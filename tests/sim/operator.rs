@@ -4,7 +4,7 @@ use ringrift_p2p::internals::telemetry::View;
 use ringrift_proto::election::{LossCause, Reply, VoterChange, WorkOperation, rank};
 use ringrift_proto::node::{Command, Fact, Input};
 use ringrift_proto::rng::Rng;
-use ringrift_wire::{Eligibility, NodeId};
+use ringrift_wire::{Eligibility, NodeId, WorkStop};
 
 use crate::checkers::Violation;
 use crate::checkers::replies::{HostState, REPLY_TIMEOUT};
@@ -45,9 +45,16 @@ pub(crate) enum Operation {
     Rescue(u64),
 }
 
+impl Operation {
+    pub(crate) const RESTART_WORK: Self = Self::Work(WorkOperation::Restart);
+    pub(crate) const STOP_WORK: Self =
+        Self::Work(WorkOperation::Stop(WorkStop { since_unix: 1, overdue_unix: 2 }));
+    pub(crate) const START_WORK: Self = Self::Work(WorkOperation::Start);
+}
+
 /// Draws a random operation.
 pub(crate) fn draw(options: &Options, rng: &mut Rng) -> Operation {
-    let work_operations = if options.work_grace > 0 { 4 } else { 0 };
+    let work_operations = if options.work_grace > 0 { 9 } else { 0 };
     match rng.below(14 + work_operations) {
         0 | 1 => Operation::StepDown,
         2..5 => {
@@ -58,7 +65,9 @@ pub(crate) fn draw(options: &Options, rng: &mut Rng) -> Operation {
         10 => Operation::Trigger,
         11 => Operation::GiveUp,
         roll @ (12 | 13) => Operation::Health(roll == 12),
-        _ => Operation::Work(WorkOperation::Restart),
+        14..17 => Operation::RESTART_WORK,
+        17..20 => Operation::STOP_WORK,
+        _ => Operation::START_WORK,
     }
 }
 
@@ -122,12 +131,22 @@ impl World {
             Command::Transfer { to } => Operation::Transfer(index_of(*to)),
             Command::Drain => Operation::Drain,
             Command::Resume => Operation::Resume,
-            Command::Work(operation) => Operation::Work(*operation),
+            Command::Work(operation) => {
+                if *operation == WorkOperation::Start && self.leading[host].is_some() {
+                    self.checkers.leader_work.on_start_requested();
+                }
+                Operation::Work(*operation)
+            }
             Command::ChangeVoters { change, .. } => Operation::Voters(*change),
             Command::StartWithout { missing } => {
                 Operation::StartWithout(missing.first().map_or(0, |&id| index_of(id)))
             }
             Command::Rescue { lost } => {
+                // docs/reference/limits.md: a rescue keeps only a stop that its node has stored.
+                let record = self.hosts[host].disk.record();
+                if record.is_none_or(|record| record.voters.work_stop.is_none()) {
+                    self.checkers.leader_work.on_start_requested();
+                }
                 Operation::Rescue(lost.iter().fold(0, |bits, &id| bits | 1 << index_of(id)))
             }
             Command::Lock(_) => {
@@ -196,6 +215,12 @@ impl World {
             (Ok(Operation::Work(WorkOperation::Restart)), Reply::Done { .. }) => {
                 self.coverage.hit(CoveragePoint::WorkRestarted);
             }
+            (Ok(Operation::Work(WorkOperation::Stop(_))), Reply::Done { .. }) => {
+                self.coverage.hit(CoveragePoint::WorkStopConfirmed);
+                let result = self.checkers.leader_work.on_stop_confirmed(self.now);
+                self.check(result);
+            }
+            (Ok(Operation::Work(WorkOperation::Start)), Reply::Done { .. }) => {}
             (Ok(_), Reply::Done { leader: Some(_), .. }) => {
                 self.coverage.hit(CoveragePoint::TransferDone);
             }

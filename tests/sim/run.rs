@@ -172,6 +172,7 @@ pub(crate) fn run_without(
         }
         world.watch_preemption(&healed, one_way);
         world.wait_for_replies();
+        world.wait_for_work();
         if world.now > due {
             world.coverage.hit(CoveragePoint::ConvergenceChecked);
         }

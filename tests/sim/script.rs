@@ -24,7 +24,7 @@
 //! heal                              restore all links
 //! step-down v1 | drain v1           send an operator command to v1
 //! resume v1 | trigger v1
-//! work restart v1
+//! work restart v1 | work stop v1 | work start v1
 //! transfer v1 v3                    ask v1 to transfer leadership to v3
 //! list v4 v5 = v1 v2 v3 v4          configure v4 and v5 with a different voter list
 //! start without v1 | v2             ask v2 to bootstrap the cluster without v1
@@ -35,7 +35,7 @@
 //! expect no leader
 //! ```
 
-use ringrift_proto::election::{VoterChange, WorkOperation};
+use ringrift_proto::election::VoterChange;
 use ringrift_proto::node::Command;
 use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
@@ -201,9 +201,9 @@ fn command(world: &mut World, line: &str) {
         ["step-down", name] => world.operate(host(world, name), Operation::StepDown),
         ["drain", name] => world.operate(host(world, name), Operation::Drain),
         ["resume", name] => world.operate(host(world, name), Operation::Resume),
-        ["work", "restart", name] => {
-            world.operate(host(world, name), Operation::Work(WorkOperation::Restart));
-        }
+        ["work", "restart", name] => world.operate(host(world, name), Operation::RESTART_WORK),
+        ["work", "stop", name] => world.operate(host(world, name), Operation::STOP_WORK),
+        ["work", "start", name] => world.operate(host(world, name), Operation::START_WORK),
         ["trigger", name] => world.operate(host(world, name), Operation::Trigger),
         ["transfer", name, to] => {
             let to = host(world, to);

@@ -103,9 +103,11 @@ impl Transcript {
             }
             ElectionEvent::LeadershipGained { term: t, .. } => format!("LEADS term {}", term(t)),
             ElectionEvent::TermRaised { term: t } => format!("REMAINS LEADER in term {}", term(t)),
-            ElectionEvent::WorkRestarting { cause, .. } => {
-                format!("restarts its work: {}", cause.as_str())
+            ElectionEvent::WorkControlled { cause, .. } => {
+                format!("applies {}", cause.as_str())
             }
+            ElectionEvent::WorkStopped { .. } => "learns that the work is stopped".to_owned(),
+            ElectionEvent::WorkStarted { .. } => "learns that the stop has ended".to_owned(),
             ElectionEvent::LeadershipLost { term: t, cause } => {
                 format!("stops leading term {}: {}", term(t), describe_loss(*cause))
             }

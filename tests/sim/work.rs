@@ -7,14 +7,18 @@ use ringrift_proto::election::LossCause;
 use ringrift_proto::node::Fact;
 use ringrift_proto::time::Instant;
 
+use crate::checkers::Violation;
 use crate::coverage::CoveragePoint;
 use crate::host::CrashKind;
 use crate::mutator::Mutation;
-use crate::options::{MS, Nanos, between, chance};
+use crate::options::{MS, Nanos, SECOND, between, chance};
 use crate::world::{Action, World};
 
 /// Work that is still running is killed this long before its deadline.
 const KILL_MARGIN: Nanos = 1_000;
+
+/// A leader that misses the report of a run's end gives up leadership after five seconds.
+const WORK_START_TIMEOUT: Nanos = 6 * SECOND;
 
 /// Running leader work.
 #[derive(Clone, Copy, Debug)]
@@ -201,6 +205,25 @@ impl World {
             self.coverage.hit(CoveragePoint::SupervisorKilled);
             self.crash(host, CrashKind::Killed);
             self.schedule_at(self.now + self.options.lease, Action::Start { host });
+        }
+    }
+
+    /// Runs until the leader has its work, unless that is stopped, and checks that it does not take long.
+    pub(crate) fn wait_for_work(&mut self) {
+        let lacks_work = |world: &Self| {
+            let Some(leader) = world.leader() else { return false };
+            let Some(process) = &world.hosts[leader].process else { return false };
+            let is_stopped = process.node.core().voters().work_stop.is_some();
+            world.options.work_grace > 0 && !is_stopped && world.leader_work[leader].is_none()
+        };
+
+        let end = self.now + WORK_START_TIMEOUT + 2 * self.options.lease_range().1;
+        while self.violation.is_none() && lacks_work(self) {
+            if self.now >= end {
+                let detail = "the leader does not run its work, which is not stopped".to_owned();
+                return self.check(Err(Violation { at: self.now, rule: "I11", detail }));
+            }
+            self.run_for(self.options.heartbeat);
         }
     }
 

@@ -57,6 +57,8 @@ named_enum! {
         ChangeInProgress = "CHANGE_IN_PROGRESS",
         /// Another attempt holds the lock.
         Held = "HELD",
+        /// The work is stopped, but the `on_lose` hook has failed.
+        HookFailed = "HOOK_FAILED",
         /// The route does not support the method.
         MethodNotAllowed = "METHOD_NOT_ALLOWED",
         /// The lock whose holder was requested has none.

@@ -356,6 +356,12 @@ impl Context {
         self.gate.is_bootstrapping |= previous.is_empty();
         let current = self.apply_voter_set();
 
+        match (previous.work_stop, current.work_stop) {
+            (None, Some(_)) => self.out.notify(Event::WorkStopped { term: current.id.term }),
+            (Some(_), None) => self.out.notify(Event::WorkStarted { term: current.id.term }),
+            _ => {}
+        }
+
         let (version, voters) = (current.id.version, current.len());
         let missing_from = |set: &VoterSet, source: &VoterSet| -> Vec<NodeId> {
             let gone =

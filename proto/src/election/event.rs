@@ -74,10 +74,19 @@ pub enum Event {
     TermRaised {
         term: u64,
     },
-    /// This leader is replacing the run of its work with one in `term`.
-    WorkRestarting {
+    /// This leader has taken `term` to restart, stop or start its work.
+    WorkControlled {
         term: u64,
         cause: WorkCause,
+    },
+    /// This node has learned that an operator has stopped the leader's work.
+    WorkStopped {
+        /// The term of the leader that has announced it.
+        term: u64,
+    },
+    /// This node has learned that the stop has ended.
+    WorkStarted {
+        term: u64,
     },
     /// This node stopped leading.
     LeadershipLost {
@@ -150,7 +159,9 @@ impl Event {
             | Self::LeadershipLost { .. }
             | Self::LeaderChanged { .. }
             | Self::TermRaised { .. }
-            | Self::WorkRestarting { .. }
+            | Self::WorkControlled { .. }
+            | Self::WorkStopped { .. }
+            | Self::WorkStarted { .. }
             | Self::VotersChanged { .. } => true,
             // An unauthenticated peer can trigger most of these with a single datagram, and
             // publishing is expensive.
@@ -235,9 +246,11 @@ reasons! {
 }
 
 reasons! {
-    /// Why a leader replaces the run of its work, and remains the leader.
+    /// Why a leader stops or starts its work, and remains the leader.
     pub enum WorkCause {
         Restart = "work_restart": "an operator restarted its work",
+        Stop = "work_stop": "an operator stopped its work",
+        Start = "work_start": "an operator started its work",
         FailingCheck = "restart_after": "it restarted its work, which kept failing the health check",
     }
 }

@@ -2,7 +2,7 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_wire::{Beacon, LockResult, Message, NodeId};
+use ringrift_wire::{Beacon, LockResult, Message, NodeId, WorkStop};
 
 use super::record::Persisted;
 use super::{Event, LossCause, PeerHealth, Refused, StopCause, Succession, safety};
@@ -123,6 +123,9 @@ pub enum Command {
 pub enum WorkOperation {
     /// Stop the current run, and start another on the same leader.
     Restart,
+    /// Run no work on any leader until `Start`. Repeating this changes only when the stop is overdue.
+    Stop(WorkStop),
+    Start,
 }
 
 /// A change to the voter set.
@@ -199,7 +202,7 @@ pub enum Output {
     StartWork {
         /// The fencing token of this run.
         term: u64,
-        /// Whether this node was already the leader.
+        /// Whether the work has run before during this leadership.
         is_in_place: bool,
     },
     /// Stop leader work, then report [`Fact::WorkEnded`].

@@ -17,7 +17,7 @@ use super::voter_change::VoterChanger;
 use super::work_control::WorkControl;
 use super::{
     Event, LossCause, Output, PeerHealth, Refused, Reply, Targets, TransferOutcome, VoterChange,
-    WorkCause,
+    WorkOperation,
 };
 use crate::sender::Sender;
 use crate::time::Instant;
@@ -178,6 +178,7 @@ impl LeaderState {
         self.unacknowledged.is_empty()
             || self.reelection.is_some()
             || self.voter_changer.is_active()
+            || self.work.has_pending_command()
     }
 
     // ---- Re-elections -----------------------------------------------------------------------
@@ -202,7 +203,11 @@ impl LeaderState {
         self.term = term;
         self.reelection = self.reelection.filter(|reelection| term <= reelection.above_term);
         cx.out.notify(Event::TermRaised { term });
-        let work_cause = self.work.on_reelected(cx, term);
+        let work_cause = self.work.on_reelected(now, cx, term);
+        if work_cause.is_some() {
+            // The command waits for the voters to store the set, which heartbeats carry.
+            self.next_heartbeat = now;
+        }
         cx.journal.record_reelection(now, cx.setup.id, term, work_cause);
     }
 
@@ -245,7 +250,7 @@ impl LeaderState {
 
     // ---- Leader work ------------------------------------------------------------------------
 
-    /// Starts the re-election with which the work is restarted.
+    /// Begins a command for the work, usually with a re-election.
     ///
     /// # Errors
     ///
@@ -253,15 +258,16 @@ impl LeaderState {
     pub(super) fn control_work(
         &mut self,
         now: Instant,
-        cx: &Context,
-        cause: WorkCause,
+        cx: &mut Context,
+        operation: WorkOperation,
         reply_to: Option<u64>,
     ) -> Result<(), Refused> {
         if self.is_resigning() {
             return Err(Refused::Resigning);
         }
-        self.work.begin(now, cx, cause, reply_to)?;
-        self.raise_term(now);
+        if self.work.begin(now, cx, operation, reply_to)? {
+            self.raise_term(now);
+        }
         Ok(())
     }
 

@@ -109,8 +109,16 @@ refusals! {
         "NO_WORK", "the leader, {leader}, has no command, hooks or address to run; nothing has changed";
     WorkCommandInProgress = "IN_PROGRESS", "another `work` command is in progress; nothing has changed";
     Resigning = "IN_PROGRESS", "the leader is giving up leadership; nothing has changed. Try again once another leads";
-    CannotRaiseTerm =
-        "STORE", "the leader cannot write its vote store, which a new term needs; nothing has changed";
+    WorkStopped = "WORK_STOPPED", "an operator has stopped the work; nothing has changed. `work start` ends the stop";
+    CheckingReleases = "IN_PROGRESS", "the leader is still asking the nodes for their releases; nothing has changed";
+    StopUnsupported { names: String } = "OLD_NODE",
+        "a stop requires release 1.1.0 or later on {names}; nothing has changed. Upgrade each node that runs, \
+         and upgrade and start, or else remove, each voter that is down";
+    CannotRaiseTerm = "STORE",
+        "the leader or too many other voters cannot write their vote stores, which a new term needs; nothing has \
+         changed";
+    WorkUnconfirmed = "TIMEOUT",
+        "the leader has lost its majority or its leadership, so the outcome is not known; run the command again";
     NotReelected =
         "NO_QUORUM", "the leader was not re-elected in a new term, so nothing has changed; see `ringrift-p2p status`";
 

@@ -20,7 +20,7 @@ use super::bootstrap::{BootstrapStatus, Discovery};
 use super::campaign::Campaign;
 use super::campaign_gate::CampaignGate;
 use super::context::{Context, Outbox};
-use super::event::{ElectionCause, ElectionLoss, Event, LossCause, TransferOutcome, WorkCause};
+use super::event::{ElectionCause, ElectionLoss, Event, LossCause, TransferOutcome};
 use super::history::{Departure, Journal, PastElection, VoteOutcome};
 use super::io::{Command, Fact, Input, Output, Reply, VoterChange, WorkOperation};
 use super::last_response::LastResponse;
@@ -309,7 +309,7 @@ impl Election {
             Fact::WorkHangs => {
                 if let Role::Leader(leader) = &mut self.role {
                     // After a refusal, the driver reports again if the check keeps failing.
-                    let _ = leader.control_work(now, &self.cx, WorkCause::FailingCheck, None);
+                    let _ = leader.control_work(now, &mut self.cx, WorkOperation::Restart, None);
                 }
             }
             Fact::ForgetWorkFailures => self.cx.rank.clear_work_backoff(&self.cx.params),
@@ -682,6 +682,12 @@ impl Election {
         self.cx.never_leads()
     }
 
+    /// Returns whether this node runs anything while it leads.
+    #[must_use]
+    pub const fn has_work(&self) -> bool {
+        self.cx.has_work()
+    }
+
     /// Returns all voters with their priorities, best first.
     #[must_use]
     pub fn ranking(&self, now: Instant) -> Vec<(NodeId, Priority)> {
@@ -1007,7 +1013,7 @@ impl Election {
         cx.gate.open(now, cause.consequences().election_cause);
 
         let Role::Leader(mut leader) = role else { return };
-        leader.work.on_leadership_lost(cx);
+        leader.work.abandon_command(cx);
         if matches!(cause, LossCause::LeaseExpired | LossCause::LeaseExpiring) {
             // A process that was paused notices the end of its lease late.
             let takes_effect_at = now.min(leader.anchor + cx.lease());
@@ -1647,8 +1653,7 @@ impl Election {
             return cx.out.reply(command_id, Reply::NotLeader { leader });
         };
 
-        let WorkOperation::Restart = operation;
-        if let Err(why) = leader.control_work(now, cx, WorkCause::Restart, Some(command_id)) {
+        if let Err(why) = leader.control_work(now, cx, operation, Some(command_id)) {
             cx.out.reply(command_id, Reply::Refused(why));
         }
     }

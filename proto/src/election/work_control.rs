@@ -1,7 +1,8 @@
-//! When a leader starts its work, and how it restarts that work without giving up leadership.
+//! When a leader runs its work, and how it restarts, stops or starts that work without giving up
+//! leadership.
 //!
 //! ```text
-//! command --> re-election --> the old run stops --> the new run starts in the new term
+//! command --> re-election --> the old run stops --> unless the work is stopped, a new run starts
 //! ```
 //!
 //! # Invariants
@@ -11,16 +12,21 @@
 //! 2. The work is not touched before the re-election is won, so a command that fails until then
 //!    has changed nothing.
 //! 3. Once the leader is giving up leadership, the transfer alone stops the work.
+//! 4. No run starts while this leader's voter set has a stop.
+//! 5. A stop or a start succeeds only once a majority has stored it, and a stop only once the last run
+//!    has ended. The safety core carries it to every later leader from then on (I14).
 
 use core::time::Duration;
+use ringrift_wire::WorkStop;
 
 use super::context::Context;
-use super::{Event, Output, Refused, Reply, StopCause, WorkCause};
+use super::safety::WorkProposal;
+use super::{Event, Output, Refused, Reply, StopCause, WorkCause, WorkOperation};
 use crate::time::Instant;
 
-/// How long a command waits for the re-election. It must not take effect long after the operator
-/// has given up, as it would once a hung disk responds again.
-const REELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command waits for the re-election, and then for a majority to store its result. It must
+/// not take effect long after the operator has given up, as it would once a hung disk responds again.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long after its deadline a run that is being stopped counts as stuck. The leader then gives up
 /// leadership, as it could not start another run.
@@ -30,21 +36,26 @@ const STUCK_AFTER: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Run {
     #[default]
-    Idle,
-    Started,
+    NeverStarted,
+    Started {
+        term: u64,
+    },
     /// Waiting for [`Fact::WorkEnded`](super::Fact::WorkEnded) with this term.
     Stopping {
         term: u64,
         stuck_at: Instant,
     },
+    Ended,
 }
 
-/// A command that is waiting for the re-election.
+/// A command that has not been answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PendingCommand {
     cause: WorkCause,
     /// The ID of the operator's command; `None` if the driver has asked.
     reply_to: Option<u64>,
+    /// Whether it has taken effect on this leader, and only waits for invariant 5.
+    is_applied: bool,
     until: Instant,
 }
 
@@ -52,12 +63,10 @@ struct PendingCommand {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct WorkControl {
     run: Run,
-    /// The term of the run that should be running.
+    /// The term of the run that should be running, unless the work is stopped.
     term: u64,
     /// Why that term replaced the previous one; `None` if the leadership began with it.
     cause: Option<WorkCause>,
-    /// Whether the current run belongs to an earlier term.
-    is_run_outdated: bool,
     pending: Option<PendingCommand>,
 }
 
@@ -66,7 +75,8 @@ impl WorkControl {
         Self { term, ..Self::default() }
     }
 
-    /// Accepts a command. The caller must then start a re-election.
+    /// Accepts a command. Returns whether the caller must start a re-election. `reply_to` is `None` for a
+    /// restart that the driver has asked for.
     ///
     /// # Errors
     ///
@@ -74,45 +84,69 @@ impl WorkControl {
     pub(super) fn begin(
         &mut self,
         now: Instant,
-        cx: &Context,
-        cause: WorkCause,
+        cx: &mut Context,
+        operation: WorkOperation,
         reply_to: Option<u64>,
-    ) -> Result<(), Refused> {
+    ) -> Result<bool, Refused> {
         if self.pending.is_some() {
             return Err(Refused::WorkCommandInProgress);
         }
-        if !cx.has_work() {
-            return Err(Refused::NoWork { leader: cx.setup.id });
-        }
+
+        let (cause, proposal) = match (operation, cx.voters().work_stop) {
+            (WorkOperation::Restart, Some(_)) => return Err(Refused::WorkStopped),
+            (WorkOperation::Restart | WorkOperation::Start, None) if !cx.has_work() => {
+                return Err(Refused::NoWork { leader: cx.setup.id });
+            }
+            (WorkOperation::Restart, None) if reply_to.is_some() => (WorkCause::Restart, None),
+            (WorkOperation::Restart, None) => (WorkCause::FailingCheck, None),
+            (WorkOperation::Start, None) => (WorkCause::Start, None),
+            (WorkOperation::Start, Some(_)) => (WorkCause::Start, Some(WorkProposal::Start)),
+            (WorkOperation::Stop(requested), current) => {
+                let since_unix = current.unwrap_or(requested).since_unix;
+                (WorkCause::Stop, Some(WorkProposal::Stop(WorkStop { since_unix, ..requested })))
+            }
+        };
+
+        // Work that is not stopped keeps running. The end of the last stop may not be stored yet, though.
+        let is_applied = cause == WorkCause::Start && proposal.is_none();
         // A voter whose write fails stops acknowledging heartbeats, which could cost the lease.
-        if !cx.store_works() {
+        if !is_applied && !cx.store_works() {
             return Err(Refused::CannotRaiseTerm);
         }
 
-        self.pending = Some(PendingCommand { cause, reply_to, until: now + REELECTION_TIMEOUT });
-        Ok(())
+        cx.safety.propose_work(proposal);
+        self.pending =
+            Some(PendingCommand { cause, reply_to, is_applied, until: now + STEP_TIMEOUT });
+        Ok(!is_applied)
     }
 
-    /// Applies the pending command, if there is one, now that the leader has won `term`. Returns its
-    /// cause.
-    pub(super) fn on_reelected(&mut self, cx: &mut Context, term: u64) -> Option<WorkCause> {
-        let PendingCommand { cause, reply_to, .. } = self.pending.take()?;
-        self.term = term;
-        self.cause = Some(cause);
-        self.is_run_outdated = self.run == Run::Started;
+    /// Applies the command that waits for a re-election, now that the leader has won `term`. Returns its
+    /// cause, if there is such a command.
+    pub(super) fn on_reelected(
+        &mut self,
+        now: Instant,
+        cx: &mut Context,
+        term: u64,
+    ) -> Option<WorkCause> {
+        let pending = self.pending.as_mut().filter(|pending| !pending.is_applied)?;
+        pending.is_applied = true;
+        pending.until = now + STEP_TIMEOUT;
 
-        cx.out.notify(Event::WorkRestarting { term, cause });
-        if let Some(command_id) = reply_to {
-            cx.out.reply(command_id, Reply::Done { leader: Some(cx.setup.id), term, note: None });
-        }
-        Some(cause)
+        self.term = term;
+        self.cause = Some(pending.cause);
+        cx.out.notify(Event::WorkControlled { term, cause: pending.cause });
+        self.cause
     }
 
     /// Records that the work which was told to stop in `term` has ended.
     pub(super) fn on_work_ended(&mut self, term: u64) {
         if matches!(self.run, Run::Stopping { term: stopping, .. } if stopping == term) {
-            self.run = Run::Idle;
+            self.run = Run::Ended;
         }
+    }
+
+    pub(super) const fn has_pending_command(&self) -> bool {
+        self.pending.is_some()
     }
 
     /// Returns whether an outdated run has outlasted its deadline by [`STUCK_AFTER`].
@@ -120,46 +154,61 @@ impl WorkControl {
         matches!(self.run, Run::Stopping { stuck_at, .. } if now >= stuck_at)
     }
 
-    /// Stops an outdated run, and starts the current one when that is safe. `is_resigning` means
-    /// that leadership is about to end (invariant 3).
+    /// `is_resigning` means that leadership is about to end (invariant 3).
     pub(super) fn tick(&mut self, now: Instant, cx: &mut Context, is_resigning: bool) {
-        self.expire_command(now, cx);
-        if is_resigning || !cx.has_work() {
+        if !is_resigning && cx.has_work() {
+            self.advance_run(now, cx);
+        }
+        self.advance_command(now, cx);
+    }
+
+    /// Stops an outdated run, and starts the current one when that is safe.
+    fn advance_run(&mut self, now: Instant, cx: &mut Context) {
+        let term = self.term;
+        match (self.run, self.cause) {
+            (Run::Started { term: running }, Some(cause)) if running != term => {
+                let by = cx.work_deadline(now, cx.params.planned_grace, cx.params.work_grace);
+                cx.out.push(Output::StopWork { term, cause: StopCause::InPlace(cause), by });
+                self.run = Run::Stopping { term, stuck_at: by + STUCK_AFTER };
+            }
+            (Run::NeverStarted | Run::Ended, _) if cx.voters().work_stop.is_none() => {
+                cx.out.push(Output::StartWork { term, is_in_place: self.run == Run::Ended });
+                self.run = Run::Started { term };
+            }
+            _ => {}
+        }
+    }
+
+    /// Answers the pending command once it has succeeded or timed out.
+    fn advance_command(&mut self, now: Instant, cx: &mut Context) {
+        let Some(pending) = self.pending else { return };
+        let is_restart = matches!(pending.cause, WorkCause::Restart | WorkCause::FailingCheck);
+        if !pending.is_applied || !(is_restart || cx.safety.is_confirmed()) {
+            if now >= pending.until {
+                return self.abandon_command(cx);
+            }
+            return cx.out.wake_at(pending.until, "work command");
+        }
+
+        // This wait ends with the run, or with the leadership if the run is stuck.
+        let has_run = matches!(self.run, Run::Started { .. } | Run::Stopping { .. });
+        if pending.cause == WorkCause::Stop && has_run {
             return;
         }
-
-        if let Some(cause) = self.cause
-            && core::mem::take(&mut self.is_run_outdated)
-        {
-            let term = self.term;
-            let by = cx.work_deadline(now, cx.params.planned_grace, cx.params.work_grace);
-            cx.out.push(Output::StopWork { term, cause: StopCause::InPlace(cause), by });
-            self.run = Run::Stopping { term, stuck_at: by + STUCK_AFTER };
-        }
-
-        if self.run == Run::Idle {
-            cx.out.push(Output::StartWork { term: self.term, is_in_place: self.cause.is_some() });
-            self.run = Run::Started;
-        }
+        self.reply(cx, Reply::Done { leader: Some(cx.setup.id), term: self.term, note: None });
     }
 
-    fn expire_command(&mut self, now: Instant, cx: &mut Context) {
+    /// Gives up on the pending command, because it has timed out or leadership has ended.
+    pub(super) fn abandon_command(&mut self, cx: &mut Context) {
         let Some(pending) = self.pending else { return };
-        if now < pending.until {
-            cx.out.wake_at(pending.until, "work command");
-        } else {
-            self.abandon_command(cx, Refused::NotReelected);
-        }
+        cx.safety.propose_work(None);
+        let why = if pending.is_applied { Refused::WorkUnconfirmed } else { Refused::NotReelected };
+        self.reply(cx, Reply::Refused(why));
     }
 
-    /// Refuses the pending command, because leadership has ended.
-    pub(super) fn on_leadership_lost(&mut self, cx: &mut Context) {
-        self.abandon_command(cx, Refused::NotReelected);
-    }
-
-    fn abandon_command(&mut self, cx: &mut Context, why: Refused) {
+    fn reply(&mut self, cx: &mut Context, reply: Reply) {
         if let Some(command_id) = self.pending.take().and_then(|pending| pending.reply_to) {
-            cx.out.reply(command_id, Reply::Refused(why));
+            cx.out.reply(command_id, reply);
         }
     }
 }

@@ -127,6 +127,7 @@ impl Node {
         }
         self.bulletins.next_announcement =
             now + self.membership.probe_interval() * ANNOUNCE_INTERVALS;
+        self.survey_voters();
 
         let Self { bulletins, membership, .. } = self;
         bulletins.mismatches.retain(|id, _| membership.member(*id).is_some());
@@ -154,10 +155,14 @@ impl Node {
     fn announce_to(&mut self, id: NodeId) {
         let has_content =
             !self.bulletins.settings.is_empty() || !self.standbys.removals.entries().is_empty();
-        let address = self.membership.member(id).and_then(Member::address);
-        if let Some(to) = address.filter(|_| has_content) {
-            let message =
-                Message::Nack(Nack { request_id: self.bulletin_digest(), target: self.id });
+        if has_content {
+            self.send_announcement(id, self.bulletin_digest());
+        }
+    }
+
+    pub(super) fn send_announcement(&mut self, id: NodeId, digest: u32) {
+        if let Some(to) = self.membership.member(id).and_then(Member::address) {
+            let message = Message::Nack(Nack { request_id: digest, target: self.id });
             self.push(Output::Send { to, message });
         }
     }
@@ -175,6 +180,9 @@ impl Node {
     pub(super) fn on_bulletin_message(&mut self, sender: Sender, message: &Message) {
         match message {
             Message::Nack(Nack { request_id: digest, target }) if *target == sender.id => {
+                if self.on_support_announcement(sender, *digest) {
+                    return;
+                }
                 if *digest == self.bulletin_digest() {
                     self.bulletins.mismatches.remove(&sender.id);
                 } else {
@@ -182,6 +190,7 @@ impl Node {
                 }
             }
             Message::Bulletin(bulletin) => {
+                self.record_bulletin_from(sender);
                 let pairs = self.bulletins.settings.iter().zip(&bulletin.settings).enumerate();
                 let sections: Vec<usize> = pairs
                     .filter(|(_, (own, other))| own != other)

@@ -92,7 +92,7 @@ pub enum Output {
     StartWork {
         /// The fencing token of this run.
         term: u64,
-        /// Whether this node was already the leader.
+        /// Whether the work has run before during this leadership.
         is_in_place: bool,
     },
     /// Stop the leader work, and then send [`Fact::WorkEnded`]. Until then the node remains leader

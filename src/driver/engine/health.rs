@@ -32,6 +32,7 @@
 //! 11. Work that is restarted in place gets the start period, even if the check runs on every voter.
 //! 12. With `restart_after`, a leader whose run keeps failing the check, and which nobody has relieved,
 //!     restarts its work in place. The failure is still remembered.
+//! 13. While an operator has stopped the work, no failure of the check or the program counts.
 
 use core::mem;
 use core::time::Duration;
@@ -57,6 +58,7 @@ pub struct HealthTracker {
     address: Option<Arc<CheckResults>>,
     is_stranded: bool,
     is_awaited: bool,
+    is_work_stopped: bool,
     leadership: Option<Leadership>,
     memory: FailureMemory,
     /// `None` without `restart_after`.
@@ -128,14 +130,18 @@ impl Leadership {
         }
     }
 
+    const fn restarted(now: Instant) -> Self {
+        Self { is_restarted: true, ..Self::new(now) }
+    }
+
     /// Starts over when the work runs in another term, because nothing that the check has said so far
     /// applies to the new run (rule 11).
     fn follow_restart(&mut self, now: Instant, work: &WorkStatus) {
         if work.is_stopping || work.term.is_none() {
             return;
         }
-        if self.work_term.is_some() && self.work_term != work.term {
-            *self = Self { is_restarted: true, ..Self::new(now) };
+        if self.work_term != work.term && (self.work_term.is_some() || self.is_restarted) {
+            *self = Self::restarted(now);
         }
         self.work_term = work.term;
     }
@@ -210,7 +216,10 @@ impl HealthTracker {
             self.check_status = check.state.status.load_full();
         }
 
-        if is_leader {
+        if self.is_work_stopped {
+            self.leadership = is_leader.then_some(Leadership::restarted(now));
+            self.forget_failure();
+        } else if is_leader {
             self.update_as_leader(now, work);
         } else {
             self.update_as_follower();
@@ -222,7 +231,9 @@ impl HealthTracker {
     fn update_hang_timer(&mut self, now: Instant, work: &WorkStatus) {
         let Some(timer) = &mut self.hang_timer else { return };
         let Some(leadership) = self.leadership else { return timer.reset() };
-        if leadership.first_pass.is_some() && *self.check_status == CheckStatus::Passing {
+        let has_recovered =
+            leadership.first_pass.is_some() && *self.check_status == CheckStatus::Passing;
+        if has_recovered || self.is_work_stopped {
             return timer.reset();
         }
 
@@ -242,7 +253,7 @@ impl HealthTracker {
     fn transient_problem(&self) -> Option<Unhealthy> {
         let counts = match self.leadership {
             Some(leadership) => leadership.verdict == Verdict::Transient,
-            None => self.checks_followers(),
+            None => self.checks_followers() && !self.is_work_stopped,
         };
         match &*self.check_status {
             CheckStatus::Failing { why, .. } if counts => {
@@ -309,6 +320,11 @@ impl HealthTracker {
             tests_work: self.check.as_ref().is_some_and(|check| check.only_leader),
             has_failed: self.leadership.is_some_and(|run| run.verdict != Verdict::Ignored),
         }
+    }
+
+    /// Records whether an operator has stopped the work (rule 13).
+    pub(super) const fn set_work_stopped(&mut self, is_work_stopped: bool) {
+        self.is_work_stopped = is_work_stopped;
     }
 
     /// Sets whether an operator is waiting for the current run, which a failback must then not end.
@@ -917,6 +933,25 @@ mod tests {
             assert!(!harness.health.evidence().has_failed);
             assert!(harness.is_unhealthy_after(2, true), "{only_leader}");
             assert!(harness.health.evidence().has_failed);
+        }
+    }
+
+    #[test]
+    fn no_failure_counts_during_a_stop() {
+        for (only_leader, is_leader) in [(true, true), (false, true), (true, false), (false, false)]
+        {
+            let mut harness = Harness::new(only_leader);
+            harness.fail_as_leader();
+            assert!(harness.is_unhealthy_after(1, is_leader));
+
+            harness.health.set_work_stopped(true);
+            assert!(!harness.is_unhealthy_after(200, is_leader));
+
+            harness.health.set_work_stopped(false);
+            harness.work.term = is_leader.then_some(9);
+            let is_checked_follower = !only_leader && !is_leader;
+            assert_eq!(harness.is_unhealthy_after(59, is_leader), is_checked_follower);
+            assert_eq!(harness.is_unhealthy_after(3, is_leader), is_checked_follower || is_leader);
         }
     }
 }

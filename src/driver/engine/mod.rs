@@ -88,7 +88,7 @@ use kinds::{changes_leadership, is_election, may_change_crash_release};
 use leaderless::Leaderless;
 pub use protocol::Protocol;
 use publish::PublishSchedule;
-use ringrift_proto::election::{Event as ElectionEvent, LossCause, WorkCause};
+use ringrift_proto::election::{Event as ElectionEvent, LossCause, WorkCause, WorkOperation};
 use ringrift_proto::locks::TableWrite;
 use ringrift_proto::membership;
 use ringrift_proto::node::{
@@ -408,6 +408,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
         if command == Command::Resume {
             self.forget_failed_work();
+        }
+        // Work that is not stopped keeps its run, and the client waits for that one.
+        if command == Command::Work(WorkOperation::Start)
+            && let Some(term) = self.work.as_ref().and_then(Work::current_term)
+        {
+            self.run_watch.begin(self.clock.now(), term);
+            self.publish_run();
         }
 
         if let Some(reply) = reply {
@@ -751,8 +758,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             Output::Notify(Event::Election(ElectionEvent::LeadershipLost { term, cause })) => {
                 self.on_leadership_lost(now, term, cause);
             }
-            Output::Notify(Event::Election(ElectionEvent::WorkRestarting { term, cause })) => {
-                self.on_work_restarting(now, term, cause);
+            Output::Notify(Event::Election(ElectionEvent::WorkControlled { term, cause })) => {
+                self.on_work_controlled(now, term, cause);
+            }
+            Output::Notify(Event::Election(ElectionEvent::WorkStopped { .. })) => {
+                self.forget_all_failures()
             }
             _ => {}
         }
@@ -800,17 +810,19 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
     }
 
-    fn on_work_restarting(&mut self, now: Instant, term: u64, cause: WorkCause) {
+    fn on_work_controlled(&mut self, now: Instant, term: u64, cause: WorkCause) {
         match cause {
             WorkCause::Restart => {
                 self.handles.info.summary.restarted_in_term.store(term, Ordering::Relaxed);
                 self.forget_failures_before(term);
                 self.run_watch.begin(now, term);
-                // The reply follows, and its client then reads the run.
-                self.publish_run();
             }
+            WorkCause::Start => self.run_watch.begin(now, term),
+            WorkCause::Stop => self.run_watch.begin_stop(now, term),
             WorkCause::FailingCheck => self.handles.metrics.totals.work_restarts.add(1),
         }
+        // The reply may follow at once, and its client then reads the run.
+        self.publish_run();
     }
 
     fn publish_run(&self) {
@@ -901,6 +913,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
         let is_leader = self.node.lease_end().is_some();
         let work = self.handles.info.work.load();
+        self.health.set_work_stopped(self.handles.status.load().voter_set.work_stop.is_some());
         self.health.update(now, is_leader, &work);
         self.run_watch.update(now, &work, self.health.evidence());
         self.publish_run();
@@ -926,9 +939,14 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     fn forget_failures_before(&mut self, term: u64) {
         if term > self.cleared_in_term {
             self.cleared_in_term = term;
-            self.forget_failed_work();
-            self.work_actions.push_back(WorkAction::Report(Fact::ForgetWorkFailures));
+            self.forget_all_failures();
         }
+    }
+
+    /// Clears past failures, and the backoff that the node keeps for them.
+    fn forget_all_failures(&mut self) {
+        self.forget_failed_work();
+        self.work_actions.push_back(WorkAction::Report(Fact::ForgetWorkFailures));
     }
 
     /// Clears past failures, at an operator's request.

@@ -27,13 +27,22 @@ pub(super) struct RunWatch {
     run: Option<WorkRun>,
     /// When the wait began. An earlier exit does not count.
     since: Instant,
+    /// Whether the command has only stopped the previous run.
+    is_stop: bool,
 }
 
 impl RunWatch {
     /// Begins to wait for the run of `term`.
     pub(super) fn begin(&mut self, now: Instant, term: u64) {
-        self.run = Some(WorkRun { term, state: RunState::Starting, detail: String::new() });
+        self.run = Some(WorkRun { term, state: RunState::Pending, detail: String::new() });
         self.since = now;
+        self.is_stop = false;
+    }
+
+    /// Begins to wait for the end of the work, which an operator has stopped in `term`.
+    pub(super) fn begin_stop(&mut self, now: Instant, term: u64) {
+        self.begin(now, term);
+        self.is_stop = true;
     }
 
     pub(super) const fn run(&self) -> Option<&WorkRun> {
@@ -42,7 +51,7 @@ impl RunWatch {
 
     /// Returns whether the outcome is still open.
     pub(super) fn is_waiting(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.state == RunState::Starting)
+        self.run.as_ref().is_some_and(|run| run.state == RunState::Pending)
     }
 
     /// Records a failure, unless the outcome is already known.
@@ -65,7 +74,7 @@ impl RunWatch {
 
     fn record(&mut self, state: RunState, detail: String) {
         if let Some(run) = &mut self.run
-            && run.state == RunState::Starting
+            && run.state == RunState::Pending
         {
             run.state = state;
             run.detail = detail;
@@ -79,7 +88,10 @@ impl RunWatch {
         work: &WorkStatus,
         check: CheckEvidence,
     ) -> (RunState, String) {
-        let waiting = |detail: &str| (RunState::Starting, detail.to_owned());
+        let waiting = |detail: &str| (RunState::Pending, detail.to_owned());
+        if self.is_stop && work.term.is_none() {
+            return (RunState::Stopped, "an operator has stopped the work".to_owned());
+        }
         if work.term != Some(term) {
             return waiting("stopping the previous run");
         }
@@ -159,11 +171,11 @@ mod tests {
         let mut watch = watch(8);
         for other_term in [7, 9] {
             watch.update(NOW, &running(other_term), CHECKED);
-            assert_eq!(state(&watch), RunState::Starting);
+            assert_eq!(state(&watch), RunState::Pending);
         }
 
         watch.update(NOW, &WorkStatus { check: WorkCheck::Pending, ..running(8) }, CHECKED);
-        assert_eq!(state(&watch), RunState::Starting);
+        assert_eq!(state(&watch), RunState::Pending);
         watch.update(NOW, &running(8), CHECKED);
         assert_eq!(state(&watch), RunState::Serving);
     }
@@ -190,7 +202,7 @@ mod tests {
         let mut watch = watch(8);
         let work = WorkStatus { check: WorkCheck::Failing("refused".to_owned()), ..running(8) };
         watch.update(NOW, &work, CHECKED);
-        assert_eq!(state(&watch), RunState::Starting);
+        assert_eq!(state(&watch), RunState::Pending);
         watch.update(NOW, &work, CheckEvidence { has_failed: true, ..CHECKED });
         assert_eq!(state(&watch), RunState::Failed);
     }
@@ -199,7 +211,7 @@ mod tests {
     fn unchecked_program_must_last_but_hooks_need_not() {
         let mut program = watch(8);
         program.update(NOW + SETTLING_TIME - SECOND, &running(8), CheckEvidence::default());
-        assert_eq!(state(&program), RunState::Starting);
+        assert_eq!(state(&program), RunState::Pending);
         program.update(NOW + SETTLING_TIME, &running(8), CheckEvidence::default());
         assert_eq!(state(&program), RunState::Serving);
 
@@ -210,7 +222,7 @@ mod tests {
             &WorkStatus { is_ready: false, ..work.clone() },
             CheckEvidence::default(),
         );
-        assert_eq!(state(&hooks), RunState::Starting);
+        assert_eq!(state(&hooks), RunState::Pending);
         hooks.update(NOW, &work, CheckEvidence::default());
         assert_eq!(state(&hooks), RunState::Serving);
     }

@@ -128,7 +128,8 @@ impl Compiler {
 
         let leader_id = status.node.to_string();
         let is_new = self.started.update(now, true, UNASSIGNED_AFTER).is_none();
-        let is_pending = !is_assigned && is_new && own.faults.unhealthy.is_none();
+        let is_expected = own.faults.unhealthy.is_none() && status.voter_set.work_stop.is_none();
+        let is_pending = !is_assigned && is_new && is_expected;
         let leader = VoterSummary { faults: own.faults, ..VoterSummary::default() };
         voters.insert(leader_id.clone(), leader);
 
@@ -187,8 +188,14 @@ impl Compiler {
         let has_failed_store =
             voter.last_response.is_some_and(|(_, response)| response.is_store_failure());
         if unacknowledged_seconds.is_some() && !has_failed_store {
+            let cannot_read_stop = status.voter_set.work_stop.is_some()
+                && status.without_stop_support.contains(&voter.id);
             // Whatever responds at its address may not be this voter.
-            return VoterSummary { unacknowledged_seconds, ..VoterSummary::default() };
+            return VoterSummary {
+                unacknowledged_seconds,
+                cannot_read_stop,
+                ..VoterSummary::default()
+            };
         }
 
         let is_lagging = status.lagging_voters.contains(&voter.id);
@@ -202,6 +209,7 @@ impl Compiler {
             fetch_error: if is_unfetched { observed.fetch_error.clone() } else { None },
             unacknowledged_seconds,
             lagging_seconds: observed.lagging.update(now, is_lagging, STALL_AFTER),
+            cannot_read_stop: false,
         }
     }
 }

@@ -59,7 +59,7 @@ enum Expectation {
     #[default]
     Unknown,
     Work,
-    /// The last leader had no work, or gave no evidence. Nothing would ever reset the clock in the latter
+    /// There is no work to serve, or the last leader gave no evidence. Nothing would ever reset the clock in the latter
     /// case, so ordinary elections would add up to an outage.
     Nothing,
 }
@@ -110,6 +110,12 @@ impl WorkTracker {
         if let Some(part) = Coverage::new(status, &self.voters, setup).missing_part(setup) {
             state = WorkState::Missing;
             reason = Some(format!("it lacks the {} that other voters have", part.noun()));
+        }
+
+        if status.voter_set.work_stop.is_some() {
+            state = if work.term.is_some() { WorkState::Stopping } else { WorkState::Stopped };
+            reason = None;
+            self.failures = FailureTracker::default();
         }
 
         let restarted_in_term = info.summary.restarted_in_term.load(Ordering::Relaxed);
@@ -167,7 +173,12 @@ impl WorkTracker {
         self.failures.follow(view);
 
         let latest = info.summary.load();
-        let reason = if let Some((summary, age)) = latest.get(view.leader, view.now) {
+        let reason = if view.status.voter_set.work_stop.is_some() {
+            self.on_evidence(WorkState::Stopped);
+            self.clock = Clock::default();
+            self.failures = FailureTracker::default();
+            None
+        } else if let Some((summary, age)) = latest.get(view.leader, view.now) {
             if let Some(work) = &summary.work {
                 self.adopt(work, age, elapsed);
                 describe_outage(&summary.leader_id, work)
@@ -199,8 +210,10 @@ impl WorkTracker {
 
     fn on_evidence(&mut self, state: WorkState) {
         self.uninformed = Condition::default();
-        self.expectation =
-            if state == WorkState::Idle { Expectation::Nothing } else { Expectation::Work };
+        self.expectation = match state {
+            WorkState::Idle | WorkState::Stopped => Expectation::Nothing,
+            _ => Expectation::Work,
+        };
     }
 
     /// Returns whether the command has exited successfully since the last call, without a failing check.
@@ -331,7 +344,7 @@ fn describe_obstacle(
 ) -> Option<String> {
     let last_exit = work.exits.last.map(|exit| describe_exit(exit.code)).unwrap_or_default();
     Some(match state {
-        WorkState::Idle | WorkState::Serving => return None,
+        WorkState::Idle | WorkState::Serving | WorkState::Stopped => return None,
         WorkState::Preparing if setup.has_on_gain => {
             "its `on_gain` hook has not succeeded".to_owned()
         }

@@ -22,9 +22,11 @@ pub(super) mod work;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
+use ringrift_proto::election::WorkOperation;
 use ringrift_proto::node::Command;
 use ringrift_wire::NodeId;
 use serde::Serialize;
+use std::time::SystemTime;
 
 use super::access::Access::{self, Admin, Local, Public, Read};
 use super::access::Caller;
@@ -110,6 +112,8 @@ pub(super) enum Action {
     Trigger,
     /// A command for the node, parsed from the body by this function.
     Command(fn(&[u8]) -> Result<Command, HttpResponse>),
+    /// A command for the leader's work, parsed from the body and the current time.
+    Work(fn(&[u8], SystemTime) -> Result<WorkOperation, HttpResponse>),
     ReloadKeys,
     /// Acquires, renews, releases or moves the lock named in the path.
     Lock,
@@ -123,7 +127,7 @@ pub(super) enum Action {
 }
 
 /// The path, required access level and handler of every route.
-const ROUTES: [(&str, Access, Route); 33] = [
+const ROUTES: [(&str, Access, Route); 35] = [
     ("/", Read, expensive(web_page)),
     ("/health", Public, probe(health)),
     ("/ready", Read, probe(|request| probes::ready(request.context))),
@@ -155,7 +159,9 @@ const ROUTES: [(&str, Access, Route); 33] = [
     ("/election/drain", Admin, Route::Post(Action::Command(operator::drain))),
     ("/election/resume", Admin, Route::Post(Action::Command(operator::resume))),
     ("/work", Read, Route::Work),
-    ("/work/restart", Admin, Route::Post(Action::Command(work::restart))),
+    ("/work/restart", Admin, Route::Post(Action::Work(work::restart))),
+    ("/work/stop", Admin, Route::Post(Action::Work(work::stop))),
+    ("/work/start", Admin, Route::Post(Action::Work(work::start))),
     ("/keys/reload", Admin, Route::Post(Action::ReloadKeys)),
     ("/voters", Admin, Route::Post(Action::Command(voters::command))),
     ("/locks", Read, Route::Locks),

@@ -3,39 +3,95 @@
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
 use ringrift_proto::election::WorkOperation;
-use ringrift_proto::node::{Command, Reply};
-use ringrift_wire::{Eligibility, NodeId};
+use ringrift_proto::node::{Command, Refused, Reply, format_list};
+use ringrift_wire::{Eligibility, NodeId, WorkStop};
 use serde_json::{Map, Value};
 use std::sync::Arc;
-use tokio::time::timeout;
+use std::time::{SystemTime, UNIX_EPOCH};
+use tokio::time::{sleep, timeout};
 
 use super::operator::parse;
+use super::summary;
 use crate::http::context::{RequestContext, seconds};
 use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::leader_work::allowance;
-use crate::state::work_run::{PATH, WorkResponse};
+use crate::state::work_run::{PATH, RunState, StopReport, StopRequest, WorkResponse};
 
 /// How long another node may take to send its report.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 const MAX_REPORT_BYTES: usize = 64 << 10;
 
-pub(super) fn restart(body: &[u8]) -> Result<Command, HttpResponse> {
-    parse::<Map<String, Value>>(body).map(|_| Command::Work(WorkOperation::Restart))
+/// How often a command is repeated while the leader asks the members for their releases.
+const MAX_RETRIES: usize = 50;
+
+/// The time that a stop is planned for by default, and the longest one, in seconds.
+const DEFAULT_STOP_SECONDS: f64 = 3_600.0;
+const MAX_STOP_SECONDS: f64 = 366.0 * 86_400.0;
+
+pub(super) fn restart(body: &[u8], _: SystemTime) -> Result<WorkOperation, HttpResponse> {
+    parse::<Map<String, Value>>(body).map(|_| WorkOperation::Restart)
+}
+
+pub(super) fn start(body: &[u8], _: SystemTime) -> Result<WorkOperation, HttpResponse> {
+    parse::<Map<String, Value>>(body).map(|_| WorkOperation::Start)
+}
+
+pub(super) fn stop(body: &[u8], now: SystemTime) -> Result<WorkOperation, HttpResponse> {
+    let StopRequest { for_seconds } = parse(body)?;
+    let length = for_seconds.unwrap_or(DEFAULT_STOP_SECONDS);
+    if !(1.0..=MAX_STOP_SECONDS).contains(&length) {
+        let message = "a stop must be planned for between a second and a year; nothing has changed";
+        return Err(HttpResponse::bad_request(message));
+    }
+
+    let since_unix = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let overdue_unix = since_unix.saturating_add(length.ceil() as u64);
+    Ok(WorkOperation::Stop(WorkStop { since_unix, overdue_unix }))
 }
 
 impl Server {
     /// Executes a `work` command, and adds to its reply what the operator should know.
+    ///
+    /// # Errors
+    /// See [`Server::command`]. Also returns a 500 response if a stop is stored, but `on_lose` has failed.
     pub(in crate::http) async fn control_work(
         &self,
         operation: WorkOperation,
     ) -> Result<Reply, HttpResponse> {
-        let mut reply = self.command(Command::Work(operation)).await?;
-        if let Reply::Done { note, .. } = &mut reply {
-            *note = self.with_context(describe_absent_voters);
+        let is_stop = matches!(operation, WorkOperation::Stop(_));
+        if is_stop && self.with_context(leads_without_any_work) {
+            return Ok(Reply::Refused(Refused::NoWork { leader: self.shared.info.node }));
         }
+
+        let mut reply = self.command(Command::Work(operation)).await?;
+        for _ in 0..MAX_RETRIES {
+            let Reply::TryLater { after, .. } = reply else { break };
+            sleep(after).await;
+            reply = self.command(Command::Work(operation)).await?;
+        }
+
+        let Reply::Done { term, note, .. } = &mut reply else { return Ok(reply) };
+        if !is_stop {
+            *note = self.with_context(|context| describe_other_voters(context, operation));
+            return Ok(reply);
+        }
+
+        if let Some(run) = self.shared.info.summary.work_run.load_full()
+            && run.term == *term
+            && run.state == RunState::Failed
+        {
+            let node = self.shared.info.node;
+            let message = format!("no leader will start the work, but on {node}, {}", run.detail);
+            return Err(HttpResponse::error(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "HOOK_FAILED",
+                message,
+            ));
+        }
+        *note = Some(self.with_context(describe_stopped_work));
         Ok(reply)
     }
 
@@ -67,31 +123,89 @@ impl Server {
     }
 }
 
-/// Warns of the voters that may lead later, but may have missed a deployment.
-fn describe_absent_voters(context: &RequestContext<'_>) -> Option<String> {
+/// Returns whether this node leads, and no voter is known to have any work.
+fn leads_without_any_work(context: &RequestContext<'_>) -> bool {
+    if !context.view.is_leader || context.info.work.load().configured {
+        return false;
+    }
+    let work = summary::current(context).and_then(|summary| summary.work);
+    work.is_none_or(|work| work.voters.values().all(|setup| setup.main_part().is_none()))
+}
+
+fn describe_stopped_work(context: &RequestContext<'_>) -> String {
+    let config = &context.info.config;
+    let mut parts = Vec::new();
+    if let Some(program) = &context.info.work.load().command {
+        parts.push(format!("`{program}`"));
+    }
+    if config.hooks.on_gain.is_some() {
+        parts.push("the `on_gain` hook".to_owned());
+    }
+    if let Some(address) = config.virtual_ip {
+        parts.push(format!("the virtual IP {address}"));
+    }
+
+    let work = if parts.is_empty() { "the leader's work".to_owned() } else { parts.join(" or ") };
+    let mut note = format!("no voter runs {work} until `work start`. ");
+    if config.hooks.on_gain.is_some() && config.hooks.on_lose.is_none() {
+        note += "There is no `on_lose` hook to undo what `on_gain` has done. ";
+    }
+    note + "Programs that follow /leader or hold a lock continue"
+}
+
+/// Warns of the voters that may lead later, and that a deployment or this command has missed.
+fn describe_other_voters(context: &RequestContext<'_>, operation: WorkOperation) -> Option<String> {
     let mut absent = Vec::new();
+    let mut outdated = Vec::new();
     for voter in context.voters() {
-        let may_lead = voter.priority.eligibility != Eligibility::NeverLeads;
-        if may_lead && !context.view.is_reachable(voter.id) {
-            absent.push(voter.id.as_str());
+        if voter.priority.eligibility == Eligibility::NeverLeads {
+            continue;
+        }
+        if !context.view.is_reachable(voter.id) {
+            absent.push(voter.id);
+        } else if context.view.status.without_stop_support.contains(&voter.id) {
+            outdated.push(voter.id);
         }
     }
 
-    if absent.is_empty() {
-        return None;
+    let mut notes = Vec::new();
+    if !absent.is_empty() {
+        let names = format_list(&absent);
+        notes.push(format!("{names} cannot be reached, and may have missed a deployment"));
     }
-    Some(format!(
-        "{} cannot be reached. If you have deployed a new version, install it there before the node \
-         starts",
-        absent.join(", ")
-    ))
+    if !outdated.is_empty() && operation == WorkOperation::Restart {
+        let names = format_list(&outdated);
+        notes.push(format!("the release on {names} keeps its failures as leader until `resume`"));
+    }
+    (!notes.is_empty()).then(|| notes.join("; "))
 }
 
 pub(in crate::http) fn report(context: &RequestContext<'_>) -> WorkResponse {
     let lease = context.view.status.election.lease_length;
     WorkResponse {
         node_id: context.node_id(),
+        stop: StopReport::of(context),
         run: context.info.summary.work_run.load().as_deref().cloned(),
         allowance_seconds: seconds(allowance(&context.info.config, lease)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stop_is_planned_for_an_hour_unless_the_body_says_otherwise() {
+        let now = UNIX_EPOCH + Duration::from_secs(1_000);
+        for (body, overdue_unix) in [("", 4_600), ("{}", 4_600), (r#"{"for_seconds":1.5}"#, 1_002)]
+        {
+            let expected = WorkOperation::Stop(WorkStop { since_unix: 1_000, overdue_unix });
+            assert_eq!(stop(body.as_bytes(), now), Ok(expected), "{body}");
+        }
+
+        for length in ["0", "-5", "1e300", r#""1h""#] {
+            let body = format!(r#"{{"for_seconds":{length}}}"#);
+            assert_eq!(stop(body.as_bytes(), now).unwrap_err().status, StatusCode::BAD_REQUEST);
+        }
     }
 }

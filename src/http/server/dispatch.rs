@@ -224,6 +224,7 @@ impl Server {
             Action::Join => return self.admit(&body, client.addrs.peer.ip()).await,
             Action::Trigger
             | Action::Command(_)
+            | Action::Work(_)
             | Action::ReloadKeys
             | Action::ChangeLocks
             | Action::ForgetJob => {}
@@ -252,6 +253,9 @@ impl Server {
     ) -> Result<(HttpResponse, Option<NodeId>), HttpResponse> {
         let command = match action {
             Action::Command(parse_command) => parse_command(body)?,
+            Action::Work(parse_operation) => {
+                Command::Work(parse_operation(body, (self.shared.wall_clock)())?)
+            }
             Action::Trigger => return self.trigger(body).await,
             Action::ReloadKeys => return Ok((self.reload_keys().await, None)),
             Action::ChangeLocks => return Ok((self.change_locks(body).await?, None)),

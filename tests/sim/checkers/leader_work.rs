@@ -1,7 +1,8 @@
-//! I11: leader work never overlaps.
+//! I11 and I14: leader work never overlaps, and does not run while it is stopped.
 //!
 //! 1. The work of a term starts only when no other leader work is running.
 //! 2. It starts at most once, and in a higher term than any earlier work.
+//! 3. None runs from the success of `work stop` until a leader receives `work start`.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ pub(crate) struct LeaderWork {
     /// The host and term of each running instance of leader work, by work ID.
     running: BTreeMap<u64, (usize, u64)>,
     highest_term: u64,
+    is_stopped: bool,
 }
 
 impl LeaderWork {
@@ -25,6 +27,10 @@ impl LeaderWork {
         term: u64,
     ) -> Result<(), Violation> {
         let violation = |detail| Err(Violation { at: now, rule: "I11", detail });
+        if self.is_stopped {
+            let detail = format!("host {host} starts work in term {term} during a stop");
+            return Err(Violation { at: now, rule: "I14", detail });
+        }
         if let Some((other_host, other_term)) = self.running.values().next() {
             return violation(format!(
                 "host {host} starts work in term {term} while host {other_host} still runs work from term {other_term}"
@@ -39,6 +45,23 @@ impl LeaderWork {
         self.highest_term = term;
         self.running.insert(work_id, (host, term));
         Ok(())
+    }
+
+    /// Checks and records that `work stop` has succeeded.
+    pub(crate) fn on_stop_confirmed(&mut self, now: Nanos) -> Result<(), Violation> {
+        self.is_stopped = true;
+        let Some((host, term)) = self.running.values().next() else { return Ok(()) };
+        let detail = format!("the stop is confirmed while host {host} runs work from term {term}");
+        Err(Violation { at: now, rule: "I14", detail })
+    }
+
+    /// Records something that may end a stop.
+    pub(crate) const fn on_start_requested(&mut self) {
+        self.is_stopped = false;
+    }
+
+    pub(crate) const fn is_stopped(&self) -> bool {
+        self.is_stopped
     }
 
     /// Records that the work has exited or been killed.

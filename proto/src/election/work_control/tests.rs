@@ -3,7 +3,7 @@
 use ringrift_wire::Message;
 
 use super::super::test_network::{INTERVAL, LEASE, TestNetwork, id};
-use super::super::{Command, Fact, LossCause, WorkOperation};
+use super::super::{Command, Fact, LossCause};
 use super::*;
 
 const GRACE: Duration = Duration::from_secs(15);
@@ -103,7 +103,7 @@ fn restart_without_votes_changes_nothing_even_later() {
     restart(&mut net, 1);
     restart(&mut net, 2);
     assert_eq!(*net.reply(2), Reply::Refused(Refused::WorkCommandInProgress));
-    net.run(REELECTION_TIMEOUT);
+    net.run(STEP_TIMEOUT);
     assert_eq!(*net.reply(1), Reply::Refused(Refused::NotReelected));
 
     net.drop_if = |_, _, _| false;
@@ -153,4 +153,86 @@ fn restart_is_recorded_but_not_counted_as_an_election() {
     command(&mut net, "a", 2, Command::StepDown);
     end_work(&mut net);
     assert_eq!(counts(&net), before.iter().map(|count| count + 1).collect::<Vec<_>>());
+}
+
+const STOP: WorkStop = WorkStop { since_unix: 100, overdue_unix: 200 };
+
+fn stop(net: &mut TestNetwork, name: &str, request_id: u64) {
+    command(net, name, request_id, Command::Work(WorkOperation::Stop(STOP)));
+}
+
+fn is_answered(net: &TestNetwork, request_id: u64) -> bool {
+    net.replies.iter().any(|&(_, _, id, _)| id == request_id)
+}
+
+#[test]
+fn stop_outlasts_failovers_and_a_voter_that_has_missed_it() {
+    let mut net = working();
+    let term = net.term();
+    net.kill("b");
+    stop(&mut net, "a", 1);
+    assert!(!is_answered(&net, 1), "the run has not ended");
+    end_work(&mut net);
+    assert_eq!(*net.reply(1), done(term + 1));
+
+    restart(&mut net, 2);
+    assert_eq!(*net.reply(2), Reply::Refused(Refused::WorkStopped));
+    net.kill("a");
+    net.start("b");
+    net.run(LEASE * 8);
+    let leader = net.leader().expect("b and c are a majority");
+    assert_eq!(runs(&net), [("a", term)]);
+
+    command(&mut net, leader.as_str(), 3, Command::Work(WorkOperation::Start));
+    assert_eq!(runs(&net), [("a", term), (leader.as_str(), net.term())]);
+    assert_eq!(*net.reply(3), Reply::Done { leader: Some(leader), term: net.term(), note: None });
+}
+
+#[test]
+fn stop_that_no_majority_stores_is_not_reported_as_done() {
+    let mut net = working();
+    net.drop_if = |_, _, message| matches!(message, Message::Heartbeat(heartbeat) if heartbeat.voters.is_some());
+    stop(&mut net, "a", 1);
+    end_work(&mut net);
+    net.run(STEP_TIMEOUT);
+    assert_eq!(*net.reply(1), Reply::Refused(Refused::WorkUnconfirmed));
+}
+
+#[test]
+fn refused_stop_is_not_published_by_a_later_reelection() {
+    let mut net = working();
+    let term = net.term();
+    net.drop_if = |_, _, message| matches!(message, Message::VoteRequest(_));
+    stop(&mut net, "a", 1);
+    net.run(STEP_TIMEOUT);
+    assert_eq!(*net.reply(1), Reply::Refused(Refused::NotReelected));
+
+    net.drop_if = |_, _, _| false;
+    net.run(LEASE);
+    assert!(net.term() > term);
+    assert!(!net.events.iter().any(|(_, _, event)| matches!(event, Event::WorkStopped { .. })));
+}
+
+#[test]
+fn repeated_stop_keeps_its_beginning() {
+    let mut net = working();
+    stop(&mut net, "a", 1);
+    end_work(&mut net);
+    let later = WorkStop { since_unix: 150, overdue_unix: 900 };
+    command(&mut net, "a", 2, Command::Work(WorkOperation::Stop(later)));
+
+    assert_eq!(*net.reply(2), done(net.term()));
+    assert_eq!(net.end_work_requests.len(), 1);
+    for node in net.nodes.values() {
+        assert_eq!(node.safety().voters().work_stop, Some(WorkStop { since_unix: 100, ..later }));
+    }
+}
+
+#[test]
+fn start_leaves_running_work_alone() {
+    let mut net = working();
+    let term = net.term();
+    command(&mut net, "a", 1, Command::Work(WorkOperation::Start));
+    assert_eq!(*net.reply(1), done(term));
+    assert_eq!((net.term(), net.end_work_requests.len()), (term, 0));
 }

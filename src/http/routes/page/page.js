@@ -437,7 +437,12 @@
   function renderWork({ summary, verdicts }) {
     const work = summary?.work;
     const word = verdicts.work;
-    $("work").hidden = !word;
+    const stop = word === "stopping" ? null : verdicts.work_stop;
+    $("work").hidden = !word && !stop;
+    if (stop) {
+      const text = `The leader's work has been stopped by an operator for ${duration(stop.seconds)}.`;
+      return patch($("work"), [textNode(text)]);
+    }
     if (!word) return;
 
     let text = ` is ${word} on ${summary.leader_id}`;
