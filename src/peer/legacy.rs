@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::exchange;
-use super::commands::{CONNECT_TIMEOUT, MAX_RESPONSE};
+use super::commands::{CONNECT_TIMEOUT, ForwardError, MAX_RESPONSE};
 use super::outbound::Target;
 use super::sealed_json::{open, seal};
 use super::upgrade::{self, Head};
@@ -173,33 +173,38 @@ impl Peers {
         target: Target,
         path: &str,
         body: String,
-    ) -> Result<(StatusCode, Bytes), String> {
+    ) -> Result<(StatusCode, Bytes), ForwardError> {
+        use ForwardError::{NoResponse, NotExecuted};
+
         let keys = self.secrets.load().legacy_keys();
-        let key = keys.first().ok_or("the nodes have no secret in common")?;
+        let Some(key) = keys.first() else {
+            return Err(NotExecuted("the nodes have no secret in common".to_owned()));
+        };
         let connect = Arc::clone(&self.dialer).connect_anywhere(target.address);
         let stream = timeout(CONNECT_TIMEOUT, connect)
             .await
-            .map_err(|_| "it is unreachable")?
-            .map_err(|error| format!("it is unreachable: {error}"))?;
+            .map_err(|_| NotExecuted("it is unreachable".to_owned()))?
+            .map_err(|error| NotExecuted(format!("it is unreachable: {error}")))?;
 
-        let (sealed, counter) =
-            self.seal_request(key, target, path, body).map_err(|error| error.to_string())?;
+        let (sealed, counter) = self
+            .seal_request(key, target, path, body)
+            .map_err(|error| NotExecuted(error.to_string()))?;
         let request = Request::post(COMMAND_PATH).header("host", target.address.to_string());
         let response = exchange(stream, request, sealed, MAX_RESPONSE).await;
-        let (status, body) = response.map_err(|error| error.to_string())?;
+        let (status, body) = response.map_err(|error| NoResponse(error.to_string()))?;
 
         match open::<SealedResponse>(key, BlobKind::Reply, &body) {
             Some(response) if response.counter == counter => {
                 let status = StatusCode::from_u16(response.status);
                 Ok((status.unwrap_or(StatusCode::BAD_GATEWAY), response.body.into()))
             }
-            _ => Err(match status {
+            _ => Err(NotExecuted(match status {
                 StatusCode::UNAUTHORIZED => Refusal::UNAUTHORIZED.to_string(),
                 StatusCode::UPGRADE_REQUIRED => {
                     "it runs an earlier release: upgrade that node".to_owned()
                 }
                 _ => format!("it responded with {status}"),
-            }),
+            })),
         }
     }
 

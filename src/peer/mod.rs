@@ -72,6 +72,7 @@ use replay::ReplayWindows;
 use secrets::Secrets;
 
 pub use channel::{Channel, Protocol};
+pub(crate) use commands::ForwardError;
 pub use hello::{Purpose, Refusal, StreamOrigin};
 pub use inbound::{Authenticated, Incoming, is_peer_request};
 pub use legacy::{COMMAND_PATH, CommandError};

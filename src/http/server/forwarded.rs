@@ -19,15 +19,16 @@ use super::state::Server;
 use crate::config::text::decode_strict;
 use crate::http::response::{HttpResponse, Payload};
 use crate::http::routes::{self, admission, history, operator, status, work};
-use crate::peer::{CommandError, Incoming, Purpose, Revocation};
+use crate::peer::{CommandError, ForwardError, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
 use crate::state::work_run::PATH as WORK_PATH;
 
 impl Server {
-    /// Forwards a command to another node and returns its response.
+    /// Forwards a command to another node. Returns its response, or a 503 response if the command may
+    /// have taken effect without one.
     ///
     /// # Errors
-    /// Returns a 409 response with the reason and that node's address.
+    /// Returns a 409 response with the reason and that node's address, if it has not executed the command.
     pub(super) async fn forward_command(
         &self,
         node: NodeId,
@@ -35,19 +36,31 @@ impl Server {
         body: &[u8],
     ) -> Result<HttpResponse, HttpResponse> {
         let forward = async {
-            let peers = &self.shared.peers;
-            peers
-                .forward_command(node, path, decode_strict(body)?.into_owned(), self.limits.command)
-                .await
+            let body =
+                decode_strict(body).map_err(|why| ForwardError::NotExecuted(why.to_owned()))?;
+            self.shared.peers.send_command(node, path, body.into_owned(), self.limits.command).await
         };
 
-        let (status, body) = forward.await.map_err(|reason| {
-            let error = format!("cannot forward the command to {node}: {reason}");
-            let address = Some(Some(self.with_context(|context| context.http_address(node))));
-            let body = RefusalResponse { address, ..operator::refusal("NOT_PASSED_ON", error) };
-            HttpResponse::json(StatusCode::CONFLICT, &body)
-        })?;
-        Ok(HttpResponse::text(status, "application/json", String::from_utf8_lossy(&body).into()))
+        match forward.await {
+            Ok((status, body)) => Ok(HttpResponse::text(
+                status,
+                "application/json",
+                String::from_utf8_lossy(&body).into(),
+            )),
+            Err(ForwardError::NoResponse(reason)) => {
+                let error = format!(
+                    "the command was sent to {node}, but its outcome is not known: {reason}. See \
+                     `ringrift-p2p status`"
+                );
+                Ok(operator::refused(StatusCode::SERVICE_UNAVAILABLE, "TIMEOUT", error))
+            }
+            Err(ForwardError::NotExecuted(reason)) => {
+                let error = format!("cannot forward the command to {node}: {reason}");
+                let address = Some(Some(self.with_context(|context| context.http_address(node))));
+                let body = RefusalResponse { address, ..operator::refusal("NOT_PASSED_ON", error) };
+                Err(HttpResponse::json(StatusCode::CONFLICT, &body))
+            }
+        }
     }
 
     /// Serves an encrypted connection, which carries one command or any number of reads.
