@@ -2,9 +2,10 @@
 
 use clap::{Args, Subcommand};
 use core::time::Duration;
-use ringrift_client::api::{ErrorCode, OperatorResponse};
+use ringrift_client::api::{ErrorCode, OperatorResponse, RefusalResponse};
 use ringrift_proto::time::format_duration;
 use serde::Serialize;
+use std::time::Instant;
 
 use super::duration::parse_duration;
 use crate::exit::{Exit, Failure};
@@ -12,6 +13,13 @@ use crate::node_client::admin;
 use crate::node_client::target::Target;
 use crate::node_client::work::{wait_for_run, wait_for_summary};
 use crate::state::work_run::StopRequest;
+
+/// How long a command waits while there is no leader, or while the leader is handing over.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The same if the refusal names a leader. Unless leadership has just moved, the command cannot be
+/// forwarded at all.
+const REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The arguments of `work`.
 #[derive(Debug, Args)]
@@ -119,12 +127,21 @@ fn start_run(
     Ok(format!("the work serves on {leader} in term {term}: {}\n", run.detail))
 }
 
+/// Sends a command, and waits out a change of leader. Failing work causes those, and is just when the
+/// commands are needed.
 fn post(
     target: Target<'_>,
     path: &str,
     body: &impl Serialize,
 ) -> Result<(String, OperatorResponse), Failure> {
-    match admin::post(target, path, body) {
+    let started_at = Instant::now();
+    let is_leader_changing = |refusal: &RefusalResponse| {
+        let names_leader = matches!(refusal.address, Some(Some(_)));
+        let timeout = if names_leader { REDIRECT_TIMEOUT } else { ELECTION_TIMEOUT };
+        refusal.error_code() == Some(ErrorCode::NotLeader) && started_at.elapsed() < timeout
+    };
+
+    match admin::post_with_retries(target, path, body, is_leader_changing) {
         Err(failure) if failure.has_code(ErrorCode::NotFound) => Err(Failure::refused(
             "this node or the leader runs a release without `work`: upgrade it to 1.1.0 or later. \
              Nothing has changed",

@@ -1,5 +1,6 @@
 //! Sends admin commands to a node, and explains its refusals.
 
+use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use ringrift_client::api::{ErrorCode, RefusalResponse};
@@ -14,6 +15,8 @@ use crate::config::token::{self, Token};
 use crate::exit::{Exit, Failure};
 use crate::terminal::text::shell_quoted;
 
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Sends an admin command, and returns both the raw JSON response and its parsed form. Pass `()`
 /// for an empty body.
 ///
@@ -24,19 +27,35 @@ pub fn post<T: DeserializeOwned>(
     path: &str,
     body: &impl Serialize,
 ) -> Result<(String, T), Failure> {
+    post_with_retries(target, path, body, |_| false)
+}
+
+/// Like [`post`], but repeats the command for as long as `should_retry` accepts its refusal.
+pub fn post_with_retries<T: DeserializeOwned>(
+    target: Target<'_>,
+    path: &str,
+    body: &impl Serialize,
+    should_retry: impl Fn(&RefusalResponse) -> bool,
+) -> Result<(String, T), Failure> {
     let body = serde_json::to_string(body).ok().filter(|body| body != "null").unwrap_or_default();
     let token = token::find_for_client()?;
-    let (addr, status, response_body) = send(target, path, body, token.as_ref())?;
 
-    let invalid = |error| {
-        let detail = format!("POST {path} returned {status}: {error}");
-        failure(&addr, &HttpError::InvalidResponse(detail))
-    };
-    if status != StatusCode::OK {
+    loop {
+        let (addr, status, response_body) = send(target, path, body.clone(), token.as_ref())?;
+        let invalid = |error| {
+            let detail = format!("POST {path} returned {status}: {error}");
+            failure(&addr, &HttpError::InvalidResponse(detail))
+        };
+        if status == StatusCode::OK {
+            return Ok((raw_json(&response_body), parse(&response_body).map_err(invalid)?));
+        }
+
         let refusal = parse(&response_body).map_err(invalid)?;
-        return Err(refused(&addr, status, &refusal, token.is_some()));
+        if !should_retry(&refusal) {
+            return Err(refused(&addr, status, &refusal, token.is_some()));
+        }
+        std::thread::sleep(RETRY_INTERVAL);
     }
-    Ok((raw_json(&response_body), parse(&response_body).map_err(invalid)?))
 }
 
 /// Sends a command through the local node if it can be forwarded, and otherwise directly. Returns

@@ -108,7 +108,7 @@ refusals! {
     NoWork { leader: NodeId } =
         "NO_WORK", "the leader, {leader}, has no command, hooks or address to run; nothing has changed";
     WorkCommandInProgress = "IN_PROGRESS", "another `work` command is in progress; nothing has changed";
-    Resigning = "IN_PROGRESS", "the leader is giving up leadership; nothing has changed. Try again once another leads";
+    Resigning = "NOT_LEADER", "the leader is giving up leadership; nothing has changed. Try again once another leads";
     WorkStopped = "WORK_STOPPED", "an operator has stopped the work; nothing has changed. `work start` ends the stop";
     CheckingReleases = "IN_PROGRESS", "the leader is still asking the nodes for their releases; nothing has changed";
     StopUnsupported { names: String } = "OLD_NODE",
