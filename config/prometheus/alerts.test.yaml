@@ -547,6 +547,22 @@ tests:
       - expr: 'ALERTS{alertname="RingriftLeaderUnhealthy",alertstate="firing"}'
         eval_time: 3m
         exp_samples: []
+  - name: RingriftWorkStopOverdue fires
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="work_stop_overdue"}', values: '1x120'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftWorkStopOverdue",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftWorkStopOverdue is quiet
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="work_stopped"}', values: '1x120'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 20m
+        exp_samples: []
   - name: RingriftOtherKey fires
     interval: 15s
     input_series:
