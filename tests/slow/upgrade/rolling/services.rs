@@ -168,6 +168,11 @@ fn upgrade_from_0_8_0_and_rollback_keep_every_lock_and_service() {
     upgrade_and_roll_back("0.8.0");
 }
 
+#[test(part = "old-releases")]
+fn upgrade_from_0_9_0_and_rollback_keep_every_lock_and_service() {
+    upgrade_and_roll_back("0.9.0");
+}
+
 fn upgrade_and_roll_back(release: &str) {
     let (old, new) = (released_binary(release), current_binary());
     let mut fixture = Fixture::start(&old);
