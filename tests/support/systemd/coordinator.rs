@@ -58,3 +58,19 @@ print(list(rows).count(('{event}',)))""#
     );
     machine.run(&query).parse().expect("a count")
 }
+
+/// Returns the guide's command for a deployment.
+pub fn deploy_command() -> String {
+    Markdown::read("docs/fleet.md").section("Deploy a new version").block("sh")
+}
+
+/// Returns the guide's command for a rollback.
+pub fn rollback_command() -> String {
+    Markdown::read("docs/fleet.md").section("Roll back a deployment").block("sh")
+}
+
+/// Returns the guide's commands that begin and end maintenance.
+pub fn maintenance_commands() -> [String; 2] {
+    let section = Markdown::read("docs/fleet.md").section("Stop the coordinator for maintenance");
+    section.blocks("sh").try_into().expect("the number of code blocks has changed")
+}

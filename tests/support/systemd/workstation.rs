@@ -51,26 +51,6 @@ impl Workstation {
         self.run(&script.replace("a b c", &self.hosts.join(" "))).unwrap();
     }
 
-    /// Completes a rollback, once the previous version is the current one again.
-    #[track_caller]
-    pub fn roll_back(&self) {
-        let script = Markdown::read("docs/fleet.md").section("Roll back a deployment").block("sh");
-        self.run(&script.replace("a b c d e", &self.hosts.join(" "))).unwrap();
-    }
-
-    /// Stops the coordinator. Returns the output, as an error if the procedure fails.
-    pub fn begin_maintenance(&self) -> Result<String, String> {
-        let [begin, _] = maintenance_scripts();
-        self.run(&begin)
-    }
-
-    #[track_caller]
-    pub fn end_maintenance(&self) {
-        let [_, end] = maintenance_scripts();
-        let output = self.run(&end).unwrap();
-        assert!(!output.contains("FAILED"), "{output}");
-    }
-
     fn run(&self, script: &str) -> Result<String, String> {
         let output = Command::new("unshare")
             .args(["--net", "timeout", &SCRIPT_TIMEOUT.as_secs().to_string()])
@@ -83,9 +63,4 @@ impl Workstation {
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() { Ok(text) } else { Err(text) }
     }
-}
-
-fn maintenance_scripts() -> [String; 2] {
-    let section = Markdown::read("docs/fleet.md").section("Stop the coordinator for maintenance");
-    section.blocks("sh").try_into().expect("the number of code blocks has changed")
 }

@@ -32,7 +32,7 @@ const TAILSCALE_DOWN: &[&str] = &["Problem:tailscale_down", "Problem:path_down"]
 
 const WORK_DOWN: &[&str] = &["LeaderUnhealthy", "Problem:unhealthy", "WorkFails"];
 
-const STEPS: [Step; 15] = [
+const STEPS: [Step; 14] = [
     Step { name: "a healthy fleet", run: procedures::measure_loss, alerts: &[] },
     Step { name: "check --net", run: procedures::check_network, alerts: &[] },
     Step { name: "packet loss", run: procedures::drop_packets, alerts: &[&["Problem:path_down"]] },
@@ -66,11 +66,11 @@ const STEPS: [Step; 15] = [
         run: procedures::cut_off_leader,
         alerts: &[ELECTION, VOTER_DOWN, REJOINING],
     },
-    Step { name: "a good deployment", run: procedures::deploy_good_version, alerts: &[ELECTION] },
     Step {
-        name: "maintenance",
-        run: procedures::stop_for_maintenance,
-        alerts: &[ELECTION, VOTER_DOWN, REJOINING, WORK_DOWN],
+        name: "a deployment, a rollback and maintenance",
+        run: procedures::operate_work_without_a_voter,
+        // Leadership moves only in preparation, and the others are those of the voter that is off.
+        alerts: &[ELECTION, VOTER_DOWN, REJOINING],
     },
     Step {
         name: "a broken deployment",

@@ -6,7 +6,10 @@ use super::guide::{CONFIG, FIREWALL, PAGE, install_firewall};
 use super::instruments::{Instruments, WINDOW};
 use super::site::{Role, Site};
 use support::documents::Markdown;
-use support::systemd::coordinator::{self, SETUP_ARGUMENTS, running_version, save_count};
+use support::systemd::coordinator::{
+    self, SETUP_ARGUMENTS, deploy_command, maintenance_commands, rollback_command, running_version,
+    save_count,
+};
 use support::wait_for;
 
 /// Returns the first shell block in a section of the manual.
@@ -106,46 +109,49 @@ pub fn kill_leader(site: &mut Site, _: &mut Instruments) {
     assert_eq!(save_count(leader), saves + 1);
 }
 
-/// Deploys a version as the guide says, and checks that the previous one has saved its state.
-fn deploy(site: &Site, version: &str) {
-    let leader = site.wait_leader();
-    let saves = save_count(leader);
+/// Installs a version on every voter, and runs `command` on the worker. Returns whether it succeeded.
+fn deploy(site: &Site, version: &str, command: &str) -> bool {
     for voter in site.voters() {
         coordinator::deploy(voter, version);
     }
-    site["e"].run(&commands(PAGE, "Deploy a new version"));
-    assert_eq!(save_count(leader), saves + 1);
+    site["w1"].try_run(command).0
 }
 
-pub fn deploy_good_version(site: &mut Site, _: &mut Instruments) {
-    deploy(site, "2");
-    let leader = site.wait_leader();
+/// Deploys, rolls back, stops and starts while one voter is off, which must not move leadership.
+pub fn operate_work_without_a_voter(site: &mut Site, instruments: &mut Instruments) {
+    transfer_to(site, "a");
+    site["e"].run("systemctl stop ringrift-p2p");
+    let leader = &site["a"];
+    let saves = save_count(leader);
+
+    assert!(deploy(site, "2", &deploy_command()));
     assert_eq!(running_version(leader).unwrap(), "2");
     let log = leader.run(&commands(PAGE, "Read the coordinator's log"));
     assert!(log.contains("coordinator 2 started"), "{log}");
+
+    assert!(deploy(site, "1", &rollback_command()));
+    assert_eq!(running_version(leader).unwrap(), "1");
+
+    let [begin, end] = maintenance_commands();
+    site["b"].run(&begin);
+    assert_eq!(save_count(leader), saves + 3);
+    instruments.observe(WINDOW);
+    assert!(site.voters().all(|voter| running_version(voter).is_none()));
+    site["w1"].run("ringrift-p2p status --check && ringrift-p2p lock -w 30s maintenance -- true");
+
+    site["c"].run(&end);
+    assert_eq!(running_version(leader).unwrap(), "1");
+    let history = site["d"].run("ringrift-p2p history");
+    assert!(history.contains("an operator stopped its work"), "{history}");
+    site["e"].run("systemctl start ringrift-p2p");
 }
 
 pub fn deploy_broken_version(site: &mut Site, instruments: &mut Instruments) {
-    deploy(site, "broken");
+    assert!(!deploy(site, "broken", &deploy_command()));
     instruments.wait_alert("LeaderUnhealthy");
     site["w1"].wait_until("! ringrift-p2p status --check");
 
-    for voter in site.voters() {
-        coordinator::deploy(voter, "2");
-    }
-    site.workstation().roll_back();
-}
-
-pub fn stop_for_maintenance(site: &mut Site, _: &mut Instruments) {
-    let workstation = site.workstation();
-    let leader = site.wait_leader();
-    let saves = save_count(leader);
-    workstation.begin_maintenance().unwrap();
-    assert_eq!(save_count(leader), saves + 1);
-    assert!(site.voters().all(|voter| running_version(voter).is_none()));
-    site["w1"].run("ringrift-p2p lock -w 30s maintenance -- true");
-
-    workstation.end_maintenance();
+    assert!(deploy(site, "2", &rollback_command()));
 }
 
 pub fn restart_nodes(site: &mut Site, _: &mut Instruments) {

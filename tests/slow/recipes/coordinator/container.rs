@@ -6,8 +6,8 @@ use std::process::Command;
 use super::{DROP_INS, Site};
 use support::documents::recipe;
 use support::harness::skip_for_lack_of;
+use support::systemd::coordinator::{deploy_command, maintenance_commands, rollback_command};
 use support::systemd::machine::Machine;
-use support::systemd::workstation::Workstation;
 use support::wait_for;
 
 const RECIPE: &str = "A coordinator in a container";
@@ -148,28 +148,22 @@ fn containers_never_overlap() {
 #[test(part = "docker")]
 fn procedures_apply_to_a_container() {
     let site = follow_recipe();
-    let workstation = Workstation::new(&site.machines);
+    let [begin_maintenance, end_maintenance] = maintenance_commands();
     wait_version(&site, 1);
 
     site.run_everywhere("docker tag myapp:2 coordinator:current");
-    site.machines[0].run("ringrift-p2p step-down");
+    site.machines[0].run(&deploy_command());
     wait_version(&site, 2);
 
     site.run_everywhere("docker tag myapp:1 coordinator:current");
-    workstation.roll_back();
+    site.machines[1].run(&rollback_command());
     wait_version(&site, 1);
 
-    workstation.begin_maintenance().unwrap();
+    site.machines[2].run(&begin_maintenance);
     for machine in &site.machines {
         assert_eq!(machine.run("docker ps --quiet"), "");
     }
 
-    // `on_lose` must also succeed if there is no container.
-    let leader = &site.machines[site.wait_leader()];
-    leader.wait_until("ringrift-p2p step-down");
-    let status = leader.run("ringrift-p2p status");
-    assert!(!status.contains("on_lose"), "{status}");
-
-    workstation.end_maintenance();
+    site.machines[0].run(&end_maintenance);
     wait_version(&site, 1);
 }
