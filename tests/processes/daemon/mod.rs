@@ -36,6 +36,7 @@ mod supervisor;
 mod transfer;
 mod unauthenticated_datagrams;
 mod voters;
+mod work_commands;
 mod work_status;
 
 use support::cluster::{Cluster, Timing, on_loopback};

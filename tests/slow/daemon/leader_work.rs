@@ -126,21 +126,11 @@ fn remedy_replaces_a_program_that_runs_but_fails_its_check() {
         NAMES[..2].iter().all(|name| dir.join(format!("ran-{name}")).exists()).then_some(())
     });
     let [leader, ..] = fixture.roles();
-    let other = 1 - leader;
     let problem = fixture.expect(&[leader], "leader_unhealthy", &["check is failing"]);
 
     fs::write(dir.join("repaired"), "").expect("create the file");
-    fixture.apply_fix(leader, &problem, "step-down", "");
-    fixture.wait_status(leader, &format!("running on {}", NAMES[other]));
-}
-
-#[test]
-fn remedy_is_a_restart_if_no_other_voter_can_run_the_program() {
-    let fixture = start_checked("sleep 600");
-    let [first, second, _] = VOTERS;
-    fixture.cluster.wait_agreed(&VOTERS);
-    assert_eq!(fixture.run(second, "drain").0, Some(0));
-    fixture.wait_status(first, "is fixed, restart this node");
+    fixture.apply_fix(leader, &problem, "work restart", "");
+    assert_eq!(fixture.run(leader, "status --check").0, Some(0));
 }
 
 #[test]

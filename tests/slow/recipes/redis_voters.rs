@@ -3,6 +3,7 @@
 
 use super::redis::SCRIPT;
 use super::redis_machines::{Machines, Manager, Shutdown};
+use support::process::run_checked;
 use support::{NAMES, wait_for};
 
 /// Boots two servers and a witness, and returns them with the primary and its replica. The witness
@@ -80,6 +81,46 @@ fn former_primary_waits_for_its_successor() {
     machines.wait_read_only(&format!("waiting for the Redis of {}", NAMES[replica]));
     machines.force_promotion(primary);
     wait_value(&machines, &[primary], "first");
+}
+
+#[track_caller]
+fn control_work(machines: &Machines, node: usize, action: &str) {
+    run_checked(&mut machines.cluster.cli(node, &["work", action]));
+}
+
+#[test]
+fn work_commands_leave_a_writable_primary_while_a_server_is_off() {
+    let mut machines = Machines::new(Manager::Recipe);
+    (0..3).for_each(|node| machines.boot(node));
+    machines.cluster.transfer_to(0);
+    write(&machines, "first");
+    wait_value(&machines, &[0, 1, 2], "first");
+    machines.shut_down(&[2], Shutdown::PowerCut);
+
+    control_work(&machines, 0, "restart");
+    write(&machines, "restarted");
+    wait_value(&machines, &[0, 1], "restarted");
+
+    control_work(&machines, 0, "stop");
+    assert_ne!(machines.redis_cli(0, &["set", "key", "stopped"]), "OK");
+    machines.cluster.transfer_to(1);
+    control_work(&machines, 1, "start");
+    wait_value(&machines, &[0, 1], "restarted");
+    write(&machines, "started");
+    wait_value(&machines, &[0, 1], "started");
+}
+
+#[test]
+fn work_commands_with_one_of_two_servers() {
+    let (mut machines, primary, replica) = boot_with_witness();
+    machines.shut_down(&[replica], Shutdown::Orderly);
+    write(&machines, "alone");
+
+    control_work(&machines, primary, "restart");
+    write(&machines, "restarted");
+    control_work(&machines, primary, "stop");
+    control_work(&machines, primary, "start");
+    write(&machines, "started");
 }
 
 #[test]

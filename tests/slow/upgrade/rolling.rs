@@ -7,6 +7,7 @@ mod locks;
 mod services;
 mod table;
 mod witness;
+mod work_stop;
 mod workers;
 
 use core::time::Duration;
@@ -207,6 +208,11 @@ fn encrypted_cluster_upgrades_from_0_7_0_and_rolls_back() {
 #[test(part = "old-releases")]
 fn encrypted_cluster_upgrades_from_0_8_0_and_rolls_back() {
     upgrade_and_roll_back("0.8.0", true);
+}
+
+#[test(part = "old-releases")]
+fn encrypted_cluster_upgrades_from_0_9_0_and_rolls_back() {
+    upgrade_and_roll_back("0.9.0", true);
 }
 
 /// The documented procedure: install the new binary on each machine in turn, without waiting.

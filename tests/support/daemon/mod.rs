@@ -1,5 +1,6 @@
 //! The fixtures that the `daemon` suites of `processes` and `slow` have in common.
 
+pub mod coordinator;
 pub mod lock_api;
 pub mod lock_command;
 pub mod locks;

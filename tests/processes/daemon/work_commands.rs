@@ -1,0 +1,141 @@
+//! `work restart`, `work stop` and `work start`, sent to a node that does not lead.
+
+use std::fs;
+
+use support::daemon::coordinator::Coordinator;
+use support::daemon::work_status::{ALL, Fixture, OBSERVER, VOTERS};
+use support::{NAMES, wait_for};
+
+#[test]
+fn restart_reports_the_outcome_of_its_own_run() {
+    let mut site = Coordinator::start("");
+    let [leader, _, off] = site.fixture.roles();
+    site.fixture.cluster.kill(off);
+    let elections =
+        |site: &Coordinator| site.fixture.cluster.metric(leader, "ringrift_p2p_election_count");
+    let elections_before = elections(&site);
+
+    site.deploy("serve");
+    let printed = site.succeed(OBSERVER, "work restart");
+    assert!(printed.contains("passed its health check"), "{printed}");
+    let log = site.log();
+    assert_eq!(site.actions(), ["gain", "start", "lose work_restart", "gain", "start"]);
+    assert!(log.iter().all(|entry| entry.node == NAMES[leader]), "{log:?}");
+    assert!(log[3].term > log[2].term && log[2].term == log[0].term, "{log:?}");
+    assert!((elections(&site) - elections_before).abs() < 0.5);
+    let history = site.succeed(OBSERVER, "history");
+    assert!(history.contains("an operator restarted its work"), "{history}");
+
+    for (version, reason) in [("exit 3", "exit status 3"), ("sleep 600", "check does not pass")] {
+        site.deploy(version);
+        let (code, printed) = site.fixture.run(OBSERVER, "work restart");
+        assert!(code == Some(1) && printed.contains(reason), "{code:?}: {printed}");
+    }
+
+    // The version that hangs is tried by both voters, which are then unhealthy.
+    site.fixture.expect(&[OBSERVER], "leader_unhealthy", &["no healthy voter"]);
+    site.fixture.expect(&[OBSERVER], "unhealthy", &[]);
+    site.deploy("serve");
+    site.succeed(OBSERVER, "work restart");
+    site.succeed(OBSERVER, "status --check");
+    wait_for("the follower to forget its failure", || {
+        let problems = site.fixture.problems(OBSERVER);
+        problems.iter().all(|problem| problem["code"] != "unhealthy").then_some(())
+    });
+}
+
+#[test]
+fn restart_fails_if_leadership_moves_first() {
+    let site = Coordinator::start("health.start_period: 1m\n");
+    let [leader, ..] = site.fixture.roles();
+    site.deploy(&format!("test $RINGRIFT_NODE_ID = {} && sleep 600; serve", NAMES[leader]));
+
+    let (code, printed) = site.fixture.run(OBSERVER, "work restart --timeout 1s");
+    assert_eq!(code, Some(69), "{printed}");
+
+    let mut client = site.fixture.spawn(OBSERVER, "work restart");
+    wait_for("the third run", || (site.count("start") == 3).then_some(()));
+    site.succeed(leader, "step-down");
+    assert_eq!(client.wait().code(), Some(1));
+}
+
+#[test]
+fn stop_outlasts_a_restart_of_every_voter() {
+    let mut site = Coordinator::start("");
+    let [_, _, off] = site.fixture.roles();
+    site.fixture.cluster.kill(off);
+    let printed = site.succeed(OBSERVER, "work stop --for 10m");
+    assert!(printed.contains("`sh` or the `on_gain` hook"), "{printed}");
+    assert_eq!(site.actions(), ["gain", "start", "lose work_stop"]);
+    assert_eq!(site.fixture.run(OBSERVER, "work restart").0, Some(75));
+
+    for node in VOTERS {
+        if node != off {
+            site.fixture.cluster.kill(node);
+        }
+    }
+    for node in VOTERS {
+        site.start_voter(node);
+    }
+    site.fixture.roles();
+    site.fixture.expect(&ALL, "work_stopped", &["10 min"]);
+    site.succeed(off, "lock -w 30s maintenance -- true");
+    site.fixture.wait_status(off, "work stopped by an operator for");
+
+    site.succeed(off, "work stop --for 1s");
+    let problem = site.fixture.expect(&ALL, "work_stop_overdue", &[]);
+    assert_eq!(site.fixture.run(OBSERVER, "status --check").0, Some(1));
+    assert_eq!(site.actions(), ["gain", "start", "lose work_stop"]);
+
+    site.fixture.apply_fix(OBSERVER, &problem, "work start", "");
+    site.succeed(OBSERVER, "work start");
+    assert_eq!(site.actions()[3..], ["gain", "start"]);
+    site.fixture.wait_healthy();
+    let events = site.succeed(OBSERVER, "events --json");
+    assert!(events.contains("work_stopped") && events.contains("work_started"), "{events}");
+}
+
+#[test]
+fn failed_on_lose_hook_is_no_success() {
+    let site = Coordinator::start("");
+    fs::write(site.dir().join("lose-fails"), "").expect("create the file");
+    for command in ["work restart", "work stop"] {
+        wait_for("a run", || (site.actions().last()? == "start").then_some(()));
+        let (code, printed) = site.fixture.run(OBSERVER, command);
+        assert!(code == Some(1) && printed.contains("may not have stopped"), "{printed}");
+    }
+    site.fixture.expect(&ALL, "work_stopped", &[]);
+}
+
+#[test]
+fn hung_program_is_restarted_if_no_voter_can_take_over() {
+    let site = Coordinator::start("health.restart_after: 1s\n");
+    let [_, first, second] = site.fixture.roles();
+    for follower in [first, second] {
+        site.succeed(follower, "drain");
+    }
+
+    fs::write(site.dir().join("hang"), "").expect("create the file");
+    wait_for("a second run", || (site.count("start") == 2).then_some(()));
+    assert_eq!(site.actions()[2], "lose restart_after");
+    wait_for("the recovery", || (site.fixture.run(first, "status --check").0? == 0).then_some(()));
+}
+
+#[test]
+fn commands_change_nothing_without_work() {
+    let mut fixture = Fixture::new();
+    let [leader, follower, _] = fixture.start();
+    let (_, term) = fixture.cluster.wait_agreed(&ALL);
+    for command in ["work restart", "work stop", "work start"] {
+        let (code, printed) = fixture.run(leader, command);
+        assert!(code == Some(75) && printed.contains("NO_WORK"), "{printed}");
+    }
+    assert_eq!(fixture.cluster.wait_agreed(&ALL), (leader, term));
+
+    // Without a gossip key or a token, a command is not forwarded.
+    let (code, printed) = fixture.run(follower, "work stop");
+    assert!(code == Some(75) && printed.contains("Run this on"), "{printed}");
+    let url = fixture.cluster.address(leader);
+    let (code, printed) = fixture.run(follower, &format!("work stop --url {url}"));
+    assert!(code == Some(75) && printed.contains("only from its own machine"), "{printed}");
+}
