@@ -17,6 +17,7 @@ mod service;
 mod two_paths;
 mod userspace;
 mod work;
+mod workers;
 mod wrong_lists;
 
 support::main!();

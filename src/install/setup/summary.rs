@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 use ringrift_client::api::{
-    Ineligibility, MemberState, MembersResponse, StatusResponse, VotersResponse,
+    ExtendedVotersResponse, Ineligibility, MemberState, MembersResponse, StatusResponse,
 };
 use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
@@ -31,6 +31,8 @@ struct ClusterState {
     voters: Vec<NodeId>,
     /// The number of further voter failures that the cluster can survive.
     failure_tolerance: usize,
+    /// The number of further voter failures that leave a quorum, even if it could elect no leader.
+    quorum_tolerance: usize,
     /// The target number of voters.
     target_size: usize,
     /// The live nodes, including this one.
@@ -137,7 +139,8 @@ fn retry(change: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
 
 fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
     let node = local(Some(&layout.config))?;
-    let (_, voters) = node.read::<VotersResponse>("/voters")?;
+    let (_, response) = node.read::<ExtendedVotersResponse>("/voters")?;
+    let voters = &response.base;
     let (_, members) = node.read::<MembersResponse>("/members")?;
     let leader = voters
         .leader_id
@@ -174,6 +177,7 @@ fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
         knows_all_peers,
         leader,
         failure_tolerance: voters.survives,
+        quorum_tolerance: response.quorum_tolerance.unwrap_or(voters.survives),
         target_size: voters.wanted,
         alive,
         voters: voters.voters.iter().filter_map(|voter| voter.node_id.parse().ok()).collect(),
@@ -186,7 +190,7 @@ impl ClusterState {
         // A voter's vote starts to count shortly after the voter is first seen, so wait until the
         // reported tolerance includes every live voter.
         let has_full_tolerance =
-            !all_voters_alive || self.failure_tolerance == (self.voters.len() - 1) / 2;
+            !all_voters_alive || self.quorum_tolerance == (self.voters.len() - 1) / 2;
         self.voters.len() >= self.attainable_size()
             && (discovery_timed_out || (self.knows_all_peers && has_full_tolerance))
     }
@@ -219,8 +223,6 @@ fn with_diagnosis(layout: &Layout, error: Failure) -> Failure {
 
 fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
     let ClusterState { leader, voters, failure_tolerance, alive, witnesses, .. } = cluster;
-    let candidates = voters.iter().filter(|id| alive.contains(id) && !witnesses.contains(id));
-    let failure_tolerance = candidates.count().saturating_sub(1).min(*failure_tolerance);
 
     let others: Vec<NodeId> = alive.iter().copied().filter(|id| *id != name).collect();
     let joined = match (has_joined, others.as_slice()) {
@@ -295,6 +297,7 @@ mod tests {
             leader: "a".to_owned(),
             voters,
             failure_tolerance,
+            quorum_tolerance: failure_tolerance,
             target_size,
             potential_voters: alive.len(),
             alive,
@@ -315,6 +318,27 @@ mod tests {
     }
 
     #[test]
+    fn cluster_without_a_successor_settles_at_once() {
+        let voters: Vec<NodeId> = ["a", "b", "c"].map(|name| name.parse().unwrap()).into();
+        let mut cluster = ClusterState {
+            leader: "a".to_owned(),
+            alive: voters.clone(),
+            voters,
+            failure_tolerance: 0,
+            quorum_tolerance: 1,
+            target_size: 3,
+            potential_voters: 3,
+            knows_all_peers: true,
+            witnesses: Vec::new(),
+            is_standby: false,
+        };
+        assert!(cluster.is_settled(false));
+
+        cluster.quorum_tolerance = 0;
+        assert!(!cluster.is_settled(false));
+    }
+
+    #[test]
     fn summary_states_fault_tolerance() {
         assert_eq!(summary(&["a"], &["a"], 0, None), "a is the leader of a single-node cluster.\n");
         let second = summary(&["a"], &["a", "b"], 0, Some("b"));
@@ -324,8 +348,8 @@ mod tests {
             )
         );
         assert!(second.contains("--witness"));
-        let [one_witness, two_witnesses] =
-            [["a", "b", "w1"], ["a", "w1", "w2"]].map(|all| summary(&all, &all, 1, None));
+        let one_witness = summary(&["a", "b", "w1"], &["a", "b", "w1"], 1, None);
+        let two_witnesses = summary(&["a", "w1", "w2"], &["a", "w1", "w2"], 0, None);
         assert!(
             one_witness.ends_with("the loss of one machine. w1 never leads.\n"),
             "{one_witness}"
