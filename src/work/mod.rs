@@ -185,6 +185,8 @@ pub struct Work {
     exit_code: Option<u8>,
     /// The last message to the supervisor about the state of the work.
     reported: Option<SupervisorMessage>,
+    /// The term whose `on_lose` the supervisor would run if this process died.
+    lose_hook_term: Option<u64>,
 }
 
 /// The leader work, and the reports from its runner thread.
@@ -232,6 +234,7 @@ impl Work {
             exits: CommandExits::default(),
             exit_code: None,
             reported: None,
+            lose_hook_term: None,
         }
     }
 
@@ -494,6 +497,7 @@ impl Work {
         }
 
         self.stage = Stage::Idle;
+        self.lose_hook_term = None;
         self.runner.stop_deadline.send_replace(None);
         self.expiring_lease.send_replace(None);
         match after {
@@ -523,16 +527,17 @@ impl Work {
             },
         };
 
-        if self.reported.as_ref() == Some(&message)
-            || (self.reported.is_none() && message == SupervisorMessage::Idle)
-        {
-            return Vec::new();
+        let mut messages = Vec::new();
+        if *self.reported.as_ref().unwrap_or(&SupervisorMessage::Idle) != message {
+            self.reported = Some(message.clone());
+            messages.push(message);
         }
 
-        let is_first_report = !matches!(self.reported, Some(SupervisorMessage::Working(_)));
-        self.reported = Some(message.clone());
-        let mut messages = vec![message];
-        if is_first_report && let Stage::Running { term, .. } = self.stage {
+        // After a restart in place, one run follows another without a report of being idle.
+        if let Stage::Running { term, .. } = self.stage
+            && self.lose_hook_term != Some(term)
+        {
+            self.lose_hook_term = Some(term);
             messages.push(SupervisorMessage::LoseHook(self.lose_job(term, "node_died")));
         }
         messages

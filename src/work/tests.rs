@@ -15,6 +15,7 @@
 
 use super::*;
 use crate::config;
+use ringrift_proto::election::WorkCause;
 
 const LEASE: Duration = Duration::from_secs(60);
 
@@ -271,6 +272,20 @@ fn supervisor_receives_deadlines_and_lose_hook() {
     assert_eq!(harness.work.supervisor_messages(None), [working(210, 10)]);
     harness.work.on_report(Instant::ZERO, RunnerReport::Stopped { term: 7 });
     assert_eq!(harness.work.supervisor_messages(None), [SupervisorMessage::Idle]);
+}
+
+#[test]
+fn supervisor_receives_the_lose_hook_of_a_restarted_run() {
+    let mut harness = harness();
+    let lease_end = Some(at(60_000));
+    harness.work.on_gained(7, lease_end);
+    harness.work.supervisor_messages(lease_end);
+
+    harness.work.stop(8, StopCause::InPlace(WorkCause::Restart), at(15_000));
+    harness.work.on_report(at(1), RunnerReport::Stopped { term: 7 });
+    harness.work.on_gained(8, lease_end);
+    let expected = SupervisorMessage::LoseHook(harness.work.lose_job(8, "node_died"));
+    assert_eq!(harness.work.supervisor_messages(lease_end), [expected]);
 }
 
 /// The reapers kill the work before the lease expires, in case the node cannot.

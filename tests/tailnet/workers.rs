@@ -69,7 +69,8 @@ fn dead_workers_do_not_hide_the_restarted_voters() {
     wait_members(&voters, "dead", DEAD_WORKERS);
     wait_for("the deaths", || (count_members(&survivor, "dead")? == DEAD_WORKERS).then_some(()));
 
-    let mut job = survivor.spawn("lock", "ringrift-p2p lock job -- sh -c 'touch held; exec sleep infinity'");
+    let mut job =
+        survivor.spawn("lock", "ringrift-p2p lock job -- sh -c 'touch held; exec sleep infinity'");
     survivor.wait_until("test -e held");
 
     (0..VOTERS).for_each(|voter| voters.stop(voter));
