@@ -301,13 +301,6 @@ impl Work {
         }
     }
 
-    /// Like [`Self::on_gained`], but for work that has run before during this leadership.
-    pub fn start_in_place(&mut self, term: u64, lease_end: Option<Instant>) {
-        // `on_gain` must not be told to fence a predecessor, which may long be a healthy follower.
-        self.recent_leaders = [Some(self.me), None];
-        self.on_gained(term, lease_end);
-    }
-
     /// Starts the work of `term`, under a lease that expires at `lease_end` unless it is renewed.
     pub fn on_gained(&mut self, term: u64, lease_end: Option<Instant>) {
         if !self.config.has_work() || self.exit_code.is_some() {
@@ -468,6 +461,9 @@ impl Work {
             _ if report.term() != running_term => None,
             RunnerReport::Prepared { term } => {
                 self.stage = Stage::Running { term, is_prepared: true };
+                // A later run in this leadership must not fence the predecessor again, which may by
+                // then be a healthy follower.
+                self.recent_leaders = [Some(self.me), None];
                 self.exits.run_started_at = Some(now);
                 None
             }

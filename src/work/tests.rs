@@ -246,6 +246,28 @@ fn leader_change_hook_gets_previous_leader() {
 }
 
 #[test]
+fn on_gain_is_told_of_the_predecessor_until_it_has_succeeded() {
+    let mut harness = harness();
+    harness.work.on_leader_changed(Some(id("b")), 6);
+    harness.work.on_leader_changed(Some(id("a")), 7);
+    harness.take_requests();
+
+    for (term, previous, succeeds) in [(7, "b", false), (8, "b", true), (9, "", true)] {
+        harness.work.on_gained(term, Some(at(60_000)));
+        let Ok(RunnerCommand::Gain(gain)) = harness.requests.try_recv() else { panic!() };
+        let variable = ("RINGRIFT_PREVIOUS_LEADER".to_owned(), previous.to_owned());
+        assert!(gain.hook.unwrap().environment.contains(&variable), "in term {term}");
+
+        if succeeds {
+            harness.work.on_report(at(1), RunnerReport::Prepared { term });
+        }
+        harness.work.stop(term + 1, StopCause::InPlace(WorkCause::Restart), at(15_000));
+        harness.work.on_report(at(2), RunnerReport::Stopped { term });
+        harness.take_requests();
+    }
+}
+
+#[test]
 fn supervisor_receives_deadlines_and_lose_hook() {
     let mut harness = harness();
     assert!(harness.work.supervisor_messages(None).is_empty());

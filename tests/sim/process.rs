@@ -134,7 +134,7 @@ impl World {
                 }
                 Output::Send { message: Message::Release(_), .. } => leadership_changed = true,
                 Output::Reply { number, reply } => replies.push((*number, reply.clone())),
-                Output::StartWork { term, .. } => started_term = Some(*term),
+                Output::StartWork { term } => started_term = Some(*term),
                 Output::Persist { .. }
                 | Output::StoreTable(_)
                 | Output::StoreRemovals(_)

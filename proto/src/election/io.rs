@@ -202,8 +202,6 @@ pub enum Output {
     StartWork {
         /// The fencing token of this run.
         term: u64,
-        /// Whether the work has run before during this leadership.
-        is_in_place: bool,
     },
     /// Stop leader work, then report [`Fact::WorkEnded`].
     ///

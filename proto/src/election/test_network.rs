@@ -262,7 +262,7 @@ impl TestNetwork {
                 }
                 Output::Notify(event) => self.events.push((self.now, node_id, event)),
                 Output::RoundTrip { .. } => {}
-                Output::StartWork { term, .. } => self.work_starts.push((self.now, node_id, term)),
+                Output::StartWork { term } => self.work_starts.push((self.now, node_id, term)),
                 Output::Reply { request_id, reply } => {
                     self.replies.push((self.now, node_id, request_id, reply));
                 }

@@ -172,7 +172,7 @@ impl WorkControl {
                 self.run = Run::Stopping { term, stuck_at: by + STUCK_AFTER };
             }
             (Run::NeverStarted | Run::Ended, _) if cx.voters().work_stop.is_none() => {
-                cx.out.push(Output::StartWork { term, is_in_place: self.run == Run::Ended });
+                cx.out.push(Output::StartWork { term });
                 self.run = Run::Started { term };
             }
             _ => {}

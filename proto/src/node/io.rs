@@ -92,8 +92,6 @@ pub enum Output {
     StartWork {
         /// The fencing token of this run.
         term: u64,
-        /// Whether the work has run before during this leadership.
-        is_in_place: bool,
     },
     /// Stop the leader work, and then send [`Fact::WorkEnded`]. Until then the node remains leader
     /// and does not release the voters from their promises. If it is giving up leadership, it stops

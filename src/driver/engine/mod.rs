@@ -775,12 +775,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         };
 
         match output {
-            Output::StartWork { term, is_in_place: false } => {
-                work.on_gained(*term, self.node.lease_end());
-            }
-            Output::StartWork { term, is_in_place: true } => {
-                work.start_in_place(*term, self.node.lease_end());
-            }
+            Output::StartWork { term } => work.on_gained(*term, self.node.lease_end()),
             Output::StopWork { term, cause, by } => {
                 if let Some(action) = work.stop(*term, *cause, *by) {
                     self.work_actions.push_back(action);
