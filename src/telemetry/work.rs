@@ -83,6 +83,8 @@ pub struct WorkStatus {
     pub failure: Option<String>,
     /// Why the latest run of `on_lose` or `on_leader_change` failed.
     pub hook_failures: Vec<String>,
+    /// The entry of `hook_failures` that concerns `on_lose`.
+    pub lose_hook_failure: Option<String>,
     /// The command's exit history.
     pub exits: CommandExits,
     pub check: WorkCheck,

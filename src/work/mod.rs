@@ -276,6 +276,7 @@ impl Work {
             is_stopping,
             failure: self.failure.clone(),
             hook_failures: self.hook_failures.values().cloned().collect(),
+            lose_hook_failure: self.hook_failures.get("on_lose").cloned(),
             exits: self.exits,
             check: WorkCheck::default(),
         }

@@ -54,7 +54,7 @@ use ringrift_wire::{
     Boot, DecodeError, Envelope, Kind, MAX_DATAGRAM, Message, NodeId, UPGRADE_NOTICE, encode,
     encode_as,
 };
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -162,6 +162,8 @@ pub struct Engine<M, S, C> {
     work_actions: VecDeque<WorkAction>,
     health: HealthTracker,
     run_watch: RunWatch,
+    /// The IDs of the `work start` commands that await a reply.
+    start_commands: BTreeSet<u64>,
     /// The term of the latest `work restart` that has cleared this node's failures.
     cleared_in_term: u64,
     publishing: PublishSchedule,
@@ -220,6 +222,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             work_actions: VecDeque::new(),
             health: HealthTracker::default(),
             run_watch: RunWatch::default(),
+            start_commands: BTreeSet::new(),
             cleared_in_term: 0,
             publishing: PublishSchedule::new(),
             shutdown_grace: None,
@@ -409,13 +412,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         if command == Command::Resume {
             self.forget_failed_work();
         }
-        // Work that is not stopped keeps its run, and the client waits for that one.
-        if command == Command::Work(WorkOperation::Start)
-            && let Some(term) = self.work.as_ref().and_then(Work::current_term)
-        {
-            self.run_watch.begin(self.clock.now(), term);
-            self.publish_run();
-        }
 
         if let Some(reply) = reply {
             if let Some(why) = self.reason_to_refuse(&command) {
@@ -423,6 +419,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 return;
             }
             self.replies.insert(self.next_request_id, reply);
+        }
+        if command == Command::Work(WorkOperation::Start) {
+            self.start_commands.insert(self.next_request_id);
         }
         self.submit(command);
     }
@@ -635,6 +634,14 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 }
             }
             Output::Reply { number, reply } => {
+                // Work that was not stopped keeps its run, and the client waits for that one.
+                if self.start_commands.remove(&number)
+                    && let Reply::Done { term, .. } = reply
+                {
+                    self.run_watch.resume(self.clock.now(), term);
+                    self.publish_run();
+                }
+
                 let reply_sender = self.lock_replies.remove(&number);
                 if let Some(reply_sender) = reply_sender.or_else(|| self.replies.remove(&number)) {
                     // The client may have disconnected.

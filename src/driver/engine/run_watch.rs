@@ -39,6 +39,13 @@ impl RunWatch {
         self.is_stop = false;
     }
 
+    /// Like [`Self::begin`], but continues a wait for the same run.
+    pub(super) fn resume(&mut self, now: Instant, term: u64) {
+        if !self.is_waiting() || self.run.as_ref().is_some_and(|run| run.term != term) {
+            self.begin(now, term);
+        }
+    }
+
     /// Begins to wait for the end of the work, which an operator has stopped in `term`.
     pub(super) fn begin_stop(&mut self, now: Instant, term: u64) {
         self.begin(now, term);
@@ -90,7 +97,18 @@ impl RunWatch {
     ) -> (RunState, String) {
         let waiting = |detail: &str| (RunState::Pending, detail.to_owned());
         if self.is_stop && work.term.is_none() {
+            // A repeated stop runs no hook, so it must not succeed where the first one has failed.
+            if let Some(why) = &work.lose_hook_failure {
+                let detail = format!(
+                    "{why}, so the previous run may not have stopped. Once it has, run \
+                     `ringrift-p2p resume` on that node to clear this failure"
+                );
+                return (RunState::Failed, detail);
+            }
             return (RunState::Stopped, "an operator has stopped the work".to_owned());
+        }
+        if !work.configured {
+            return (RunState::Failed, "that node has no leader work to start".to_owned());
         }
         if work.term != Some(term) {
             return waiting("stopping the previous run");
@@ -191,10 +209,29 @@ mod tests {
             assert_eq!(state(&watch), RunState::Failed);
 
             // `work start` waits again for a run that is not stopped.
-            watch.begin(NOW + SECOND * 4, 8);
+            watch.resume(NOW + SECOND * 4, 8);
             watch.update(NOW + SECOND * 4, &work, CHECKED);
             assert_eq!(state(&watch), RunState::Serving);
         }
+    }
+
+    #[test]
+    fn repeated_stop_fails_while_on_lose_has_failed() {
+        for (failure, expected) in [(Some("failed"), RunState::Failed), (None, RunState::Stopped)] {
+            let lose_hook_failure = failure.map(str::to_owned);
+            let work = WorkStatus { term: None, lose_hook_failure, ..running(8) };
+            let mut watch = RunWatch::default();
+            watch.begin_stop(NOW, 9);
+            watch.update(NOW, &work, CHECKED);
+            assert_eq!(state(&watch), expected);
+        }
+    }
+
+    #[test]
+    fn leader_without_work_is_not_awaited() {
+        let mut watch = watch(8);
+        watch.update(NOW, &WorkStatus::default(), CHECKED);
+        assert_eq!(state(&watch), RunState::Failed);
     }
 
     #[test]
