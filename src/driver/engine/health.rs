@@ -487,7 +487,10 @@ impl HealthTracker {
         }
         // A voter of 0.8.0 that lacks the work advertises itself as healthy, and would attract a failback.
         let lacking = placement.incomplete.clone();
-        Succession { equipped, lacking, is_deferred: self.is_awaited, ..Succession::default() }
+        // During a stop, a follower that fails its check also advertises itself as healthy.
+        let is_health_hidden = self.is_work_stopped && self.checks_followers();
+        let is_deferred = equipped.is_empty() && (self.is_awaited || is_health_hidden);
+        Succession { equipped, lacking, is_deferred, ..Succession::default() }
     }
 }
 
@@ -933,6 +936,17 @@ mod tests {
             assert!(!harness.health.evidence().has_failed);
             assert!(harness.is_unhealthy_after(2, true), "{only_leader}");
             assert!(harness.health.evidence().has_failed);
+        }
+    }
+
+    #[test]
+    fn stop_defers_a_failback_only_if_it_hides_the_health_of_followers() {
+        for only_leader in [true, false] {
+            let mut harness = Harness::new(only_leader);
+            harness.health.set_work_stopped(true);
+            assert!(!harness.is_unhealthy_after(1, true));
+            let succession = harness.health.succession(true, &WorkPlacement::default());
+            assert_eq!(succession.is_deferred, !only_leader);
         }
     }
 
