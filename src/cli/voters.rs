@@ -308,7 +308,8 @@ fn summary_line(voters: &VotersResponse, indispensable: &[String]) -> String {
     let noun = if count == 1 && of_target.is_empty() { "voter" } else { "voters" };
 
     let available = voters.voters.iter().filter(|voter| voter.can_vote()).count();
-    let tolerance = match voters.survives {
+    let survives = if indispensable.is_empty() { voters.survives } else { 0 };
+    let tolerance = match survives {
         0 if available < voters.quorum_size => {
             format!("no quorum ({available} available, {} needed)", voters.quorum_size)
         }
@@ -493,9 +494,9 @@ mod tests {
     #[test]
     fn summary_names_the_voters_that_must_stay() {
         let mut cluster = cluster(["alive"; 3]).base;
-        cluster.survives = 0;
         let all = ["a", "b", "c"].map(str::to_owned);
         assert!(summary_line(&cluster, &all[..1]).ends_with("; cannot survive the loss of a\n"));
+        cluster.survives = 0;
         // A node that runs 1.0.0 names none.
         for indispensable in [&all[..], &[]] {
             let line = summary_line(&cluster, indispensable);

@@ -21,7 +21,8 @@ pub struct VotersResponse {
     /// The number of voters that form a quorum.
     pub quorum_size: usize,
     /// The failure tolerance: how many more voters can fail while a quorum remains, with a voter
-    /// that may lead. Up to 1.0.0, this is [`ExtendedVotersResponse::quorum_tolerance`].
+    /// that may lead. If only one voter is configured to lead, and on nodes up to 1.0.0, this is
+    /// [`ExtendedVotersResponse::quorum_tolerance`].
     pub survives: usize,
     /// The pending second step of a voter replacement, which either adds or removes a node.
     pub next: Option<NextVoter>,

@@ -7,7 +7,7 @@ use ringrift_client::api::{
 use ringrift_proto::election::VoterChange;
 use ringrift_proto::node::status::Health;
 use ringrift_proto::node::{Command, Replacement};
-use ringrift_wire::{NodeId, Voter};
+use ringrift_wire::{Eligibility, NodeId, Voter};
 
 use super::operator;
 use crate::config::HostPriority;
@@ -44,6 +44,20 @@ pub(super) fn response(context: &RequestContext<'_>) -> ExtendedVotersResponse {
     response
 }
 
+/// Returns the value of `survives`. A cluster with one intended leader has no failover by design, so
+/// only its quorum counts: scripts that wait for a spare voter would otherwise never proceed.
+fn survives(context: &RequestContext<'_>) -> usize {
+    let status = context.view.status;
+    let mut intended_leaders = 0;
+    for voter in &status.voters {
+        if voter.priority.eligibility != Eligibility::NeverLeads && !context.never_leads(voter.id) {
+            intended_leaders += 1;
+        }
+    }
+
+    if intended_leaders == 1 { status.failure_tolerance() } else { context.electorate().survives() }
+}
+
 fn base_response(context: &RequestContext<'_>) -> VotersResponse {
     let view = &context.view;
     let config = &context.info.config;
@@ -65,7 +79,7 @@ fn base_response(context: &RequestContext<'_>) -> VotersResponse {
         confirmed: status.voters_confirmed,
         wanted: usize::from(voter_set.target_size),
         quorum_size: status.quorum,
-        survives: context.electorate().survives(),
+        survives: survives(context),
         next: voter_set
             .next
             .map(|id| NextVoter { node_id: id.to_string(), joins: !voter_set.contains(id) }),
@@ -216,11 +230,11 @@ mod tests {
     use crate::state::summary::{LatestSummary, Summary, VoterSummary};
     use crate::telemetry::fixtures::{self, NOW};
     use hyper::StatusCode;
+    use ringrift_proto::node::Status;
     use ringrift_proto::node::status::ReachabilityRow;
 
-    #[test]
-    fn voter_that_cannot_run_the_work_is_no_spare() {
-        let (mut status, info) = (fixtures::leader(), info());
+    fn fully_connected_leader() -> Status {
+        let mut status = fixtures::leader();
         status.reachability.clear();
         for voter in &status.voters {
             status.reachability.push(ReachabilityRow {
@@ -230,6 +244,26 @@ mod tests {
                 links: Vec::new(),
             });
         }
+        status
+    }
+
+    #[test]
+    fn cluster_with_one_intended_leader_reports_the_tolerance_of_its_quorum() {
+        for (followers, survives) in [(Eligibility::NeverLeads, 2), (Eligibility::Drained, 0)] {
+            let mut status = fully_connected_leader();
+            for voter in status.voters.iter_mut().filter(|voter| !voter.is_self) {
+                voter.priority.eligibility = followers;
+            }
+
+            let response = response(&context(&status, &info()));
+            assert_eq!(response.base.survives, survives);
+            assert_eq!(response.indispensable, [status.node.as_str()]);
+        }
+    }
+
+    #[test]
+    fn voter_that_cannot_run_the_work_is_no_spare() {
+        let (status, info) = (fully_connected_leader(), info());
         assert_eq!(response(&context(&status, &info)).base.survives, 2);
 
         let mut broken = VoterSummary::default();

@@ -176,7 +176,7 @@ fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
         is_standby: voters.standbys.iter().any(|standby| standby.node_id == voters.node_id),
         knows_all_peers,
         leader,
-        failure_tolerance: voters.survives,
+        failure_tolerance: if response.indispensable.is_empty() { voters.survives } else { 0 },
         quorum_tolerance: response.quorum_tolerance.unwrap_or(voters.survives),
         target_size: voters.wanted,
         alive,
