@@ -23,10 +23,13 @@ pub(super) struct OwnedPath {
     kind: Kind,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// A default directory, all of whose contents are the node's.
     DefaultDir,
+    /// A directory below the state directory that the node only has to enter, such as a volume. Its
+    /// contents keep their owner.
+    Ancestor,
     /// A configured `data_dir` that contains only the node's data directory.
     DedicatedParent,
     /// A configured `<data_dir>/<name>`.
@@ -43,8 +46,10 @@ impl OwnedPath {
         };
 
         match self.kind {
-            Kind::DefaultDir if !handle.metadata()?.is_dir() => return Err(PathError::NotDataDir),
-            Kind::DefaultDir | Kind::Key => {}
+            Kind::DefaultDir | Kind::Ancestor if !handle.metadata()?.is_dir() => {
+                return Err(PathError::NotDataDir);
+            }
+            Kind::DefaultDir | Kind::Ancestor | Kind::Key => {}
             Kind::DataDir => node_files::check_data_dir(&handle)?,
             Kind::DedicatedParent => match children(&handle)?.as_slice() {
                 [data_dir] => node_files::check_data_dir(&data_dir.handle()?)?,
@@ -75,10 +80,10 @@ pub(super) fn owned_paths(
         (Some(parent), Some(name)) => {
             let data_dir = layout.data_dir(Some(parent), name);
             if is_dedicated_to(parent, &data_dir) {
+                paths.extend(ancestors(parent));
                 paths.push(OwnedPath { path: parent.clone(), kind: Kind::DedicatedParent });
-            } else if parent.starts_with(STATE_DIRECTORY) && owner(parent) == owner(&data_dir) {
-                // It may be a volume, which the node has to enter.
-                paths.push(OwnedPath { path: parent.clone(), kind: Kind::DefaultDir });
+            } else {
+                paths.extend(ancestors(&data_dir));
             }
             paths.push(OwnedPath { path: data_dir, kind: Kind::DataDir });
         }
@@ -94,10 +99,25 @@ pub(super) fn owned_paths(
     if let Some(file) = &config.gossip.key_file
         && !file.starts_with("/run/credentials")
     {
+        paths.extend(ancestors(file));
         paths.push(OwnedPath { path: file.clone(), kind: Kind::Key });
     }
     paths.retain(|owned| owned.path.exists());
     paths
+}
+
+/// Returns the directories between the state directory and `path` that have the same owner as `path`,
+/// outermost first.
+fn ancestors(path: &Path) -> Vec<OwnedPath> {
+    let mut ancestors = Vec::new();
+    for directory in path.ancestors().skip(1) {
+        let is_below = directory.parent().is_some_and(|parent| parent.starts_with(STATE_DIRECTORY));
+        if is_below && owner(directory) == owner(path) {
+            ancestors.push(OwnedPath { path: directory.to_owned(), kind: Kind::Ancestor });
+        }
+    }
+    ancestors.reverse();
+    ancestors
 }
 
 /// Returns whether `parent` is closed to other users, has the same owner as `data_dir`, and contains
@@ -125,23 +145,27 @@ pub(super) fn steps(paths: &[OwnedPath], user: &str) -> Result<Vec<Step>, Failur
         // This follows links, which is safe because it can only skip a change.
         if owner(&owned.path) != uid {
             let handle = owned.open().map_err(|error| error.refusal(&owned.path, user))?;
-            opened.push((owned.path.as_path(), handle));
+            opened.push((owned, handle));
         }
     }
 
-    let mut planned: Vec<(&Path, File)> = Vec::new();
-    for (path, handle) in opened.into_iter().rev() {
-        if !is_covered(path, &handle, &planned)? {
-            planned.push((path, handle));
+    let mut planned: Vec<(&OwnedPath, File)> = Vec::new();
+    for (owned, handle) in opened.into_iter().rev() {
+        if !is_covered(&owned.path, &handle, &planned)? {
+            planned.push((owned, handle));
         }
     }
-    Ok(planned.into_iter().map(|(path, handle)| step(path, handle, user.to_owned())).collect())
+    Ok(planned.into_iter().map(|(owned, handle)| step(owned, handle, user.to_owned())).collect())
 }
 
 /// Returns whether handing over one of the `planned` directories includes `path`.
-fn is_covered(path: &Path, handle: &File, planned: &[(&Path, File)]) -> io::Result<bool> {
+fn is_covered(path: &Path, handle: &File, planned: &[(&OwnedPath, File)]) -> io::Result<bool> {
     for (parent, parent_handle) in planned {
-        if path.starts_with(parent)
+        let is_included = match parent.kind {
+            Kind::Ancestor => path == parent.path,
+            _ => path.starts_with(&parent.path),
+        };
+        if is_included
             && parent_handle.metadata()?.uid() == handle.metadata()?.uid()
             && is_same_mount(parent_handle, handle)?
         {
@@ -151,20 +175,26 @@ fn is_covered(path: &Path, handle: &File, planned: &[(&Path, File)]) -> io::Resu
     Ok(false)
 }
 
-fn step(path: &Path, handle: File, user: String) -> Step {
-    let text = format!("change the owner of {} to {user}", path.display());
+fn step(owned: &OwnedPath, handle: File, user: String) -> Step {
+    let text = format!("change the owner of {} to {user}", owned.path.display());
+    let kind = owned.kind;
     let step = Step::staged(text, move |_| {
         // Assigning the current owner detects a read-only or immutable file before the node stops.
         let current = handle.metadata()?;
         set_owner(&handle, (current.uid(), current.gid()))?;
-        Ok(move || hand_over(&handle, current.uid(), uid_and_gid(&user)?))
+        Ok(move || hand_over(&handle, kind, current.uid(), uid_and_gid(&user)?))
     });
     step.required_for_start()
 }
 
 /// Gives the files of `previous_owner` at and below `file` to a new user and group, except for
 /// those on a volume that is mounted below it.
-fn hand_over(file: &File, previous_owner: u32, (uid, gid): (u32, u32)) -> io::Result<()> {
+fn hand_over(
+    file: &File,
+    kind: Kind,
+    previous_owner: u32,
+    (uid, gid): (u32, u32),
+) -> io::Result<()> {
     // Anyone else's file may be a hard link, and a symbolic link must never appear to be root's.
     let metadata = file.metadata()?;
     if ![previous_owner, uid].contains(&metadata.uid()) || (metadata.is_symlink() && uid == 0) {
@@ -175,10 +205,12 @@ fn hand_over(file: &File, previous_owner: u32, (uid, gid): (u32, u32)) -> io::Re
     }
 
     // A directory changes after its contents, so that an interrupted run can be repeated.
-    for child in children(file)? {
-        let child = child.handle()?;
-        if is_same_mount(&child, file)? {
-            hand_over(&child, previous_owner, (uid, gid))?;
+    if kind != Kind::Ancestor {
+        for child in children(file)? {
+            let child = child.handle()?;
+            if is_same_mount(&child, file)? {
+                hand_over(&child, kind, previous_owner, (uid, gid))?;
+            }
         }
     }
     set_owner(file, (uid, gid))?;

@@ -65,8 +65,26 @@ fn configured_data_directory_on_a_volume_follows_the_user_and_outlasts_a_removal
              echo 'data_dir: {STATE}/disk' >>{CONFIG}"
         ));
         a.run(&format!("{SETUP} --user coordinator -- sleep 600"));
+        assert_eq!(
+            a.run("stat -c %U /srv/disk/a /srv/disk/lost+found"),
+            "coordinator\nringrift-p2p"
+        );
 
         let output = a.run(&format!("{SETUP} --remove"));
         assert!(output.contains("delete it yourself") && !output.contains("--purge"), "{output}");
+    });
+}
+
+#[test(part = "systemd")]
+fn new_user_can_enter_a_private_volume_above_the_data_directory() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster; systemctl stop ringrift-p2p"));
+        a.run(&format!(
+            "install -d -m 700 -o ringrift-p2p /srv/disk /srv/disk/state {STATE}/disk
+             mv {STATE}/a /srv/disk/state; mount --bind /srv/disk {STATE}/disk
+             echo 'data_dir: {STATE}/disk/state' >>{CONFIG}"
+        ));
+        a.run(&format!("{SETUP} --user coordinator -- sleep 600"));
+        assert_eq!(a.run("stat -c %U /srv/disk /srv/disk/state/a"), "coordinator\ncoordinator");
     });
 }
