@@ -166,8 +166,13 @@ fn is_host_name_certain(env: &Env, config: &Config) -> bool {
     }
 
     // A running Tailscale has had its say, but one that is starting may yet report another name.
-    config.hosts.values().all(|host| host.address.ip().is_none())
-        && tailscale::query_blocking(false).is_none_or(|tailscale| tailscale.is_running())
+    if config.hosts.values().any(|host| host.address.ip().is_some()) {
+        return false;
+    }
+    match tailscale::try_query_blocking(false) {
+        Ok(tailscale) => tailscale.is_running(),
+        Err(error) => error == tailscale::QueryError::NotInstalled,
+    }
 }
 
 /// Determines this node's name without waiting, and without regard to the host name.
