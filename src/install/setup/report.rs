@@ -80,8 +80,10 @@ impl Report {
         started: SystemTime,
     ) -> Result<String, Failure> {
         let plan = &self.plan;
-        // A token or a replacement shows that the cluster exists.
-        if !plan.listed_voters.is_empty() && !self.has_join_token && options.replace.is_none() {
+        // A token or a replacement shows that the cluster exists. So does a plain `setup` on a worker.
+        let may_be_new = plan.listed_voters.contains(&plan.name)
+            || (options.config.is_some() && !plan.listed_voters.is_empty());
+        if may_be_new && !self.has_join_token && options.replace.is_none() {
             let missing = missing_voters::wait(layout, &plan.listed_voters, started)?;
             if !missing.is_empty() {
                 return Ok(missing_voters::next_step(plan.name, &missing, options, layout));
