@@ -351,9 +351,14 @@ fn every_page_is_in_the_package() {
     let manifest = text("Cargo.toml");
     for document in documents() {
         let directory = document.rsplit_once('/').map_or("", |(directory, _)| directory);
-        let is_listed = [format!("[\"{document}\""), format!("[\"{directory}/*.md\"")]
-            .iter()
-            .any(|asset| manifest.contains(asset));
+        let pattern = match document.strip_prefix("docs/s") {
+            Some("tart.md") => continue,
+            Some(rest) if !rest.starts_with('t') => "s[!t]*.md",
+            None if directory == "docs" => "[!s]*.md",
+            _ => "*.md",
+        };
+        let assets = [format!("[\"{document}\""), format!("[\"{directory}/{pattern}\"")];
+        let is_listed = assets.iter().any(|asset| manifest.contains(asset));
         assert!(is_listed, "the Debian package lacks {document}");
     }
 }

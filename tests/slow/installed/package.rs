@@ -16,8 +16,11 @@ fn package_assets_exist() {
     let sources: Vec<_> = sources.filter(|source| !source.starts_with("target/")).collect();
     assert!(sources.len() > 8, "{sources:?}");
     for source in sources {
-        let directory = source.split('*').next().unwrap_or_default();
-        assert!(fs::symlink_metadata(repo_path(directory)).is_ok(), "{source}");
+        let path = match source.rsplit_once('/') {
+            Some((directory, pattern)) if pattern.contains('*') => directory,
+            _ => source,
+        };
+        assert!(fs::symlink_metadata(repo_path(path)).is_ok(), "{source}");
     }
     assert!(repo_path("CHANGELOG.md").exists() && repo_path("LICENSE-APACHE").exists());
     assert_eq!(
