@@ -363,7 +363,13 @@ pub fn kinds() -> impl Iterator<Item = &'static EventKind> {
 /// Returns whether an event is published on `GET /events`.
 #[must_use]
 pub const fn is_published(event: &Event) -> bool {
-    !matches!(event, Event::Election(ElectionEvent::VoteRefused { .. }))
+    !matches!(
+        event,
+        Event::Election(
+            ElectionEvent::VoteRefused { .. }
+                | ElectionEvent::WorkControlled { cause: WorkCause::Stop | WorkCause::Start, .. }
+        )
+    )
 }
 
 fn job_ended(job: JobKey, node: NodeId, outcome: Outcome, exit_status: Option<u8>) -> String {
