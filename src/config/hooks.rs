@@ -33,8 +33,8 @@ group! {
         /// Time allowed for stopping leader work (`on_lose`, the `exec` command) when the leader is
         /// losing its lease.
         grace: Duration = short_duration(ms(10)..=HOUR), or AUTO_GRACE, "1 s, or a quarter of a fixed lease";
-        /// Which processes of the `exec` command [get SIGTERM](timing.md#stopping-leader-work): all of
-        /// them with `control-group`, or at first only the command itself with `mixed`.
+        /// Which processes of the `exec` command [get SIGTERM](../hooks.md#how-work-is-stopped): its
+        /// process group with `control-group`, or at first only the command itself with `mixed`.
         kill_mode: KillMode = kill_mode();
     }
 }
