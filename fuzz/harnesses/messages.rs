@@ -135,9 +135,9 @@ impl Forger {
                 _ => Eligibility::Eligible,
             },
             ranks_last: flags & 0x38 == 0x38,
-            stability: flags >> 6,
+            instability: flags >> 6,
             centrality: 0,
-            gpu: bytes.byte() & 1,
+            lacks_gpu: bytes.byte() & 1,
             order: u16::from(bytes.byte() % 6),
         }
     }

@@ -96,9 +96,9 @@ fn status(node: &str) -> Status {
         priority: Priority {
             eligibility: Eligibility::Eligible,
             ranks_last: false,
-            stability: 0,
+            instability: 0,
             centrality: 0,
-            gpu: u8::from(!voter.id.as_str().contains("100")),
+            lacks_gpu: u8::from(!voter.id.as_str().contains("100")),
             order: order(voter.id.as_str()),
         },
         term: Some(7),

@@ -236,11 +236,11 @@ fn explain_rank(higher: &VoterStatus, lower: &VoterStatus) -> String {
         "it temporarily ranks last after a failed election or a step-down".to_owned()
     } else if is_healthy(higher) != is_healthy(lower) {
         "it is unhealthy; `ringrift-p2p status` on it shows why".to_owned()
-    } else if higher_priority.stability != lower_priority.stability {
+    } else if higher_priority.instability != lower_priority.instability {
         "it recently crashed, lost a lease or failed as leader, or started less than ten minutes ago".to_owned()
     } else if higher_priority.centrality != lower_priority.centrality {
         "its connectivity to the other voters is worse".to_owned()
-    } else if higher_priority.gpu != lower_priority.gpu {
+    } else if higher_priority.lacks_gpu != lower_priority.lacks_gpu {
         "it has no GPU configured".to_owned()
     } else if higher_priority.order != lower_priority.order {
         format!("configured order {} versus {}", higher_priority.order, lower_priority.order)

@@ -16,9 +16,9 @@ use crate::setup::TICK;
 pub const PRIORITY: Priority = Priority {
     eligibility: Eligibility::Eligible,
     ranks_last: false,
-    stability: 0,
+    instability: 0,
     centrality: 0,
-    gpu: 0,
+    lacks_gpu: 0,
     order: 1,
 };
 

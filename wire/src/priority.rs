@@ -12,12 +12,12 @@ pub struct Priority {
     pub eligibility: Eligibility,
     /// The voter temporarily ranks last, because its campaign failed or it stepped down on request.
     pub ranks_last: bool,
-    /// Stability bucket, 0 is best.
-    pub stability: u8,
+    /// Instability bucket, 0 is best.
+    pub instability: u8,
     /// Centrality bucket, 0 is best.
     pub centrality: u8,
-    /// 0 with a GPU, 1 without.
-    pub gpu: u8,
+    /// 1 without a GPU and 0 with one, so that lower is better here too.
+    pub lacks_gpu: u8,
     /// Configured order, 1 is best.
     pub order: u16,
 }

@@ -431,9 +431,9 @@ fn any_message() -> impl Strategy<Value = Message> {
                     priority: Priority {
                         eligibility: Eligibility::Drained,
                         ranks_last: request_id & 2 == 2,
-                        stability: 1,
+                        instability: 1,
                         centrality: 0,
-                        gpu: 0,
+                        lacks_gpu: 0,
                         order: request_id as u16,
                     },
                     stable_in_s: digest as u16,

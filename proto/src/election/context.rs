@@ -635,7 +635,7 @@ impl Context {
                 None => Eligibility::Eligible,
             },
             ranks_last: now < self.ranks_last_until(),
-            stability: self.rank.instability(now) + u8::from(is_warming_up),
+            instability: self.rank.instability(now) + u8::from(is_warming_up),
             centrality: self.rank.centrality,
             ..self.configured_priority(self.setup.id)
         }
@@ -664,7 +664,7 @@ impl Context {
         }
         let reported = self.peers.get(id).and_then(|peer| peer.priority);
         reported.unwrap_or_else(|| Priority {
-            stability: self.own_priority(now).stability,
+            instability: self.own_priority(now).instability,
             ..self.configured_priority(id)
         })
     }
@@ -677,9 +677,9 @@ impl Context {
                 _ => Eligibility::Eligible,
             },
             ranks_last: false,
-            stability: 0,
+            instability: 0,
             centrality: 0,
-            gpu: u8::from(!configured.is_some_and(|configured| configured.gpu)),
+            lacks_gpu: u8::from(!configured.is_some_and(|configured| configured.gpu)),
             order: configured.map_or(u16::MAX, |configured| configured.order),
         }
     }

@@ -401,8 +401,14 @@ mod tests {
             journal.leader_changed(now, me, Some((a, 7)), ElectionCause::NoLeader);
             journal.record_departure(now, a, 8, departure);
             journal.leader_changed(now, me, None, ElectionCause::LeaderReleased);
-            let priority =
-                Priority { eligibility, ranks_last, stability: 0, centrality: 0, gpu: 0, order: 1 };
+            let priority = Priority {
+                eligibility,
+                ranks_last,
+                instability: 0,
+                centrality: 0,
+                lacks_gpu: 0,
+                order: 1,
+            };
             let notice = VoterNotice { priority, stable_in_s: 0, leadership: None };
             journal.explain_departure(now + Duration::from_secs(delay), a, &notice);
             journal.history.iter().next().unwrap().ended.unwrap().1.code

@@ -19,20 +19,20 @@ const LOSS_WINDOW: Duration = Duration::from_secs(3_600);
 const MAX_LOSSES: usize = 16;
 /// Upper bound on how long a voter is ineligible after its leader work fails.
 const MAX_WORK_BACKOFF: Duration = Duration::from_secs(30);
-/// What probation adds to the stability bucket. Losses and warming up add less.
+/// What probation adds to the instability bucket. Losses and warming up add less.
 const PROBATION_PENALTY: u8 = 6;
 
 /// Returns a sort key for a voter. Lower is better, and earlier fields take precedence.
 #[must_use]
 pub fn rank(priority: Priority, id: NodeId) -> impl Ord + Copy {
-    let Priority { eligibility, ranks_last, stability, centrality, gpu, order } = priority;
+    let Priority { eligibility, ranks_last, instability, centrality, lacks_gpu, order } = priority;
     (
         eligibility.is_excluded(),
         ranks_last,
         eligibility == Eligibility::Unhealthy,
-        stability,
+        instability,
         centrality,
-        gpu,
+        lacks_gpu,
         order,
         id,
     )
@@ -41,11 +41,11 @@ pub fn rank(priority: Priority, id: NodeId) -> impl Ord + Copy {
 /// Returns `priority` as it will be once the voter has warmed up and no longer ranks last.
 pub(super) const fn settled(priority: Priority) -> Priority {
     // The lowest bit marks a recently started voter.
-    Priority { ranks_last: false, stability: priority.stability & !1, ..priority }
+    Priority { ranks_last: false, instability: priority.instability & !1, ..priority }
 }
 
 pub(super) const fn is_on_probation(priority: Priority) -> bool {
-    priority.stability >= PROBATION_PENALTY
+    priority.instability >= PROBATION_PENALTY
 }
 
 /// Why a voter may not lead.
@@ -116,7 +116,7 @@ impl OwnRank {
         }
     }
 
-    /// Returns the stability bucket of a voter that has warmed up, which is always even.
+    /// Returns the instability bucket of a voter that has warmed up, which is always even.
     ///
     /// Probation is advertised as instability, so that nodes of every release rank it alike.
     pub(super) fn instability(&self, now: Instant) -> u8 {
@@ -190,9 +190,9 @@ mod tests {
         let healthy = Priority {
             eligibility: Eligibility::Eligible,
             ranks_last: false,
-            stability: 0,
+            instability: 0,
             centrality: 0,
-            gpu: 0,
+            lacks_gpu: 0,
             order: 0,
         };
         let unhealthy = Priority { eligibility: Eligibility::Unhealthy, ..healthy };

@@ -82,9 +82,9 @@ fn ranked_voter(context: &RequestContext<'_>, voter: &VoterStatus) -> RankedVote
     RankedVoter {
         node_id: voter.id.to_string(),
         rank: voter.rank,
-        stability: voter.priority.stability,
+        stability: voter.priority.instability,
         centrality: voter.priority.centrality,
-        gpu: voter.priority.gpu == 0,
+        gpu: voter.priority.lacks_gpu == 0,
         configured: voter.priority.order,
         ineligible: voter.priority.eligibility.reason().map(ToOwned::to_owned),
         last: voter.priority.ranks_last,

@@ -53,9 +53,9 @@ fn reject_heartbeats(cluster: &Cluster, absent_voter: usize, attempt: u64, term:
     let priority = Priority {
         eligibility: Eligibility::Eligible,
         ranks_last: false,
-        stability: 0,
+        instability: 0,
         centrality: 0,
-        gpu: 0,
+        lacks_gpu: 0,
         order: 9,
     };
     // A newer boot than any that the leader has seen from this voter.

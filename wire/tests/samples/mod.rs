@@ -45,9 +45,9 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
     let priority = Priority {
         eligibility: Eligibility::Eligible,
         ranks_last: true,
-        stability: 1,
+        instability: 1,
         centrality: 2,
-        gpu: 1,
+        lacks_gpu: 1,
         order: 300,
     };
     let beacon = Beacon {

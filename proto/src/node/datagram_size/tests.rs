@@ -16,9 +16,9 @@ const SET: wire::VoterSetId = wire::VoterSetId { term: u64::MAX, version: u32::M
 const PRIORITY: wire::Priority = wire::Priority {
     eligibility: wire::Eligibility::Unhealthy,
     ranks_last: true,
-    stability: u8::MAX,
+    instability: u8::MAX,
     centrality: u8::MAX,
-    gpu: u8::MAX,
+    lacks_gpu: u8::MAX,
     order: u16::MAX,
 };
 
