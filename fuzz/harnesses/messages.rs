@@ -3,11 +3,11 @@
 
 use core::net::{Ipv4Addr, SocketAddr};
 use ringrift_wire::{
-    Ack, Beacon, Boot, Conflict, Eligibility, Gossip, Heartbeat, HeartbeatReply, Labels,
-    MAX_LABELS, MemberLabels, MemberState, Message, Nack, NodeId, Ping, PingReq, PreVote,
+    Ack, Beacon, Boot, Conflict, Eligibility, ForwardedTrigger, Gossip, Heartbeat, HeartbeatReply,
+    Labels, MAX_LABELS, MemberLabels, MemberState, Message, Nack, NodeId, Ping, PingReq, PreVote,
     PreVoteReply, PreVoteResult, Priority, Pull, Reachability, Refusal, RelayedAck, Release,
-    StepDown, TimeoutNow, TransferRejection, TransferReply, TransferRequest, Update, Verdict,
-    VoteReply, VoteRequest, Voter, VoterSet, VoterSetId, VoterSetReply, VoterSetRequest,
+    TimeoutNow, TransferRejection, TransferReply, TransferRequest, Update, Verdict, VoteReply,
+    VoteRequest, Voter, VoterSet, VoterSetId, VoterSetReply, VoterSetRequest,
 };
 use std::sync::Arc;
 
@@ -372,7 +372,7 @@ impl Forger {
                 configured_voters_hash: self.configured_voters_hash,
                 voters: Some(self.voters(detail, set)),
             }),
-            _ => Message::StepDown(StepDown { set, term: self.term(bytes) }),
+            _ => Message::ForwardedTrigger(ForwardedTrigger { set, term: self.term(bytes) }),
         }
     }
 

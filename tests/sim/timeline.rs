@@ -75,7 +75,7 @@ pub(crate) fn describe(message: &Message) -> Option<String> {
             Some(format!("VoterSetReply #{} store {} {:?}", m.request_id, m.store, m.voters))
         }
         Message::Conflict(m) => Some(format!("CONFLICT the first is at {}", m.address)),
-        Message::StepDown(m) => Some(format!("STEP-DOWN term {}", m.term)),
+        Message::ForwardedTrigger(m) => Some(format!("ForwardedTrigger term {}", m.term)),
         Message::TransferRequest(m) => {
             Some(format!("TransferRequest #{} term {}", m.request_id, m.term))
         }

@@ -132,7 +132,7 @@ impl Message {
             | Self::Release(_)
             | Self::VoterSetRequest(_)
             | Self::VoterSetReply(_)
-            | Self::StepDown(_)
+            | Self::ForwardedTrigger(_)
             | Self::TransferRequest(_)
             | Self::TransferReply(_)
             | Self::TimeoutNow(_)

@@ -107,37 +107,37 @@ enum Role {
 }
 
 kinds! {
-     1  Ping            "ping"              Membership Request
-     2  Ack             "ack"               Membership Reply
-     3  PingReq         "ping_req"          Membership OneWay
-     4  Nack            "nack"              Membership OneWay
-     5  RelayedAck      "relayed_ack"       Membership OneWay
-     6  Gossip          "gossip"            Membership OneWay
-     7  Pull            "pull"              Membership OneWay
-     8  PreVote         "pre_vote"          Election   Request
-     9  PreVoteReply    "pre_vote_reply"    Election   Reply
-     10 VoteRequest     "vote_request"      Election   Request
-     11 VoteReply       "vote_reply"        Election   Reply
-     12 Heartbeat       "heartbeat"         Election   Request
-     13 HeartbeatReply  "heartbeat_reply"   Election   Reply
-     14 Release         "release"           Election   OneWay
-     15 VoterSetRequest "voter_set_request" Election   Request
-     16 VoterSetReply   "voter_set_reply"   Election   Reply
-     17 StepDown        "step_down"         Election   OneWay
-     18 Conflict        "conflict"          Membership OneWay
-     19 Reachability    "reachability"      Election   OneWay
-     20 TransferRequest "transfer_request"  Election   Request
-     21 TransferReply   "transfer_reply"    Election   Reply
-     22 TimeoutNow      "timeout_now"       Election   OneWay
-     23 LockClaim       "lock_claim"        Locks      OneWay
-     24 LockReply       "lock_reply"        Locks      OneWay
-     25 LockRequest     "lock_request"      Locks      OneWay
-     26 LockResponse    "lock_response"     Locks      OneWay
-     27 TableSync       "table_sync"        Locks      OneWay
-     28 Bulletin        "bulletin"          Membership OneWay
-     29 JobRequest      "job_request"       Locks      OneWay
-     30 ServiceRequest  "service_request"   Locks      OneWay
-     31 MemberLabels    "member_labels"     Membership OneWay
+     1  Ping             "ping"              Membership Request
+     2  Ack              "ack"               Membership Reply
+     3  PingReq          "ping_req"          Membership OneWay
+     4  Nack             "nack"              Membership OneWay
+     5  RelayedAck       "relayed_ack"       Membership OneWay
+     6  Gossip           "gossip"            Membership OneWay
+     7  Pull             "pull"              Membership OneWay
+     8  PreVote          "pre_vote"          Election   Request
+     9  PreVoteReply     "pre_vote_reply"    Election   Reply
+     10 VoteRequest      "vote_request"      Election   Request
+     11 VoteReply        "vote_reply"        Election   Reply
+     12 Heartbeat        "heartbeat"         Election   Request
+     13 HeartbeatReply   "heartbeat_reply"   Election   Reply
+     14 Release          "release"           Election   OneWay
+     15 VoterSetRequest  "voter_set_request" Election   Request
+     16 VoterSetReply    "voter_set_reply"   Election   Reply
+     17 ForwardedTrigger "step_down"         Election   OneWay
+     18 Conflict         "conflict"          Membership OneWay
+     19 Reachability     "reachability"      Election   OneWay
+     20 TransferRequest  "transfer_request"  Election   Request
+     21 TransferReply    "transfer_reply"    Election   Reply
+     22 TimeoutNow       "timeout_now"       Election   OneWay
+     23 LockClaim        "lock_claim"        Locks      OneWay
+     24 LockReply        "lock_reply"        Locks      OneWay
+     25 LockRequest      "lock_request"      Locks      OneWay
+     26 LockResponse     "lock_response"     Locks      OneWay
+     27 TableSync        "table_sync"        Locks      OneWay
+     28 Bulletin         "bulletin"          Membership OneWay
+     29 JobRequest       "job_request"       Locks      OneWay
+     30 ServiceRequest   "service_request"   Locks      OneWay
+     31 MemberLabels     "member_labels"     Membership OneWay
 }
 
 #[cfg(test)]

@@ -140,9 +140,9 @@ pub use lock_table::{
     TableFlags, TableSync, TableVersion, Transfer,
 };
 pub use message::{
-    Ack, Beacon, Conflict, Gossip, Heartbeat, HeartbeatReply, MAX_ROW, Message, Nack, Ping,
-    PingReq, PreVote, PreVoteReply, PreVoteResult, Pull, Reachability, Refusal, RelayedAck,
-    Release, StepDown, TimeoutNow, TransferRejection, TransferReply, TransferRequest, Verdict,
+    Ack, Beacon, Conflict, ForwardedTrigger, Gossip, Heartbeat, HeartbeatReply, MAX_ROW, Message,
+    Nack, Ping, PingReq, PreVote, PreVoteReply, PreVoteResult, Pull, Reachability, Refusal,
+    RelayedAck, Release, TimeoutNow, TransferRejection, TransferReply, TransferRequest, Verdict,
     VoteReply, VoteRequest, VoterSetReply, VoterSetRequest,
 };
 pub use priority::{Eligibility, LeaderNotice, Priority, VoterNotice};

@@ -52,8 +52,9 @@ pub enum Message {
     VoterSetRequest(VoterSetRequest),
     /// The reply to a [`VoterSetRequest`].
     VoterSetReply(VoterSetReply),
-    /// Asks the leader to transfer leadership, on behalf of an operator.
-    StepDown(StepDown),
+    /// Forwards an operator's `trigger` to the leader. Its name in logs and metrics is `step_down`,
+    /// although the `step-down` command never sends it.
+    ForwardedTrigger(ForwardedTrigger),
     /// Tells the receiver to exit, because another live process has its name.
     Conflict(Conflict),
     /// Reports the quality of the sender's link to each other voter.
@@ -366,7 +367,7 @@ pub struct VoterSetReply {
 /// A leader that has just failed to find a successor responds with a [`TransferReply`] that gives
 /// the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Encode, Decode)]
-pub struct StepDown {
+pub struct ForwardedTrigger {
     /// The sender's voter set.
     pub set: VoterSetId,
     /// The term to end. A leader of any other term ignores the request.

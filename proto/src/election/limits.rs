@@ -56,7 +56,7 @@ pub(crate) const fn set_and_term(message: &Message) -> (Option<VoterSetId>, Opti
         Message::VoteReply(body) => (Some(body.set), Some(body.term)),
         Message::HeartbeatReply(body) => (Some(body.set), Some(body.term)),
         Message::Release(body) => (Some(body.set), Some(body.term)),
-        Message::StepDown(body) => (Some(body.set), Some(body.term)),
+        Message::ForwardedTrigger(body) => (Some(body.set), Some(body.term)),
         Message::TransferRequest(body) => (Some(body.set), Some(body.term)),
         Message::TransferReply(body) => (Some(body.set), Some(body.term)),
         Message::TimeoutNow(body) => (Some(body.set), Some(body.term)),

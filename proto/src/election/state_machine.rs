@@ -6,8 +6,8 @@
 use core::mem;
 use core::time::Duration;
 use ringrift_wire::{
-    Beacon, Eligibility, Heartbeat, HeartbeatReply, LeaderNotice, Message, NodeId, PreVote,
-    PreVoteReply, PreVoteResult, Priority, Refusal, Release, StepDown, TimeoutNow,
+    Beacon, Eligibility, ForwardedTrigger, Heartbeat, HeartbeatReply, LeaderNotice, Message,
+    NodeId, PreVote, PreVoteReply, PreVoteResult, Priority, Refusal, Release, TimeoutNow,
     TransferRejection, TransferReply, TransferRequest, Verdict, VoteReply, VoteRequest,
     VoterNotice, VoterSet, VoterSetId,
 };
@@ -259,7 +259,7 @@ impl Election {
             Message::Heartbeat(heartbeat) => self.on_heartbeat(now, sender, heartbeat),
             Message::HeartbeatReply(reply) => return self.on_heartbeat_reply(now, sender, reply),
             Message::Release(release) => self.on_release(now, from, nonce, release),
-            Message::StepDown(request) => self.on_forwarded_trigger(now, from, request),
+            Message::ForwardedTrigger(request) => self.on_forwarded_trigger(now, from, request),
             Message::TransferReply(reply) => self.on_transfer_reply(now, from, reply),
             Message::TimeoutNow(message) => self.on_timeout_now(now, from, nonce, message),
             Message::VoteRequest(request) => {
@@ -1487,7 +1487,10 @@ impl Election {
                     self.forwarded = Some(forwarded);
                     if let Some((leader, term)) = current_leader {
                         let set = self.cx.voters().id;
-                        self.cx.out.send(leader, Message::StepDown(StepDown { set, term }));
+                        self.cx.out.send(
+                            leader,
+                            Message::ForwardedTrigger(ForwardedTrigger { set, term }),
+                        );
                     }
                 }
                 self.cx.out.wake_at(forwarded.next_at.min(forwarded.until), "forced election");
@@ -1502,7 +1505,7 @@ impl Election {
 
     /// Handles a trigger forwarded by a follower, which retries until the leader changes or reports
     /// that no successor is ready.
-    fn on_forwarded_trigger(&mut self, now: Instant, from: NodeId, request: &StepDown) {
+    fn on_forwarded_trigger(&mut self, now: Instant, from: NodeId, request: &ForwardedTrigger) {
         let Role::Leader(leader) = &self.role else { return };
         if leader.term != request.term || leader.transfer.is_some() {
             return;

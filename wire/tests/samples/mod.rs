@@ -1,10 +1,10 @@
 //! Sample envelopes of every kind, for the golden tests, the rejection tests and the fuzz corpus.
 
 use ringrift_wire::{
-    Ack, Beacon, Boot, Conflict, Eligibility, Envelope, Gossip, Heartbeat, HeartbeatReply,
-    LeaderNotice, LegacyLockOp, LockClaim, LockReply, LockState, MemberState, Message, Nack,
-    NodeId, Ping, PingReq, PreVote, PreVoteReply, PreVoteResult, Priority, Pull, Reachability,
-    Refusal, RelayedAck, Release, StepDown, TimeoutNow, TransferRejection, TransferReply,
+    Ack, Beacon, Boot, Conflict, Eligibility, Envelope, ForwardedTrigger, Gossip, Heartbeat,
+    HeartbeatReply, LeaderNotice, LegacyLockOp, LockClaim, LockReply, LockState, MemberState,
+    Message, Nack, NodeId, Ping, PingReq, PreVote, PreVoteReply, PreVoteResult, Priority, Pull,
+    Reachability, Refusal, RelayedAck, Release, TimeoutNow, TransferRejection, TransferReply,
     TransferRequest, Update, Verdict, VoteReply, VoteRequest, Voter, VoterNotice, VoterSet,
     VoterSetId, VoterSetReply, VoterSetRequest, WorkStop,
 };
@@ -217,7 +217,7 @@ pub(crate) fn samples() -> Vec<(&'static str, Envelope)> {
                 voters: Some(voters),
             }),
         ),
-        ("step_down", Message::StepDown(StepDown { set, term: 1_766_000_003 })),
+        ("step_down", Message::ForwardedTrigger(ForwardedTrigger { set, term: 1_766_000_003 })),
         (
             "conflict",
             Message::Conflict(Conflict {

@@ -133,7 +133,7 @@ fn leaderless_trigger_requires_eligible_voter() {
 #[test]
 fn forwarded_trigger_times_out() {
     let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
-    net.drop_if = |_, _, message| matches!(message, Message::StepDown(_));
+    net.drop_if = |_, _, message| matches!(message, Message::ForwardedTrigger(_));
     let sent_at = net.now;
     let timeout = Timeouts::of(&net.nodes[&id("c")].cx).forwarded();
     assert_eq!(refusal_code(&trigger(&mut net, "c")), "TIMEOUT");

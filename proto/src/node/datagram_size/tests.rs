@@ -122,7 +122,7 @@ fn largest(kind: Kind) -> Message {
             configured_voters_hash: u64::MAX,
             voters: Some(voters()),
         }),
-        Kind::StepDown => Message::StepDown(wire::StepDown { set, term }),
+        Kind::ForwardedTrigger => Message::ForwardedTrigger(wire::ForwardedTrigger { set, term }),
         Kind::Conflict => Message::Conflict(wire::Conflict {
             duplicate_nonce: u64::MAX,
             holder: BOOT,
