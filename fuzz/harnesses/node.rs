@@ -447,7 +447,11 @@ impl Oracle {
                 // Skip a byte that was once a request ID, so that existing inputs keep their
                 // meaning.
                 bytes.byte();
-                self.feed(Input::Resolved { peer: id(peer), addresses: vec![address] });
+                if peer == "a" {
+                    self.feed(Input::AddressChanged(address));
+                } else {
+                    self.feed(Input::Resolved { peer: id(peer), addresses: vec![address] });
+                }
                 return;
             }
             _ => {

@@ -53,9 +53,7 @@ fn poll(
     let listed = status.voter_set.get(info.node).map(|own| own.address);
     match tracker.update(&mut observer.observe(&info.config, status), listed) {
         Some(new) if new.is_planned => changes.push(Input::MovePlanned(new.address)),
-        Some(new) => {
-            changes.push(Input::Resolved { peer: info.node, addresses: vec![new.address] });
-        }
+        Some(new) => changes.push(Input::AddressChanged(new.address)),
         None => {}
     }
 

@@ -57,6 +57,8 @@ pub enum Input {
     Paths(PathReport),
     /// This node has a new address, while the one in the voter set still works.
     MovePlanned(SocketAddr),
+    /// This node's address has changed. Unlike a planned move, this takes effect immediately.
+    AddressChanged(SocketAddr),
     /// The host name of a peer was resolved.
     Resolved {
         peer: NodeId,
