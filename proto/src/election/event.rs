@@ -299,6 +299,19 @@ pub struct Consequences {
     pub election_cause: ElectionCause,
 }
 
+impl Consequences {
+    /// The defaults, from which each cause lists its differences.
+    const BASE: Self = Self {
+        is_unconditional: false,
+        is_planned: false,
+        ranks_last: false,
+        is_abnormal: false,
+        backs_off: false,
+        targets: Targets::Any,
+        election_cause: ElectionCause::LeaderReleased,
+    };
+}
+
 /// The voters that a leader considers as successors. If the successor fails while leader work is
 /// stopping, any eligible voter can replace it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -319,34 +332,79 @@ impl LossCause {
     /// it applies.
     #[must_use]
     pub const fn consequences(self) -> Consequences {
-        use ElectionCause::{HigherTerm, LeaderReleased, LeaseExpired, Triggered};
-        use Targets::{Any, Better, Current, Healthy};
-        let (is_unconditional, is_planned, ranks_last, is_abnormal, backs_off, targets, next) =
-            match self {
-                Self::LeaseExpired => (true, false, false, true, false, Any, LeaseExpired),
-                Self::Stopped => (true, false, false, false, false, Any, LeaderReleased),
-                Self::Triggered => (false, true, true, false, false, Any, Triggered),
-                Self::SteppedDown => (false, true, true, false, false, Any, Triggered),
-                Self::Transferred => (false, true, true, false, false, Any, Triggered),
-                Self::Drained => (false, true, false, false, false, Any, Triggered),
-                Self::Preempted => (false, true, false, false, false, Better, LeaderReleased),
-                Self::WorkFailed => (true, false, true, true, true, Any, LeaderReleased),
-                Self::Unhealthy => (false, true, true, true, false, Healthy, LeaderReleased),
-                Self::LeaseExpiring => (true, false, true, true, true, Any, LeaderReleased),
-                // Not planned: promises cannot be written, so renewal cannot be relied on.
-                Self::StoreFailed => (false, false, true, true, false, Any, LeaderReleased),
-                Self::CommitsStalled => (false, true, true, true, false, Current, LeaderReleased),
-                Self::Superseded => (true, false, true, true, false, Any, HigherTerm),
-            };
-
-        Consequences {
-            is_unconditional,
-            is_planned,
-            ranks_last,
-            is_abnormal,
-            backs_off,
-            targets,
-            election_cause: next,
+        match self {
+            Self::LeaseExpired => Consequences {
+                is_unconditional: true,
+                is_abnormal: true,
+                election_cause: ElectionCause::LeaseExpired,
+                ..Consequences::BASE
+            },
+            Self::Stopped => Consequences { is_unconditional: true, ..Consequences::BASE },
+            Self::Triggered => Consequences {
+                is_planned: true,
+                ranks_last: true,
+                election_cause: ElectionCause::Triggered,
+                ..Consequences::BASE
+            },
+            Self::SteppedDown => Consequences {
+                is_planned: true,
+                ranks_last: true,
+                election_cause: ElectionCause::Triggered,
+                ..Consequences::BASE
+            },
+            Self::Transferred => Consequences {
+                is_planned: true,
+                ranks_last: true,
+                election_cause: ElectionCause::Triggered,
+                ..Consequences::BASE
+            },
+            Self::Drained => Consequences {
+                is_planned: true,
+                election_cause: ElectionCause::Triggered,
+                ..Consequences::BASE
+            },
+            Self::Preempted => {
+                Consequences { is_planned: true, targets: Targets::Better, ..Consequences::BASE }
+            }
+            Self::WorkFailed => Consequences {
+                is_unconditional: true,
+                ranks_last: true,
+                is_abnormal: true,
+                backs_off: true,
+                ..Consequences::BASE
+            },
+            Self::Unhealthy => Consequences {
+                is_planned: true,
+                ranks_last: true,
+                is_abnormal: true,
+                targets: Targets::Healthy,
+                ..Consequences::BASE
+            },
+            Self::LeaseExpiring => Consequences {
+                is_unconditional: true,
+                ranks_last: true,
+                is_abnormal: true,
+                backs_off: true,
+                ..Consequences::BASE
+            },
+            // Not planned: promises cannot be written, so renewal cannot be relied on.
+            Self::StoreFailed => {
+                Consequences { ranks_last: true, is_abnormal: true, ..Consequences::BASE }
+            }
+            Self::CommitsStalled => Consequences {
+                is_planned: true,
+                ranks_last: true,
+                is_abnormal: true,
+                targets: Targets::Current,
+                ..Consequences::BASE
+            },
+            Self::Superseded => Consequences {
+                is_unconditional: true,
+                ranks_last: true,
+                is_abnormal: true,
+                election_cause: ElectionCause::HigherTerm,
+                ..Consequences::BASE
+            },
         }
     }
 }
