@@ -158,7 +158,7 @@ impl Campaign {
         let outranked_at =
             self.replies.values().filter(is_outranked).map(|reply| reply.received_at).max();
         let outranked_until =
-            outranked_at.map_or(now, |at| at + policy.max_delay + policy.first_delay).max(now);
+            outranked_at.map_or(now, |at| at + policy.outranked_lifetime()).max(now);
         let free_at = self.quorum_free_at(now, cx).max(self.yield_until.unwrap_or(now));
 
         if outranked_until <= now && free_at <= now && cx.ineligible(now).is_none() {
@@ -194,7 +194,7 @@ impl Campaign {
         now: Instant,
         policy: RetryPolicy,
     ) -> impl Iterator<Item = (NodeId, Instant)> {
-        let max_age = policy.max_delay * 2 + policy.first_delay * 2;
+        let max_age = policy.grant_lifetime();
         self.replies.iter().filter_map(move |(&id, reply)| {
             let would_grant = matches!(reply.result, PreVoteResult::WouldGrant { .. });
             (would_grant && now.since(reply.received_at) <= max_age).then_some((id, reply.free_at))
@@ -220,7 +220,7 @@ impl Campaign {
                 PreVoteResult::Rejected(refusal) => {
                     refusal_duration(refusal).unwrap_or(policy.max_delay)
                 }
-                PreVoteResult::Outranked(_) => policy.max_delay / 2,
+                PreVoteResult::Outranked(_) => policy.outranked_delay(),
             };
 
         // Poll again shortly before a promise expires, or when the reason for a rejection should
@@ -241,7 +241,7 @@ impl Campaign {
             }
             PreVoteResult::Outranked(_) => false,
         };
-        let release_retry = Backoff::new(now, policy.first_delay / 4, policy.max_delay);
+        let release_retry = Backoff::new(now, policy.release_delay(), policy.max_delay);
         let mut release_retry =
             self.replies.get(&from).map_or(release_retry, |last| last.release_retry);
         if is_bound && self.cause == ElectionCause::LeaderReleased {

@@ -57,6 +57,14 @@ const NO_TARGET_TTL: Duration = Duration::from_secs(1);
 /// last term known to it. A term that begins after a reboot is that machine's Unix time, so this
 /// allows for a clock error of about twelve days.
 const RESCUE_TERM_MARGIN: u64 = 1 << 20;
+/// How long a deferred vote request is kept, as a multiple of the longest deferral. With 1, a late
+/// wake-up could discard the request just as the promise expires, and the candidate would have to
+/// send it again. The size of the margin was tuned, not derived.
+const DEFERRED_VOTE_LIFETIME_FACTOR: u32 = 2;
+/// For this many round-trip budgets after granting a vote, a voter does not campaign. If that ended
+/// before the winner's first heartbeat arrived, the voter would start a needless campaign. The
+/// factor was tuned, not derived.
+const RTT_BUDGETS_AFTER_VOTE: u32 = 4;
 
 /// The election state machine of one node. A voter takes part in elections; an observer only tracks
 /// the leader.
@@ -1045,8 +1053,7 @@ impl Election {
             campaign.yield_until(now + cx.peers.rtt_budget());
         }
         if matches!(result, PreVoteResult::Outranked(_)) {
-            let policy = cx.retry_policy();
-            cx.gate.prompt(now + policy.max_delay * 2 + policy.first_delay * 4);
+            cx.gate.prompt(now + cx.retry_policy().prompt_lifetime());
         }
 
         let (set, term) = (cx.voters().id, cx.safety.refusal_term(from));
@@ -1161,7 +1168,7 @@ impl Election {
             ) if Duration::from_micros(free_in_us) <= max_deferral
                 && cx.safety.leading_term().is_none() =>
             {
-                let until = now + max_deferral + max_deferral;
+                let until = now + max_deferral * DEFERRED_VOTE_LIFETIME_FACTOR;
                 self.deferred_votes.insert(from, DeferredVote { nonce, request: *request, until });
             }
             Err(why) => self.refuse_vote(from, request, why),
@@ -1175,7 +1182,7 @@ impl Election {
         if let Some(peer) = cx.peers.get_mut(candidate) {
             peer.voted_for = Some(candidate);
         }
-        cx.gate.voted_for_other(now + cx.peers.rtt_budget() * 4);
+        cx.gate.voted_for_other(now + cx.peers.rtt_budget() * RTT_BUDGETS_AFTER_VOTE);
         self.end_campaign(now, ElectionLoss::Yielded);
     }
 
