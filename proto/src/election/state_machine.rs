@@ -356,6 +356,12 @@ impl Election {
     }
 
     /// Runs everything that is due until the state is stable, and computes the next deadline.
+    ///
+    /// The loop terminates because `now` is fixed, and each repetition uses up something that only
+    /// another input can replace. It completes the bootstrap or a pending command, or it ends a
+    /// campaign, a transfer or a leadership. A new campaign cannot be decided until a reply or a
+    /// completed write arrives, and a transfer that fails as soon as it starts does not repeat the
+    /// loop.
     fn tick(&mut self, now: Instant) {
         loop {
             self.cx.out.wake = None;
