@@ -293,6 +293,11 @@ pub fn advertised_address(address: SocketAddr) -> SocketAddr {
     if is_stream_address(address) { SocketAddr::from(([0, 0, 0, 0], 0)) } else { address }
 }
 
+/// Returns whether an [`advertised_address`] belongs to a peer that is reachable only over a stream.
+pub(crate) const fn is_stream_only(advertised: SocketAddr) -> bool {
+    advertised.port() == 0
+}
+
 /// Returns whether a lease or a lock may depend on a datagram. Voter set requests are excluded,
 /// because any two nodes exchange them.
 fn is_critical(kind: Kind) -> bool {

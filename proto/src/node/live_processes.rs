@@ -17,6 +17,7 @@ use core::time::Duration;
 use ringrift_wire::{Message, NodeId, Ping, VoterSet};
 use std::collections::BTreeMap;
 
+use crate::membership::NO_DIGEST;
 use crate::rng::Rng;
 use crate::time::Instant;
 
@@ -74,7 +75,7 @@ impl LiveProcesses {
         voter.challenged_at = Some(now);
         Some(Message::Ping(Ping {
             request_id: voter.challenge,
-            digest: 0,
+            digest: NO_DIGEST,
             wants_beacon: true,
             beacon: None,
             updates: Vec::new(),
