@@ -56,7 +56,7 @@ const fn highest_term(unix: u64) -> u64 {
 enum Arrival {
     TableStored { voter: usize, nonce: u64 },
     Datagram { from: SocketAddr, to: usize, envelope: Box<Envelope> },
-    Written { voter: usize, nonce: u64, number: u64 },
+    Written { voter: usize, nonce: u64, write_id: u64 },
     Start { voter: usize },
 }
 
@@ -378,7 +378,7 @@ impl Cluster {
         while let Some(output) = self.voters[voter].node.as_mut().and_then(Node::poll_output) {
             let state = &mut self.voters[voter];
             match output {
-                Output::Persist { number, write } => {
+                Output::Persist { write_id, write } => {
                     match write {
                         Write::Record { record, store } => {
                             (state.record, state.store) = (Some(record), store);
@@ -386,7 +386,7 @@ impl Cluster {
                         Write::Promise(promise) => state.promise = promise,
                     }
                     let nonce = state.boot.nonce;
-                    self.arrive(self.now + LATENCY, Arrival::Written { voter, nonce, number });
+                    self.arrive(self.now + LATENCY, Arrival::Written { voter, nonce, write_id });
                 }
                 Output::StoreRemovals(_) | Output::StoreLegacyVoters(_) => {}
                 Output::StoreTable(write) => {
@@ -450,8 +450,10 @@ impl Cluster {
             Arrival::Datagram { from, to, envelope } => {
                 self.feed(to, Input::Datagram { from, envelope: *envelope });
             }
-            Arrival::Written { voter, nonce, number } if self.voters[voter].boot.nonce == nonce => {
-                self.feed(voter, Input::Persisted(Persisted { write_id: number, succeeded: true }));
+            Arrival::Written { voter, nonce, write_id }
+                if self.voters[voter].boot.nonce == nonce =>
+            {
+                self.feed(voter, Input::Persisted(Persisted { write_id, succeeded: true }));
             }
             Arrival::TableStored { voter, nonce } if self.voters[voter].boot.nonce == nonce => {
                 self.feed(voter, Input::TableStored { succeeded: true });

@@ -572,11 +572,11 @@ impl Oracle {
     }
 
     fn persisted(&mut self, succeeded: bool) {
-        let Some((number, write)) = self.pending.pop_front() else { return };
+        let Some((write_id, write)) = self.pending.pop_front() else { return };
         if let (true, Write::Record { record, .. }) = (succeeded, write) {
             self.durable = Some(record);
         }
-        self.feed(Input::Persisted(Persisted { write_id: number, succeeded }));
+        self.feed(Input::Persisted(Persisted { write_id, succeeded }));
     }
 
     /// Advances time and fires the node's timer until its next deadline is in the future.
@@ -610,7 +610,7 @@ impl Oracle {
             assert!(count < MAX_OUTPUTS, "one input caused {count} outputs");
             match self.node.poll_output() {
                 None => break,
-                Some(Output::Persist { number, write }) => self.on_persist(number, write),
+                Some(Output::Persist { write_id, write }) => self.on_persist(write_id, write),
                 Some(Output::Send { to, message }) => self.on_send(to, message),
                 Some(Output::StoreRemovals(_) | Output::StoreLegacyVoters(_)) => {}
                 Some(Output::StoreTable(_)) => {
@@ -654,7 +654,7 @@ impl Oracle {
         });
     }
 
-    fn on_persist(&mut self, number: u64, write: Write) {
+    fn on_persist(&mut self, write_id: u64, write: Write) {
         if let Write::Record { record, store } = &write {
             // A node that rescues the cluster without being a voter takes a new store ID.
             self.store = *store;
@@ -682,7 +682,7 @@ impl Oracle {
             assert!(promise.until >= self.abstains_until, "a forgotten promise ends early");
             self.abstains_until = Instant::ZERO;
         }
-        self.pending.push_back((number, write));
+        self.pending.push_back((write_id, write));
     }
 
     /// Returns whether the promise was given to a leader rather than a candidate.

@@ -24,8 +24,8 @@ pub const QUEUE_CAPACITY: usize = 256;
 /// A write that the node has requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRequest {
-    /// The request ID, which is echoed in the result.
-    pub id: u64,
+    /// Echoed in the result.
+    pub write_id: u64,
     pub write: Write,
     /// The newest format version that all voters can read.
     pub version: u8,
@@ -127,7 +127,7 @@ fn write_newest(disk: &mut impl Disk, requests: &[&WriteRequest]) -> Vec<WriteRe
     let succeeded = error.is_none();
     let mut results = Vec::with_capacity(requests.len());
     for request in requests {
-        let persisted = Persisted { write_id: request.id, succeeded };
+        let persisted = Persisted { write_id: request.write_id, succeeded };
         results.push(WriteResult { persisted, took: took.take(), error: error.take() });
     }
     results
@@ -170,8 +170,8 @@ mod tests {
     }
 
     fn requests(writes: &[Write]) -> Vec<WriteRequest> {
-        let request = |(number, write): (u64, &Write)| WriteRequest {
-            id: number,
+        let request = |(write_id, write): (u64, &Write)| WriteRequest {
+            write_id,
             write: write.clone(),
             version: 1,
         };

@@ -212,9 +212,9 @@ impl World {
             }
             let Some(process) = &mut self.hosts[host].process else { return };
             match process.outputs.pop_front() {
-                Some(Output::Persist { number, write }) => {
+                Some(Output::Persist { write_id, write }) => {
                     let coalesce = self.options.coalesce;
-                    self.hosts[host].disk.enqueue(number, write, coalesce);
+                    self.hosts[host].disk.enqueue(write_id, write, coalesce);
                     self.begin_write(host);
                 }
                 Some(Output::StoreTable(write)) => self.begin_table_write(host, write),
@@ -421,8 +421,8 @@ impl World {
         }
         self.check_durable_term(host);
         self.note(host, || format!("written {:?} done {done}", pending.write));
-        for number in pending.coalesced.into_iter().chain([pending.write_id]) {
-            self.feed(host, Input::Persisted(Persisted { write_id: number, succeeded: done }));
+        for write_id in pending.coalesced.into_iter().chain([pending.write_id]) {
+            self.feed(host, Input::Persisted(Persisted { write_id, succeeded: done }));
         }
         self.begin_write(host);
     }

@@ -75,7 +75,7 @@ pub enum Output {
     /// acknowledged.
     Persist {
         /// Echoed in [`Input::Persisted`].
-        number: u64,
+        write_id: u64,
         write: Write,
     },
     /// Write the lock table, and then send [`Input::TableStored`]. No further table write is

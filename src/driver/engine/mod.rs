@@ -612,7 +612,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
     fn execute(&mut self, now: Instant, output: Output) {
         match output {
-            Output::Persist { number, write } => self.persist(now, number, write),
+            Output::Persist { write_id, write } => self.persist(now, write_id, write),
             // The queue cannot be full, because the node waits for each write. The event loop
             // notices if the thread has exited.
             Output::StoreTable(write) => {
@@ -654,7 +654,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     }
 
     /// Queues a write to the vote store, or records its failure if it cannot be queued.
-    fn persist(&mut self, now: Instant, id: u64, write: Write) {
+    fn persist(&mut self, now: Instant, write_id: u64, write: Write) {
         if matches!(write, Write::Record { .. })
             && let Some(watchdog) = &mut self.disk_watchdog
         {
@@ -662,13 +662,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
 
         let version = self.node.common_version();
-        match self.handles.storage.try_send(WriteRequest { id, write, version }) {
+        match self.handles.storage.try_send(WriteRequest { write_id, write, version }) {
             Ok(()) => self.pending_writes += 1,
             Err(error) => {
                 if matches!(error, TrySendError::Full(_)) {
                     warn!("vote store write failed: the disk is too slow");
                 }
-                self.failed_writes.push_back(Persisted { write_id: id, succeeded: false });
+                self.failed_writes.push_back(Persisted { write_id, succeeded: false });
             }
         }
     }

@@ -198,11 +198,11 @@ fn send(message: Message) -> Output {
     Output::Send { to: peer(), message }
 }
 
-fn persist(number: u64) -> Output {
+fn persist(write_id: u64) -> Output {
     let until = Instant::NEVER;
     let to = fixtures::id("hetzner-cpu1");
     Output::Persist {
-        number,
+        write_id,
         write: Write::Promise(Some(Promise { to, nonce: 1, term: 1, until })),
     }
 }
@@ -345,7 +345,7 @@ fn outputs_are_executed_in_order() {
         .map(|(_, envelope, _)| envelope.message.clone())
         .collect();
     assert_eq!(messages, [ping(1), ping(2)]);
-    let written: Vec<u64> = harness.disk.try_iter().map(|request| request.id).collect();
+    let written: Vec<u64> = harness.disk.try_iter().map(|request| request.write_id).collect();
     assert_eq!(written, [1, 2]);
     assert!(harness.engine.node.outputs.is_empty());
 }

@@ -204,11 +204,11 @@ impl Net {
     fn drain(&mut self, index: usize) {
         while let Some(output) = self.processes[index].node.poll_output() {
             match output {
-                Output::Persist { number, write } => {
+                Output::Persist { write_id, write } => {
                     if let Write::Record { record, store } = write {
                         self.processes[index].disk = (store, Some(record));
                     }
-                    let persisted = Persisted { write_id: number, succeeded: true };
+                    let persisted = Persisted { write_id, succeeded: true };
                     self.processes[index].node.handle_input(self.now, Input::Persisted(persisted));
                 }
                 Output::StoreTable(_) => {

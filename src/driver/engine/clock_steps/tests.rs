@@ -105,7 +105,7 @@ impl Cluster {
                 }
                 host.clock.advance(STEP);
                 host.engine.tick();
-                for WriteRequest { id: write_id, .. } in host.disk.try_iter().collect::<Vec<_>>() {
+                for WriteRequest { write_id, .. } in host.disk.try_iter().collect::<Vec<_>>() {
                     let persisted = Persisted { write_id, succeeded: true };
                     host.engine.on_written(WriteResult { persisted, took: None, error: None });
                 }

@@ -134,7 +134,7 @@ fn witness_probes_after_a_vote_but_not_after_a_promise() {
     let vote = Write::Record { record: VoteRecord::new(Duration::ZERO), store: 1 };
     for (write, seconds) in [(vote, 2), (Write::Promise(None), 60)] {
         let (mut harness, probes) = probing_witness();
-        harness.script([Output::Persist { number: 1, write }]);
+        harness.script([Output::Persist { write_id: 1, write }]);
         harness.engine.on_command(Command::Trigger, None);
         // This probe began before the write, so it says nothing about it.
         harness.engine.on_disk_probed(success());
