@@ -298,7 +298,7 @@ impl Cluster {
         let state = &mut self.voters[node];
         state.pending_changes += usize::from(state.node.is_some());
         let command = Command::ChangeVoters { change, address: None, if_version: None };
-        self.feed(node, Input::Command { number: 1, command });
+        self.feed(node, Input::Command { command_id: 1, command });
     }
 
     /// Returns the voter set known to a node.

@@ -50,7 +50,7 @@ const PEER_BOOT: Boot = Boot { sequence: 900, nonce: 0xb0 };
 /// The ID of every vote store that has not been lost.
 const STORE_ID: u64 = 7;
 /// The request ID used for rescue commands.
-const RESCUE_REQUEST_ID: u64 = 1_000;
+const RESCUE_COMMAND_ID: u64 = 1_000;
 /// Limit on the outputs caused by one input.
 const MAX_OUTPUTS: usize = 600;
 /// Limit on the timeouts handled at one instant.
@@ -437,8 +437,8 @@ impl Oracle {
                 let details = bytes.byte();
                 let command = voter_command(choice, details);
                 let is_rescue = matches!(command, Command::Rescue { .. });
-                let number = if is_rescue { RESCUE_REQUEST_ID } else { details.into() };
-                self.feed(Input::Command { number, command });
+                let command_id = if is_rescue { RESCUE_COMMAND_ID } else { details.into() };
+                self.feed(Input::Command { command_id, command });
                 return;
             }
             8..=14 => {
@@ -459,7 +459,7 @@ impl Oracle {
                 Command::Stop
             }
         };
-        self.feed(Input::Command { number: u64::from(bytes.byte()), command });
+        self.feed(Input::Command { command_id: u64::from(bytes.byte()), command });
     }
 
     /// Returns a forger for the node's current state.
@@ -628,7 +628,10 @@ impl Oracle {
                 }
                 // After a rescue, the node must not vote until every promise that others may hold
                 // has expired.
-                Some(Output::Reply { number: RESCUE_REQUEST_ID, reply: Reply::Done { .. } }) => {
+                Some(Output::Reply {
+                    command_id: RESCUE_COMMAND_ID,
+                    reply: Reply::Done { .. },
+                }) => {
                     self.abstains_until = self.now + self.written.longest_lease;
                 }
                 Some(Output::Reply { .. }) => {}

@@ -123,7 +123,7 @@ impl World {
     }
 
     /// Records that a process owes a reply to a command.
-    pub(crate) fn on_command(&mut self, host: usize, request_id: u64, command: &Command) {
+    pub(crate) fn on_command(&mut self, host: usize, command_id: u64, command: &Command) {
         let index_of = |id| self.hosts.iter().position(|host| host.id == id).unwrap_or(0);
         let operation = match command {
             Command::Trigger => Operation::Trigger,
@@ -150,24 +150,24 @@ impl World {
                 Operation::Rescue(lost.iter().fold(0, |bits, &id| bits | 1 << index_of(id)))
             }
             Command::Lock(_) => {
-                self.lock_requests.insert(request_id);
+                self.lock_requests.insert(command_id);
                 return;
             }
             Command::Stop | Command::Readmit { .. } | Command::RecordAdmission { .. } => return,
         };
         if self.hosts[host].process.is_some() {
             let losses = self.losses[host];
-            self.checkers.replies.on_command(self.now, host, request_id, operation, losses);
+            self.checkers.replies.on_command(self.now, host, command_id, operation, losses);
         }
     }
 
     /// Checks a process's reply to a command.
-    pub(crate) fn on_reply(&mut self, host: usize, request_id: u64, mut reply: Reply) {
-        if self.lock_requests.remove(&request_id) {
-            self.lock_replies.insert(request_id, reply);
+    pub(crate) fn on_reply(&mut self, host: usize, command_id: u64, mut reply: Reply) {
+        if self.lock_requests.remove(&command_id) {
+            self.lock_replies.insert(command_id, reply);
             return;
         }
-        if self.mutator.has(Mutation::LosesReplies) && request_id.is_multiple_of(2) {
+        if self.mutator.has(Mutation::LosesReplies) && command_id.is_multiple_of(2) {
             return;
         }
         if self.mutator.has(Mutation::FalseSuccess) && matches!(reply, Reply::Refused(_)) {
@@ -204,7 +204,7 @@ impl World {
             led,
             drained: self.hosts[host].disk.record().is_some_and(|record| record.drained),
         };
-        let result = self.checkers.replies.on_reply(self.now, host, request_id, &reply, actual);
+        let result = self.checkers.replies.on_reply(self.now, host, command_id, &reply, actual);
         match (&result, &reply) {
             (Ok(Operation::Drain), Reply::Done { .. }) => {
                 self.coverage.hit(CoveragePoint::DrainDone);

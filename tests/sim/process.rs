@@ -133,7 +133,7 @@ impl World {
                     records.push(record.clone());
                 }
                 Output::Send { message: Message::Release(_), .. } => leadership_changed = true,
-                Output::Reply { number, reply } => replies.push((*number, reply.clone())),
+                Output::Reply { command_id, reply } => replies.push((*command_id, reply.clone())),
                 Output::StartWork { term } => started_term = Some(*term),
                 Output::Persist { .. }
                 | Output::StoreTable(_)
@@ -156,8 +156,8 @@ impl World {
             self.check_record_write(host, record);
         }
         self.observe(host, leadership_changed);
-        for (number, reply) in replies {
-            self.on_reply(host, number, reply);
+        for (command_id, reply) in replies {
+            self.on_reply(host, command_id, reply);
         }
         self.update_supervisor(host);
         self.execute_outputs(host);
@@ -222,8 +222,8 @@ impl World {
                 Some(Output::StoreLegacyVoters(_)) => {}
                 Some(Output::StoreRemovals(removals)) => self.hosts[host].disk.removals = removals,
                 Some(Output::Send { to, message }) => self.send(host, to, message),
-                Some(Output::Reply { number, reply }) => {
-                    self.note(host, || format!("reply #{number}: {reply:?}"));
+                Some(Output::Reply { command_id, reply }) => {
+                    self.note(host, || format!("reply #{command_id}: {reply:?}"));
                 }
                 Some(Output::StopWork { term, by, .. }) => self.stop_work(host, term, by),
                 Some(Output::Notify(_) | Output::StartWork { .. }) | None => {}
@@ -438,9 +438,9 @@ impl World {
     /// Sends a command to a process and returns its request ID.
     pub(crate) fn command(&mut self, host: usize, command: Command) -> u64 {
         self.sequence += 1;
-        let number = self.sequence;
-        self.note(host, || format!("command #{number} {command:?}"));
-        self.on_command(host, number, &command);
+        let command_id = self.sequence;
+        self.note(host, || format!("command #{command_id} {command:?}"));
+        self.on_command(host, command_id, &command);
         if command == Command::Stop
             && let Some(process) = &self.hosts[host].process
         {
@@ -450,7 +450,7 @@ impl World {
                 self.checkers.resurrection.on_leave_request(name, sequence);
             }
         }
-        self.feed(host, Input::Command { number, command });
-        number
+        self.feed(host, Input::Command { command_id, command });
+        command_id
     }
 }

@@ -96,8 +96,8 @@ impl Outbox {
         self.push(Output::Core(safety::Output::Send { to, message }));
     }
 
-    pub(super) fn reply(&mut self, request_id: u64, reply: Reply) {
-        self.push(Output::Reply { request_id, reply });
+    pub(super) fn reply(&mut self, command_id: u64, reply: Reply) {
+        self.push(Output::Reply { command_id, reply });
     }
 
     pub(super) fn next_request_id(&mut self) -> u64 {

@@ -45,7 +45,7 @@ pub enum Input<'a> {
     /// A command from an operator or client.
     Command {
         /// Echoed in [`Output::Reply`].
-        request_id: u64,
+        command_id: u64,
         command: Command,
     },
     /// The process must stop sending: it resigns immediately and releases the promises that it can.
@@ -224,8 +224,8 @@ pub enum Output {
     },
     /// The reply to a command.
     Reply {
-        /// The request ID from [`Input::Command`].
-        request_id: u64,
+        /// The ID from [`Input::Command`].
+        command_id: u64,
         reply: Reply,
     },
 }

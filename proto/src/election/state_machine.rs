@@ -106,14 +106,14 @@ struct DeferredVote {
 /// A drain or resume command that is waiting for its write to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct PendingDrain {
-    request_id: u64,
+    command_id: u64,
     drained: bool,
 }
 
 /// A forced election that this follower has forwarded to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ForwardedElection {
-    request_id: u64,
+    command_id: u64,
     leader: NodeId,
     next_at: Instant,
     until: Instant,
@@ -232,8 +232,8 @@ impl Election {
             }
             Input::Persisted(result) => cx.persisted(now, result),
             Input::Fact(fact) => self.on_fact(now, fact),
-            Input::Command { request_id, command } => {
-                self.on_command(now, request_id, command);
+            Input::Command { command_id, command } => {
+                self.on_command(now, command_id, command);
             }
             Input::Halt => {
                 cx.stopping = true;
@@ -328,16 +328,16 @@ impl Election {
         }
     }
 
-    fn on_command(&mut self, now: Instant, request_id: u64, command: Command) {
+    fn on_command(&mut self, now: Instant, command_id: u64, command: Command) {
         match command {
-            Command::Trigger => self.force_election(now, request_id),
-            Command::StepDown => self.transfer_to(now, request_id, None),
-            Command::Transfer { to } => self.transfer_to(now, request_id, Some(to)),
-            Command::Drain => self.set_drained(now, request_id, true),
-            Command::Resume => self.set_drained(now, request_id, false),
-            Command::Work(operation) => self.control_work(now, request_id, operation),
+            Command::Trigger => self.force_election(now, command_id),
+            Command::StepDown => self.transfer_to(now, command_id, None),
+            Command::Transfer { to } => self.transfer_to(now, command_id, Some(to)),
+            Command::Drain => self.set_drained(now, command_id, true),
+            Command::Resume => self.set_drained(now, command_id, false),
+            Command::Work(operation) => self.control_work(now, command_id, operation),
             Command::ChangeVoters { change, if_version, address: _ } => {
-                self.change_voters(now, request_id, change, if_version);
+                self.change_voters(now, command_id, change, if_version);
             }
             Command::Rescue { .. }
             | Command::Readmit { .. }
@@ -345,7 +345,7 @@ impl Election {
             | Command::Lock(_) => {}
             Command::StartWithout { missing } => {
                 let reply = self.discovery.start_without(now, &mut self.cx, &missing);
-                self.cx.out.reply(request_id, reply);
+                self.cx.out.reply(command_id, reply);
             }
             Command::Stop => {
                 self.cx.stopping = true;
@@ -932,7 +932,7 @@ impl Election {
     }
 
     /// Starts a leadership transfer to `named`, or else to the highest-ranked ready voter.
-    /// `reply_to` is the request ID of the operator's command. Does nothing on a non-leader.
+    /// `reply_to` is the ID of the operator's command. Does nothing on a non-leader.
     fn start_transfer(
         &mut self,
         now: Instant,
@@ -1036,8 +1036,8 @@ impl Election {
         }
 
         let leader_id = cx.leader.leader(now).map(|hint| hint.id);
-        if let Some(request_id) = leader.voter_changer.waiting_command() {
-            cx.out.reply(request_id, Reply::NotLeader { leader: leader_id });
+        if let Some(command_id) = leader.voter_changer.waiting_command() {
+            cx.out.reply(command_id, Reply::NotLeader { leader: leader_id });
         }
         if let Some(mut transfer) = leader.transfer {
             transfer.report(cx, TransferOutcome::LeaseExpired);
@@ -1405,7 +1405,7 @@ impl Election {
     /// trigger never leaves the cluster leaderless. A follower forwards the request to the leader.
     /// If there is no leader, this voter campaigns, or reports when an election can next be won.
     /// Success is only reported for an election that has started or a transfer that has finished.
-    fn force_election(&mut self, now: Instant, request_id: u64) {
+    fn force_election(&mut self, now: Instant, command_id: u64) {
         let leader = self.cx.leader_and_term(now).map(|(leader, _)| leader);
         let reply = match leader.filter(|_| !self.cx.leader_suspected(now)) {
             _ if !self.cx.is_voter() => Reply::Refused(Refused::Observer),
@@ -1414,18 +1414,18 @@ impl Election {
             Some(leader) => match self.cooldown_reply(now) {
                 Some(reply) => reply,
                 None if leader == self.cx.setup.id => {
-                    self.start_transfer(now, LossCause::Triggered, None, Some(request_id));
+                    self.start_transfer(now, LossCause::Triggered, None, Some(command_id));
                     return;
                 }
                 None => {
                     let (next_at, until) = (now, now + Timeouts::of(&self.cx).forwarded());
-                    self.forwarded = Some(ForwardedElection { request_id, leader, next_at, until });
+                    self.forwarded = Some(ForwardedElection { command_id, leader, next_at, until });
                     return;
                 }
             },
         };
 
-        self.cx.out.reply(request_id, reply);
+        self.cx.out.reply(command_id, reply);
     }
 
     /// Returns the end of the cooldown after the last forced election.
@@ -1512,7 +1512,7 @@ impl Election {
         };
 
         self.forwarded = None;
-        self.cx.out.reply(forwarded.request_id, reply);
+        self.cx.out.reply(forwarded.command_id, reply);
         true
     }
 
@@ -1542,7 +1542,7 @@ impl Election {
             self.forwarded = None;
             self.cx
                 .out
-                .reply(forwarded.request_id, Reply::Refused(Refused::NoSuccessor { leader: from }));
+                .reply(forwarded.command_id, Reply::Refused(Refused::NoSuccessor { leader: from }));
         }
         if let Role::Leader(leader) = &mut self.role {
             let step = leader.on_transfer_reply(now, &mut self.cx, from, reply);
@@ -1553,7 +1553,7 @@ impl Election {
     // ---- Step down, transfer ----------------------------------------------------------------
 
     /// Moves leadership to `to`, or to the highest-ranked voter that is ready.
-    fn transfer_to(&mut self, now: Instant, request_id: u64, to: Option<NodeId>) {
+    fn transfer_to(&mut self, now: Instant, command_id: u64, to: Option<NodeId>) {
         let cx = &mut self.cx;
         let reply = match (&self.role, to) {
             _ if !cx.is_voter() => Reply::Refused(Refused::Observer),
@@ -1574,12 +1574,12 @@ impl Election {
             (Role::Leader(_), to) => {
                 let cause =
                     if to.is_some() { LossCause::Transferred } else { LossCause::SteppedDown };
-                self.start_transfer(now, cause, to, Some(request_id));
+                self.start_transfer(now, cause, to, Some(command_id));
                 return;
             }
         };
 
-        cx.out.reply(request_id, reply);
+        cx.out.reply(command_id, reply);
     }
 
     fn is_transferring(&self) -> bool {
@@ -1591,14 +1591,14 @@ impl Election {
     /// Handles a drain or resume command. A drained voter is ineligible and transfers leadership if
     /// it has it. Resuming makes it eligible immediately. Any other node only stores the flag,
     /// which the lock service and the promotion of standbys consult.
-    fn set_drained(&mut self, now: Instant, request_id: u64, drained: bool) {
+    fn set_drained(&mut self, now: Instant, command_id: u64, drained: bool) {
         let cx = &mut self.cx;
         if self.drain.is_some() {
-            return cx.out.reply(request_id, Reply::Refused(Refused::DrainInProgress));
+            return cx.out.reply(command_id, Reply::Refused(Refused::DrainInProgress));
         }
 
         cx.safety.set_drained(drained);
-        self.drain = Some(PendingDrain { request_id, drained });
+        self.drain = Some(PendingDrain { command_id, drained });
         if drained {
             self.end_campaign(now, ElectionLoss::Yielded);
             return;
@@ -1632,7 +1632,7 @@ impl Election {
     /// Completes a drain or resume once it is durable. A drained leader starts a transfer instead,
     /// and replies when that finishes. Returns whether the pending command was consumed.
     fn tick_drain(&mut self, now: Instant) -> bool {
-        let Some(PendingDrain { request_id, drained }) = self.drain else { return false };
+        let Some(PendingDrain { command_id, drained }) = self.drain else { return false };
         let safety = &self.cx.safety;
         if safety.store_works() {
             // Wait for any transfer in progress, which may move leadership anyway.
@@ -1646,7 +1646,7 @@ impl Election {
         let reply = if !self.cx.safety.store_works() {
             Reply::Refused(Refused::DrainNotWritten)
         } else if drained && matches!(self.role, Role::Leader(_)) {
-            self.start_transfer(now, LossCause::Drained, None, Some(request_id));
+            self.start_transfer(now, LossCause::Drained, None, Some(command_id));
             return true;
         } else {
             let leader = self.cx.leader_and_term(now);
@@ -1655,7 +1655,7 @@ impl Election {
             Reply::Done { leader: leader.map(|(id, _)| id), term, note }
         };
 
-        self.cx.out.reply(request_id, reply);
+        self.cx.out.reply(command_id, reply);
         true
     }
 
@@ -1680,21 +1680,21 @@ impl Election {
     fn change_voters(
         &mut self,
         now: Instant,
-        request_id: u64,
+        command_id: u64,
         change: VoterChange,
         if_version: Option<u32>,
     ) {
         let Self { cx, role, .. } = self;
         let reply = match role {
             Role::Leader(leader) if cx.safety.leads(now) => {
-                match leader.start_change(now, cx, change, if_version, Some(request_id)) {
+                match leader.start_change(now, cx, change, if_version, Some(command_id)) {
                     Some(reply) => reply,
                     None => return,
                 }
             }
             _ => Reply::NotLeader { leader: cx.leader.leader(now).map(|hint| hint.id) },
         };
-        cx.out.reply(request_id, reply);
+        cx.out.reply(command_id, reply);
     }
 
     /// Starts an automatic voter change, if possible. Returns whether it started.

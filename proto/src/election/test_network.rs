@@ -33,7 +33,7 @@ pub(super) struct TestNetwork {
     pub(super) nodes: BTreeMap<NodeId, Election>,
     /// Every event emitted, with its time and node.
     pub(super) events: Vec<(Instant, NodeId, Event)>,
-    /// Every command reply, with its time, node and request ID.
+    /// Every command reply, with its time, node and command ID.
     pub(super) replies: Vec<(Instant, NodeId, u64, Reply)>,
     /// Every [`Output::StartWork`], as its time, node and term.
     pub(super) work_starts: Vec<(Instant, NodeId, u64)>,
@@ -113,8 +113,8 @@ pub(crate) fn setup(me: NodeId, process: u64, params: &Params) -> Setup {
 }
 
 impl Election {
-    pub(super) fn command(&mut self, now: Instant, request_id: u64, command: Command) {
-        self.handle(now, Input::Command { request_id, command });
+    pub(super) fn command(&mut self, now: Instant, command_id: u64, command: Command) {
+        self.handle(now, Input::Command { command_id, command });
     }
 
     pub(super) fn report(&mut self, now: Instant, fact: Fact) {
@@ -263,8 +263,8 @@ impl TestNetwork {
                 Output::Notify(event) => self.events.push((self.now, node_id, event)),
                 Output::RoundTrip { .. } => {}
                 Output::StartWork { term } => self.work_starts.push((self.now, node_id, term)),
-                Output::Reply { request_id, reply } => {
-                    self.replies.push((self.now, node_id, request_id, reply));
+                Output::Reply { command_id, reply } => {
+                    self.replies.push((self.now, node_id, command_id, reply));
                 }
                 Output::StopWork { term, by, .. } => {
                     self.end_work_requests.push((self.now, node_id, term, by));
@@ -377,10 +377,10 @@ impl TestNetwork {
         self.wait_for("a new leader", |net| net.leader().is_some_and(|leader| leader != from))
     }
 
-    /// Returns the reply to the command with this request ID.
+    /// Returns the reply to the command with this ID.
     #[track_caller]
-    pub(super) fn reply(&self, request_id: u64) -> &Reply {
-        let entry = self.replies.iter().find(|(_, _, reply_id, _)| *reply_id == request_id);
+    pub(super) fn reply(&self, command_id: u64) -> &Reply {
+        let entry = self.replies.iter().find(|(_, _, reply_id, _)| *reply_id == command_id);
         &entry.expect("the command should have a reply").3
     }
 

@@ -374,13 +374,13 @@ fn fresh_node_adopts_existing_voter_set() {
 
 /// Sends a voter change to `leader` and waits for the reply.
 fn change(net: &mut TestNetwork, leader: &str, change: VoterChange) -> Reply {
-    let request_id = net.replies.len() as u64 + 1_000;
+    let command_id = net.replies.len() as u64 + 1_000;
     let command = Command::ChangeVoters { change, address: None, if_version: None };
-    net.with(id(leader), |node, now| node.command(now, request_id, command));
+    net.with(id(leader), |node, now| node.command(now, command_id, command));
     net.wait_for("a reply", |net| {
-        net.replies.iter().any(|(_, _, reply_id, _)| *reply_id == request_id)
+        net.replies.iter().any(|(_, _, reply_id, _)| *reply_id == command_id)
     });
-    net.reply(request_id).clone()
+    net.reply(command_id).clone()
 }
 
 fn voters_of(net: &TestNetwork, name: &str) -> String {

@@ -113,7 +113,7 @@ pub(super) struct Transfer {
     pub(super) cause: LossCause,
     /// The term being given up.
     pub(super) term: u64,
-    /// The request ID of the command that started the transfer.
+    /// The ID of the command that started the transfer.
     pub(super) reply_to: Option<u64>,
     /// The only acceptable successor, if the operator named one.
     pub(super) named_target: Option<NodeId>,
@@ -247,8 +247,8 @@ impl Transfer {
 
     /// Replies to the command that started this transfer, if any.
     pub(super) fn reply(&mut self, cx: &mut Context, reply: Reply) {
-        if let Some(request_id) = self.reply_to.take() {
-            cx.out.reply(request_id, reply);
+        if let Some(command_id) = self.reply_to.take() {
+            cx.out.reply(command_id, reply);
         }
     }
 

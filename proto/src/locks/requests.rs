@@ -117,8 +117,8 @@ pub(super) enum Action {
     Send(Message),
     /// Find out which release the leader runs, and whether it can be heard.
     Probe,
-    /// Reply to the command `number`.
-    Reply { number: u64, result: CommandResult },
+    /// Reply to a command.
+    Reply { command_id: u64, result: CommandResult },
 }
 
 #[derive(Clone, Debug)]
@@ -186,31 +186,31 @@ impl Requests {
         self.schedule.first().map(|&(due_at, _)| due_at)
     }
 
-    fn insert(&mut self, number: u64, pending: PendingRequest) {
-        self.attempts.insert((pending.command.lock, pending.command.attempt, number));
-        self.schedule.insert((pending.due_at(), number));
+    fn insert(&mut self, command_id: u64, pending: PendingRequest) {
+        self.attempts.insert((pending.command.lock, pending.command.attempt, command_id));
+        self.schedule.insert((pending.due_at(), command_id));
         self.queued_count += usize::from(pending.is_queued);
-        self.pending.insert(number, pending);
+        self.pending.insert(command_id, pending);
     }
 
-    fn remove(&mut self, number: u64) -> Option<PendingRequest> {
-        let pending = self.pending.remove(&number)?;
-        self.attempts.remove(&(pending.command.lock, pending.command.attempt, number));
-        self.schedule.remove(&(pending.due_at(), number));
+    fn remove(&mut self, command_id: u64) -> Option<PendingRequest> {
+        let pending = self.pending.remove(&command_id)?;
+        self.attempts.remove(&(pending.command.lock, pending.command.attempt, command_id));
+        self.schedule.remove(&(pending.due_at(), command_id));
         self.queued_count -= usize::from(pending.is_queued);
-        self.held_back.remove(&number);
+        self.held_back.remove(&command_id);
         Some(pending)
     }
 
     /// Replies to a command, unless its client has given up.
-    fn reply(&mut self, number: u64, pending: &PendingRequest, result: CommandResult) {
+    fn reply(&mut self, command_id: u64, pending: &PendingRequest, result: CommandResult) {
         if pending.reply_deadline.is_some() {
-            self.actions.push_back(Action::Reply { number, result });
+            self.actions.push_back(Action::Reply { command_id, result });
         }
     }
 
     /// Accepts a command, or fails it if too many are outstanding.
-    pub(super) fn submit(&mut self, now: Instant, number: u64, mut command: LockCommand) {
+    pub(super) fn submit(&mut self, now: Instant, command_id: u64, mut command: LockCommand) {
         if let Some(candidate) = &mut command.candidate {
             self.failures.apply(now, command.lock, command.op, candidate);
             if self.interruptions.is_lapsing(now, command.lock, command.attempt) {
@@ -220,7 +220,9 @@ impl Requests {
 
         self.supersede(&command);
         if self.pending.len() >= MAX_PENDING {
-            return self.actions.push_back(Action::Reply { number, result: Err(Failure::TooBusy) });
+            return self
+                .actions
+                .push_back(Action::Reply { command_id, result: Err(Failure::TooBusy) });
         }
 
         let pending = PendingRequest {
@@ -231,7 +233,7 @@ impl Requests {
             is_queued: false,
             is_replaced: false,
         };
-        self.insert(number, pending);
+        self.insert(command_id, pending);
     }
 
     /// Drops the requests of the same attempt that `command` makes obsolete.
@@ -243,8 +245,8 @@ impl Requests {
 
         let term = self.target.map_or(0, |target| target.term);
         let same_attempt = self.attempts.range((lock, attempt, 0)..=(lock, attempt, u64::MAX));
-        for number in same_attempt.map(|&(.., number)| number).collect::<Vec<_>>() {
-            let Some(mut earlier) = self.remove(number) else { continue };
+        for command_id in same_attempt.map(|&(.., command_id)| command_id).collect::<Vec<_>>() {
+            let Some(mut earlier) = self.remove(command_id) else { continue };
             let is_obsolete = match (earlier.command.op, op) {
                 // A candidate's earlier request has outdated health, so it must not be resent.
                 (LockOp::Acquire { .. }, LockOp::Acquire { .. }) if command.candidate.is_none() => {
@@ -263,27 +265,27 @@ impl Requests {
             };
 
             if is_obsolete {
-                self.reply(number, &earlier, Ok((term, Some(LockResult::Free))));
+                self.reply(command_id, &earlier, Ok((term, Some(LockResult::Free))));
             } else {
-                self.insert(number, earlier);
+                self.insert(command_id, earlier);
             }
         }
     }
 
     /// Handles the response to the request `id`.
     pub(super) fn on_response(&mut self, now: Instant, term: u64, id: u64, result: LockResult) {
-        let number = id.wrapping_sub(self.first_id);
-        let Some(mut pending) = self.remove(number) else { return };
+        let command_id = id.wrapping_sub(self.first_id);
+        let Some(mut pending) = self.remove(command_id) else { return };
         if result != LockResult::Queued {
             self.interruptions.on_response(now, pending.received_at, &pending.command, &result);
-            return self.reply(number, &pending, Ok((term, Some(result))));
+            return self.reply(command_id, &pending, Ok((term, Some(result))));
         }
         // Ignore an earlier leader, whose queue no longer exists.
         if self.target.is_some_and(|target| target.term <= term) {
             pending.is_queued = true;
             pending.send_at = now + self.retransmit_interval(&pending);
         }
-        self.insert(number, pending);
+        self.insert(command_id, pending);
     }
 
     /// Handles the reply of a 0.2.0 `leader` to the request `id`.
@@ -323,28 +325,30 @@ impl Requests {
         };
         let mut due: Vec<u64> = match should_resend {
             true => self.pending.keys().copied().collect(),
-            false => self.schedule.range(..=(now, u64::MAX)).map(|&(_, number)| number).collect(),
+            false => {
+                self.schedule.range(..=(now, u64::MAX)).map(|&(_, command_id)| command_id).collect()
+            }
         };
         due.extend(&resumed);
         due.sort_unstable();
         due.dedup();
 
-        for number in due {
-            let Some(mut pending) = self.remove(number) else { continue };
-            if should_resend || resumed.contains(&number) {
+        for command_id in due {
+            let Some(mut pending) = self.remove(command_id) else { continue };
+            if should_resend || resumed.contains(&command_id) {
                 (pending.send_at, pending.is_queued) = (now, false);
             }
-            if self.advance(now, number, &mut pending) {
-                self.insert(number, pending);
+            if self.advance(now, command_id, &mut pending) {
+                self.insert(command_id, pending);
             }
         }
     }
 
     /// Times out or sends a request. Returns whether it is still outstanding.
-    fn advance(&mut self, now: Instant, number: u64, pending: &mut PendingRequest) -> bool {
+    fn advance(&mut self, now: Instant, command_id: u64, pending: &mut PendingRequest) -> bool {
         if pending.reply_deadline.is_some_and(|reply_deadline| reply_deadline <= now) {
             let leader = self.target.filter(|target| target.is_current).map(|target| target.leader);
-            self.reply(number, pending, Err(Failure::TimedOut { leader }));
+            self.reply(command_id, pending, Err(Failure::TimedOut { leader }));
             pending.reply_deadline = None;
         }
 
@@ -370,10 +374,10 @@ impl Requests {
             return true;
         };
 
-        let id = self.first_id.wrapping_add(number);
+        let id = self.first_id.wrapping_add(command_id);
         let mut transmission = pending.transmit(now, id, target, self.availability);
         if transmission.is_ok() && pending.command.may_queue() && !target.is_heard(now) {
-            self.held_back.insert(number);
+            self.held_back.insert(command_id);
             pending.send_at = now + RETRANSMIT_INTERVAL;
             transmission = Ok(Action::Probe);
         }
@@ -383,7 +387,7 @@ impl Requests {
             Ok(action) => self.actions.push_back(action),
             // Only the current leader's term or release is a reason to end the command.
             Err(result) if target.is_current => {
-                self.reply(number, pending, result);
+                self.reply(command_id, pending, result);
                 return false;
             }
             Err(_) => {}

@@ -112,7 +112,7 @@ pub trait Members {
 #[derive(Debug)]
 pub enum Input<'a> {
     /// The request of a local client.
-    Command { number: u64, command: &'a LockCommand },
+    Command { command_id: u64, command: &'a LockCommand },
     /// A datagram of any kind from a node that may use locks.
     Message { sender: Sender, message: &'a Message },
     /// A voter has advertised its lock support.
@@ -135,7 +135,7 @@ pub enum Output {
     StoreLegacyVoters(Vec<NodeId>),
     Notify(LockEvent),
     Reply {
-        number: u64,
+        command_id: u64,
         result: CommandResult,
     },
     Election(ElectionOutput),
@@ -262,7 +262,9 @@ impl LockService {
     /// Handles an input. Call [`LockService::tick`] afterwards.
     pub fn handle(&mut self, cx: &Context<'_>, input: Input<'_>) {
         match input {
-            Input::Command { number, command } => self.requests.submit(cx.now, number, *command),
+            Input::Command { command_id, command } => {
+                self.requests.submit(cx.now, command_id, *command);
+            }
             Input::Message { sender, message } => self.on_message(cx, sender, message),
             Input::Capability { sender, capability } => self.set_capability(cx, sender, capability),
             Input::Member { id, is_alive, has_restarted } => {
@@ -579,8 +581,8 @@ impl LockService {
     fn run_request_actions(&mut self, cx: &Context<'_>, target: Option<Target>) {
         while let Some(action) = self.requests.poll_action() {
             match (action, target.map(|target| target.leader)) {
-                (Action::Reply { number, result }, _) => {
-                    self.outputs.push_back(Output::Reply { number, result });
+                (Action::Reply { command_id, result }, _) => {
+                    self.outputs.push_back(Output::Reply { command_id, result });
                 }
                 (Action::Send(message), Some(leader)) if leader == cx.me => {
                     self.on_request(cx, cx.me, None, &message);

@@ -44,7 +44,7 @@ pub enum Input {
     /// A command from an operator or from the driver.
     Command {
         /// Chosen by the driver, and echoed in the reply.
-        number: u64,
+        command_id: u64,
         command: Command,
     },
     /// The write of [`Output::Persist`] has completed.
@@ -109,7 +109,7 @@ pub enum Output {
     /// The reply to a command.
     Reply {
         /// The ID from [`Input::Command`].
-        number: u64,
+        command_id: u64,
         reply: Reply,
     },
 }

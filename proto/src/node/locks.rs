@@ -196,8 +196,8 @@ impl Node {
                     self.push(Output::StoreLegacyVoters(voters));
                 }
                 locks::Output::Notify(event) => self.push(Output::Notify(Event::Lock(event))),
-                locks::Output::Reply { number, result } => {
-                    self.reply(number, reply_from(self.id, result));
+                locks::Output::Reply { command_id, result } => {
+                    self.reply(command_id, reply_from(self.id, result));
                 }
                 locks::Output::Election(ElectionOutput::RaiseTerm) => {
                     self.election.raise_term(self.now);

@@ -99,11 +99,11 @@ fn refused_voter_change_withdraws_address() {
         members.map(|member| (member.id, member.address)).collect::<Vec<_>>()
     };
     let before = addresses(&node);
-    for (number, name) in [(1, "c"), (2, "x")] {
+    for (command_id, name) in [(1, "c"), (2, "x")] {
         let change = VoterChange::Add(id(name));
         let wrong_address = Some(SocketAddr::from(([10, 0, 0, 77], 8_770)));
         let command = Command::ChangeVoters { change, address: wrong_address, if_version: None };
-        node.handle_input(NOW, Input::Command { number, command });
+        node.handle_input(NOW, Input::Command { command_id, command });
         let replies = outputs(&mut node);
         let is_refusal = |output: &Output| matches!(output, Output::Reply { reply, .. } if !matches!(reply, Reply::Done { .. }));
         assert!(replies.iter().any(is_refusal), "{replies:?}");

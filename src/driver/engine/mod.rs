@@ -147,11 +147,11 @@ pub struct Engine<M, S, C> {
     encryption: Encryption,
     legacy_processes: Tracker,
     buffer: [u8; MAX_DATAGRAM],
-    /// Reply channels of pending commands, by request ID.
+    /// Reply channels of pending commands, by command ID.
     replies: BTreeMap<u64, oneshot::Sender<Reply>>,
-    /// Reply channels of pending lock commands, by request ID.
+    /// Reply channels of pending lock commands, by command ID.
     lock_replies: BTreeMap<u64, oneshot::Sender<Reply>>,
-    next_request_id: u64,
+    next_command_id: u64,
     /// Writes that found the queue full, and have yet to be reported to the node as failed.
     failed_writes: VecDeque<Persisted>,
     /// The number of writes that the storage threads have not completed.
@@ -215,7 +215,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             buffer: [0; MAX_DATAGRAM],
             replies: BTreeMap::new(),
             lock_replies: BTreeMap::new(),
-            next_request_id: 0,
+            next_command_id: 0,
             failed_writes: VecDeque::new(),
             pending_writes: 0,
             work: None,
@@ -418,10 +418,10 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 let _ = reply.send(Reply::Refused(why));
                 return;
             }
-            self.replies.insert(self.next_request_id, reply);
+            self.replies.insert(self.next_command_id, reply);
         }
         if command == Command::Work(WorkOperation::Start) {
-            self.start_commands.insert(self.next_request_id);
+            self.start_commands.insert(self.next_command_id);
         }
         self.submit(command);
     }
@@ -440,7 +440,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     pub fn on_lock_call(&mut self, call: http::LockCall) {
         match call {
             http::LockCall::Command(command, reply) => {
-                self.lock_replies.insert(self.next_request_id, reply);
+                self.lock_replies.insert(self.next_command_id, reply);
                 self.submit(Command::Lock(command));
             }
             http::LockCall::Refresh(done) => self.publishing.notify_when_current(done),
@@ -576,9 +576,9 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     }
 
     fn submit(&mut self, command: Command) {
-        let number = self.next_request_id;
-        self.next_request_id += 1;
-        self.handle(Input::Command { number, command });
+        let command_id = self.next_command_id;
+        self.next_command_id += 1;
+        self.handle(Input::Command { command_id, command });
     }
 
     /// Feeds an input to the node and executes all resulting outputs.
@@ -607,7 +607,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     }
 
     fn is_admin_reply(&self, output: &Output) -> bool {
-        matches!(output, Output::Reply { number, .. } if !self.lock_replies.contains_key(number))
+        matches!(output, Output::Reply { command_id, .. } if !self.lock_replies.contains_key(command_id))
     }
 
     fn execute(&mut self, now: Instant, output: Output) {
@@ -633,17 +633,19 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                     self.on_member_event(event);
                 }
             }
-            Output::Reply { number, reply } => {
+            Output::Reply { command_id, reply } => {
                 // Work that was not stopped keeps its run, and the client waits for that one.
-                if self.start_commands.remove(&number)
+                if self.start_commands.remove(&command_id)
                     && let Reply::Done { term, .. } = reply
                 {
                     self.run_watch.resume(self.clock.now(), term);
                     self.publish_run();
                 }
 
-                let reply_sender = self.lock_replies.remove(&number);
-                if let Some(reply_sender) = reply_sender.or_else(|| self.replies.remove(&number)) {
+                let reply_sender = self.lock_replies.remove(&command_id);
+                if let Some(reply_sender) =
+                    reply_sender.or_else(|| self.replies.remove(&command_id))
+                {
                     // The client may have disconnected.
                     let _ = reply_sender.send(reply);
                 }

@@ -416,7 +416,7 @@ fn reply_reaches_its_requester() {
     let (first_sender, mut first) = oneshot::channel();
     let (second_sender, mut second) = oneshot::channel();
     harness.engine.on_command(Command::Trigger, Some(first_sender));
-    harness.script([Output::Reply { number: 0, reply: Reply::AlreadyInProgress }]);
+    harness.script([Output::Reply { command_id: 0, reply: Reply::AlreadyInProgress }]);
     harness.engine.on_command(Command::Trigger, Some(second_sender));
     assert_eq!(first.try_recv(), Ok(Reply::AlreadyInProgress));
     assert!(second.try_recv().is_err());
@@ -463,7 +463,7 @@ fn lock_commands_neither_use_admin_capacity_nor_publish() {
         replies.push(reply);
     }
     let before = harness.published();
-    harness.script([Output::Reply { number: 0, reply: Reply::Refused(Refused::NoLeader) }]);
+    harness.script([Output::Reply { command_id: 0, reply: Reply::Refused(Refused::NoLeader) }]);
     harness.engine.on_command(Command::Trigger, Some(oneshot::channel().0));
     assert_eq!(harness.engine.node.inputs.len(), 2 * MAX_COMMANDS + 1);
     assert!(replies[0].try_recv().is_ok() && Arc::ptr_eq(&before, &harness.published()));
@@ -569,7 +569,7 @@ fn status_is_published_before_reply() {
     let mut harness = harness(1);
     let (to, mut reply) = oneshot::channel();
     let done = Reply::Done { leader: None, term: 9, note: None };
-    harness.script([Output::Reply { number: 0, reply: done }]);
+    harness.script([Output::Reply { command_id: 0, reply: done }]);
     harness.engine.node.next = Some(fixtures::leader());
     harness.engine.on_command(Command::Resume, Some(to));
     assert!(matches!(reply.try_recv(), Ok(Reply::Done { .. })));

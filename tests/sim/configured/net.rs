@@ -185,7 +185,7 @@ impl Net {
     }
 
     pub(crate) fn command(&mut self, index: usize, command: Command) {
-        self.input(index, Input::Command { number: 0, command });
+        self.input(index, Input::Command { command_id: 0, command });
     }
 
     pub(crate) fn input(&mut self, index: usize, input: Input) {

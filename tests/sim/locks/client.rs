@@ -35,7 +35,7 @@ pub(crate) enum Phase {
 /// A request that has not been answered yet.
 #[derive(Clone, Copy, Debug)]
 struct PendingRequest {
-    request_id: u64,
+    command_id: u64,
     /// The epoch of the node process that received the request.
     epoch: u64,
     /// When the request was sent, on the host's clock.
@@ -149,7 +149,7 @@ impl Client {
     /// Returns whether the next poll may send a request.
     pub(crate) fn may_send(&self, world: &World) -> bool {
         match self.outstanding {
-            Some(request) => world.lock_replies.contains_key(&request.request_id),
+            Some(request) => world.lock_replies.contains_key(&request.command_id),
             None => world.now >= self.next_send_at,
         }
     }
@@ -174,7 +174,7 @@ impl Client {
     pub(crate) fn poll(&mut self, world: &mut World) {
         let epoch = world.hosts[self.host].process.as_ref().map(|process| process.epoch);
         if let Some(request) = self.outstanding.filter(|_| self.is_active()) {
-            let reply = world.lock_replies.remove(&request.request_id);
+            let reply = world.lock_replies.remove(&request.command_id);
             if reply.is_none() && epoch == Some(request.epoch) {
                 return;
             }
@@ -262,8 +262,8 @@ impl Client {
             is_late: false,
             timeout: TIMEOUT,
         };
-        let request_id = world.command(self.host, Command::Lock(Box::new(command)));
+        let command_id = world.command(self.host, Command::Lock(Box::new(command)));
         (self.outstanding, self.last_sent_at) =
-            (Some(PendingRequest { request_id, epoch, local_sent_at }), world.now);
+            (Some(PendingRequest { command_id, epoch, local_sent_at }), world.now);
     }
 }

@@ -138,9 +138,9 @@ fn end_quarantine(world: &mut World, workload: &mut Workload) -> bool {
         is_late: false,
         timeout,
     };
-    let request_id = world.command(leader, Command::Lock(Box::new(command)));
-    workload.run_until(world, 6 * SECOND, |_, world| world.lock_replies.contains_key(&request_id));
-    matches!(world.lock_replies.get(&request_id), Some(Reply::Lock { .. }))
+    let command_id = world.command(leader, Command::Lock(Box::new(command)));
+    workload.run_until(world, 6 * SECOND, |_, world| world.lock_replies.contains_key(&command_id));
+    matches!(world.lock_replies.get(&command_id), Some(Reply::Lock { .. }))
 }
 
 /// Runs one seed, and returns how often a lock was acquired.

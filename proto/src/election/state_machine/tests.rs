@@ -10,12 +10,12 @@ const FIVE_VOTERS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// Forces an election by sending [`Command::Trigger`] to the named voter, and waits for the reply.
 fn trigger(net: &mut TestNetwork, name: &str) -> Reply {
-    let request_id = 100 + net.replies.len() as u64;
-    net.with(id(name), |node, now| node.command(now, request_id, Command::Trigger));
+    let command_id = 100 + net.replies.len() as u64;
+    net.with(id(name), |node, now| node.command(now, command_id, Command::Trigger));
     let has_reply =
-        |net: &TestNetwork| net.replies.iter().any(|(_, _, reply_id, _)| *reply_id == request_id);
+        |net: &TestNetwork| net.replies.iter().any(|(_, _, reply_id, _)| *reply_id == command_id);
     net.wait_for("a reply", has_reply);
-    net.reply(request_id).clone()
+    net.reply(command_id).clone()
 }
 
 fn refusal_code(reply: &Reply) -> &'static str {

@@ -13,8 +13,8 @@ const FIVE_VOTERS: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// voters' writes and `VoteReply`.
 const LEADERLESS_INTERVAL: Duration = Duration::from_millis(7);
 
-fn step_down(net: &mut TestNetwork, name: &str, request_id: u64) {
-    net.with(id(name), |node, now| node.command(now, request_id, Command::StepDown));
+fn step_down(net: &mut TestNetwork, name: &str, command_id: u64) {
+    net.with(id(name), |node, now| node.command(now, command_id, Command::StepDown));
 }
 
 fn outcomes(net: &TestNetwork) -> Vec<(LossCause, Option<NodeId>, TransferOutcome)> {
@@ -134,12 +134,12 @@ fn nothing_changes_until_successor_is_ready() {
 fn transfer_to_dead_or_unknown_voter_is_refused() {
     let mut net = TestNetwork::with_leader(&FIVE_VOTERS, |_| {});
     net.kill("e");
-    for (request_id, to) in [(1, "e"), (2, "x")] {
+    for (command_id, to) in [(1, "e"), (2, "x")] {
         net.with(id("a"), |node, now| {
-            node.command(now, request_id, Command::Transfer { to: id(to) });
+            node.command(now, command_id, Command::Transfer { to: id(to) });
         });
-        let Reply::Refused(why) = net.reply(request_id) else {
-            panic!("{:?}", net.reply(request_id))
+        let Reply::Refused(why) = net.reply(command_id) else {
+            panic!("{:?}", net.reply(command_id))
         };
         assert!(why.code() == "NO_TARGET" && why.to_string().contains(to), "{why}");
     }
@@ -336,9 +336,9 @@ fn drain_transfers_and_persists_until_resume() {
 #[test]
 fn drained_leader_stays_until_successor_is_ready() {
     let mut net = TestNetwork::with_leader(&["a", "b", "c"], |_| {});
-    for (request_id, name) in [(1, "b"), (2, "c"), (3, "a")] {
+    for (command_id, name) in [(1, "b"), (2, "c"), (3, "a")] {
         net.run(INTERVAL);
-        net.with(id(name), |node, now| node.command(now, request_id, Command::Drain));
+        net.with(id(name), |node, now| node.command(now, command_id, Command::Drain));
     }
     net.run(INTERVAL);
     let Reply::Done { leader, note: Some(note), .. } = net.reply(3) else {
@@ -403,14 +403,14 @@ fn slow_work_does_not_reelect_previous_leader() {
     let mut net = TestNetwork::with_leader(&["a", "b", "c"], |params| {
         (params.work_grace, params.planned_grace) = (INTERVAL, LEASE * 3);
     });
-    for request_id in 1..6 {
+    for command_id in 1..6 {
         let previous_leader = net.leader().expect("the cluster should have a leader");
         let term = net.term();
-        step_down(&mut net, previous_leader.as_str(), request_id);
+        step_down(&mut net, previous_leader.as_str(), command_id);
         net.run(LEASE);
         net.with(previous_leader, |node, now| node.report(now, Fact::WorkEnded { term }));
         net.wait_for("a new leader", |net| net.leader().is_some());
-        assert_ne!(net.leader(), Some(previous_leader), "round {request_id}");
+        assert_ne!(net.leader(), Some(previous_leader), "round {command_id}");
     }
 }
 

@@ -16,13 +16,13 @@ fn working() -> TestNetwork {
     })
 }
 
-fn command(net: &mut TestNetwork, name: &str, request_id: u64, command: Command) {
-    net.with(id(name), |node, now| node.command(now, request_id, command));
+fn command(net: &mut TestNetwork, name: &str, command_id: u64, command: Command) {
+    net.with(id(name), |node, now| node.command(now, command_id, command));
     net.run(INTERVAL);
 }
 
-fn restart(net: &mut TestNetwork, request_id: u64) {
-    command(net, "a", request_id, Command::Work(WorkOperation::Restart));
+fn restart(net: &mut TestNetwork, command_id: u64) {
+    command(net, "a", command_id, Command::Work(WorkOperation::Restart));
 }
 
 /// Reports that the work has ended, in response to the latest request.
@@ -157,12 +157,12 @@ fn restart_is_recorded_but_not_counted_as_an_election() {
 
 const STOP: WorkStop = WorkStop { since_unix: 100, overdue_unix: 200 };
 
-fn stop(net: &mut TestNetwork, name: &str, request_id: u64) {
-    command(net, name, request_id, Command::Work(WorkOperation::Stop(STOP)));
+fn stop(net: &mut TestNetwork, name: &str, command_id: u64) {
+    command(net, name, command_id, Command::Work(WorkOperation::Stop(STOP)));
 }
 
-fn is_answered(net: &TestNetwork, request_id: u64) -> bool {
-    net.replies.iter().any(|&(_, _, id, _)| id == request_id)
+fn is_answered(net: &TestNetwork, command_id: u64) -> bool {
+    net.replies.iter().any(|&(_, _, id, _)| id == command_id)
 }
 
 #[test]

@@ -42,15 +42,15 @@ impl Node {
         Self { requests: Requests::new(0), now: Instant::ZERO, target, availability }
     }
 
-    fn submit(&mut self, number: u64, op: LockOp, caller: Option<Caller>) {
+    fn submit(&mut self, command_id: u64, op: LockOp, caller: Option<Caller>) {
         let command = LockCommand { caller, ..command(op) };
-        self.requests.submit(self.now, number, command);
+        self.requests.submit(self.now, command_id, command);
     }
 
-    fn report(&mut self, number: u64, op: LockOp, health: Health) {
+    fn report(&mut self, command_id: u64, op: LockOp, health: Health) {
         let candidate = Some(Candidate { health, has_program: true, ..Candidate::default() });
         let command = LockCommand { candidate, ..command(op) };
-        self.requests.submit(self.now, number, command);
+        self.requests.submit(self.now, command_id, command);
     }
 
     /// Returns the actions of the next `tenths` tenths of a second.
@@ -95,10 +95,10 @@ fn queued_request_is_retransmitted_slowly() {
 #[test]
 fn replaced_request_does_not_take_its_place_back() {
     let mut node = Node::new();
-    for number in [7, 8] {
-        node.submit(number, acquire(60_000, None), None);
+    for command_id in [7, 8] {
+        node.submit(command_id, acquire(60_000, None), None);
         node.run(1);
-        node.queue(number);
+        node.queue(command_id);
     }
     assert_eq!(node.sent(50).iter().map(|request| request.id).collect::<Vec<_>>(), [8, 8]);
 }
@@ -169,8 +169,8 @@ const RENEW: LockOp =
 #[test]
 fn failure_as_holder_is_remembered_for_ten_minutes() {
     let mut node = Node::new();
-    let failed_recently = |node: &mut Node, number| {
-        node.report(number, acquire(0, None), Health::Unchecked);
+    let failed_recently = |node: &mut Node, command_id| {
+        node.report(command_id, acquire(0, None), Health::Unchecked);
         node.run(20).into_iter().any(|action| {
             matches!(action, Action::Send(Message::ServiceRequest(service))
                 if service.candidate.failed_recently)
@@ -226,7 +226,7 @@ fn earlier_leader_sees_health_as_a_drain() {
     node.run(20);
     node.report(2, acquire(60_000, None), Health::Failing);
     let refusal = Err(Failure::Unsupported { leader: node.target.leader });
-    assert_eq!(node.run(1), [Action::Reply { number: 2, result: refusal }]);
+    assert_eq!(node.run(1), [Action::Reply { command_id: 2, result: refusal }]);
     node.report(3, acquire(60_000, None), Health::Passing);
     assert_eq!(node.sent(1).len(), 1);
 }
