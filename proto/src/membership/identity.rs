@@ -2,7 +2,7 @@
 //! source address.
 //!
 //! Sender names and source addresses can be forged, so a new address must pass a challenge: it is
-//! sent a ping with a random sequence number, which only the real owner of the address can
+//! sent a ping with a random request ID, which only the real owner of the address can
 //! acknowledge. QUIC calls this path validation [RFC 9000 §8.2].
 //!
 //! | source of the datagram | outcome |

@@ -31,7 +31,7 @@ fn move_requires_challenge_and_silent_previous_address() {
     assert_eq!(node.member(name(1)).and_then(|member| member.address()), Some(address(1)));
     let request_ids = pings_to(&mut node, elsewhere);
     assert_eq!(request_ids.len(), 1);
-    // A wrong sequence number proves nothing, and the right one is not enough while the previous
+    // A wrong request ID proves nothing, and the right one is not enough while the previous
     // address is active.
     let soon = start + Duration::from_millis(1_010);
     node.handle_message(soon, elsewhere, name(1), boot, &ack(request_ids[0].wrapping_add(1)));
@@ -210,7 +210,7 @@ fn local_pause_extends_suspicion() {
     assert!(now.since(start) >= SECOND * 15, "{:?}", now.since(start));
 }
 
-/// Drains the outputs and returns the sequence numbers of the pings sent to `addr`.
+/// Drains the outputs and returns the request IDs of the pings sent to `addr`.
 fn pings_to(node: &mut Membership, addr: SocketAddr) -> Vec<u32> {
     let outputs = core::iter::from_fn(|| node.poll_output());
     let ping_id = |output| match output {
