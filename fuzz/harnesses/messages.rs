@@ -184,15 +184,15 @@ impl Forger {
     }
 
     fn refusal(bytes: &mut Bytes<'_>) -> Refusal {
-        let free_in_us = Self::micros(bytes);
+        let remaining_micros = Self::micros(bytes);
         match bytes.below(9) {
             0 => Refusal::VoterSet,
             1 => Refusal::Term,
             2 => Refusal::Voted,
-            3 => Refusal::Promised { remaining_micros: free_in_us },
-            4 => Refusal::Abstaining { remaining_micros: free_in_us },
+            3 => Refusal::Promised { remaining_micros },
+            4 => Refusal::Abstaining { remaining_micros },
             5 | 6 => Refusal::Store,
-            7 => Refusal::LeaderAlive { remaining_micros: free_in_us },
+            7 => Refusal::LeaderAlive { remaining_micros },
             _ => Refusal::Lease,
         }
     }

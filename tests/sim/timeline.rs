@@ -42,8 +42,8 @@ pub(crate) fn describe(message: &Message) -> Option<String> {
         Message::PreVote(m) => Some(format!("PreVote #{} term {}", m.request_id, m.term)),
         Message::PreVoteReply(m) => {
             let result = match m.result {
-                PreVoteResult::WouldGrant { remaining_micros: free_in_us } => {
-                    format!("yes, free in {free_in_us} us")
+                PreVoteResult::WouldGrant { remaining_micros } => {
+                    format!("yes, free in {remaining_micros} us")
                 }
                 PreVoteResult::Rejected(reason) => format!("no {reason:?}"),
                 PreVoteResult::Outranked(priority) => format!("better, order {}", priority.order),

@@ -204,11 +204,11 @@ fn describe_refusal(why: &Refusal) -> String {
         Refusal::VoterSet => "it has a newer voter set".to_owned(),
         Refusal::Term => "the term is lower than its own".to_owned(),
         Refusal::Voted => "it has voted for another candidate in this term".to_owned(),
-        Refusal::Promised { remaining_micros: free_in_us } => {
-            format!("its promise to another node lasts {} ms more", to_millis(free_in_us))
+        Refusal::Promised { remaining_micros } => {
+            format!("its promise to another node lasts {} ms more", to_millis(remaining_micros))
         }
-        Refusal::Abstaining { remaining_micros: free_in_us } => {
-            format!("it abstains for another {} ms", to_millis(free_in_us))
+        Refusal::Abstaining { remaining_micros } => {
+            format!("it abstains for another {} ms", to_millis(remaining_micros))
         }
         Refusal::Store => "its store is failing".to_owned(),
         Refusal::LeaderAlive { .. } => "it has a live leader".to_owned(),

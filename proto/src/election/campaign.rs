@@ -214,8 +214,8 @@ impl Campaign {
         let result = reply.result;
         let free_at = sent_at
             + match result {
-                PreVoteResult::WouldGrant { remaining_micros: free_in_us } => {
-                    Duration::from_micros(free_in_us)
+                PreVoteResult::WouldGrant { remaining_micros } => {
+                    Duration::from_micros(remaining_micros)
                 }
                 PreVoteResult::Rejected(refusal) => {
                     refusal_duration(refusal).unwrap_or(policy.max_delay)
@@ -235,7 +235,7 @@ impl Campaign {
         // If the leader has released its term, voters that are still bound will receive that
         // release shortly, so poll them again sooner.
         let is_bound = match result {
-            PreVoteResult::WouldGrant { remaining_micros: free_in_us } => free_in_us > 0,
+            PreVoteResult::WouldGrant { remaining_micros } => remaining_micros > 0,
             PreVoteResult::Rejected(refusal) => {
                 matches!(refusal, Refusal::LeaderAlive { .. } | Refusal::Promised { .. })
             }
@@ -371,10 +371,10 @@ impl Campaign {
 /// Returns how long a refusal remains in effect, if it specifies that.
 const fn refusal_duration(refusal: Refusal) -> Option<Duration> {
     match refusal {
-        Refusal::Promised { remaining_micros: free_in_us }
-        | Refusal::Abstaining { remaining_micros: free_in_us }
-        | Refusal::LeaderAlive { remaining_micros: free_in_us } => {
-            Some(Duration::from_micros(free_in_us))
+        Refusal::Promised { remaining_micros }
+        | Refusal::Abstaining { remaining_micros }
+        | Refusal::LeaderAlive { remaining_micros } => {
+            Some(Duration::from_micros(remaining_micros))
         }
         Refusal::VoterSet | Refusal::Term | Refusal::Voted | Refusal::Store | Refusal::Lease => {
             None

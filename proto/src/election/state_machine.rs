@@ -1076,7 +1076,7 @@ impl Election {
     /// Returns whether this voter would vote for the candidate, without changing any state.
     fn pre_vote(&self, now: Instant, from: NodeId, nonce: u64, request: &PreVote) -> PreVoteResult {
         let cx = &self.cx;
-        let free_in_us = |until: Instant| micros(now.until(until));
+        let micros_until = |until: Instant| micros(now.until(until));
         // Reject a candidate with an older voter set. Also reject if this node is not a voter in
         // the candidate's set, for example after losing its disk. It may be one in a newer set.
         if request.set < cx.voters().id || (request.set == cx.voters().id && !cx.is_voter()) {
@@ -1088,8 +1088,8 @@ impl Election {
 
         let other_leader = cx.leader.leader(now).filter(|hint| hint.id != from);
         if let Some(until) = cx.safety.abstains_until(now).filter(|_| other_leader.is_some()) {
-            let free_in_us = free_in_us(until);
-            return PreVoteResult::Rejected(Refusal::Abstaining { remaining_micros: free_in_us });
+            let remaining_micros = micros_until(until);
+            return PreVoteResult::Rejected(Refusal::Abstaining { remaining_micros });
         }
 
         // A leader counts as alive while this node holds the lease itself, or while its heartbeats
@@ -1098,8 +1098,8 @@ impl Election {
         let heartbeat_deadline = other_leader
             .and_then(|hint| Some(hint.direct_at? + cx.heartbeat_interval_for(hint.lease) * 2));
         if let Some(until) = own_lease_end.or(heartbeat_deadline.filter(|until| now < *until)) {
-            let free_in_us = free_in_us(until);
-            return PreVoteResult::Rejected(Refusal::LeaderAlive { remaining_micros: free_in_us });
+            let remaining_micros = micros_until(until);
+            return PreVoteResult::Rejected(Refusal::LeaderAlive { remaining_micros });
         }
 
         let own_priority = match &self.role {
@@ -1116,7 +1116,7 @@ impl Election {
         // A candidate would yield to a higher-priority one, which frees its vote immediately.
         let would_yield = !outranks_candidate && cx.safety.is_candidate();
         let free_at = if would_yield { now } else { cx.safety.free_at(now, from, nonce) };
-        PreVoteResult::WouldGrant { remaining_micros: free_in_us(free_at) }
+        PreVoteResult::WouldGrant { remaining_micros: micros_until(free_at) }
     }
 
     /// Handles a pre-vote reply, for either a campaign or a readiness check.
@@ -1169,9 +1169,8 @@ impl Election {
                 self.record_vote(now, from);
             }
             Err(
-                Refusal::Promised { remaining_micros: free_in_us }
-                | Refusal::Abstaining { remaining_micros: free_in_us },
-            ) if Duration::from_micros(free_in_us) <= max_deferral
+                Refusal::Promised { remaining_micros } | Refusal::Abstaining { remaining_micros },
+            ) if Duration::from_micros(remaining_micros) <= max_deferral
                 && cx.safety.leading_term().is_none() =>
             {
                 let until = now + max_deferral * DEFERRED_VOTE_LIFETIME_FACTOR;
