@@ -32,7 +32,7 @@
 //! violate that.
 
 use core::time::Duration;
-use ringrift_wire::{Eligibility, NodeId, Voter, VoterNotice, VoterSet};
+use ringrift_wire::{Eligibility, NodeId, VoterNotice, VoterSet};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::removals::Removals;
@@ -172,65 +172,99 @@ impl Standbys {
         self.leads_since.get_or_insert(now);
         self.retired.retain(|id| !voters.contains(*id) && membership.member(*id).is_some());
 
-        let is_alive = |id: &NodeId| {
-            membership.member(*id).is_some_and(|member| member.health == Health::Alive)
-        };
-        // A voter that has lost its vote store but is alive can rejoin immediately (rule 5).
-        let has_lost_store = |id: &NodeId| {
-            let store = election.peers().get(*id).and_then(|peer| peer.store);
-            is_alive(id) && store.is_some_and(|store| !voters.contains_store(*id, store))
-        };
-
         // Skip nodes that were invited recently, so that an unreachable one does not block the
         // others.
         self.invited_at.retain(|_, invited_at| now.since(*invited_at) < INVITE_RETRY_DELAY);
-        let is_untried = |id: &NodeId| !self.invited_at.contains_key(id);
-        if let Some(id) = voters.ids().filter(is_untried).find(has_lost_store) {
-            return Some(VoterChange::Replace { old: id, new: id });
-        }
 
-        // Other nodes should send to the voter's current address (rule 6).
-        let address_change = |voter: &Voter| {
-            let member =
-                membership.member(voter.id).filter(|member| member.health == Health::Alive)?;
-            let to = paths::advertised_address(member.address()?);
-            if to == voter.address {
-                return None;
-            }
-            let should_move = !member.has_moved() && is_untried(&voter.id);
-            should_move.then_some(VoterChange::Move { id: voter.id, to })
-        };
-        if let Some(change) = voters.voters().iter().find_map(address_change) {
+        if let Some(change) = self.readmission(voters, election, membership) {
             return Some(change);
         }
-
+        if let Some(change) = self.address_change(voters, membership) {
+            return Some(change);
+        }
+        // No voter is replaced while there is a vacancy, even if no node can fill it.
         if voters.len() < usize::from(voters.target_size.max(self.voter_count)) {
-            let preferred = self.preferred.difference(&self.retired).copied();
-            let preferred =
-                preferred.filter(|id| !voters.contains(*id) && !self.removals.excludes(*id));
-            let returned = preferred.clone().find(|id| is_alive(id) && is_untried(id));
-            let standby = || self.best_standby(now, None, voters, membership);
-            let standby =
-                || standby().filter(|(_, eligible_at)| *eligible_at <= now).map(|(id, _)| id);
-            let new = returned.or_else(|| match self.voter_count {
-                0 => standby(),
-                _ => self.next_for_growth(voters, membership),
-            })?;
-            return Some(VoterChange::Add(new));
+            return self.growth(now, voters, membership).map(VoterChange::Add);
         }
 
-        let returned: Vec<NodeId> = self.replaced.iter().copied().filter(is_alive).collect();
+        self.count_returned_voters(membership);
+        self.due_replacement(now, voters, membership)
+    }
+
+    /// Returns the readmission of a voter that is alive but has lost its vote store (rule 5).
+    fn readmission(
+        &self,
+        voters: &VoterSet,
+        election: &Election,
+        membership: &Membership,
+    ) -> Option<VoterChange> {
+        for id in voters.ids() {
+            let store = election.peers().get(id).and_then(|peer| peer.store);
+            let has_lost_store = store.is_some_and(|store| !voters.contains_store(id, store));
+            if has_lost_store && self.may_invite(id, membership) {
+                return Some(VoterChange::Replace { old: id, new: id });
+            }
+        }
+        None
+    }
+
+    /// Returns the change that tells the other nodes a voter's current address (rule 6).
+    fn address_change(&self, voters: &VoterSet, membership: &Membership) -> Option<VoterChange> {
+        for voter in voters.voters() {
+            let Some(member) = membership.member(voter.id) else { continue };
+            let Some(address) = member.address() else { continue };
+            let to = paths::advertised_address(address);
+            if to != voter.address && !member.has_moved() && self.may_invite(voter.id, membership) {
+                return Some(VoterChange::Move { id: voter.id, to });
+            }
+        }
+        None
+    }
+
+    /// Returns the node that should fill a vacancy: a configured or former voter if one is alive,
+    /// and otherwise a standby (rules 5 and 8).
+    fn growth(&self, now: Instant, voters: &VoterSet, membership: &Membership) -> Option<NodeId> {
+        for &id in self.preferred.difference(&self.retired) {
+            if !voters.contains(id)
+                && !self.removals.excludes(id)
+                && self.may_invite(id, membership)
+            {
+                return Some(id);
+            }
+        }
+
+        if self.voter_count > 0 {
+            return self.next_for_growth(voters, membership);
+        }
+        let (standby, eligible_at) = self.best_standby(now, None, voters, membership)?;
+        (eligible_at <= now).then_some(standby)
+    }
+
+    /// Counts the replaced voters that have come back, each of which doubles the cooldown (rule 3).
+    fn count_returned_voters(&mut self, membership: &Membership) {
+        let returned: Vec<NodeId> =
+            self.replaced.iter().copied().filter(|&id| is_alive(id, membership)).collect();
         for id in returned {
             self.replaced.remove(&id);
             self.return_count = (self.return_count + 1).min(16);
         }
+    }
 
-        let Replacement { old, plan: Ok((new, due_at)) } =
-            self.replacement(now, voters, membership)?
-        else {
-            return None;
-        };
+    /// Returns the replacement of a lost voter, once it is due.
+    fn due_replacement(
+        &self,
+        now: Instant,
+        voters: &VoterSet,
+        membership: &Membership,
+    ) -> Option<VoterChange> {
+        let Replacement { old, plan } = self.replacement(now, voters, membership)?;
+        let (new, due_at) = plan.ok()?;
         (now >= due_at).then_some(VoterChange::Replace { old, new })
+    }
+
+    /// Returns whether a node is alive and has not been invited recently.
+    fn may_invite(&self, id: NodeId, membership: &Membership) -> bool {
+        is_alive(id, membership) && !self.invited_at.contains_key(&id)
     }
 
     /// Records that a change has started.
@@ -366,4 +400,8 @@ impl Standbys {
         };
         self.candidates(voters, membership).filter(is_eligible).filter(is_balanced)
     }
+}
+
+fn is_alive(id: NodeId, membership: &Membership) -> bool {
+    membership.member(id).is_some_and(|member| member.health == Health::Alive)
 }
