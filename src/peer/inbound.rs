@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::hello::{Hello, Reply};
-use super::legacy::{self, CONNECT_PATH, GOSSIP_PATH};
+use super::keyless::{self, CONNECT_PATH, GOSSIP_PATH};
 use super::noise::{self, HANDSHAKE_HEADER, Responder};
 use super::secrets::{Credential, Secrets};
 use super::secure_stream::SecureStream;
@@ -76,7 +76,7 @@ impl Peers {
                 received,
             }),
             Err(refusal) => {
-                let protocol = legacy::protocol_at(&head.line).unwrap_or(noise::UPGRADE);
+                let protocol = keyless::protocol_at(&head.line).unwrap_or(noise::UPGRADE);
                 stream.write_all(upgrade::declining(protocol, &refusal).as_bytes()).await?;
                 Err(io::Error::other(refusal))
             }
@@ -155,7 +155,7 @@ impl Incoming {
         stream.set_nodelay(true)?;
 
         let Some(responder) = request.responder else {
-            let response = legacy::response(&request.purpose, refusal.as_ref());
+            let response = keyless::response(&request.purpose, refusal.as_ref());
             stream.write_all(response.as_bytes()).await?;
             return Ok(Channel::plain(stream, received).with_revocation(request.revocation));
         };

@@ -14,7 +14,7 @@
 //! | `secure_stream`, `channel` | the byte stream that follows |
 //! | `upgrade` | the HTTP heads around a handshake |
 //! | `commands`, `reader` | admin commands and reads that one node sends to another |
-//! | `legacy`, `sealed_json` | the unencrypted protocol |
+//! | `keyless`, `sealed_json` | the unencrypted protocol |
 //! | `invitation` | join tokens, and the exchange through which a joining machine gets the key |
 //! | `replay` | replay windows, for handshakes and datagrams |
 //! | `dial`, `bytewise`, `known_hosts` | TCP connections, directly or through a proxy |
@@ -41,8 +41,8 @@ pub mod endpoint;
 mod hello;
 mod inbound;
 pub mod invitation;
+mod keyless;
 pub mod known_hosts;
-mod legacy;
 pub mod noise;
 pub mod other_sources;
 mod outbound;
@@ -75,7 +75,7 @@ pub use channel::{Channel, Protocol};
 pub(crate) use commands::ForwardError;
 pub use hello::{Purpose, Refusal, StreamOrigin};
 pub use inbound::{Authenticated, Incoming, is_peer_request};
-pub use legacy::{COMMAND_PATH, CommandError};
+pub use keyless::{COMMAND_PATH, CommandError};
 pub use reader::Reader;
 pub use revocation::Revocation;
 

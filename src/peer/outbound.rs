@@ -92,7 +92,7 @@ impl Peers {
     ) -> io::Result<bool> {
         let stream = timeout(CONFIRM_STEP_TIMEOUT, self.dialer.connect(address)).await??;
         if protocol == Protocol::Legacy {
-            let confirmation = super::legacy::confirm_stream(stream, address, nonce, to);
+            let confirmation = super::keyless::confirm_stream(stream, address, nonce, to);
             return timeout(CONFIRM_STEP_TIMEOUT, confirmation).await?;
         }
 
