@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const PROTO_LAYERS: &[&[&str]] = &[
     &["hash", "latest", "rng", "sender", "setup", "tailscale", "time"],
     &["past_promises", "stalls"],
-    &["locks", "path_monitor", "paths"],
+    &["locks", "path_monitor", "transport_choice"],
     &["election", "membership"],
     &["node"],
 ];

@@ -11,7 +11,7 @@
 //! | [`membership`] | failure detection: SWIM with Lifeguard |
 //! | [`election`] | electing at most one leader, which holds a lease from a quorum of voters |
 //! | [`locks`] | named locks and job history, replicated among the voters |
-//! | [`paths`] | choosing between UDP and the TCP fallback |
+//! | [`transport_choice`] | choosing between UDP and the TCP fallback |
 //! | [`path_monitor`] | monitoring each address of the hosts that have an address list |
 //! | [`time`], [`rng`] | instants without `now()`, and a seeded generator |
 //! | `setup`, `sender` | the identity of this node, and of the sender of a datagram |
@@ -40,10 +40,10 @@ pub mod membership;
 pub mod node;
 pub mod past_promises;
 pub mod path_monitor;
-pub mod paths;
 pub mod rng;
 mod sender;
 mod setup;
 pub mod stalls;
 pub mod tailscale;
 pub mod time;
+pub mod transport_choice;

@@ -9,8 +9,8 @@
 use core::future::poll_fn;
 use core::net::SocketAddr;
 use ringrift_proto::node::Status;
-use ringrift_proto::paths::{StreamId, Transport};
 use ringrift_proto::time::Instant;
+use ringrift_proto::transport_choice::{StreamId, Transport};
 use ringrift_wire::{Envelope, MAX_DATAGRAM, NodeId};
 use std::collections::BTreeMap;
 use std::io;

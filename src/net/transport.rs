@@ -8,8 +8,8 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_proto::node::Status;
 use ringrift_proto::path_monitor::PathReport;
-use ringrift_proto::paths::{self, Action, Paths, StreamId, Transport};
 use ringrift_proto::time::Instant;
+use ringrift_proto::transport_choice::{self, Action, Paths, StreamId, Transport};
 use ringrift_wire::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -120,7 +120,7 @@ impl PeerTransport {
         let Some(&latest) = times.max() else { return addresses.first().copied().unwrap_or(host) };
         for address in addresses {
             if let Some(&at) = self.last_received_at.get(&address)
-                && at + paths::RESPONSE_TIMEOUT >= latest
+                && at + transport_choice::RESPONSE_TIMEOUT >= latest
             {
                 return address;
             }

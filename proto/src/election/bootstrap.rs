@@ -35,9 +35,9 @@ use super::retry::Backoff;
 use super::{Event, Refused, Reply};
 use crate::hash::fnv1a;
 use crate::latest::push_bounded;
-use crate::paths;
 use crate::sender::Sender;
 use crate::time::Instant;
+use crate::transport_choice;
 
 /// How many outstanding requests are tracked.
 const MAX_OUTSTANDING: usize = 64;
@@ -267,7 +267,8 @@ impl Discovery {
             }
         } else if cx.voters().is_empty() && other_hosts(cx).contains(&from) {
             let VoterSetReply { store, configured_voters_hash: seed, .. } = *reply;
-            let (nonce, address) = (sender.boot.nonce, paths::advertised_address(sender.from));
+            let (nonce, address) =
+                (sender.boot.nonce, transport_choice::advertised_address(sender.from));
             self.awaiting_second_reply.insert(from, reply.request_id);
             self.fresh_hosts
                 .insert(from, FreshHost { nonce, store, seed, address, replied_at: now });

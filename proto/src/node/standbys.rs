@@ -38,9 +38,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::removals::Removals;
 use crate::election::{Election, VoterChange};
 use crate::membership::{Health, Member, Membership};
-use crate::paths;
 use crate::setup::Setup;
 use crate::time::Instant;
+use crate::transport_choice;
 
 /// The upper limit of the cooldown, unless `replace_after` is longer.
 const MAX_COOLDOWN: Duration = Duration::from_secs(3_600);
@@ -213,7 +213,7 @@ impl Standbys {
         for voter in voters.voters() {
             let Some(member) = membership.member(voter.id) else { continue };
             let Some(address) = member.address() else { continue };
-            let to = paths::advertised_address(address);
+            let to = transport_choice::advertised_address(address);
             if to != voter.address && !member.has_moved() && self.may_invite(voter.id, membership) {
                 return Some(VoterChange::Move { id: voter.id, to });
             }

@@ -1,7 +1,7 @@
 //! Monitors the *paths* between hosts whose `address` is a list: one for each address.
 //!
 //! The driver sends the probes and reports the replies. Nothing here affects safety, and only
-//! rule 6 stops a datagram that [`crate::paths`] would send.
+//! rule 6 stops a datagram that [`crate::transport_choice`] would send.
 //!
 //! # Rules
 //!

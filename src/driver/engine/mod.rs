@@ -95,8 +95,8 @@ use ringrift_proto::node::{
     Command, CrashRelease, Event, Fact, Input, Output, Persisted, Refused, Reply, Status, Write,
 };
 use ringrift_proto::path_monitor::PathReport;
-use ringrift_proto::paths::Transport;
 use ringrift_proto::time::Instant;
+use ringrift_proto::transport_choice::Transport;
 use run_watch::RunWatch;
 use unreadable::UnreadableTracker;
 use version_skew::VersionSkew;

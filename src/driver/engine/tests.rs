@@ -10,7 +10,7 @@ use ringrift_proto::election::Event as ElectionEvent;
 use ringrift_proto::election::record::Promise;
 use ringrift_proto::node::Deadline;
 use ringrift_proto::node::Write;
-use ringrift_proto::paths::Transport;
+use ringrift_proto::transport_choice::Transport;
 use ringrift_wire::{Heartbeat, Kind, Ping, Refusal, Release, VoterSetId, decode, encode};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

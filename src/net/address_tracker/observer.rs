@@ -3,8 +3,8 @@
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use ringrift_proto::node::Status;
-use ringrift_proto::paths::is_stream_address;
 use ringrift_proto::time::Instant;
+use ringrift_proto::transport_choice::is_stream_address;
 use std::collections::BTreeMap;
 
 use super::{Machine, Route};

@@ -2,7 +2,7 @@
 //!
 //! Cloud firewalls often allow only TCP, and Tailscale in userspace mode hides the source of UDP
 //! datagrams. A node can therefore send the same datagrams over a TCP connection to its peer's HTTP
-//! port, which is open anyway. [`ringrift_proto::paths`] decides when to do so.
+//! port, which is open anyway. [`ringrift_proto::transport_choice`] decides when to do so.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -28,7 +28,7 @@ mod origin;
 use core::future::pending;
 use core::net::SocketAddr;
 use core::time::Duration;
-use ringrift_proto::paths::{self, StreamId};
+use ringrift_proto::transport_choice::{self, StreamId};
 use ringrift_wire::Kind;
 use std::io;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ const QUEUE_CAPACITY: usize = 16;
 const MAX_OPENING: usize = 256;
 
 /// The maximum number of inbound streams that neither are authenticated nor come from a member's
-/// address. [`paths`] limits the streams of each address.
+/// address. [`transport_choice`] limits the streams of each address.
 const MAX_UNVERIFIED: usize = 256;
 
 /// The interval between checks of whether the address of such a stream has become a member's.
@@ -218,7 +218,7 @@ impl Opener {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (to_loop, inbox) = mpsc::channel(QUEUE_CAPACITY);
         let (outbox, to_peer) = mpsc::channel(QUEUE_CAPACITY);
-        let from = from.unwrap_or_else(|| paths::stream_address(id));
+        let from = from.unwrap_or_else(|| transport_choice::stream_address(id));
         if self.opened.send(OpenedStream { id, from, needs_proof, inbox, outbox }).await.is_err() {
             return;
         }

@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use core::net::SocketAddr;
 use ringrift_proto::election::record::{Restored, RestoredPromise};
 use ringrift_proto::node::{Node, Persisted};
-use ringrift_proto::paths::Transport;
+use ringrift_proto::transport_choice::Transport;
 use ringrift_wire::{Boot, MAX_DATAGRAM, NodeId, encode};
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;

@@ -17,7 +17,7 @@ use core::time::Duration;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use ringrift_proto::node::{Command, Reply};
-use ringrift_proto::paths;
+use ringrift_proto::transport_choice;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -177,7 +177,9 @@ impl Server {
             .chain(voters)
             .chain([(info.node, info.address.get())])
             .filter(|(id, seed_address)| {
-                *id != name && *seed_address != address && !paths::is_stream_address(*seed_address)
+                *id != name
+                    && *seed_address != address
+                    && !transport_choice::is_stream_address(*seed_address)
             })
             .collect()
     }
