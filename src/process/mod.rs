@@ -8,7 +8,7 @@
 //! | `reaper.rs` | the parent process of each program, which kills it in time even if its owner cannot |
 //! | `descendants.rs` | finds and kills a program's descendants |
 //! | `home.rs` | starts a program in the home directory of the node's user |
-//! | `timed_command.rs` | runs a short command with a time limit |
+//! | `timed_command/` | runs a short command with a time limit |
 //! | `health_check.rs` | runs the health check of a node or of a service |
 //! | `virtual_ip/` | the virtual IP of the leader or of a lock |
 
