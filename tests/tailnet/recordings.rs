@@ -1,4 +1,4 @@
-//! Checks that the recordings in `src/net/tailscale/`, which other tests replay, match the real
+//! Checks that the recordings in `src/net/tailscale/testdata/`, which other tests replay, match the real
 //! daemon.
 
 use serde_json::{Value, json};
@@ -27,7 +27,8 @@ fn stable_fields(status: &Value) -> Value {
 
 /// Compares the machine's status with a recording. With `UPDATE=1`, replaces the recording first.
 fn assert_matches_recording(machine: &Machine, name: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/net/tailscale/{name}.json"));
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("src/net/tailscale/testdata/{name}.json"));
     machine.run("tailscale status --json >status.json");
     let output = fs::read(machine.dir.join("status.json")).unwrap();
     if env::var_os("UPDATE").is_some() {

@@ -341,10 +341,10 @@ pub fn outage_advice(outage: Outage) -> String {
 #[cfg(test)]
 pub(super) mod recorded {
     /// On the machine `a`, which has a direct path to `b` and reaches `c` through the relay.
-    pub const RUNNING: &[u8] = include_bytes!("running.json");
-    pub const USERSPACE: &[u8] = include_bytes!("userspace.json");
-    pub const STOPPED: &[u8] = include_bytes!("stopped.json");
-    pub const EXPIRED: &[u8] = include_bytes!("expired.json");
+    pub const RUNNING: &[u8] = include_bytes!("testdata/running.json");
+    pub const USERSPACE: &[u8] = include_bytes!("testdata/userspace.json");
+    pub const STOPPED: &[u8] = include_bytes!("testdata/stopped.json");
+    pub const EXPIRED: &[u8] = include_bytes!("testdata/expired.json");
 }
 
 #[cfg(test)]

@@ -24,9 +24,9 @@ use support::wait_for;
 use tempfile::TempDir;
 
 /// Recorded on machine `a` at 100.64.0.1, whose peers are `b` and `c`.
-const RUNNING: &str = include_str!("../../../src/net/tailscale/running.json");
-const STOPPED: &str = include_str!("../../../src/net/tailscale/stopped.json");
-const USERSPACE: &str = include_str!("../../../src/net/tailscale/userspace.json");
+const RUNNING: &str = include_str!("../../../src/net/tailscale/testdata/running.json");
+const STOPPED: &str = include_str!("../../../src/net/tailscale/testdata/stopped.json");
+const USERSPACE: &str = include_str!("../../../src/net/tailscale/testdata/userspace.json");
 
 /// Creates a fake `tailscale` command in `dir` that runs `script` there, and returns `dir`.
 fn fake_tailscale(dir: &Path, script: &str) -> PathBuf {

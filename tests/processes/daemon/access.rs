@@ -345,7 +345,7 @@ fn userspace_tailscale_is_detected_when_it_starts() {
     let node = Node::start_with_env("", "sleep 1000", &[("PATH", &path)]);
     let resume = || node.send(LOCALHOST, "POST /election/resume", "", "").status;
     assert_eq!(resume(), 200);
-    let status = include_str!("../../../src/net/tailscale/userspace.json");
+    let status = include_str!("../../../src/net/tailscale/testdata/userspace.json");
     fs::write(dir.path().join("status.json"), status).expect("write the status");
     wait_for("localhost to be distrusted", || (resume() == 401).then_some(()));
 }
