@@ -241,7 +241,7 @@ pub(super) fn bootstrap_step(context: Context<'_>, name: NodeId) -> Result<Step,
 
 #[cfg(test)]
 mod tests {
-    use super::super::fixture::{
+    use super::super::fixtures::{
         BROKEN_HOOK, FOREIGN_IP, Fixture, OWN_IP, assert_fails, id, no_options,
     };
     use super::super::options::SetupOptions;

@@ -112,7 +112,7 @@ pub(super) fn role_failure(error: RoleError) -> Failure {
 mod tests {
     use std::fs;
 
-    use super::super::fixture::{Fixture, OWN_IP, assert_fails, id, no_options};
+    use super::super::fixtures::{Fixture, OWN_IP, assert_fails, id, no_options};
     use super::*;
     use crate::exit::Exit;
 

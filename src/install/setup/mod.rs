@@ -49,7 +49,7 @@ mod advice;
 mod configure;
 pub mod environment_file;
 #[cfg(test)]
-mod fixture;
+mod fixtures;
 mod install;
 mod join;
 pub mod join_token;

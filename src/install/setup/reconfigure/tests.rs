@@ -2,7 +2,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::api::{KnownPeer, VoterInfo};
 
-use super::super::fixture::{
+use super::super::fixtures::{
     BROKEN_HOOK, FOREIGN_IP, Fixture, OWN_IP, assert_fails, id, no_options,
 };
 use super::super::keygen;

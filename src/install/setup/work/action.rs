@@ -63,7 +63,7 @@ impl Action {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::setup::fixture::no_options;
+    use crate::install::setup::fixtures::no_options;
 
     #[test]
     fn only_an_option_touches_an_edited_drop_in() {
