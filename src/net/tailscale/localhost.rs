@@ -55,7 +55,8 @@ pub fn watch(own_ip: Option<IpAddr>) -> io::Result<Arc<AtomicBool>> {
                 Mode::Userspace => flag.store(true, Ordering::Relaxed),
                 Mode::Unknown => {}
             }
-            let _only_the_first_is_awaited = observed.try_send(());
+            // Only the first observation is awaited, so later sends may fail.
+            let _ = observed.try_send(());
             thread::sleep(if mode == Mode::Userspace { USERSPACE_INTERVAL } else { INTERVAL });
         }
     })?;
