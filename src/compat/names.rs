@@ -24,15 +24,44 @@ pub const REMOVED_KEYS: [(&str, &str); 1] = [(
      under `hosts`, which may then lead; set `voters_replace_after: 0` to prevent that",
 )];
 
-/// Renamed options: `(command, legacy, current)`. An option without a current name is ignored.
-pub const OPTIONS: [(&str, &str, Option<&str>); 7] = [
-    ("run", "--guardian", None),
-    ("exec", "--guardian", None),
-    ("run", "--guarded", None),
-    ("exec", "--guarded", None),
-    ("run", "--follow", Some("--join")),
-    ("exec", "--follow", Some("--join")),
-    ("members", "--hearing", Some("--reachability")),
+/// An option of an earlier release.
+pub struct LegacyOption {
+    pub command: &'static str,
+    pub name: &'static str,
+    pub rewrite: Rewrite,
+}
+
+/// What becomes of a [`LegacyOption`].
+#[derive(Clone, Copy)]
+pub enum Rewrite {
+    /// The option is a flag that is ignored.
+    Drop,
+    Rename(&'static str),
+    /// The option is renamed if there is no configuration file. Otherwise it is dropped with its value.
+    RenameWithoutFile(&'static str),
+}
+
+/// Renamed and removed options.
+pub const OPTIONS: [LegacyOption; 7] = [
+    LegacyOption { command: "run", name: "--guardian", rewrite: Rewrite::Drop },
+    LegacyOption { command: "exec", name: "--guardian", rewrite: Rewrite::Drop },
+    LegacyOption { command: "run", name: "--guarded", rewrite: Rewrite::Drop },
+    LegacyOption { command: "exec", name: "--guarded", rewrite: Rewrite::Drop },
+    LegacyOption {
+        command: "run",
+        name: "--follow",
+        rewrite: Rewrite::RenameWithoutFile("--join"),
+    },
+    LegacyOption {
+        command: "exec",
+        name: "--follow",
+        rewrite: Rewrite::RenameWithoutFile("--join"),
+    },
+    LegacyOption {
+        command: "members",
+        name: "--hearing",
+        rewrite: Rewrite::Rename("--reachability"),
+    },
 ];
 
 /// Removed commands: `(command, advice)`.

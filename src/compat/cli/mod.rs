@@ -15,7 +15,7 @@ use ringrift_wire::NodeId;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use crate::compat::names::{OPTIONS, REMOVED_COMMANDS};
+use crate::compat::names::{OPTIONS, REMOVED_COMMANDS, Rewrite};
 use crate::config::{self, Address, Config, DEFAULT_PORT, Env};
 use crate::exit::Failure;
 use crate::net::advertise_addr::AdvertiseAddr;
@@ -140,19 +140,19 @@ fn rename_options(arguments: Vec<OsString>, has_file: impl Fn() -> bool) -> Vec<
             Some((name, value)) => (name, Some(value)),
             None => (text, None),
         };
-        let rename = OPTIONS.iter().find(|(owner, legacy, _)| command == *owner && name == *legacy);
-        match (rename, value) {
-            (None, _) => renamed.push(word),
-            (Some((.., None)), _) => {}
-            (Some((.., Some("--join"))), value) if has_file => {
+        let legacy = OPTIONS.iter().find(|option| command == option.command && name == option.name);
+        match legacy.map(|option| option.rewrite) {
+            None => renamed.push(word),
+            Some(Rewrite::Drop) => {}
+            Some(Rewrite::RenameWithoutFile(_)) if has_file => {
                 if value.is_none() {
                     words.next();
                 }
             }
-            (Some((.., Some(current))), None) => renamed.push(OsString::from(current)),
-            (Some((.., Some(current))), Some(value)) => {
-                renamed.push(OsString::from(format!("{current}={value}")));
-            }
+            Some(Rewrite::Rename(current) | Rewrite::RenameWithoutFile(current)) => match value {
+                Some(value) => renamed.push(OsString::from(format!("{current}={value}"))),
+                None => renamed.push(OsString::from(current)),
+            },
         }
     }
 
