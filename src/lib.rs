@@ -2,19 +2,31 @@
 //!
 //! This crate is a binary. Programs that talk to a node should use `ringrift_client` instead.
 //!
-//! The layers are listed lowest first. Each imports only from those before it:
+//! The layers are listed lowest first. Each imports only from those before it.
+//!
+//! # Libraries
 //!
 //! | Layer | Purpose |
 //! |---|---|
 //! | `ringrift_wire` | encodes and decodes datagrams |
 //! | `ringrift_client` | the client library, and the types of the HTTP API |
 //! | `ringrift_proto` | membership, election and locks as state machines without I/O |
+//!
+//! # Foundations
+//!
+//! | Layer | Purpose |
+//! |---|---|
 //! | `config` | parses and validates the configuration |
 //! | `telemetry` | logs, events and Prometheus metrics |
 //! | `system` | clocks, randomness, scheduling and systemd |
 //! | `store` | the vote store and the lock table on disk |
 //! | `peer` | authenticated, encrypted TCP connections between nodes |
 //! | `net` | gossip transport, encryption and address resolution |
+//!
+//! # The node
+//!
+//! | Layer | Purpose |
+//! |---|---|
 //! | `state` | the state that the threads of the process share |
 //! | `diagnosis` | the problems that `status`, the web page and the metrics report |
 //! | `http` | the HTTP API and the web page |
@@ -22,6 +34,11 @@
 //! | `work` | leader work: hooks, `exec`, and the supervisor that stops them |
 //! | `forward` | local ports that proxy to the leader |
 //! | `driver` | a node's threads and sockets, and the event loop around the protocol |
+//!
+//! # Commands that use a node
+//!
+//! | Layer | Purpose |
+//! |---|---|
 //! | `exit` | exit statuses, and the error type of the subcommands |
 //! | `terminal` | tables, colors, progress messages and text formatting |
 //! | `node_client` | the HTTP client with which subcommands talk to a node |
@@ -32,7 +49,8 @@
 //! | `demo` | the demo cluster on one machine |
 //! | `cli` | the arguments and the output of the subcommands |
 //!
-//! `compat` holds what these layers keep only for earlier releases and for the Python orchestrator.
+//! `compat` holds most of what these layers keep only for earlier releases and for the Python
+//! orchestrator. `internals` re-exports the items that this repository's tests need.
 
 // Public only because `examples/fencing.rs` of 0.2.0 calls `cli::main`.
 #[doc(hidden)]

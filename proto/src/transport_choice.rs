@@ -1,4 +1,4 @@
-//! Chooses the path of a datagram: UDP, or a TCP stream where UDP fails.
+//! Chooses the transport of a datagram: UDP, or a TCP stream where UDP fails.
 //!
 //! Datagrams use UDP until a request has gone unanswered for about a second and a *test*, a small
 //! UDP datagram that the peer echoes, has failed too. A stream is then opened (*dialled*), and

@@ -1,5 +1,5 @@
-//! Everything that exists only for earlier releases or for `p2p_orchestrator`, the Python program
-//! that this daemon replaces.
+//! The self-contained code that exists only for earlier releases or for `p2p_orchestrator`, the
+//! Python program that this daemon replaces.
 //!
 //! Each submodule belongs to the layer of the module that it is named after, and is called only
 //! from there or from above.
@@ -17,8 +17,13 @@
 //! | [`shadow`] | compares this node with a running orchestrator |
 //! | [`cli`] | legacy command lines, and `run --shadow` |
 //!
-//! Legacy lock messages are part of the protocol, and live in the `compat` modules of the wire and
-//! protocol crates.
+//! The rest stays with the code that it is part of:
+//!
+//! - Legacy lock messages are in the `compat` modules of the wire and protocol crates.
+//! - `store::legacy_voters` stores which voters run a release without the lock table.
+//! - `peer::keyless` is the protocol of releases up to 0.2.0, but clusters without a key still use it.
+//! - A single branch or optional field for an older node, file or installation is next to the
+//!   current case.
 
 pub mod cli;
 pub mod config;

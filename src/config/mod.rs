@@ -10,7 +10,8 @@
 //! | `group.rs`, `keys.rs`, `schema.rs` | the macro that declares a section, suggestions for unknown keys, and the list of all keys |
 //! | `election.rs`, `membership.rs`, `gossip.rs`, `http.rs`, `hooks.rs`, `health.rs`, `scheduling.rs` | one section each; a new key is one entry in its section |
 //! | `convert.rs`, `hosts.rs`, `cross_checks.rs` | the top level, the `hosts` section, and constraints between hosts |
-//! | `address.rs`, `bind.rs`, `forward.rs`, `lease_memory.rs`, `virtual_ip.rs`, `readers.rs` | individual values |
+//! | `address.rs`, `bind.rs`, `forward.rs`, `health_url.rs`, `lease_memory.rs`, `virtual_ip.rs`, `readers.rs` | individual values |
+//! | `address_lists.rs` | what follows from the hosts whose `address` is a list |
 //! | `dotted_keys.rs` | dotted keys such as `election.lease` |
 //! | `error.rs`, `diagnostics.rs` | errors and warnings with their positions |
 //! | `file.rs`, `watch.rs` | locating the file and the data directory, and detecting changes |

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `start.rs` | binds ports, opens the vote store, spawns threads and enters the loop |
 //! | `engine/` | feeds inputs to the node and executes its outputs |
+//! | `history.rs` | keeps this node's history in a file |
 //! | `key_reload.rs` | loads the gossip keys at startup and on request |
 //! | `network_watch.rs` | reports changes of this machine's addresses and routes |
 //! | `receive.rs` | reads incoming datagrams, those from voters first |

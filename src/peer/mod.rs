@@ -18,6 +18,7 @@
 //! | `invitation` | join tokens, and the exchange through which a joining machine gets the key |
 //! | `replay` | replay windows, for handshakes and datagrams |
 //! | `dial`, `bytewise`, `known_hosts` | TCP connections, directly or through a proxy |
+//! | `other_sources` | repeats a refused read from this machine's other addresses |
 //! | `client`, `endpoint`, `request_first` | the HTTP client |
 //!
 //! # Invariants

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `message`, `update`, `voter_set`, `priority`, `bulletin`, `labels` | the messages and their fields |
 //! | `lock`, `lock_table`, `compat` | lock requests, replication of the lock table, and the lock messages of 0.2.0 |
+//! | `candidate` | what a client of a service reports with each lock request |
 //! | `kind` | the wire code of each message kind |
 //! | `id` | node names and process identities |
 //! | `envelope` | a message with its sender, and the header |
