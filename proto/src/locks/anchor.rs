@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use super::{LeaderContext, from_millis};
 use crate::time::{Instant, under_drift};
 
-/// The first revision of the lock protocol whose leaders follow rule 13.
+/// The first revision of the lock protocol whose leaders follow rule 13 (anchored deadlines).
 pub(super) const REVISION: u8 = 2;
 
 /// The longest bound that counts from the anchor. A longer one counts from the present, so that
@@ -26,7 +26,7 @@ pub(super) const fn is_anchored(bound_ms: u32) -> bool {
     bound_ms <= MAX_ANCHORED_MS
 }
 
-/// Returns the latest deadline that a recorded bound covers (rule 13).
+/// Returns the latest deadline that a recorded bound covers (rule 13: anchored deadlines).
 pub(super) fn latest_deadline(cx: LeaderContext, bound_ms: u32) -> Instant {
     (if is_anchored(bound_ms) { cx.anchor } else { cx.now }) + from_millis(bound_ms)
 }
@@ -45,7 +45,8 @@ impl PromiseReports {
         self.0.insert(voter, now - under_drift(age, drift_ppm));
     }
 
-    /// Returns a time that no earlier leader's anchor exceeds, if a majority has reported (rule 14).
+    /// Returns a time that no earlier leader's anchor exceeds, if a majority has reported (rule 14:
+    /// promise ages).
     #[must_use]
     pub fn last_anchor(&self, voters: &VoterSet) -> Option<Instant> {
         let mut times: Vec<Instant> =

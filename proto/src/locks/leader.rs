@@ -108,7 +108,8 @@ impl Leader {
         push_bounded(&mut self.inbox, MAX_PENDING, (now, from, request));
     }
 
-    /// Handles a voter's report of how long ago it last promised an earlier leadership (rule 14).
+    /// Handles a voter's report of how long ago it last promised an earlier leadership (rule 14:
+    /// promise ages).
     pub(super) fn on_promise_age(
         &mut self,
         cx: &Context<'_>,

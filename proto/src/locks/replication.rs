@@ -406,7 +406,8 @@ impl Replication {
         None
     }
 
-    /// Returns the highest index that a majority of the voters has stored (rules 1 and 10).
+    /// Returns the highest index that a majority of the voters has stored (rules 1 and 10: commits,
+    /// and voters on 0.2.0).
     #[must_use]
     pub fn committed(&self, quorum: Quorum<'_>, replica: &Replica) -> u64 {
         let voters = quorum.voters.voters().iter();
@@ -441,7 +442,7 @@ impl Replication {
     }
 
     /// Returns whether the voters may change, which requires that a majority of the current voters
-    /// has everything that was committed before they took effect (rule 3).
+    /// has everything that was committed before they took effect (rule 3: voter changes).
     #[must_use]
     pub fn allows_voter_change(&self, quorum: Quorum<'_>, replica: &Replica) -> bool {
         self.barrier.is_some_and(|(set, index)| {

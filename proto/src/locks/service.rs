@@ -154,9 +154,9 @@ pub enum Destination {
 /// What the leader's lock service requires of its election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ElectionOutput {
-    /// The fencing tokens of this term are running out (rule 9).
+    /// The fencing tokens of this term are running out (rule 9: token order).
     RaiseTerm,
-    /// A majority of this voter set has the table, so the set may change (rule 3).
+    /// A majority of this voter set has the table, so the set may change (rule 3: voter changes).
     AllowVoterChange(VoterSetId),
     /// These voters would block renewals if they took over now.
     Lagging(BTreeSet<NodeId>),
@@ -213,7 +213,8 @@ pub struct LockService {
     releases: Releases,
     /// The nonce and the protocol revision of each member's process that has sent or answered a probe.
     revisions: BTreeMap<NodeId, (u64, u8)>,
-    /// The voters that were last seen running a release without the table (rule 10).
+    /// The voters that were last seen running a release without the table (rule 10: voters on
+    /// 0.2.0).
     legacy_voters: BTreeSet<NodeId>,
     /// The latest time at which a leader may have granted a TTL that exceeds the 0.2.0 limit, as
     /// far as this node knows.
@@ -360,7 +361,7 @@ impl LockService {
     }
 
     /// Returns the age of this voter's last promise before the process `nonce` of `leader` won
-    /// `term`, if it may be reported to that process (rule 14).
+    /// `term`, if it may be reported to that process (rule 14: promise ages).
     fn promise_age(
         &self,
         cx: &Context<'_>,
@@ -382,7 +383,8 @@ impl LockService {
         Some(cx.now.since(promise.made_at))
     }
 
-    /// Returns whether the process `nonce` of a voter is known to follow rule 13.
+    /// Returns whether the process `nonce` of a voter is known to follow rule 13 (anchored
+    /// deadlines).
     fn knows_anchors(&self, cx: &Context<'_>, id: NodeId, nonce: u64) -> bool {
         (id, nonce) == (cx.me, self.nonce) || self.revision(id, nonce) >= Some(anchor::REVISION)
     }
@@ -652,7 +654,8 @@ impl LockService {
 
 // Earlier releases.
 impl LockService {
-    /// Applies rules 11 and 12 to an election message, before the election receives it.
+    /// Applies rules 11 and 12 (settling period, candidates on 0.2.0) to an election message,
+    /// before the election receives it.
     pub fn screen(&mut self, now: Instant, sender: Sender, message: &Message) -> Screening {
         let capability = self.releases.of_process(sender.id, sender.boot.nonce);
         match message {
@@ -691,7 +694,7 @@ impl LockService {
     }
 
     /// Returns until when this node refuses to vote for a voter that is known to run an earlier
-    /// release (rule 12).
+    /// release (rule 12: candidates on 0.2.0).
     #[must_use]
     pub fn legacy_candidates_barred_until(&self, now: Instant) -> Option<Instant> {
         self.releases.any_without_table().and_then(|_| self.long_grants_end(now))
@@ -706,7 +709,7 @@ impl LockService {
             .filter(|&end| now < end)
     }
 
-    /// Returns a voter whose release limits all TTLs (rule 10).
+    /// Returns a voter whose release limits all TTLs (rule 10: voters on 0.2.0).
     fn legacy_voter(&self) -> Option<NodeId> {
         self.releases.any_without_table().or_else(|| self.legacy_voters.first().copied())
     }
@@ -742,7 +745,7 @@ impl LockService {
     }
 
     /// While locks are held, makes sure that the voters know each other's revision before the next
-    /// election, which is too late to ask a lost leader (rule 14).
+    /// election, which is too late to ask a lost leader (rule 14: promise ages).
     fn exchange_revisions(&mut self, cx: &Context<'_>) {
         if self.replica.table().grants().len() == 0 || !cx.voters.contains(cx.me) {
             return;

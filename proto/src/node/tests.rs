@@ -250,7 +250,8 @@ fn early_messages_are_not_forgeries() {
     assert_eq!(node.status(NOW).counters.foreign_addresses, 1);
 }
 
-/// Invariant 3: a restarted voter does not know which of a dead leader's datagrams are replays.
+/// Invariant 3 of `node`: a restarted voter does not know which of a dead leader's datagrams are
+/// replays.
 #[test]
 fn heartbeat_is_deferred_until_challenge_passes() {
     let record = VoteRecord {

@@ -49,7 +49,8 @@ impl Lists {
         outdated
     }
 
-    /// Returns the hosts that the monitor recognizes, with their addresses (rules 7 and 8).
+    /// Returns the hosts that the monitor recognizes, with their addresses (rules 7 and 8 of
+    /// [`super`]: outdated and missing lists).
     pub(super) fn in_effect(&self, cluster: &ClusterView) -> BTreeMap<NodeId, Vec<SocketAddr>> {
         let outdated = self.outdated(cluster);
         let mut lists = self.configured.clone();
@@ -69,7 +70,8 @@ impl Lists {
         lists
     }
 
-    /// Returns the addresses that may be used only while they are confirmed (rule 6).
+    /// Returns the addresses that may be used only while they are confirmed (rule 6 of [`super`]:
+    /// bypassing Tailscale).
     pub(super) fn restricted(&self, cluster: &ClusterView) -> BTreeSet<SocketAddr> {
         let mut restricted = BTreeSet::new();
         // A voter outside the tailnet can reach the others only at their later addresses.

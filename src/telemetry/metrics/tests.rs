@@ -46,7 +46,7 @@ fn value(text: &str, series: &str) -> f64 {
     value.parse().unwrap()
 }
 
-/// Every declared family is exported exactly once (invariant 1).
+/// Every declared family is exported exactly once (invariant 1 of `metrics`).
 #[test]
 fn exports_exactly_the_declared_families() {
     for status in fixtures::all() {
@@ -71,7 +71,7 @@ fn exports_exactly_the_declared_families() {
     }
 }
 
-/// Every series exists before anything has been counted (invariant 2).
+/// Every series exists before anything has been counted (invariant 2 of `metrics`).
 #[test]
 fn series_exist_from_startup() {
     let status = fixtures::no_leader();

@@ -6,8 +6,9 @@
 //!
 //! Let a majority have stored a stop in term T, which is when the leader [is
 //! confirmed](Core::is_confirmed). The winner of a later term has the vote of one of those voters,
-//! so its set is not older (rule 2). That set is the stopped one, or descends from it. Voter changes
-//! and rescues copy the field, so only a proposal to start can have cleared it.
+//! so its set is not older (rule 2: votes follow sets). That set is the stopped one, or descends
+//! from it. Voter changes and rescues copy the field, so only a proposal to start can have cleared
+//! it.
 
 use ringrift_wire::WorkStop;
 

@@ -1,8 +1,8 @@
 //! Raises and lowers the *bound* of a grant: how long the next leader must wait for its holder.
 //!
 //! Renewals are not written to the table, so the recorded bound must cover every deadline that a
-//! holder is given (rules 7 and 13 to 15). Apart from the merge of a late table, it changes in
-//! three ways:
+//! holder is given (rules 7 and 13 to 15: bounds and anchors). Apart from the merge of a late
+//! table, it changes in three ways:
 //!
 //! - It is raised as soon as a request of the holder needs more: see [`raise`].
 //! - It is lowered when the holder's requests need less: see [`lower`].
@@ -97,7 +97,7 @@ impl LockManager {
     }
 
     /// Records what is left of the time of silent holders whose locks have a waiter, so that the
-    /// next leader does not start over (rule 15).
+    /// next leader does not start over (rule 15: lowering bounds).
     pub(super) fn lower_silent_bounds(&mut self, cx: LeaderContext, replica: &mut Replica) {
         // A holder that returns could not raise its bound again.
         if cx.is_stalled {
@@ -115,7 +115,7 @@ impl LockManager {
     }
 
     /// Counts the anchored bounds of inherited grants from `last_anchor`, which no earlier leader's
-    /// anchor exceeds (rule 14). Call this before the first request or tick.
+    /// anchor exceeds (rule 14: promise ages). Call this before the first request or tick.
     pub fn backdate(&mut self, last_anchor: Instant, table: &Table) {
         for (lock, grant) in table.grants() {
             if anchor::is_anchored(grant.bound_ms)
@@ -137,7 +137,8 @@ struct Adjustment {
 }
 
 impl Adjustment {
-    /// Returns whether deadlines may from now on exceed what a 0.2.0 leader waits for (rule 10).
+    /// Returns whether deadlines may from now on exceed what a 0.2.0 leader waits for (rule 10:
+    /// voters on 0.2.0).
     const fn lifts_legacy_limit(self) -> bool {
         self.recorded.is_short && !self.needed.is_short
     }
@@ -172,8 +173,9 @@ fn raise(
     lease.raises.push(Raise { index, previous_ms: recorded.bound_ms });
 }
 
-/// Lowers the bound for a renewal of `length`, once that is safe and worth a write (rule 15). The
-/// previous bound covers every deadline too, so no response waits for the commit.
+/// Lowers the bound for a renewal of `length`, once that is safe and worth a write (rule 15:
+/// lowering bounds). The previous bound covers every deadline too, so no response waits for the
+/// commit.
 fn lower(
     cx: LeaderContext,
     replica: &mut Replica,

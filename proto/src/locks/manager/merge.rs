@@ -1,4 +1,5 @@
-//! Adds what the tables of late voters had recorded, and ends the quarantine (rule 4).
+//! Adds what the tables of late voters had recorded, and ends the quarantine (rule 4 of
+//! [`crate::locks`]).
 
 use ringrift_wire::{Change, Grant, LockName, LockOp};
 
@@ -11,7 +12,7 @@ use crate::locks::{MAX_LOCKS, MAX_TTL, from_millis, jobs};
 
 impl LockManager {
     /// Adds the grants and runs that only late voters had recorded, and ends the quarantine if
-    /// nothing else can be missing (rule 4).
+    /// nothing else can be missing (rule 4: quarantine).
     pub fn merge(&mut self, cx: LeaderContext, replica: &mut Replica, missed: &MissedChanges) {
         let mut is_complete = missed.is_complete;
         for &(lock, grant) in &missed.grants {

@@ -282,7 +282,8 @@ impl LockManager {
     }
 }
 
-/// Returns the grant of the request's lock, if it belongs to the requester (rule 6).
+/// Returns the grant of the request's lock, if it belongs to the requester (rule 6: grant
+/// ownership).
 fn requesters_grant(table: &Table, request: &Request) -> Option<Grant> {
     table.grant(request.lock).filter(|grant| request.is_from(grant.node, grant.attempt))
 }

@@ -69,7 +69,7 @@ impl LockManager {
     }
 
     /// Returns whether the sender of a renewal may be adopted as the holder, although the table
-    /// lacks its grant. Release 0.2.0 did not replicate its grants (rule 11).
+    /// lacks its grant. Release 0.2.0 did not replicate its grants (rule 11: settling period).
     fn may_adopt(&self, table: &Table, lock: LockName, token: u64) -> bool {
         if !table.flags().settling {
             return false;
@@ -85,7 +85,7 @@ impl LockManager {
     }
 
     /// Extends the holder's lease. Responds only once the grant is committed, and only with a deadline
-    /// that the next leader is sure to wait for (rules 5 and 7).
+    /// that the next leader is sure to wait for (rules 5 and 7: committed grants and bounds).
     pub(super) fn extend(
         &mut self,
         cx: LeaderContext,

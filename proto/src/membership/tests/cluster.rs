@@ -129,7 +129,8 @@ fn paused_member_dies_and_returns() {
     assert_eq!(network.node(4).counters().suspicions_raised, 0);
 }
 
-/// A node that resumes after a pause must not blame the others for the silence (invariant 4).
+/// A node that resumes after a pause must not blame the others for the silence (invariant 4 of
+/// `membership`).
 #[test]
 fn paused_node_accuses_no_member() {
     let mut network = converged_five_node_network(4);
@@ -499,7 +500,7 @@ fn diverged_tables_back_off() {
     assert!(pulls > 0 && pulls < 200, "{pulls} pulls in 600 s");
 }
 
-/// The state machine is deterministic (invariant 1).
+/// The state machine is deterministic (invariant 1 of `membership`).
 #[test]
 fn same_seed_gives_same_run() {
     let trace = |seed| {

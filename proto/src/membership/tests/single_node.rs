@@ -19,7 +19,7 @@ impl Membership {
     }
 }
 
-/// A single datagram from a new address must not move a member (invariant 5).
+/// A single datagram from a new address must not move a member (invariant 5 of `membership`).
 #[test]
 fn move_requires_challenge_and_silent_previous_address() {
     let mut node = lone_node();
@@ -140,7 +140,7 @@ fn any_message(rng: &mut Rng) -> Message {
     }
 }
 
-/// No input from a peer may crash the node or keep its timer due (invariant 2).
+/// No input from a peer may crash the node or keep its timer due (invariant 2 of `membership`).
 #[test]
 fn random_input_causes_no_panic_or_busy_loop() {
     for seed in 0..4 {
