@@ -34,7 +34,8 @@ kinds! {
     LeaderUnhealthy = "leader_unhealthy" Critical:
         "the leader's work has not been served for its allowance, or its health check or command \
          is failing and no healthy voter can take over",
-    WorkStopOverdue = "work_stop_overdue" Critical: "the leader's work has been stopped for longer than `work stop` announced",
+    WorkStopOverdue = "work_stop_overdue" Critical:
+        "the leader's work has been stopped for longer than `work stop` announced",
     CommitsStalled = "commits_stalled" Critical:
         "a majority of the voters has not stored a change to the lock table for ten seconds",
     LocksQuarantined = "locks_quarantined" Critical:

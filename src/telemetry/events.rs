@@ -147,7 +147,10 @@ events! {
             says format_args!("this node remains the leader in term {term}");
     }
     work_restarted: "this leader is restarting its work in place, in a new term" {
-        Event::Election(ElectionEvent::WorkControlled { term, cause: cause @ (WorkCause::Restart | WorkCause::FailingCheck) }) =>
+        Event::Election(ElectionEvent::WorkControlled {
+            term,
+            cause: cause @ (WorkCause::Restart | WorkCause::FailingCheck),
+        }) =>
             ELECTION INFO "restarting leader work" { term = term, cause = cause.as_str() }
             says format_args!("this node runs its work again in term {term}: {cause}");
         // Every node reports these, with the next two events.

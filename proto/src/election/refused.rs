@@ -140,8 +140,8 @@ refusals! {
     TooFewAcknowledgements { progress: Progress } =
         "NO_QUORUM", "too few of the other voters are acknowledging heartbeats; {progress}";
     TableNotReplicated { progress: Progress } =
-        "NO_QUORUM", "a majority of the voters has not stored the lock table yet; {progress}. Check their logs for disk \
-                      errors before you try again";
+        "NO_QUORUM", "a majority of the voters has not stored the lock table yet; {progress}. Check their logs \
+                      for disk errors before you try again";
     RolledBack { progress: Progress } =
         "NO_QUORUM", "a majority of the new voter set did not respond, so it was withdrawn; {progress}";
 

@@ -142,7 +142,8 @@ fn status_schema() {
         cluster str, lease_length float, lease_mode =auto|=fixed, lease_reason str|null, leader_lost {{}}|null, config_version {{}}, network {{}}, partition {{}}, vote_store {{}}, gossip {{}},
         admits_others bool, shadow {{}}|null, problems [],
         work_queue_size int, active_jobs int, selfplay_jobs int, training_jobs int, local_selfplay_jobs int, swim_raft {{}}, gossip_metrics {{}},
-        warnings [], guardian_pid int|null, voter_config_led int, follows_over =gossip, source null, summary {{}}|null, verdicts {{}},
+        warnings [], guardian_pid int|null, voter_config_led int, follows_over =gossip, source null,
+        summary {{}}|null, verdicts {{}},
         lease_memory =short|=long|null, lease_memory_reason str|null"
     );
     let voter = format!(

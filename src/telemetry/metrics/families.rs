@@ -196,7 +196,8 @@ families! {
         "Number of voters that agree on the most commonly reported leader.";
     GAUGE ringrift_p2p_term = |s| s.view.term(), "Highest term known to this node.";
     COUNTER ringrift_p2p_election_count = |s| s.status.election.counters.elections,
-        "Elections that this node took part in or observed, counted once per term. The new term of a `work` command is not one.";
+        "Elections that this node took part in or observed, counted once per term. \
+         The new term of a `work` command is not one.";
     GAUGE ringrift_p2p_election_in_progress = |s| s.status.election.in_progress,
         "1 if this node is a candidate.";
     HISTOGRAM ringrift_leader_election_latency_seconds{node_id, outcome} = |s| s.elections(),

@@ -15,8 +15,11 @@ const FAKE_OBSERVERS: &str = r#"(() => {
     for (let index = 0; index < count; index += 1) {
       if (path === "/members") {
         const template = body.members.find(member => !member.is_self && member.state === "alive");
-        const own = { node_id: name(index), address: `10.0.0.${index}:8770`, labels: { gpu: "h100", rack: `r${index % 4}` } };
-        if (template) body.members.push({ ...template, ...own, state: state(index), rtt_ms: 1 + index / 7, suspicion: null });
+        const labels = { gpu: "h100", rack: `r${index % 4}` };
+        const own = { node_id: name(index), address: `10.0.0.${index}:8770`, labels };
+        if (template) {
+          body.members.push({ ...template, ...own, state: state(index), rtt_ms: 1 + index / 7, suspicion: null });
+        }
       } else {
         body.all_peers[name(index)] = { ...Object.values(body.all_peers)[0], host: `10.0.${index >> 8}.${index & 255}` };
       }

@@ -22,7 +22,10 @@ health.command: [sh, -c, 'cd DIR; rm up-$RINGRIFT_NODE_ID']
 health.interval: 500ms
 hooks:
   on_gain: [sh, -c, 'cd DIR; echo "$RINGRIFT_NODE_ID $RINGRIFT_TERM gain" >>log']
-  on_lose: [sh, -c, 'cd DIR; rm -f up-*; echo "$RINGRIFT_NODE_ID $RINGRIFT_TERM lose $RINGRIFT_CAUSE" >>log; test ! -e lose-fails']
+  on_lose:
+    - sh
+    - '-c'
+    - 'cd DIR; rm -f up-*; echo "$RINGRIFT_NODE_ID $RINGRIFT_TERM lose $RINGRIFT_CAUSE" >>log; test ! -e lose-fails'
 "#;
 
 pub struct Coordinator {
