@@ -255,6 +255,7 @@ impl LeaderState {
     /// # Errors
     ///
     /// Returns the reason for refusing. Nothing has changed in that case.
+    #[expect(clippy::result_large_err, reason = "work commands are rare")]
     pub(super) fn control_work(
         &mut self,
         now: Instant,

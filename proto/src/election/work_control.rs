@@ -81,6 +81,7 @@ impl WorkControl {
     /// # Errors
     ///
     /// Returns the reason for refusing. Nothing has changed in that case.
+    #[expect(clippy::result_large_err, reason = "work commands are rare")]
     pub(super) fn begin(
         &mut self,
         now: Instant,

@@ -771,7 +771,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 self.on_work_controlled(now, term, cause);
             }
             Output::Notify(Event::Election(ElectionEvent::WorkStopped { .. })) => {
-                self.forget_all_failures()
+                self.forget_all_failures();
             }
             _ => {}
         }

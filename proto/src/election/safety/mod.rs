@@ -81,6 +81,7 @@ pub enum Output {
 
 /// This node's role according to the votes that it has received.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::large_enum_variant, reason = "a node has only one role")]
 enum Role {
     Follower,
     /// Is collecting votes.
