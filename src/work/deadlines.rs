@@ -47,6 +47,8 @@ impl Deadlines {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config;
+    use ringrift_proto::election::SHUTDOWN_WORK_TIMEOUT;
 
     fn at(ms: u64) -> Instant {
         Instant::ZERO + Duration::from_millis(ms)
@@ -65,6 +67,28 @@ mod tests {
                 Deadlines { requested: at(requested), expiring_lease: lease_end.map(at) };
             let kill_at = deadlines.kill_at(at(0), Duration::from_secs(grace));
             assert_eq!(kill_at, at(expected), "{deadlines:?}");
+        }
+    }
+
+    #[test]
+    fn manual_states_when_sigkill_comes() {
+        let config = config::parse("voters: [a]").unwrap().config;
+        let (now, grace) = (at(0), config.hooks.grace);
+        let stops = [
+            Deadlines { requested: now + config.planned_grace(), expiring_lease: None },
+            Deadlines { requested: now + SHUTDOWN_WORK_TIMEOUT, expiring_lease: None },
+            Deadlines { requested: now + grace, expiring_lease: Some(now + grace) },
+        ];
+
+        let manual = include_str!("../../docs/hooks.md");
+        let mut rows =
+            manual.lines().skip_while(|line| !line.contains("SIGKILL comes after")).skip(2);
+        for stop in stops {
+            let alone = now.until(stop.kill_at(now, grace)).as_secs_f64();
+            let with_hook = now.until(stop.kill_before_lose_hook_at(now, grace)).as_secs_f64();
+            let cells = format!("| {alone:.2} s | {with_hook:.2} s |").replace("0 s", " s");
+            let row = rows.next().expect("the table should have a row for each stop");
+            assert!(row.ends_with(&cells), "{row} should end with {cells}");
         }
     }
 

@@ -51,7 +51,7 @@ pub const MAX_TRANSFER_DURATION: Duration = Timeouts { rtt: MAX_RTT }.forwarded(
 /// Bounds the search for a successor during shutdown. See [`Timeouts::shutdown_search`].
 const SHUTDOWN_SEARCH_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long leader work has to stop during a shutdown that is not planned.
-pub(super) const SHUTDOWN_WORK_TIMEOUT: Duration = Duration::from_millis(700);
+pub const SHUTDOWN_WORK_TIMEOUT: Duration = Duration::from_millis(700);
 /// The part of a successor's head start that covers its disk writes. See [`head_start`].
 const HEAD_START: Duration = Duration::from_millis(100);
 
