@@ -19,8 +19,14 @@ const RUNS_PER_HISTORY: usize = 4;
 
 /// Cuts the link of three successive leaders.
 pub fn suffer_outages(lab: &Lab) {
+    suffer_outages_of(lab, || lab.wait_followed(|_| true));
+}
+
+/// Like [`suffer_outages`], for any cluster on the hosts of `lab`. `wait_for_leader` returns the
+/// host of its current leader.
+pub fn suffer_outages_of(lab: &Lab, wait_for_leader: impl Fn() -> usize) {
     for outage in OUTAGE_SECONDS.map(Duration::from_secs) {
-        let leader = lab.wait_followed(|_| true);
+        let leader = wait_for_leader();
         sleep(SETTLE_TIME);
         lab.bridge().set_cable(leader, false);
         sleep(outage);

@@ -18,6 +18,7 @@ mod http_load;
 mod idle;
 mod interruptions;
 mod keepalived;
+mod leader_loss;
 mod load;
 mod locks;
 mod lost_host;
@@ -49,6 +50,7 @@ const PARTS: &[(&str, fn(), &str)] = &[
     ("failover", failover::run, "failover time after a fault"),
     ("idle", idle::run, "resource usage of an idle cluster"),
     ("interruptions", interruptions::run, "interrupted work under lasting faults, by release"),
+    ("leader-loss", leader_loss::run, "takeover of a program when the leader's machine is lost"),
     ("load", load::run, "behaviour under network and CPU load"),
     ("locks", locks::run, "lock latency and fault tolerance"),
     ("membership", membership::run, "failure detection"),

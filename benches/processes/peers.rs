@@ -34,6 +34,9 @@ pub const KEEPALIVED: Peer = Peer {
     installation: "apt install keepalived",
 };
 
+pub const PYTHON: Peer =
+    Peer { program: "python3", version_argument: "--version", installation: "apt install python3" };
+
 pub const SERF: Peer =
     Peer { program: "serf", version_argument: "version", installation: "apt install serf" };
 

@@ -96,6 +96,27 @@ impl Timeline {
         self.0.keys().map(|&(host, _)| host).collect()
     }
 
+    /// Returns the host and the time of the first write after `time` by a writer that is not on
+    /// `holder`.
+    pub fn successor(&self, holder: usize, time: f64) -> Option<(usize, f64)> {
+        let mut starts = Vec::new();
+        for (&(host, _), period) in &self.0 {
+            if host != holder && period.start >= time {
+                starts.push((host, period.start));
+            }
+        }
+        starts.into_iter().min_by(|a, b| a.1.total_cmp(&b.1))
+    }
+
+    /// Returns whether one writer on `host` was active throughout `window`, and no other writer at
+    /// any time within it. The timeline must extend beyond its end.
+    pub fn has_sole_writer(&self, host: usize, window: &Range<f64>) -> bool {
+        let has_new_writer = self.0.values().any(|period| window.contains(&period.start));
+        !has_new_writer
+            && self.hosts_at(window.start) == [host]
+            && self.hosts_at(window.end) == [host]
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

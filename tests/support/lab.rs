@@ -239,13 +239,20 @@ impl Lab {
 
     /// Starts `node`, which dies with the calling thread.
     pub fn start(&mut self, node: usize) {
+        self.start_with_work(node, &[]);
+    }
+
+    /// Like [`Self::start`], but the node runs the command `work` while it leads, unless that is
+    /// empty.
+    pub fn start_with_work(&mut self, node: usize, work: &[&str]) {
         self.enter(node);
         let name = &self.hosts[node].name;
         let mut options = Node::named(name)
             .config(self.config.path())
             .data_dir(self.path(name))
             .promise_in_data_dir()
-            .option("--die-with-parent", std::process::id().to_string());
+            .option("--die-with-parent", std::process::id().to_string())
+            .exec(work);
         if !self.supervised {
             options = options.without_supervisor();
         }
