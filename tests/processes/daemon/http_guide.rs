@@ -160,7 +160,7 @@ election: {{lease: 10s, heartbeat_interval: 250ms, failback: false}}
 }
 
 /// Routes whose sample would only repeat another route's, or show nothing that a client can use.
-const WITHOUT_SAMPLE: [&str; 9] = [
+const WITHOUT_SAMPLE: [&str; 12] = [
     "/",
     "/command",
     "/election/drain",
@@ -170,6 +170,9 @@ const WITHOUT_SAMPLE: [&str; 9] = [
     "/jobs/NAME",
     "/join",
     "/metrics/prometheus",
+    "/work/restart",
+    "/work/start",
+    "/work/stop",
 ];
 
 #[test]
