@@ -207,8 +207,11 @@ fn key_mismatch_is_reported_on_both_sides() {
         }
         cluster.start_with(node, command);
     }
-    let problem = wait_problem(&cluster, 0, "other_key");
-    assert!(problem.starts_with(&format!("Gossip from {}", NAMES[4])), "{problem}");
+    // Until it has heard from a quorum, every node doubts its own key.
+    wait_for("the majority to blame the other key", || {
+        let problem = wait_problem(&cluster, 0, "other_key");
+        problem.starts_with(&format!("Gossip from {}", NAMES[4])).then_some(())
+    });
     // A node that disagrees with several others reports that its own key is wrong.
     wait_for("the node to blame its own key", || {
         let problem = wait_problem(&cluster, 4, "other_key");
