@@ -131,8 +131,8 @@ fn build_world(script: &str) -> World {
                 options.preemption = Some((parse_duration(&rest[..2]), parse_duration(&rest[2..])));
             }
             ["supervisors"] => options.supervised_permille = 1_000,
-            ["work" | "hanging", ref rest @ ..] => {
-                options.work_grace = parse_duration(rest);
+            ["work" | "hanging", _, "ms" | "s"] => {
+                options.work_grace = parse_duration(&words[1..]);
                 hangs = Some(words[0] == "hanging");
             }
             _ => {}
@@ -154,7 +154,7 @@ fn command(world: &mut World, line: &str) {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words[..] {
         ["voters" | "observers", _] | ["new", "stores"] | ["supervisors"] => return,
-        ["preemption" | "work" | "hanging", ..] => return,
+        ["preemption", ..] | ["work" | "hanging", _, "ms" | "s"] => return,
         ["wait", ref rest @ ..] => {
             world.run_for(parse_duration(rest));
             assert_eq!(world.violation, None, "violation during `{line}`");
