@@ -7,7 +7,7 @@ use ringrift_wire::NodeId;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use crate::config::{Config, STATE_DIRECTORY};
 use crate::exit::Failure;
@@ -107,17 +107,32 @@ pub(super) fn owned_paths(
 }
 
 /// Returns the directories between the state directory and `path` that have the same owner as `path`,
-/// outermost first.
+/// outermost first. Root keeps a directory that anyone can enter.
 fn ancestors(path: &Path) -> Vec<OwnedPath> {
     let mut ancestors = Vec::new();
-    for directory in path.ancestors().skip(1) {
-        let is_below = directory.parent().is_some_and(|parent| parent.starts_with(STATE_DIRECTORY));
-        if is_below && owner(directory) == owner(path) {
+    for directory in below_state_directory(path) {
+        let Ok(metadata) = fs::symlink_metadata(directory) else { continue };
+        let is_public = metadata.uid() == 0 && metadata.mode() & 0o001 != 0;
+        if Some(metadata.uid()) == owner(path) && !is_public {
             ancestors.push(OwnedPath { path: directory.to_owned(), kind: Kind::Ancestor });
         }
     }
-    ancestors.reverse();
     ancestors
+}
+
+/// Returns the directories between the state directory and `path`, outermost first.
+pub(super) fn below_state_directory(path: &Path) -> Vec<&Path> {
+    if path.components().any(|component| component == Component::ParentDir) {
+        return Vec::new();
+    }
+
+    let mut directories = Vec::new();
+    for directory in path.ancestors().skip(1) {
+        if directory.parent().is_some_and(|parent| parent.starts_with(STATE_DIRECTORY)) {
+            directories.insert(0, directory);
+        }
+    }
+    directories
 }
 
 /// Returns whether `parent` is closed to other users, has the same owner as `data_dir`, and contains
@@ -220,4 +235,20 @@ fn hand_over(
         set_directory_mode(file, file.metadata()?.mode() & 0o7755)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_directories_inside_the_state_directory_are_ancestors() {
+        let state = Path::new(STATE_DIRECTORY);
+        let expected = [state.join("disk"), state.join("disk/state")];
+        assert_eq!(below_state_directory(&state.join("disk/state/a")), expected);
+
+        for path in [state.join("a"), state.join("../../../etc/keys"), "/srv/data/a".into()] {
+            assert!(below_state_directory(&path).is_empty(), "{}", path.display());
+        }
+    }
 }

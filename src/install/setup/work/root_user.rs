@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::ownership::OwnedPath;
+use super::ownership::{OwnedPath, below_state_directory};
 use super::refuse;
 use crate::exit::Failure;
 use crate::install::account::find_user;
@@ -23,16 +23,41 @@ pub(super) fn check(data_dir: PathBuf, owned: &[OwnedPath]) -> Result<Step, Fail
     check_links(&data_dir)?;
 
     let outermost = owned.iter().map(|owned| &owned.path).find(|path| data_dir.starts_with(path));
-    if is_replaceable(outermost.unwrap_or(&data_dir))? {
-        return Err(refuse(&format!(
-            "the node would write as root to {}, which another account could replace with a link: \
-             make its parent directories writable only by root, or change `data_dir`",
-            data_dir.display()
-        )));
+    if is_replaceable(outermost.unwrap_or(&data_dir))? || has_shared_volume(&data_dir, owned) {
+        return Err(refuse(&describe_replaceable(&data_dir)));
     }
 
     let text = format!("check {} for links", data_dir.display());
-    Ok(Step::new(text, move || reject_foreign_link(&data_dir)).required_for_start())
+    let step = Step::new(text, move || {
+        reject_foreign_link(&data_dir)?;
+        if has_shared_volume(&data_dir, &[]) {
+            return Err(io::Error::other(describe_replaceable(&data_dir)));
+        }
+        Ok(())
+    });
+    Ok(step.required_for_start())
+}
+
+/// Returns whether another account will still be able to write to a directory, such as a volume,
+/// between the state directory and `data_dir`.
+fn has_shared_volume(data_dir: &Path, owned: &[OwnedPath]) -> bool {
+    for directory in below_state_directory(data_dir) {
+        if owned.iter().all(|owned| owned.path != directory)
+            && let Ok(metadata) = fs::symlink_metadata(directory)
+            && (metadata.uid() != 0 || metadata.mode() & 0o022 != 0)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+fn describe_replaceable(data_dir: &Path) -> String {
+    format!(
+        "the node would write as root to {}, which another account could replace with a link: \
+         make its parent directories writable only by root, or change `data_dir`",
+        data_dir.display()
+    )
 }
 
 /// Fails if the path of `data_dir` contains a link that another account may have made.

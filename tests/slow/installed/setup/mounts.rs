@@ -88,3 +88,18 @@ fn new_user_can_enter_a_private_volume_above_the_data_directory() {
         assert_eq!(a.run("stat -c %U /srv/disk /srv/disk/state/a"), "coordinator\ncoordinator");
     });
 }
+
+#[test(part = "systemd")]
+fn root_node_is_refused_a_volume_that_another_account_can_modify() {
+    on_machines(|[a]| {
+        a.run(&format!("{SETUP} --new-cluster; systemctl stop ringrift-p2p"));
+        a.run(&format!(
+            "install -d -m 770 -g ringrift-p2p /srv/disk {STATE}/disk
+             mv {STATE}/a /srv/disk; mount --bind /srv/disk {STATE}/disk
+             echo 'data_dir: {STATE}/disk' >>{CONFIG}"
+        ));
+        let output = a.run(&format!("! {SETUP} --user root -- sleep 600 2>&1"));
+        assert!(output.contains("could replace with a link"), "{output}");
+        assert_eq!(a.run("stat -c %U /srv/disk/a"), "ringrift-p2p");
+    });
+}
