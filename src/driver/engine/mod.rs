@@ -821,7 +821,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 self.forget_failures_before(term);
                 self.run_watch.begin(now, term);
             }
-            WorkCause::Start => self.run_watch.begin(now, term),
+            WorkCause::Start => {
+                // The run may fail before the reply, which must then not begin another wait.
+                self.start_commands.clear();
+                self.run_watch.begin(now, term);
+            }
             WorkCause::Stop => self.run_watch.begin_stop(now, term),
             WorkCause::FailingCheck => self.handles.metrics.totals.work_restarts.add(1),
         }
