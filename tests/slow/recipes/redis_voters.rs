@@ -118,18 +118,11 @@ fn work_commands_with_one_of_two_servers() {
 
     control_work(&machines, primary, "restart");
     write(&machines, "restarted");
-    control_work(&machines, primary, "stop");
-    control_work(&machines, primary, "start");
-    write(&machines, "started");
 
-    // After a longer maintenance, the script cannot rule out that the other server has led.
+    // The script takes a stop for a change of the voters, after which one of two servers is too few.
     control_work(&machines, primary, "stop");
-    machines.shut_down(&[primary], Shutdown::Orderly);
-    machines.boot(primary);
-    wait_for("the end of the stop", || {
-        let response = machines.cluster.request(primary, "POST", "/work/start")?;
-        (response.status == 200).then_some(())
-    });
+    let response = machines.cluster.request(primary, "POST", "/work/start");
+    assert_eq!(response.map(|response| response.status), Some(200));
     machines.wait_read_only(&format!("waiting for the Redis of {}", NAMES[replica]));
     machines.force_promotion(primary);
     write(&machines, "forced");
