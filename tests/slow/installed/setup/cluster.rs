@@ -92,7 +92,7 @@ fn every_machine_is_checked_for_its_programs_and_starts_without_them() {
         assert!(errors.contains("could not take over") && errors.contains("on_gain"), "{errors}");
         // The cluster still needs this node's vote.
         machine.restart(node);
-        machine.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
+        machine.wait_output("ringrift-p2p voters --json | tr -d ' '", "\"quorum_tolerance\":1");
         machine.run_ok("cp /bin/true /usr/local/bin/work");
         let check = machine.run_ok("ringrift-p2p check");
         assert!(check.contains("ringrift-address@10.99.0.100"), "{check}");
