@@ -18,7 +18,7 @@ pub(super) fn describe(
         .and_then(|summary| summary.work.as_ref())
         .is_some_and(|work| work.state == WorkState::Stopping);
     if !is_stopping && let Some(stop) = stop {
-        return Some(format!("stopped by an operator for {}", seconds(stop.seconds as f64)));
+        return Some(format!("stopped by an operator {} ago", seconds(stop.seconds.max(1) as f64)));
     }
 
     let own = own.filter(|own| own.term.is_some());

@@ -21,10 +21,10 @@ impl<'a> Problems<'a> {
     /// Reports a stop of the work. Every node knows of it from its own voter set, even without a leader.
     pub(super) fn check_work_stop(&mut self) {
         let Some(stop) = StopReport::of(self.context) else { return };
-        let length = format_duration(Duration::from_secs(stop.seconds));
+        let age = format_duration(Duration::from_secs(stop.seconds.max(1)));
         let planned = format_duration(Duration::from_secs(stop.planned_seconds));
         let text = format!(
-            "An operator stopped the leader's work {length} ago, and planned for {planned}"
+            "An operator stopped the leader's work {age} ago. The stop is overdue after {planned}"
         );
         let fix = format!("To end the stop: {}", admin_command(self.context, "work start"));
 

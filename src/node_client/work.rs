@@ -33,7 +33,9 @@ pub fn wait_for_run(
 ) -> Result<(String, WorkRun), Failure> {
     let started_at = Instant::now();
     let failed = |why: &str| {
-        let message = format!("the run of term {term} on {leader} has failed: {why}");
+        let message = format!(
+            "the run of term {term} on {leader} has failed: {why}. See the log of {leader}"
+        );
         Failure::new(Exit::NoLeader, message)
     };
     let mut allowance = FIRST_REPORT_TIMEOUT;

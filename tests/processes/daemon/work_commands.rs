@@ -80,7 +80,7 @@ fn stop_outlasts_a_restart_of_every_voter() {
     site.fixture.roles();
     site.fixture.expect(&ALL, "work_stopped", &["10 min"]);
     site.succeed(off, "lock -w 30s maintenance -- true");
-    site.fixture.wait_status(off, "work stopped by an operator for");
+    site.fixture.wait_status(off, "work stopped by an operator");
 
     site.succeed(off, "work stop --for 1s");
     let problem = site.fixture.expect(&ALL, "work_stop_overdue", &[]);

@@ -442,7 +442,7 @@
     const stop = word === "stopping" ? null : verdicts.work_stop;
     $("work").hidden = !word && !stop;
     if (stop) {
-      const text = `The leader's work has been stopped by an operator for ${duration(stop.seconds)}.`;
+      const text = `An operator stopped the leader's work ${duration(stop.seconds)} ago.`;
       return patch($("work"), [textNode(text)]);
     }
     if (!word) return;
