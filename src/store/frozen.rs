@@ -9,7 +9,7 @@ use super::{FileId, StoreOptions, open, promise};
 use core::time::Duration;
 use ringrift_proto::election::record::{Promise, RestoredPromise, VoteRecord};
 use ringrift_proto::time::Instant;
-use ringrift_wire::{Boot, NodeId, Voter, VoterSet, VoterSetId};
+use ringrift_wire::{Boot, NodeId, Voter, VoterSet, VoterSetId, WorkStop};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -60,6 +60,15 @@ fn expected_slot(sequence: u64, drained: bool) -> Slot {
     }
 }
 
+/// Returns the slot of the first voter once it has stored a stop of the work.
+fn stopped_slot() -> Slot {
+    let work_stop = Some(WorkStop { since_unix: 1_790_000_100, overdue_unix: 1_790_003_700 });
+    let mut slot = expected_slot(7, false);
+    let record = slot.record.as_mut().unwrap();
+    Arc::make_mut(&mut record.voters).work_stop = work_stop;
+    slot
+}
+
 fn expected_proof() -> Proof {
     let until = Instant::from_nanos(99_000_000_000);
     let to = id("hetzner-cpu1");
@@ -78,11 +87,15 @@ fn release_is_frozen_once() {
             fs::File::create_new(directory.join(name)).expect("fixtures must not be overwritten");
         io::Write::write_all(&mut file, content).unwrap();
     };
-    for (name, drained) in [("votes", false), ("votes-drained", true)] {
+    let stores = [
+        ("votes", expected_slot(7, false)),
+        ("votes-drained", expected_slot(7, true)),
+        ("votes-stopped", stopped_slot()),
+    ];
+    for (name, newest) in stores {
         let mut content = vec![0; FILE_LEN];
         content[..SLOT_LEN].copy_from_slice(&slot::encode(&expected_slot(6, false)));
-        content[STRIDE..STRIDE + SLOT_LEN]
-            .copy_from_slice(&slot::encode(&expected_slot(7, drained)));
+        content[STRIDE..STRIDE + SLOT_LEN].copy_from_slice(&slot::encode(&newest));
         new(name, &content);
     }
     new("promise", &promise::encode(&expected_proof()));
@@ -113,6 +126,12 @@ fn reads_votes_of_8902267() {
         // This release also writes exactly the same bytes.
         assert_eq!(content[STRIDE..STRIDE + SLOT_LEN], slot::encode(&expected_slot(7, drained)));
     }
+}
+
+#[test]
+fn reads_stopped_votes_of_1_1_0() {
+    let content = fs::read(directory("1.1.0").join("votes-stopped")).unwrap();
+    assert_eq!(slot::newest(&content), Ok(Some((1, stopped_slot()))));
 }
 
 #[test]

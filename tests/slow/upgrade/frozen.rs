@@ -73,6 +73,7 @@ fn datagrams_of_later_releases_round_trip() {
         ("0.8.0", 55),
         ("0.9.0", 55),
         ("1.0.0", 55),
+        ("1.1.0", 56),
     ];
     for (release, count) in releases {
         let recorded = datagrams_in(&super::fixture(release, "datagrams.txt"));
