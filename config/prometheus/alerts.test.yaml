@@ -143,6 +143,17 @@ tests:
       - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
         eval_time: 3m
         exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftTwoLeaders fires if only one of the leaders exports its name
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_term{job="ringrift",instance="a"}', values: '7x20'}
+      - {series: 'ringrift_quorum_margin{job="ringrift",instance="a",member="a"}', values: '1x20'}
+      - {series: 'ringrift_p2p_is_leader{job="ringrift",instance="b"}', values: '1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing"}'
+        eval_time: 3m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoLeaders",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
   - name: RingriftTwoLeaders is quiet if one leader is several targets
     interval: 15s
     input_series:

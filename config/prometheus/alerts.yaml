@@ -67,12 +67,13 @@ groups:
           runbook: docs/runbook.md#a-node-is-down
       - alert: RingriftTwoLeaders
         # A node may be scraped at several addresses, so leaders are told apart by their name, which is the label `member`, and
-        # by their term, in case a clone has the same name. If those metrics are dropped, every target counts.
+        # by their term, in case a clone has the same name. A target that lacks those metrics counts by itself.
         expr: >-
-          (count by (job) (count_values by (job, member) ("term",
+          count by (job) (count_values by (job, member) ("term",
           max by (job, instance) (ringrift_p2p_term and ringrift_p2p_is_leader == 1)
-          + on (job, instance) group_right () 0 * ringrift_quorum_margin))
-          or sum by (job) (ringrift_p2p_is_leader)) > 1
+          + on (job, instance) group_right () 0 * ringrift_quorum_margin)
+          or max by (job, instance) (ringrift_p2p_is_leader == 1
+          unless on (job, instance) (ringrift_p2p_term and on (job, instance) ringrift_quorum_margin))) > 1
         for: 1m
         labels: {severity: critical}
         annotations:
