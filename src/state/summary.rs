@@ -556,7 +556,7 @@ pub struct SummaryFeed {
     pub is_last_resort: AtomicBool,
     /// The run that an operator has last asked this node for.
     pub work_run: ArcSwapOption<WorkRun>,
-    /// See [`WorkSummary::restarted_in_term`]; zero stands for `None`.
+    /// See [`WorkSummary::restarted_in_term`]; zero means `None`.
     pub restarted_in_term: AtomicU64,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,

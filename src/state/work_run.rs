@@ -48,7 +48,7 @@ pub enum RunState {
     Failed,
     /// The command was `work stop`, and the previous run has ended.
     Stopped,
-    /// This also stands for a state that only a later release knows.
+    /// This also represents a state that only a later release knows.
     #[default]
     #[serde(other)]
     Pending,

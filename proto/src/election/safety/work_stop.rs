@@ -2,7 +2,7 @@
 //!
 //! The stop is a field of the voter set. A leader changes it only when it wins a re-election, and
 //! stamps the set with the new term (rule 3 of [`super::voters`]). A term has one winner, so one
-//! set ID never stands for both states. The version, which counts changes of the voters, stays.
+//! set ID never identifies both states. The version, which counts changes of the voters, stays.
 //!
 //! Let a majority have stored a stop in term T, which is when the leader [is
 //! confirmed](Core::is_confirmed). The winner of a later term has the vote of one of those voters,
