@@ -21,7 +21,7 @@ fn assert_stop_is_refused(site: &Coordinator, named: &[usize]) {
     }
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn stop_is_refused_while_a_node_runs_1_0_0() {
     let old = released_binary("1.0.0");
     let mut site = Coordinator::prepare("");
@@ -51,7 +51,7 @@ fn stop_is_refused_while_a_node_runs_1_0_0() {
     site.succeed(0, "work stop");
 }
 
-#[test]
+#[test(part = "old-releases")]
 fn release_1_0_0_never_runs_stopped_work_and_can_be_restored_afterwards() {
     let old = released_binary("1.0.0");
     let mut site = Coordinator::start("");
