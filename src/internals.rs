@@ -24,9 +24,9 @@ pub mod diagnosis {
 }
 
 pub mod health {
-    pub use crate::driver::engine::health::HealthTracker;
     pub use crate::process::health_check::{CheckResults, Streak};
     pub use crate::telemetry::work::WorkStatus;
+    pub use crate::work::policy::health::HealthTracker;
 }
 
 pub mod holder {

@@ -8,6 +8,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `policy/` | judges the work: the health of this voter, and the outcome of each `work` command |
 //! | `runner.rs` | the runner thread: its queue, and the `exec` command |
 //! | `hook_runner.rs` | runs one hook at a time |
 //! | `deadlines.rs` | divides the time of a stop between the programs |
@@ -30,6 +31,7 @@
 
 mod deadlines;
 mod hook_runner;
+pub mod policy;
 pub mod runner;
 pub mod running;
 pub mod supervisor;

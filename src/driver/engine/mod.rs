@@ -9,9 +9,6 @@
 //! | `protocol.rs` | the node as a trait, for tests |
 //! | `kinds.rs` | classifies datagrams and outputs for ordering |
 //! | `publish.rs` | schedules status snapshots |
-//! | `health.rs`, `failure_memory.rs` | decide whether this voter is healthy enough to lead |
-//! | `hang_timer.rs` | decides when to restart work that keeps failing its check |
-//! | `run_watch.rs` | follows the run that `work restart` or `work start` waits for |
 //! | `disk_watchdog.rs` | detects a failed or hung disk |
 //! | `unreadable.rs`, `version_skew.rs` | detect peers with a different key, cluster or release |
 //! | `clock_steps.rs`, `leaderless.rs` | log clock steps and the lack of a leader |
@@ -35,14 +32,10 @@
 
 mod clock_steps;
 mod disk_watchdog;
-mod failure_memory;
-mod hang_timer;
-pub mod health;
 mod kinds;
 mod leaderless;
 mod protocol;
 mod publish;
-mod run_watch;
 mod unreadable;
 mod version_skew;
 
@@ -78,12 +71,13 @@ use crate::system::clock::Clock;
 use crate::telemetry::Metrics;
 use crate::telemetry::events::{is_published, log_event};
 use crate::telemetry::work::Unhealthy;
+use crate::work::policy::health::HealthTracker;
+use crate::work::policy::run_watch::RunWatch;
 use crate::work::supervisor::{SupervisorLink, SupervisorMessage};
 use crate::work::{RunnerReport, Work, WorkAction};
 use clock_steps::ClockMonitor;
 use disk_watchdog::DiskWatchdog;
 pub use disk_watchdog::STORE_TIMEOUT;
-use health::HealthTracker;
 use kinds::{changes_leadership, is_election, may_change_crash_release};
 use leaderless::Leaderless;
 pub use protocol::Protocol;
@@ -97,7 +91,6 @@ use ringrift_proto::node::{
 use ringrift_proto::path_monitor::PathReport;
 use ringrift_proto::time::Instant;
 use ringrift_proto::transport_choice::Transport;
-use run_watch::RunWatch;
 use unreadable::UnreadableTracker;
 use version_skew::VersionSkew;
 
