@@ -39,7 +39,6 @@ pub mod supervisor;
 use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_wire::NodeId;
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, watch};
@@ -47,7 +46,7 @@ use tokio::sync::{mpsc, watch};
 use crate::config::Hooks;
 use crate::process::reaper::Job;
 use crate::process::{SELF_EXE, descendants};
-use crate::telemetry::work::{CommandExits, Unhealthy, WorkCheck, WorkStatus};
+use crate::telemetry::work::{CommandExits, Unhealthy, WorkStatus};
 use crate::work::supervisor::{SupervisorMessage, WorkDeadline};
 use ringrift_proto::election::{Fact, LossCause, StopCause};
 use ringrift_proto::time::Instant;
@@ -181,7 +180,6 @@ pub struct Work {
     /// The current and the previous leader.
     recent_leaders: [Option<NodeId>; 2],
     failure: Option<String>,
-    hook_failures: BTreeMap<&'static str, String>,
     exits: CommandExits,
     /// The exit status of a command that will not be restarted.
     exit_code: Option<u8>,
@@ -232,7 +230,6 @@ impl Work {
             next_term: None,
             recent_leaders: [None, None],
             failure: None,
-            hook_failures: BTreeMap::new(),
             exits: CommandExits::default(),
             exit_code: None,
             reported: None,
@@ -259,7 +256,7 @@ impl Work {
         self.exit_code
     }
 
-    /// Returns the state of the work for `/status`. The caller fills in `check`.
+    /// Returns the state of the work for the [`policy`], which completes and publishes it.
     #[must_use]
     pub fn status(&self) -> WorkStatus {
         let (term, is_ready, is_stopping) = match self.stage {
@@ -277,10 +274,8 @@ impl Work {
             is_ready,
             is_stopping,
             failure: self.failure.clone(),
-            hook_failures: self.hook_failures.values().cloned().collect(),
-            lose_hook_failure: self.hook_failures.get("on_lose").cloned(),
             exits: self.exits,
-            check: WorkCheck::default(),
+            ..WorkStatus::default()
         }
     }
 
@@ -289,10 +284,9 @@ impl Work {
         self.failure = Some(format!("{why}, in term {term}"));
     }
 
-    /// Stops reporting the failures of the hooks and the command.
-    pub fn forget_failures(&mut self) {
+    /// Ends the command's crash loop.
+    pub fn forget_exits(&mut self) {
         self.exits.forget_failures();
-        self.hook_failures.clear();
     }
 
     /// Returns the term whose work runs or is about to, unless it has been told to stop.
@@ -452,13 +446,7 @@ impl Work {
         };
 
         match report {
-            RunnerReport::HookFinished { hook, failure } => {
-                match failure {
-                    Some(why) => self.hook_failures.insert(hook, why),
-                    None => self.hook_failures.remove(hook),
-                };
-                None
-            }
+            RunnerReport::HookFinished { .. } => None,
             RunnerReport::Stopped { term } => self.on_stopped(term),
             // The remaining reports are obsolete once their work has been told to stop.
             _ if report.term() != running_term => None,

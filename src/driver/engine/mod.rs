@@ -41,13 +41,12 @@ mod version_skew;
 
 use arc_swap::ArcSwap;
 use core::net::SocketAddr;
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 use ringrift_wire::{
     Boot, DecodeError, Envelope, Kind, MAX_DATAGRAM, Message, NodeId, UPGRADE_NOTICE, encode,
     encode_as,
 };
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -72,7 +71,7 @@ use crate::telemetry::Metrics;
 use crate::telemetry::events::{is_published, log_event};
 use crate::telemetry::work::Unhealthy;
 use crate::work::policy::health::HealthTracker;
-use crate::work::policy::run_watch::RunWatch;
+use crate::work::policy::{Action, Observation, WorkPolicy};
 use crate::work::supervisor::{SupervisorLink, SupervisorMessage};
 use crate::work::{RunnerReport, Work, WorkAction};
 use clock_steps::ClockMonitor;
@@ -82,7 +81,7 @@ use kinds::{changes_leadership, is_election, may_change_crash_release};
 use leaderless::Leaderless;
 pub use protocol::Protocol;
 use publish::PublishSchedule;
-use ringrift_proto::election::{Event as ElectionEvent, LossCause, WorkCause, WorkOperation};
+use ringrift_proto::election::Event as ElectionEvent;
 use ringrift_proto::locks::TableWrite;
 use ringrift_proto::membership;
 use ringrift_proto::node::{
@@ -153,12 +152,7 @@ pub struct Engine<M, S, C> {
     work: Option<Work>,
     /// Actions that the leader work has requested, and that have yet to run.
     work_actions: VecDeque<WorkAction>,
-    health: HealthTracker,
-    run_watch: RunWatch,
-    /// The IDs of the `work start` commands that await a reply.
-    start_commands: BTreeSet<u64>,
-    /// The term of the latest `work restart` that has cleared this node's failures.
-    cleared_in_term: u64,
+    policy: WorkPolicy,
     publishing: PublishSchedule,
     /// How long leader work may take to stop in a planned shutdown, if this node's are planned.
     shutdown_grace: Option<Duration>,
@@ -213,10 +207,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             pending_writes: 0,
             work: None,
             work_actions: VecDeque::new(),
-            health: HealthTracker::default(),
-            run_watch: RunWatch::default(),
-            start_commands: BTreeSet::new(),
-            cleared_in_term: 0,
+            policy: WorkPolicy::default(),
             publishing: PublishSchedule::new(),
             shutdown_grace: None,
             stop_deadline: None,
@@ -239,7 +230,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
     /// Sets the checks that determine this voter's health.
     pub fn set_health_tracker(&mut self, health: HealthTracker) {
-        self.health = health;
+        self.policy = WorkPolicy::new(health);
     }
 
     /// Starts probing the disk. Each message to `start` requests one probe.
@@ -283,7 +274,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
 
         self.tick_work();
-        self.tick_health();
+        self.tick_policy();
         self.tick_disk_watchdog();
         self.clock_monitor.tick(&self.clock, &self.handles.metrics);
 
@@ -402,10 +393,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.replies.retain(|_, reply_sender| !reply_sender.is_closed());
         }
 
-        if command == Command::Resume {
-            self.forget_failed_work();
-        }
-
         if let Some(reply) = reply {
             if let Some(why) = self.reason_to_refuse(&command) {
                 let _ = reply.send(Reply::Refused(why));
@@ -413,9 +400,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             }
             self.replies.insert(self.next_command_id, reply);
         }
-        if command == Command::Work(WorkOperation::Start) {
-            self.start_commands.insert(self.next_command_id);
-        }
+        self.policy.on_command(self.next_command_id, &command);
         self.submit(command);
     }
 
@@ -424,9 +409,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         if self.replies.len() >= MAX_COMMANDS {
             return Some(Refused::TooBusy);
         }
-        let placement = self.handles.info.summary.work_placement.load();
-        (matches!(command, Command::Work(_)) && placement.cannot_raise_term)
-            .then_some(Refused::CannotRaiseTerm)
+        WorkPolicy::reason_to_refuse(command, &self.handles.info.summary.work_placement.load())
     }
 
     /// Handles a call to the lock service.
@@ -457,10 +440,10 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
 
     /// Handles new verdicts of the path monitor.
     pub fn on_paths(&mut self, report: PathReport) {
-        self.health.set_stranded(report.stranded.contains_key(&self.sender.id));
+        self.policy.set_stranded(report.stranded.contains_key(&self.sender.id));
         self.handle(Input::Paths(report));
         self.tick_work();
-        self.tick_health();
+        self.tick_policy();
     }
 
     /// Makes a shutdown wait up to `grace` for leader work.
@@ -535,9 +518,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             warn!(term, why, "cannot start leader work; resigning");
             self.handles.metrics.totals.work_failures.add(1);
         }
-        if let Some(why) = report.failure_of(self.work.as_ref().and_then(Work::current_term)) {
-            self.run_watch.fail(why);
-        }
+        self.policy.on_report(&report, self.work.as_ref().and_then(Work::current_term));
         if matches!(report, RunnerReport::CommandRestarts { .. }) {
             self.handles.metrics.totals.work_restarts.add(1);
         }
@@ -551,7 +532,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.run_work_actions();
         self.tick_work();
         // A crash loop hands over between two runs, and the next report may end that pause.
-        self.tick_health();
+        self.tick_policy();
     }
 
     /// Withdraws the crash release, because the node is stopping cleanly and has released the
@@ -627,14 +608,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                 }
             }
             Output::Reply { command_id, reply } => {
-                // Work that was not stopped keeps its run, and the client waits for that one.
-                if self.start_commands.remove(&command_id)
-                    && let Reply::Done { term, .. } = reply
-                {
-                    self.run_watch.resume(self.clock.now(), term);
-                    self.publish_run();
-                }
-
                 let reply_sender = self.lock_replies.remove(&command_id);
                 if let Some(reply_sender) =
                     reply_sender.or_else(|| self.replies.remove(&command_id))
@@ -754,19 +727,11 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
     }
 
-    /// Passes an output of the node to the leader work and the health tracker.
+    /// Passes an output of the node to the leader work and its policy.
     fn update_work(&mut self, now: Instant, output: &Output) {
-        match *output {
-            Output::Notify(Event::Election(ElectionEvent::LeadershipLost { term, cause })) => {
-                self.on_leadership_lost(now, term, cause);
-            }
-            Output::Notify(Event::Election(ElectionEvent::WorkControlled { term, cause })) => {
-                self.on_work_controlled(now, term, cause);
-            }
-            Output::Notify(Event::Election(ElectionEvent::WorkStopped { .. })) => {
-                self.forget_all_failures();
-            }
-            _ => {}
+        self.policy.on_output(now, output);
+        if self.is_admin_reply(output) {
+            self.policy.publish(&self.handles.info);
         }
 
         let Some(work) = &mut self.work else {
@@ -794,47 +759,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         }
     }
 
-    fn on_leadership_lost(&mut self, now: Instant, term: u64, cause: LossCause) {
-        self.run_watch.on_leadership_lost(cause);
-        self.handles.info.summary.restarted_in_term.store(0, Ordering::Relaxed);
-
-        let problem = self.handles.info.unhealthy.load();
-        if let Some(why) = self.health.on_lost(now, cause, problem.as_deref()) {
-            self.handles.metrics.totals.work_failures.add(1);
-            if let Some(work) = &mut self.work {
-                work.record_failure(term, &why);
-            }
-        }
-    }
-
-    fn on_work_controlled(&mut self, now: Instant, term: u64, cause: WorkCause) {
-        match cause {
-            WorkCause::Restart => {
-                self.handles.info.summary.restarted_in_term.store(term, Ordering::Relaxed);
-                self.forget_failures_before(term);
-                self.run_watch.begin(now, term);
-            }
-            WorkCause::Start => {
-                // The run may fail before the reply, which must then not begin another wait.
-                self.start_commands.clear();
-                self.run_watch.begin(now, term);
-            }
-            WorkCause::Stop => self.run_watch.begin_stop(now, term),
-            WorkCause::FailingCheck => self.handles.metrics.totals.work_restarts.add(1),
-        }
-        // The reply may follow at once, and its client then reads the run.
-        self.publish_run();
-    }
-
-    fn publish_run(&self) {
-        let published = &self.handles.info.summary.work_run;
-        if published.load().as_deref() != self.run_watch.run() {
-            published.store(self.run_watch.run().cloned().map(Arc::new));
-        }
-    }
-
-    /// Stops the leader work if the lease is about to expire, and reports its state to the HTTP API
-    /// and the supervisor.
+    /// Stops the leader work if the lease is about to expire, and reports its state to the supervisor.
     fn tick_work(&mut self) {
         let Some(work) = &mut self.work else { return };
         let lease_end = self.node.lease_end();
@@ -844,21 +769,19 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.handles.metrics.totals.work_failures.add(1);
         }
 
-        let mut status = work.status();
-        status.check = self.health.work_check();
-        if **self.handles.info.work.load() != status {
-            self.handles.info.work.store(Arc::new(status));
-        }
-
         for message in work.supervisor_messages(lease_end) {
             self.supervisor.send(&message);
         }
         self.supervisor.flush();
     }
 
-    /// Runs the actions that the leader work has requested. They can cause new outputs, so call
-    /// this only when no output is pending.
+    /// Runs the actions that the leader work and its policy have requested. They can cause new outputs,
+    /// so call this only when no output is pending.
     fn run_work_actions(&mut self) {
+        while let Some(action) = self.policy.poll_action() {
+            self.run_policy_action(action);
+        }
+
         while let Some(action) = self.work_actions.pop_front() {
             match action {
                 WorkAction::Report(fact) => self.handle(Input::Fact(fact)),
@@ -867,6 +790,24 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                     self.stop();
                 }
             }
+        }
+    }
+
+    fn run_policy_action(&mut self, action: Action) {
+        match action {
+            Action::Report(fact) => self.handle(Input::Fact(fact)),
+            Action::ForgetExits => {
+                if let Some(work) = &mut self.work {
+                    work.forget_exits();
+                }
+            }
+            Action::RecordFailure { term, why } => {
+                self.handles.metrics.totals.work_failures.add(1);
+                if let Some(work) = &mut self.work {
+                    work.record_failure(term, &why);
+                }
+            }
+            Action::CountRestart => self.handles.metrics.totals.work_restarts.add(1),
         }
     }
 
@@ -905,57 +846,20 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.crash_release = crash_release;
     }
 
-    /// Reports changes in this voter's health to the node and the HTTP API.
-    fn tick_health(&mut self) {
-        let now = self.clock.now();
-        let placement = self.handles.info.summary.work_placement.load();
-        self.forget_failures_before(placement.restarted_in_term);
+    /// Updates the policy, and passes its conclusions to the HTTP API and the node.
+    fn tick_policy(&mut self) {
+        let info = &self.handles.info;
+        let observation = Observation {
+            is_leader: self.node.lease_end().is_some(),
+            is_work_stopped: self.handles.status.load().voter_set.work_stop.is_some(),
+            work: self.work.as_ref().map(Work::status).unwrap_or_default(),
+            placement: &info.summary.work_placement.load(),
+        };
+        self.policy.update(self.clock.now(), observation);
+
+        log_health_change(info.unhealthy.load().as_deref(), self.policy.problem());
+        self.policy.publish(info);
         self.run_work_actions();
-
-        let is_leader = self.node.lease_end().is_some();
-        let work = self.handles.info.work.load();
-        self.health.set_work_stopped(self.handles.status.load().voter_set.work_stop.is_some());
-        self.health.update(now, is_leader, &work);
-        self.run_watch.update(now, &work, self.health.evidence());
-        self.publish_run();
-        self.health.set_awaited(self.run_watch.is_waiting());
-
-        let problem = self.health.current_problem(now);
-        let is_healthy = problem.is_none();
-
-        let previous = self.handles.info.unhealthy.load_full();
-        if problem.as_ref() != previous.as_deref() {
-            log_health_change(previous.as_deref(), problem.as_ref());
-            self.handles.info.unhealthy.store(problem.map(Arc::new));
-        }
-        let is_last_resort = self.health.is_last_resort(now);
-        self.handles.info.summary.is_last_resort.store(is_last_resort, Ordering::Relaxed);
-
-        for fact in self.health.take_changes(is_healthy, &placement) {
-            self.handle(Input::Fact(fact));
-        }
-    }
-
-    /// Clears past failures once for each `work restart`, on whichever leader it ran in `term`.
-    fn forget_failures_before(&mut self, term: u64) {
-        if term > self.cleared_in_term {
-            self.cleared_in_term = term;
-            self.forget_all_failures();
-        }
-    }
-
-    /// Clears past failures, and the backoff that the node keeps for them.
-    fn forget_all_failures(&mut self) {
-        self.forget_failed_work();
-        self.work_actions.push_back(WorkAction::Report(Fact::ForgetWorkFailures));
-    }
-
-    /// Clears past failures, at an operator's request.
-    fn forget_failed_work(&mut self) {
-        self.health.forget_failure();
-        if let Some(work) = &mut self.work {
-            work.forget_failures();
-        }
     }
 }
 

@@ -315,7 +315,7 @@ impl HealthTracker {
     }
 
     /// Returns how the check bears on the current run, as of the last update.
-    pub(crate) fn evidence(&self) -> CheckEvidence {
+    pub(super) fn evidence(&self) -> CheckEvidence {
         CheckEvidence {
             tests_work: self.check.as_ref().is_some_and(|check| check.only_leader),
             has_failed: self.leadership.is_some_and(|run| run.verdict != Verdict::Ignored),
@@ -323,17 +323,17 @@ impl HealthTracker {
     }
 
     /// Records whether an operator has stopped the work (rule 13).
-    pub(crate) const fn set_work_stopped(&mut self, is_work_stopped: bool) {
+    pub(super) const fn set_work_stopped(&mut self, is_work_stopped: bool) {
         self.is_work_stopped = is_work_stopped;
     }
 
     /// Sets whether an operator is waiting for the current run, which a failback must then not end.
-    pub(crate) const fn set_awaited(&mut self, is_awaited: bool) {
+    pub(super) const fn set_awaited(&mut self, is_awaited: bool) {
         self.is_awaited = is_awaited;
     }
 
     /// Records whether this machine is [stranded](ringrift_proto::path_monitor).
-    pub(crate) const fn set_stranded(&mut self, is_stranded: bool) {
+    pub(super) const fn set_stranded(&mut self, is_stranded: bool) {
         self.is_stranded = is_stranded;
     }
 
@@ -428,7 +428,7 @@ impl HealthTracker {
     }
 
     /// Clears the remembered failure.
-    pub(crate) fn forget_failure(&mut self) {
+    pub(super) fn forget_failure(&mut self) {
         self.memory = FailureMemory::default();
     }
 

@@ -15,15 +15,15 @@ const SETTLING_TIME: Duration = Duration::from_secs(10);
 
 /// What the health check says about the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CheckEvidence {
+pub(super) struct CheckEvidence {
     /// Whether there is a check that only the leader's work can pass.
-    pub(crate) tests_work: bool,
+    pub(super) tests_work: bool,
     /// Whether its failure counts, because the start period is over or the run has passed it before.
-    pub(crate) has_failed: bool,
+    pub(super) has_failed: bool,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct RunWatch {
+pub(super) struct RunWatch {
     run: Option<WorkRun>,
     /// When the wait began. An earlier exit does not count.
     since: Instant,
@@ -33,44 +33,44 @@ pub(crate) struct RunWatch {
 
 impl RunWatch {
     /// Begins to wait for the run of `term`.
-    pub(crate) fn begin(&mut self, now: Instant, term: u64) {
+    pub(super) fn begin(&mut self, now: Instant, term: u64) {
         self.run = Some(WorkRun { term, state: RunState::Pending, detail: String::new() });
         self.since = now;
         self.is_stop = false;
     }
 
     /// Like [`Self::begin`], but continues a wait for the same run.
-    pub(crate) fn resume(&mut self, now: Instant, term: u64) {
+    pub(super) fn resume(&mut self, now: Instant, term: u64) {
         if !self.is_waiting() || self.run.as_ref().is_some_and(|run| run.term != term) {
             self.begin(now, term);
         }
     }
 
     /// Begins to wait for the end of the work, which an operator has stopped in `term`.
-    pub(crate) fn begin_stop(&mut self, now: Instant, term: u64) {
+    pub(super) fn begin_stop(&mut self, now: Instant, term: u64) {
         self.begin(now, term);
         self.is_stop = true;
     }
 
-    pub(crate) const fn run(&self) -> Option<&WorkRun> {
+    pub(super) const fn run(&self) -> Option<&WorkRun> {
         self.run.as_ref()
     }
 
     /// Returns whether the outcome is still open.
-    pub(crate) fn is_waiting(&self) -> bool {
+    pub(super) fn is_waiting(&self) -> bool {
         self.run.as_ref().is_some_and(|run| run.state == RunState::Pending)
     }
 
     /// Records a failure, unless the outcome is already known.
-    pub(crate) fn fail(&mut self, why: String) {
+    pub(super) fn fail(&mut self, why: String) {
         self.record(RunState::Failed, why);
     }
 
-    pub(crate) fn on_leadership_lost(&mut self, cause: LossCause) {
+    pub(super) fn on_leadership_lost(&mut self, cause: LossCause) {
         self.fail(format!("the node has given up leadership: {cause}"));
     }
 
-    pub(crate) fn update(&mut self, now: Instant, work: &WorkStatus, check: CheckEvidence) {
+    pub(super) fn update(&mut self, now: Instant, work: &WorkStatus, check: CheckEvidence) {
         if self.is_waiting()
             && let Some(run) = &self.run
         {
