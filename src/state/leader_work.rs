@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::summary::MIN_START_TIMEOUT;
 use crate::config::Config;
-use crate::telemetry::work::{WorkCheck, WorkStatus};
+use crate::telemetry::work::{Phase, WorkStatus};
 
 /// The leader's account of its work.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -119,19 +119,15 @@ impl WorkState {
     /// Evaluates the leader's own work.
     pub(crate) fn of(work: &WorkStatus, now: Instant) -> Self {
         if !work.configured {
-            Self::Idle
-        } else if work.is_stopping {
-            Self::Stopping
-        } else if !work.is_ready {
-            Self::Preparing
-        } else if work.exits.is_restarting() {
-            Self::Restarting
-        } else if work.describe_crash_loop(now).is_some() {
-            Self::Crashing
-        } else if work.check != WorkCheck::Passing {
-            Self::Unhealthy
-        } else {
-            Self::Serving
+            return Self::Idle;
+        }
+        match work.phase(now) {
+            Phase::Idle | Phase::Preparing => Self::Preparing,
+            Phase::Restarting => Self::Restarting,
+            Phase::Recovering => Self::Crashing,
+            Phase::Unhealthy => Self::Unhealthy,
+            Phase::Serving => Self::Serving,
+            Phase::Stopping => Self::Stopping,
         }
     }
 

@@ -64,6 +64,30 @@ pub enum WorkCheck {
     Failing(String),
 }
 
+/// How far the work on this node has come. The first obstacle determines it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The work of no term has started.
+    Idle,
+    /// The work waits for the virtual IP or for `on_gain`.
+    Preparing,
+    /// The command has exited, and waits for its restart.
+    Restarting,
+    /// The command runs, but has yet to recover from a crash loop.
+    Recovering,
+    /// The work runs, but does not pass its health check.
+    Unhealthy,
+    Serving,
+    Stopping,
+}
+
+impl Phase {
+    /// Returns whether a run is under way, however well it works.
+    pub(crate) const fn is_running(self) -> bool {
+        matches!(self, Self::Recovering | Self::Unhealthy | Self::Serving)
+    }
+}
+
 /// The state of leader work on this node, published by the driver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkStatus {
@@ -175,6 +199,25 @@ impl CommandExits {
 }
 
 impl WorkStatus {
+    /// Returns the phase. Match on it rather than combining the flags, which are a released interface.
+    pub(crate) fn phase(&self, now: Instant) -> Phase {
+        if self.is_stopping {
+            Phase::Stopping
+        } else if self.term.is_none() {
+            Phase::Idle
+        } else if self.exits.is_restarting() {
+            Phase::Restarting
+        } else if !self.is_ready {
+            Phase::Preparing
+        } else if self.describe_crash_loop(now).is_some() {
+            Phase::Recovering
+        } else if self.check == WorkCheck::Passing {
+            Phase::Serving
+        } else {
+            Phase::Unhealthy
+        }
+    }
+
     /// Describes the crash loop, if the command is in one.
     #[must_use]
     pub fn describe_crash_loop(&self, now: Instant) -> Option<String> {

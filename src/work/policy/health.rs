@@ -46,7 +46,7 @@ use super::run_watch::CheckEvidence;
 use crate::config::HealthCheck;
 use crate::process::health_check::{CheckResults, CheckStatus};
 use crate::state::leader_work::WorkPlacement;
-use crate::telemetry::work::{STABLE_AFTER, Unhealthy, WorkCheck, WorkStatus};
+use crate::telemetry::work::{Phase, STABLE_AFTER, Unhealthy, WorkCheck, WorkStatus};
 
 /// Combines check results and failures of leader work into this voter's health.
 #[derive(Debug, Default)]
@@ -137,7 +137,7 @@ impl Leadership {
     /// Starts over when the work runs in another term, because nothing that the check has said so far
     /// applies to the new run (rule 11).
     fn follow_restart(&mut self, now: Instant, work: &WorkStatus) {
-        if work.is_stopping || work.term.is_none() {
+        if matches!(work.phase(now), Phase::Idle | Phase::Stopping) {
             return;
         }
         if self.work_term != work.term && (self.work_term.is_some() || self.is_restarted) {
@@ -238,8 +238,7 @@ impl HealthTracker {
         }
 
         // A program that exits is restarted anyway, and a hook has a deadline.
-        let is_running = work.is_ready && !work.exits.is_restarting();
-        let is_failing = is_running && leadership.verdict != Verdict::Ignored;
+        let is_failing = work.phase(now).is_running() && leadership.verdict != Verdict::Ignored;
         self.is_restart_due |= timer.update(now, is_failing);
     }
 
@@ -368,14 +367,14 @@ impl HealthTracker {
         }
 
         // Work that this node has stopped is bound to fail its check until the leadership ends.
-        let has_stopped = work.configured && work.term.is_none();
-        if work.is_stopping || has_stopped {
+        let phase = work.phase(now);
+        if phase == Phase::Stopping || (work.configured && phase == Phase::Idle) {
             return;
         }
 
         if let Some(description) = work.describe_crash_loop(now) {
             leadership.crash_loop = Some(match leadership.verdict {
-                _ if work.exits.is_restarting() => CrashLoop::Exited,
+                _ if phase == Phase::Restarting => CrashLoop::Exited,
                 Verdict::Transient | Verdict::Lasting => CrashLoop::FailingCheck,
                 Verdict::Ignored => CrashLoop::Retrying,
             });

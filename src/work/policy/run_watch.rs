@@ -8,7 +8,7 @@ use ringrift_proto::election::LossCause;
 use ringrift_proto::time::Instant;
 
 use crate::state::work_run::{RunState, WorkRun};
-use crate::telemetry::work::{WorkCheck, WorkStatus, describe_exit};
+use crate::telemetry::work::{Phase, WorkCheck, WorkStatus, describe_exit};
 
 /// How long a program must run if no health check shows that it works.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
@@ -96,7 +96,8 @@ impl RunWatch {
         check: CheckEvidence,
     ) -> (RunState, String) {
         let waiting = |detail: &str| (RunState::Pending, detail.to_owned());
-        if self.is_stop && work.term.is_none() {
+        let phase = work.phase(now);
+        if self.is_stop && phase == Phase::Idle {
             // A repeated stop runs no hook, so it must not succeed where the first one has failed.
             if let Some(why) = &work.lose_hook_failure {
                 let detail = format!(
@@ -114,7 +115,7 @@ impl RunWatch {
             return waiting("stopping the previous run");
         }
         // The reason follows when the leadership ends.
-        if work.is_stopping {
+        if phase == Phase::Stopping {
             return waiting("the run is being stopped");
         }
 
@@ -131,14 +132,15 @@ impl RunWatch {
             return (RunState::Failed, format!("the health check does not pass: {error}"));
         }
 
-        if !work.is_ready {
-            return waiting("preparing the work");
-        }
-        if work.describe_crash_loop(now).is_some() {
-            return waiting("waiting for the program to recover from its failures");
-        }
-        if work.check != WorkCheck::Passing || work.exits.is_restarting() {
-            return waiting("waiting for the health check");
+        match phase {
+            Phase::Idle | Phase::Stopping | Phase::Preparing => {
+                return waiting("preparing the work");
+            }
+            Phase::Restarting | Phase::Recovering => {
+                return waiting("waiting for the program to recover from its failures");
+            }
+            Phase::Unhealthy => return waiting("waiting for the health check"),
+            Phase::Serving => {}
         }
 
         if check.tests_work {

@@ -3,7 +3,7 @@
 use ringrift_client::api::{CommandExit, WorkInfo};
 
 use crate::http::context::{RequestContext, seconds};
-use crate::telemetry::work::WorkStatus;
+use crate::telemetry::work::{Phase, WorkStatus};
 
 /// Builds the object, or returns `None` if no leader work is configured.
 pub(super) fn info(work: &WorkStatus, context: &RequestContext<'_>) -> Option<WorkInfo> {
@@ -11,11 +11,11 @@ pub(super) fn info(work: &WorkStatus, context: &RequestContext<'_>) -> Option<Wo
         return None;
     }
 
-    let state = match (work.term, work.is_stopping) {
-        (None, _) => "idle",
-        (Some(_), false) if work.exits.is_restarting() => "restarting",
-        (Some(_), false) => "running",
-        (Some(_), true) => "ending",
+    let state = match work.phase(context.view.now) {
+        Phase::Idle => "idle",
+        Phase::Restarting => "restarting",
+        Phase::Preparing | Phase::Recovering | Phase::Unhealthy | Phase::Serving => "running",
+        Phase::Stopping => "ending",
     };
 
     Some(WorkInfo {
