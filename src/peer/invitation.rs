@@ -20,7 +20,7 @@ use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 use core::str::FromStr;
 use core::time::Duration;
-use ringrift_wire::{BlobKind, Key};
+use ringrift_wire::{BlobKind, Key, VoterSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -249,6 +249,30 @@ pub struct JoinResponse {
     /// Whether the node has further keys, as it does during a rotation. They are not sent.
     #[serde(default)]
     pub has_other_keys: bool,
+    /// `None` in a response from a release before 1.2.0.
+    #[serde(default)]
+    pub voters: Option<CurrentVoters>,
+}
+
+/// The responding node's voter set, by which a machine recognizes the data of another cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CurrentVoters {
+    pub(crate) cluster: u64,
+    pub(crate) term: u64,
+    pub(crate) version: u32,
+    /// The store ID of each voter. Empty until the cluster has bootstrapped.
+    pub(crate) stores: BTreeMap<String, u64>,
+}
+
+impl From<&VoterSet> for CurrentVoters {
+    fn from(set: &VoterSet) -> Self {
+        Self {
+            cluster: set.cluster,
+            term: set.id.term,
+            version: set.id.version,
+            stores: set.voters().iter().map(|voter| (voter.id.to_string(), voter.store)).collect(),
+        }
+    }
 }
 
 /// The body of a join request.

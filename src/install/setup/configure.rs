@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use super::join::{self, Admission};
+use super::kept_data::KeptData;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
 use super::marker::Marker;
 use super::member_options::role_failure;
@@ -115,7 +116,7 @@ impl<'a> Join<'a> {
     /// Plans the files that the cluster has sent.
     pub(super) fn plan(&self, admission: Admission) -> Result<Plan, Failure> {
         let Context { options, member, layout, .. } = self.context;
-        let Admission { local, response } = admission;
+        let response = &admission.response;
         let name = self.request.name;
 
         // A rebuilt machine may have the name of a voter.
@@ -137,7 +138,11 @@ impl<'a> Join<'a> {
         }
 
         let config = parse_config(&response.config)?;
-        rebuild::check_leftover_data(name, &config, &response.keys, self.token, options, layout)?;
+        if let Some(data) = KeptData::find(layout, &config, name) {
+            data.check_join(&config, member.role(None), self.token, &admission)?;
+        }
+
+        let Admission { local, response } = admission;
         plan_files(self.context, plan, local, &config, response.config, response.keys)
     }
 }

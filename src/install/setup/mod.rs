@@ -32,6 +32,7 @@
 //! | `member_options` | resolves the labels and the role, and plans `member.json` |
 //! | `work` | plans the command that runs on the leader, and its user |
 //! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
+//! | `kept_data` | refuses the data of another cluster |
 //! | `join_token`, `keygen` | create join tokens and gossip keys |
 //! | `join` | requests the configuration and the keys from a node of the cluster |
 //! | `steps` | writes files, runs commands, and keeps a manifest of the files |
@@ -53,6 +54,7 @@ mod fixtures;
 mod install;
 mod join;
 pub mod join_token;
+mod kept_data;
 pub mod keygen;
 mod layout;
 mod machine;

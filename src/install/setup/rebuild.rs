@@ -5,22 +5,17 @@
 
 use core::net::IpAddr;
 use core::time::Duration;
-use ringrift_wire::{DecodeError, MAX_DATAGRAM, NodeId};
+use ringrift_wire::{DecodeError, MAX_DATAGRAM};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::UdpSocket;
-use std::path::Path;
 use tokio::time::timeout;
 
-use super::join::fetch_status;
 use super::layout::Layout;
 use super::options::SetupOptions;
-use crate::config::{BOOTSTRAP_MARKER, Config};
 use crate::exit::Failure;
 use crate::net::check;
 use crate::node_client::block_on;
-use crate::peer::invitation::Invitation;
-use crate::store;
 use crate::system::entropy;
 use crate::terminal::print;
 
@@ -88,50 +83,6 @@ fn is_gossip(datagram: &[u8]) -> bool {
     let decoded = ringrift_wire::decode(datagram, 0);
     let has_header = !matches!(decoded, Err(DecodeError::TooShort | DecodeError::Magic));
     has_header && check::Datagram::decode(datagram).is_none()
-}
-
-/// Returns whether `data_dir` makes the node `name` the only voter of a cluster.
-pub(super) fn would_lead_alone(data_dir: &Path, name: NodeId) -> bool {
-    data_dir.join(BOOTSTRAP_MARKER).exists()
-        || store::stored_voters(data_dir, name).is_ok_and(|voters| voters.ids().eq([name]))
-}
-
-/// Checks the data that `setup --remove` has kept, before `name` joins the cluster of `config`.
-///
-/// # Errors
-/// Exit status 75 if the data is that of a single-node cluster with the same ID.
-pub(super) fn check_leftover_data(
-    name: NodeId,
-    config: &Config,
-    keys: &str,
-    token: &Invitation,
-    options: &SetupOptions,
-    layout: &Layout,
-) -> Result<(), Failure> {
-    let directory = layout.data_dir(config.data_dir.as_deref(), name);
-    if config.voters != [name] || !would_lead_alone(&directory, name) {
-        return Ok(());
-    }
-
-    // The only voter of a cluster may rejoin through an observer, and then needs its data.
-    let Some(status) = fetch_status(token, keys, options.proxy.as_deref()) else {
-        return Err(Failure::refused(format!(
-            "cannot tell whether the data in {} belongs to the cluster, because the inviting node \
-             did not report its voters. Repeat this command",
-            directory.display()
-        ))
-        .nothing_changed());
-    };
-    if status.voter_node_ids == [name.as_str()] {
-        return Ok(());
-    }
-
-    Err(Failure::refused(format!(
-        "{} holds the data of a separate cluster, which could take over the one that {name} is \
-         joining. Delete that directory, and repeat this command",
-        directory.display()
-    ))
-    .nothing_changed())
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::time::SystemTime;
 
 use super::configure::{bootstrap_step, local_files};
 use super::join::{self, Admission};
+use super::kept_data::KeptData;
 use super::layout::{Layout, NODE_ID_FILE, StartMethod};
 use super::member_options::role_failure;
 use super::plan::{Context, Plan};
@@ -470,6 +471,10 @@ impl Rejoin<'_> {
     pub(super) fn plan(&self, admission: Admission) -> Result<Plan, Failure> {
         let Context { layout, manifest, .. } = self.machine.context;
         let config = &self.machine.config;
+        if let Some(data) = KeptData::find(layout, config, self.request.name) {
+            data.check_join(config, self.role, self.token, &admission)?;
+        }
+
         let mut local = LocalNode { witness: self.role == Role::Witness, ..admission.local };
         let mut plan = Plan::new(self.request.name);
         plan.set_address(&mut local, config);

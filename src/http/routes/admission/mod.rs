@@ -31,7 +31,7 @@ use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::net::encryption::keyring::Keyring;
 use crate::peer::invitation::{
-    IncomingJoin, JoinOptions, JoinRequest, JoinResponse, MAX_TTL, unix_minute,
+    CurrentVoters, IncomingJoin, JoinOptions, JoinRequest, JoinResponse, MAX_TTL, unix_minute,
 };
 use join_conflicts::Applicant;
 
@@ -90,6 +90,7 @@ impl Server {
             seeds,
             address: Some(address.ip()),
             has_other_keys: keyring.keys().len() > 1,
+            voters: Some(CurrentVoters::from(&*shared.status.load().voter_set)),
         };
         let response = received.seal_response(&join_response, shared.random).map_err(|error| {
             HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", error.to_string())

@@ -132,6 +132,8 @@ fn failed_join_reports_cause_and_changes_nothing() {
     node.kill();
     b.run_ok("./ringrift-p2p setup --remove");
     b.assert_refused("./ringrift-p2p setup", "b already has a vote store");
+    b.assert_refused(&join_line, "/var/lib/ringrift-p2p/b");
+    b.run_ok("rm -r /var/lib/ringrift-p2p/b");
     let joined = b.run_ok(&join_line);
     let mut node = b.start(&joined);
     b.wait_leader("a");

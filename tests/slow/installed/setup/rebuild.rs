@@ -169,3 +169,30 @@ fn only_voter_rejoins_with_its_data() {
     let _node_a = a.set_up(&b.join_option());
     assert!(!a.run_ok(JOB).contains("has-run"));
 }
+
+#[test]
+fn kept_data_is_accepted_only_by_its_own_cluster() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(3);
+    let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
+    let node_a = a.set_up("--new-cluster");
+    let [node_b, mut node_c] = [&b, &c].map(|machine| machine.set_up(&a.join_option()));
+    c.wait_output("ringrift-p2p voters", SURVIVES_ONE_FAILURE);
+
+    stop(&mut node_c);
+    c.run_ok("./ringrift-p2p setup --remove");
+    c.run_ok(&format!("./ringrift-p2p setup --dry-run {}", a.join_option()));
+    c.write("mine.yaml", "voters: [x, y, z]\nhosts: {c: 10.99.0.3}");
+    c.assert_refused("./ringrift-p2p setup --config mine.yaml", "/var/lib/ringrift-p2p/c");
+
+    // The new cluster has the same founder, and therefore the same ID.
+    for mut node in [node_a, node_b] {
+        stop(&mut node);
+    }
+    a.run_ok("./ringrift-p2p setup --remove --purge");
+    let _node_a = a.set_up("--new-cluster");
+    let join = a.join_option();
+    c.assert_refused(&format!("./ringrift-p2p setup {join}"), "/var/lib/ringrift-p2p/c");
+    c.run_ok("rm -r /var/lib/ringrift-p2p/c");
+    let _node_c = c.set_up(&join);
+}

@@ -1,0 +1,266 @@
+//! Refuses data from an earlier installation that would found or impose another cluster.
+//!
+//! `setup --remove` keeps the vote store. A running cluster ignores most foreign voter sets, but a
+//! former voter can lead its old cluster again, and the empty nodes of a new cluster adopt the first
+//! set that they hear of. Only the operator's command says which cluster is meant.
+//!
+//! A voter's own data must never be refused lightly, because its cluster may need that vote.
+
+use ringrift_proto::election::names_hash;
+use ringrift_proto::node::format_list;
+use ringrift_wire::{NodeId, VoterSet};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use super::join::{Admission, fetch_status};
+use super::layout::Layout;
+use super::refuse;
+use crate::config::{BOOTSTRAP_MARKER, Config};
+use crate::exit::Failure;
+use crate::peer::invitation::{CurrentVoters, Invitation};
+use crate::startup::role::Role;
+use crate::store;
+
+/// A data directory that ties the node `name` to some cluster.
+pub(super) struct KeptData {
+    name: NodeId,
+    directory: PathBuf,
+    /// Empty if the node was set up to found a cluster, but has never started.
+    voters: VoterSet,
+}
+
+impl KeptData {
+    /// Reads the node's data directory. The node itself reports a store that is unreadable.
+    pub(super) fn find(layout: &Layout, config: &Config, name: NodeId) -> Option<Self> {
+        let directory = layout.data_dir(config.data_dir.as_deref(), name);
+        let voters = store::stored_voters(&directory, name).unwrap_or_default();
+        if voters.is_empty() && !directory.join(BOOTSTRAP_MARKER).exists() {
+            return None;
+        }
+        Some(Self { name, directory, voters })
+    }
+
+    /// Compares the data with a file that is about to be installed. Returns a warning if the data is
+    /// either foreign or newer than the file.
+    ///
+    /// # Errors
+    /// Exit status 75 if the data is another cluster's.
+    pub(super) fn check_file(&self, config: &Config) -> Result<Option<String>, Failure> {
+        if self.would_lead_alone() {
+            if config.voters == [self.name] {
+                return Ok(None);
+            }
+            return Err(self.refusal(&config.voters));
+        }
+        if self.is_described_by(config) {
+            return Ok(None);
+        }
+
+        let is_listed = |id: NodeId| {
+            config.voters.contains(&id) || (id != self.name && config.hosts.contains_key(&id))
+        };
+        if !self.voters.contains(self.name) || !self.voters.ids().any(is_listed) {
+            return Err(self.refusal(&config.voters));
+        }
+        Ok(Some(format!(
+            "{}, and that takes precedence over `voters` in the file. If it is this cluster, update \
+             the file. Otherwise stop the node and delete that directory, before you set up any \
+             other machine",
+            self.describe()
+        )))
+    }
+
+    /// Compares the data with the cluster that has admitted this machine.
+    ///
+    /// # Errors
+    /// Exit status 75 if the data could harm that cluster, or would keep the node out of it.
+    pub(super) fn check_join(
+        &self,
+        config: &Config,
+        role: Role,
+        token: &Invitation,
+        admission: &Admission,
+    ) -> Result<(), Failure> {
+        // The marker affects only a node that is the sole voter in its file.
+        if self.voters.is_empty() && config.voters != [self.name] {
+            return Ok(());
+        }
+
+        match &admission.response.voters {
+            Some(current) if current.stores.is_empty() => self.check_file(config).map(drop),
+            Some(current) if self.may_join(current, role) => Ok(()),
+            Some(current) => Err(self.refusal(&parse_names(current.stores.keys()))),
+            None => self.check_names(config, token, admission),
+        }
+    }
+
+    fn may_join(&self, current: &CurrentVoters, role: Role) -> bool {
+        let stored = &self.voters;
+        let has_same_id = stored.cluster == current.cluster;
+        let shares_voter = stored
+            .voters()
+            .iter()
+            .any(|voter| current.stores.get(voter.id.as_str()) == Some(&voter.store));
+        if has_same_id && shares_voter {
+            return true;
+        }
+        if self.would_lead_alone() {
+            return false;
+        }
+
+        // Between equal cluster IDs, only a non-voting node leaves several voters for a single one.
+        let would_prevail = has_same_id && stored.len() > 1 && current.stores.len() == 1;
+        if !stored.contains(self.name) {
+            return role == Role::NonVoting || !would_prevail;
+        }
+
+        // The cluster may have replaced all its voters since this one left.
+        let is_earlier = stored.id.term <= current.term && stored.id.version < current.version;
+        has_same_id && is_earlier && !would_prevail
+    }
+
+    /// Compares the voters' names, which is all that an inviter before 1.2.0 reveals. Its cluster
+    /// could adopt the voter set of any member, so a worker's data counts too.
+    fn check_names(
+        &self,
+        config: &Config,
+        token: &Invitation,
+        admission: &Admission,
+    ) -> Result<(), Failure> {
+        if !self.would_lead_alone() && self.is_described_by(config) {
+            return Ok(());
+        }
+
+        let Admission { local, response } = admission;
+        let Some(status) = fetch_status(token, &response.keys, local.proxy.as_deref()) else {
+            return Err(refuse(&format!(
+                "cannot tell whether the data in {} belongs to the cluster, because the inviting \
+                 node did not report its voters. Repeat this command",
+                self.directory.display()
+            )));
+        };
+
+        let current = parse_names(&status.voter_node_ids);
+        let is_own = if self.would_lead_alone() {
+            // The only voter of a cluster may rejoin through an observer, and then needs its data.
+            current == [self.name]
+        } else {
+            current.iter().any(|id| self.voters.contains(*id))
+        };
+        if is_own { Ok(()) } else { Err(self.refusal(&current)) }
+    }
+
+    fn would_lead_alone(&self) -> bool {
+        self.voters.ids().all(|id| id == self.name)
+    }
+
+    /// Returns whether the voters in `config` have founded the stored set, or are mostly in it.
+    fn is_described_by(&self, config: &Config) -> bool {
+        let listed: BTreeSet<NodeId> = config.voters.iter().copied().collect();
+        let shared = self.voters.ids().filter(|id| listed.contains(id)).count();
+        2 * shared > listed.len() || self.voters.cluster == names_hash(listed)
+    }
+
+    fn describe(&self) -> String {
+        let mut voters: Vec<NodeId> = self.voters.ids().collect();
+        if voters.is_empty() {
+            voters.push(self.name);
+        }
+        format!("{} holds the data of a cluster {}", self.directory.display(), whose(&voters))
+    }
+
+    fn refusal(&self, intended: &[NodeId]) -> Failure {
+        refuse(&format!(
+            "{}. {} is joining a different cluster, {}, which that data could split or take over. \
+             Delete that directory, and repeat this command",
+            self.describe(),
+            self.name,
+            whose(intended)
+        ))
+    }
+}
+
+/// Returns a relative clause that names a cluster's voters.
+fn whose(voters: &[NodeId]) -> String {
+    match voters {
+        [only] => format!("whose only voter is {only}"),
+        _ => format!("whose voters are {}", format_list(voters)),
+    }
+}
+
+fn parse_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<NodeId> {
+    names.into_iter().filter_map(|name| name.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ringrift_wire::{Voter, VoterSetId};
+
+    use super::super::fixtures::{OWN_IP, id};
+    use super::*;
+    use crate::config;
+
+    /// Creates a set from one-letter names. A capital letter is a namesake with another vote store.
+    fn set(founders: &str, voters: &str, version: u32) -> VoterSet {
+        let name = |letter: char| id(&letter.to_lowercase().to_string());
+        let voters = voters.chars().map(|letter| Voter {
+            id: name(letter),
+            store: letter.into(),
+            address: (OWN_IP, 1).into(),
+        });
+        let mut set = VoterSet::new(VoterSetId { term: 1, version }, voters);
+        set.cluster = names_hash(founders.chars().map(name));
+        set
+    }
+
+    fn data_of_b(voters: VoterSet) -> KeptData {
+        KeptData { name: id("b"), directory: PathBuf::new(), voters }
+    }
+
+    #[test]
+    fn file_accepts_its_own_cluster_even_if_outdated() {
+        for (case, stored, listed, expected) in [
+            ("voter", set("abc", "abc", 1), "c, b, a", "accepted"),
+            ("sole voter", set("b", "b", 1), "b", "accepted"),
+            ("replaced, founding file", set("abc", "def", 7), "c, b, a", "accepted"),
+            ("replaced, later file", set("axy", "acd", 7), "a, b, c", "accepted"),
+            ("voter, outdated file", set("axy", "bde", 9), "a, b, c", "warned"),
+            ("trial's founder", set("b", "b", 1), "a, b, c", "refused"),
+            ("founder that never ran", VoterSet::default(), "a, b, c", "refused"),
+            ("trial's standby", set("a", "a", 1), "a, b, c", "refused"),
+            ("foreign worker", set("xyz", "xyz", 1), "a, c, d", "refused"),
+            ("foreign voter", set("bxy", "bxy", 1), "a, c, d", "refused"),
+        ] {
+            let file = format!("voters: [{listed}]\nhosts: {{b: 127.0.0.1}}");
+            let verdict = match data_of_b(stored).check_file(&config::parse(&file).unwrap().config)
+            {
+                Ok(None) => "accepted",
+                Ok(Some(_)) => "warned",
+                Err(_) => "refused",
+            };
+            assert_eq!(verdict, expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn join_tells_a_return_from_an_arrival() {
+        for (case, stored, current, expected) in [
+            ("voter", set("a", "abc", 3), set("a", "abc", 3), true),
+            ("sole voter", set("b", "b", 1), set("b", "b", 1), true),
+            ("replaced voter", set("a", "abc", 3), set("a", "ade", 7), true),
+            ("all voters replaced", set("a", "abc", 3), set("a", "def", 9), true),
+            ("foreign standby", set("a", "AXY", 9), set("a", "acd", 3), true),
+            ("foreign voter", set("x", "bxy", 3), set("a", "acd", 5), false),
+            ("voter among namesakes", set("a", "ABC", 3), set("a", "abc", 3), false),
+            ("foreign rescuer", set("a", "B", 4), set("a", "abc", 5), false),
+            ("voter after refounding", set("a", "Abc", 3), set("a", "a", 1), false),
+            ("standby after refounding", set("a", "Acd", 3), set("a", "a", 1), false),
+        ] {
+            let current = CurrentVoters::from(&current);
+            assert_eq!(data_of_b(stored).may_join(&current, Role::Ordinary), expected, "{case}");
+        }
+
+        let refounded = CurrentVoters::from(&set("a", "a", 1));
+        assert!(data_of_b(set("a", "Acd", 3)).may_join(&refounded, Role::NonVoting));
+    }
+}
