@@ -58,6 +58,7 @@ pub mod local_addrs;
 mod loopback;
 pub mod member_options;
 mod membership;
+pub mod name_owner;
 mod params;
 pub mod programs;
 pub(crate) mod raw;

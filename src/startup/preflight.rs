@@ -6,6 +6,7 @@ use ringrift_wire::{NodeId, VoterSet};
 
 use crate::config::local_addrs::machine_has;
 use crate::config::member_options::MemberOptions;
+use crate::config::name_owner::NameOwner;
 use crate::config::{self, Bind, Config, Env, Host, in_tailscale_range, is_private, token};
 use crate::driver::key_reload::read_keyring;
 use crate::net::ports;
@@ -21,12 +22,8 @@ pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<Str
     if me.is_none_or(|me| needs_programs_to_start(config, me)) {
         errors.extend(program_errors(config, env));
     }
-    if config.local.as_ref().is_some_and(|local| Some(local.name) == me && local.is_clone()) {
-        errors.push(
-            "this disk was set up on another machine (/etc/machine-id differs): run `setup` for \
-             instructions"
-                .to_owned(),
-        );
+    if let Some(me) = me {
+        errors.extend(clone_error(config, me));
     }
 
     if let Err(error) = MemberOptions::load(config.path.as_deref()) {
@@ -47,6 +44,20 @@ pub fn startup_errors(config: &Config, me: Option<NodeId>, env: &Env) -> Vec<Str
         errors.push(error);
     }
     errors
+}
+
+/// Returns an error if `setup` has given the name `me` to the machine that this disk was copied from.
+fn clone_error(config: &Config, me: NodeId) -> Option<String> {
+    let is_clone = match &config.local {
+        Some(local) if local.name == me => local.is_clone(),
+        _ => match NameOwner::is_other_machine(config.path.as_deref()?, me) {
+            Ok(is_clone) => is_clone,
+            Err(error) => return Some(error.to_string()),
+        },
+    };
+    let error = "this disk was set up on another machine (/etc/machine-id differs): run `setup` for \
+                 instructions";
+    is_clone.then(|| error.to_owned())
 }
 
 /// Returns whether this thread runs as the service's own account, on a machine that `setup` manages.

@@ -29,6 +29,7 @@
 //! | `environment_file` | reads and amends the service's environment file |
 //! | `configure`, `reconfigure` | plan the configuration of a new machine, and changes to an existing one |
 //! | `supplied_file` | validates the file of `--config`, and plans its installation |
+//! | `saved_name` | saves or changes the name of a machine with such a file |
 //! | `member_options` | resolves the labels and the role, and plans `member.json` |
 //! | `work` | plans the command that runs on the leader, and its user |
 //! | `rebuild` | keeps a reinstalled machine from founding a rival of its own cluster |
@@ -72,6 +73,7 @@ mod reconfigure;
 mod remove;
 pub mod replace;
 mod report;
+mod saved_name;
 pub mod service;
 mod signals;
 pub mod steps;
@@ -253,7 +255,7 @@ fn plan_with_work(
         work.check(layout, &config, name)?;
         let steps = work.steps(layout, manifest, &config, name)?;
         let mut plan = plan_configuration(context, token, guard)?;
-        plan.warnings = work.warnings(&config);
+        plan.warnings.extend(work.warnings(&config));
         return Ok((plan, steps));
     }
 
@@ -261,7 +263,7 @@ fn plan_with_work(
     let Some(config) = &plan.new_config else { return Ok((plan, Vec::new())) };
     work.check(layout, config, Some(plan.name))?;
     let steps = work.steps(layout, manifest, config, Some(plan.name))?;
-    plan.warnings = work.warnings(config);
+    plan.warnings.extend(work.warnings(config));
     Ok((plan, steps))
 }
 

@@ -11,10 +11,11 @@ use std::time::SystemTime;
 use super::configure::{bootstrap_step, local_files};
 use super::join::{self, Admission};
 use super::kept_data::KeptData;
-use super::layout::{Layout, NODE_ID_FILE, StartMethod};
+use super::layout::{Layout, NODE_ID_FILE};
 use super::member_options::role_failure;
 use super::plan::{Context, Plan};
 use super::procedure::Procedure;
+use super::saved_name::{self, NameAction};
 use super::steps::DesiredFile;
 use super::work::root_user;
 use super::{machine, rebuild, refuse, replace};
@@ -222,9 +223,17 @@ impl<'a> ExistingMachine<'a> {
     }
 
     /// Accepts a hand-written configuration, which `setup` never edits. Options that would change
-    /// the name, address or priority are refused.
-    fn choose_unmanaged(self) -> Result<Procedure<'a>, Failure> {
+    /// its names, addresses or priorities are refused.
+    fn choose_unmanaged(mut self) -> Result<Procedure<'a>, Failure> {
         let Context { options, layout, .. } = self.context;
+        let mut name_action = if self.is_unnamed { NameAction::Save } else { NameAction::Keep };
+        if let Some(new_name) =
+            saved_name::new_name(self.context, &self.config, self.name, self.running.is_some())?
+        {
+            self.name = new_name;
+            self.running = None;
+            name_action = NameAction::Replace;
+        }
         let name = self.name;
         self.check_non_voting()?;
 
@@ -237,7 +246,7 @@ impl<'a> ExistingMachine<'a> {
             format!("hosts.{name}.priority")
         } else {
             let replacement = self.replacement()?;
-            return Ok(Procedure::Keep(Box::new(Keep { machine: self, replacement })));
+            return Ok(Procedure::Keep(Box::new(Keep { machine: self, name_action, replacement })));
         };
         Err(refuse(&format!(
             "this machine is configured as {name} by {}: change `{key}` there",
@@ -568,14 +577,14 @@ impl Update<'_> {
 /// A machine with the user's own configuration.
 pub(super) struct Keep<'a> {
     machine: ExistingMachine<'a>,
+    name_action: NameAction,
     pub(super) replacement: Replacement,
 }
 
 impl Keep<'_> {
-    /// Plans to save the name, unless a file or an address identifies the machine. It then survives a
-    /// new host name, and a rollback to a release that ignores the host name.
+    /// Plans the files that identify the machine.
     pub(super) fn plan(&self) -> Result<Plan, Failure> {
-        let Context { options, layout, manifest, .. } = self.machine.context;
+        let Context { options, layout, .. } = self.machine.context;
         let name = self.machine.name;
         let mut plan = Plan { replaces: self.replacement.pending(), ..Plan::new(name) };
         plan.listed_voters.clone_from(&self.machine.config.voters);
@@ -590,16 +599,7 @@ impl Keep<'_> {
             );
         }
 
-        if !self.machine.is_unnamed {
-            return Ok(plan);
-        }
-        if layout.start_method != StartMethod::User {
-            let file = DesiredFile::new(Path::new(NODE_ID_FILE), format!("{name}\n"), 0o644);
-            plan.steps.extend(file.step(manifest)?);
-        } else if options.node.is_some() {
-            plan.notes +=
-                &format!("Only root can save the name: start the node with `--node {name}`.\n");
-        }
+        saved_name::plan(&mut plan, self.name_action, self.machine.context, &self.machine.config)?;
         Ok(plan)
     }
 }

@@ -172,3 +172,43 @@ fn file_is_judged_as_the_service_would_see_it() {
         assert!(a.run(&install).contains("a is the leader"));
     });
 }
+
+#[test(part = "systemd")]
+fn clone_runs_only_once_its_name_is_confirmed_or_changed() {
+    on_machines(|[a, b]| {
+        let install = format!("{SETUP} --config mine.yaml");
+        for machine in [&a, &b] {
+            machine.run(
+                "printf 'voters: [a]\\nhosts: {a: 10.99.0.1}\\nmembership.open: true' >mine.yaml",
+            );
+        }
+        let become_clone = || {
+            b.run(r#"sed -i 's/"machine_id": "./"machine_id": "x/' /etc/ringrift/machine.json"#);
+            b.run("! systemctl restart ringrift-p2p");
+            b.assert_fails("ringrift-p2p check", "set up on another machine");
+            b.assert_fails(&install, "--node NEW-NAME");
+        };
+        let assert_runs_as = |name: &str| {
+            b.run(&format!("{install} --node {name}"));
+            b.run(&format!(r#"curl -s localhost:8770/health | grep '"node_id":"{name}"'"#));
+            assert_eq!(b.run("cat /etc/ringrift/node-id"), name);
+        };
+        a.run(&install);
+        assert_runs_as("b");
+
+        become_clone();
+        assert_runs_as("b");
+
+        become_clone();
+        b.run("echo RINGRIFT_NODE_ID=b >>/etc/default/ringrift-p2p");
+        b.assert_fails(&format!("{install} --node c"), "RINGRIFT_NODE_ID");
+        b.run("sed -i /RINGRIFT_NODE_ID/d /etc/default/ringrift-p2p");
+        assert_runs_as("c");
+
+        b.assert_fails(&format!("{install} --node d"), "stop the node");
+        b.run("systemctl stop ringrift-p2p");
+        assert_runs_as("d");
+
+        b.run("/tmp/dist/old setup; /tmp/dist/old setup --remove; test ! -e /etc/ringrift");
+    });
+}
