@@ -41,6 +41,13 @@ pub enum IdentityError {
         format_names(choices)
     )]
     Ambiguous { choices: Vec<NodeId> },
+    /// Only the host name identifies this machine, and Tailscale contradicts it.
+    #[error(
+        "cannot determine this node's name: its host name suggests {name}, but Tailscale gives that \
+         name to the machine at {holder}. Choose another name with `--node NAME`. If this machine \
+         replaces that one for good, confirm that with `--node {name}`"
+    )]
+    NameTaken { name: NodeId, holder: IpAddr },
 }
 
 const SET_NAME: &str = "set --node, RINGRIFT_NODE_ID or /etc/ringrift/node-id";

@@ -155,7 +155,33 @@ pub fn identify(flag: Option<&str>, env: &Env, config: &Config) -> Result<NodeId
             matches!(error, IdentityError::NotFound { .. }) && !is_host_name_certain(env, config)
         },
     );
-    identity::or_host_name(identified.map_err(|(error, _)| error), env, config)
+    or_unique_host_name(identified.map_err(|(error, _)| error), env, config)
+}
+
+/// Like [`identity::or_host_name`], but does not overrule a running Tailscale, unless this machine
+/// has run under the host name before.
+///
+/// # Errors
+/// Also fails with [`IdentityError::NameTaken`].
+pub fn or_unique_host_name(
+    identified: Result<NodeId, IdentityError>,
+    env: &Env,
+    config: &Config,
+) -> Result<NodeId, IdentityError> {
+    if identified.is_ok() {
+        return identified;
+    }
+
+    let name = identity::or_host_name(identified, env, config)?;
+    if !identity::has_run_as(name, env, config)
+        && let Some(Address::Name(host_name)) = config.address_of(name)
+        && let Some(tailscale) = tailscale::query_blocking(true)
+        && let Some(&holder) = tailscale.look_up(host_name).first()
+        && !tailscale.addresses.contains(&holder)
+    {
+        return Err(IdentityError::NameTaken { name, holder });
+    }
+    Ok(name)
 }
 
 /// Returns whether the host name identifies this machine, and no late address would contradict it.

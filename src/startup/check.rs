@@ -5,7 +5,7 @@ use ringrift_wire::NodeId;
 use std::path::Path;
 
 use super::preflight;
-use crate::config::identity::{IdentityError, or_host_name};
+use crate::config::identity::IdentityError;
 use crate::config::member_options::MemberOptions;
 use crate::config::{self, Config, Env, Hooks, HostPriority, LoadedConfig, SEARCH_PATHS};
 use crate::exit::Failure;
@@ -143,7 +143,7 @@ impl Machine {
         {
             node_id = Ok(running_id);
         }
-        Self { node_id: or_host_name(node_id, env, config), running }
+        Self { node_id: bind_addr::or_unique_host_name(node_id, env, config), running }
     }
 
     /// Returns the node that the user has named, or else this machine's, if it can be determined.
@@ -164,7 +164,11 @@ impl Machine {
 
         match identity {
             Ok(me) => Ok(Some(me)),
-            Err(IdentityError::NotFound { .. } | IdentityError::Ambiguous { .. }) => Ok(None),
+            Err(
+                IdentityError::NotFound { .. }
+                | IdentityError::Ambiguous { .. }
+                | IdentityError::NameTaken { .. },
+            ) => Ok(None),
             Err(error) => Err(error),
         }
     }

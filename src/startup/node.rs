@@ -21,6 +21,7 @@ use crate::net::advertise_addr::AdvertiseAddr;
 use crate::net::bind_addr;
 use crate::peer::dial::Proxy;
 use crate::peer::endpoint::Endpoint;
+use crate::store;
 use crate::telemetry::log_queue::FlushGuard;
 use crate::work::WorkCommand;
 use crate::work::supervisor::SupervisorLink;
@@ -73,7 +74,7 @@ pub fn run(
     let labels = labels::given(options.labels, env)?;
     let loaded = options.load_config(env)?;
     let mut config = loaded.config;
-    let me = identify(options.node, env, &config)?;
+    let me = identify(&options, env, &config)?;
 
     // Record these before the configuration is adapted to this machine.
     let settings = if config.path.is_some() { config.settings_digests() } else { Vec::new() };
@@ -215,8 +216,18 @@ impl NodeOptions<'_> {
     }
 }
 
-fn identify(name: Option<&str>, env: &Env, config: &Config) -> Result<NodeId, Failure> {
-    bind_addr::identify(name, env, config).map_err(|error| {
+fn identify(options: &NodeOptions<'_>, env: &Env, config: &Config) -> Result<NodeId, Failure> {
+    let identified = bind_addr::identify(options.node, env, config);
+
+    // Only this command knows about a vote store under `--data-dir`.
+    if let Err(IdentityError::NameTaken { name, .. }) = identified
+        && let Ok(data_dir) = options.resolve_data_dir(config, name, env)
+        && store::stored_voters(&data_dir, name).is_ok_and(|voters| !voters.is_empty())
+    {
+        return Ok(name);
+    }
+
+    identified.map_err(|error| {
         let exit = match error {
             // The address may appear once the network is up, so a restart may succeed.
             IdentityError::NotFound { .. } => Exit::Unavailable,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::service::property;
 use super::steps::Manifest;
-use crate::config::identity::{identify, or_host_name};
+use crate::config::identity::{IdentityError, identify};
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
@@ -150,18 +150,20 @@ impl Layout {
     pub(super) fn installed_node(&self) -> Option<(Config, Option<NodeId>)> {
         let config = config::load(&self.config).ok()?.config;
         let name = identify(None, &self.env, &config, machine_has).ok();
-        let name = name.or_else(|| self.infer_name(&config));
+        let name = name.or_else(|| self.infer_name(&config).ok());
         Some((config, name))
     }
 
     /// Returns the name under which the node would start, if neither a file nor an address gives it:
     /// the one in the service's environment, the one that Tailscale reports, or the host name.
-    pub(super) fn infer_name(&self, config: &Config) -> Option<NodeId> {
+    pub(super) fn infer_name(&self, config: &Config) -> Result<NodeId, IdentityError> {
         let mut env = self.env.clone();
         if self.is_service() {
-            env.node = restart::variables()?.remove("RINGRIFT_NODE_ID").filter(|id| !id.is_empty());
+            let mut variables = restart::variables().unwrap_or_default();
+            env.node = variables.remove("RINGRIFT_NODE_ID").filter(|id| !id.is_empty());
         }
-        or_host_name(bind_addr::identify_now(None, &env, config, |_| true), &env, config).ok()
+        let identified = bind_addr::identify_now(None, &env, config, |_| true);
+        bind_addr::or_unique_host_name(identified, &env, config)
     }
 
     /// Returns the path of the link that makes the binary act as the virtual IP helper, and the

@@ -73,16 +73,16 @@ fn name_from_data_dir(layout: &Layout, config: &Config) -> Option<NodeId> {
 }
 
 /// Infers the node's name, unless the node is running under another, as it may with `run --node`.
-fn infer_name(layout: &Layout, config: &Config) -> Option<NodeId> {
+fn infer_name(layout: &Layout, config: &Config) -> Result<Option<NodeId>, IdentityError> {
     let name = layout.infer_name(config)?;
     if let Some(node) = layout.running_node()
         && let Ok(running_name) = node.node_id.parse()
         && running_name != name
         && config.hosts.contains_key(&running_name)
     {
-        return None;
+        return Ok(None);
     }
-    Some(name)
+    Ok(Some(name))
 }
 
 /// Restores the old name in `config` and `env` if a rename has failed between two files, so that the
@@ -142,7 +142,7 @@ impl<'a> ExistingMachine<'a> {
                 let name = machine::name(Some(flag))?;
                 identify(Some(name.as_str()), &Env::default(), &config, machine_has)
             }
-            None if is_unnamed => name.or_else(|error| infer_name(layout, &config).ok_or(error)),
+            None if is_unnamed => name.or_else(|error| infer_name(layout, &config)?.ok_or(error)),
             _ => name,
         };
         let file = config.path.as_deref().unwrap_or(&layout.config);

@@ -1,8 +1,11 @@
 //! A configuration that lists host names: machines recognize their own, and can invite others.
 
+use serde_json::json;
+
 use super::machine::{Machine, stop};
 use super::{CONFIG, require_tools};
 use support::bridge::bridged_hosts;
+use support::process::Process;
 use support::wait_for;
 
 const KEY: &str = "gossip: {key_file: /etc/ringrift/keys}\n";
@@ -17,6 +20,42 @@ fn configure(machine: &Machine, config: &str) {
         "10.99.0.1 a\n10.99.0.2 b\n".lines().filter(|line| !line.ends_with(own_name.trim()));
     let hosts = hosts.collect::<Vec<_>>().join("\n");
     machine.write("/etc/hosts", &format!("127.0.1.1 {own_name}{hosts}\n"));
+}
+
+/// Installs a `tailscale` command that reports these machines at 100.64.0.N, the local one first.
+fn fake_tailnet(machine: &Machine, names: &[(&str, u8)]) {
+    let mut status = json!({"BackendState": "Running", "MagicDNSSuffix": "test.ts.net"});
+    for (index, (name, octet)) in names.iter().enumerate() {
+        let entry = if index == 0 { &mut status["Self"] } else { &mut status["Peer"][*name] };
+        entry["DNSName"] = json!(format!("{name}.test.ts.net."));
+        entry["TailscaleIPs"] = json!([format!("100.64.0.{octet}")]);
+    }
+    machine.write("tailscale", &format!("#!/bin/sh\necho '{status}'\n"));
+    machine.run_ok("install tailscale /usr/local/bin");
+}
+
+#[test]
+fn host_name_does_not_overrule_tailscale() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(1);
+    let twin = Machine::new("b", &nets[0]);
+    configure(&twin, "voters: [b]\n");
+    fake_tailnet(&twin, &[("b-1", 3), ("b", 2)]);
+
+    for run in ["./ringrift-p2p run --data-dir /mnt/data", "./ringrift-p2p run"] {
+        for command in [run, "./ringrift-p2p check", "./ringrift-p2p setup"] {
+            let (succeeded, output) = twin.run(&format!("timeout 10 {command}"));
+            assert!(!succeeded && output.contains("`--node b`"), "{command}: {output}");
+        }
+
+        // After one start under that name, the vote store vouches for it.
+        for option in ["--node b", ""] {
+            let command = twin.command(&format!("{run} {option}"));
+            let mut node = Process::start(command, &twin.shared_path(""), "node");
+            twin.wait_leader("b");
+            stop(&mut node);
+        }
+    }
 }
 
 #[test]
