@@ -62,6 +62,8 @@ kinds! {
     TailscaleDown = "tailscale_down" Warning:
         "Tailscale is stopped or logged out on this machine, or its daemon is down",
     TailscaleKeyExpiring = "tailscale_key_expiring" Warning: "this machine's Tailscale key expires within two weeks",
+    TailscaleMisnamed = "tailscale_misnamed" Warning:
+        "a live host's MagicDNS name in the configuration leads to another machine, or to none",
     PathDown = "path_down" Warning: "a live host cannot be reached at one of the addresses in its list",
     LockTableFailed = "lock_table_failed" Warning: "this node or the leader cannot write its copy of the lock table",
     CannotTakeOver = "cannot_take_over" Warning:

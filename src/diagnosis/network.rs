@@ -7,6 +7,7 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeSet;
 
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
+use crate::telemetry::tailscale::Misnamed;
 
 impl Problems<'_> {
     pub(super) fn check_tailscale(&mut self) {
@@ -24,6 +25,18 @@ impl Problems<'_> {
             let fix =
                 "Disable key expiry in Tailscale's admin console, for every machine of the cluster";
             self.add(Kind::TailscaleKeyExpiring, text, fix.to_owned());
+        }
+
+        for (id, Misnamed { address, actual, expected }) in &health.misnamed {
+            let text = format!(
+                "The host name of {id} does not lead to its address, {address}, because Tailscale \
+                 names that machine {actual}"
+            );
+            let fix = format!(
+                "In Tailscale's admin console, remove the old machine {expected} if it is still \
+                 listed, and rename {actual} to {expected}"
+            );
+            self.add(Kind::TailscaleMisnamed, text, fix);
         }
 
         if !health.relayed.is_empty() {

@@ -49,10 +49,12 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Returns the IP address of a voter that has moved away from its configured address and
-    /// responds at the new one.
+    /// responds at the new one, or of a member that has lost its MagicDNS name.
     fn moved_to(&self, id: NodeId) -> Option<IpAddr> {
         let host = self.info.config.hosts.get(&id)?;
-        let Address::Ip(configured) = host.address else { return None };
+        let Address::Ip(configured) = host.address else {
+            return self.info.tailscale.load().misnamed.get(&id).map(|member| member.address);
+        };
         let current = self.view.status.voter_set.get(id)?.address.ip();
         let responds = self.gossip_address(id).is_some_and(|address| address.ip() == current);
         if !responds || current == configured || host.more_addresses.contains(&current) {

@@ -98,7 +98,8 @@ pub fn find(
     let (sender, result) = mpsc::channel();
     let thread = thread::Builder::new().name("own-address".to_owned()).spawn(move || {
         let resolver = BlockingResolver::default();
-        let resolved = own_name.map(|name| resolver.look_up(&name, port)).unwrap_or_default();
+        let resolved =
+            own_name.map(|name| resolve_own_name(&resolver, &name, port)).unwrap_or_default();
         let (ip, is_resolved) =
             choose(&resolved, is_local, || source_addr_towards(&others, &resolver));
         // The receiver is gone if the lookup timed out.
@@ -122,6 +123,22 @@ pub fn find(
     };
 
     InitialAddress { address: SocketAddr::new(ip, port), is_guess: !is_resolved, warning }
+}
+
+/// Resolves this node's host name. On a rebuilt machine, its MagicDNS name may still lead to its
+/// predecessor, in which case this returns its own Tailscale addresses.
+fn resolve_own_name(resolver: &BlockingResolver, name: &str, port: u16) -> Vec<IpAddr> {
+    let resolved = resolver.look_up(name, port);
+    if let Some(&ip) = resolved.first()
+        && is_tailscale(ip)
+        && !machine_has(ip)
+        && let Some(tailscale) = resolver.tailscale()
+        && tailscale.look_up(name).contains(&ip)
+        && !tailscale.addresses.contains(&ip)
+    {
+        return tailscale.addresses.clone();
+    }
+    resolved
 }
 
 /// Returns the addresses of up to [`MAX_HOSTS`] other hosts.

@@ -73,10 +73,7 @@ pub(super) struct BlockingResolver {
 impl BlockingResolver {
     /// Returns the addresses of a name, or an empty list if it does not resolve.
     pub(super) fn look_up(&self, name: &str, port: u16) -> Vec<IpAddr> {
-        let resolved: Vec<_> = match (name, port).to_socket_addrs() {
-            Ok(addresses) => addresses.map(|address| address.ip().to_canonical()).collect(),
-            Err(_) => Vec::new(),
-        };
+        let resolved = look_up_in_system(name, port);
         if !resolved.is_empty() {
             return resolved;
         }
@@ -85,6 +82,14 @@ impl BlockingResolver {
 
     pub(super) fn tailscale(&self) -> Option<&Tailscale> {
         self.tailscale.get_or_init(|| tailscale::query_blocking(true)).as_ref()
+    }
+}
+
+/// Returns the addresses that the system resolver has for a name. This blocks.
+pub(super) fn look_up_in_system(name: &str, port: u16) -> Vec<IpAddr> {
+    match (name, port).to_socket_addrs() {
+        Ok(addresses) => addresses.map(|address| address.ip().to_canonical()).collect(),
+        Err(_) => Vec::new(),
     }
 }
 

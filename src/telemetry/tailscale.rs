@@ -1,7 +1,9 @@
 //! The state of Tailscale on this machine, as the node reports it.
 
+use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_wire::NodeId;
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 /// How long before its expiry a node key becomes a problem.
@@ -18,6 +20,18 @@ pub struct TailscaleHealth {
     pub relayed: Vec<NodeId>,
     /// This machine's fully qualified MagicDNS name.
     pub dns_name: Option<String>,
+    pub misnamed: BTreeMap<NodeId, Misnamed>,
+}
+
+/// A live member whose configured MagicDNS name leads to another machine, or to none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Misnamed {
+    /// The member's Tailscale address.
+    pub address: IpAddr,
+    /// The machine's name in Tailscale.
+    pub actual: String,
+    /// The machine's name according to the configuration.
+    pub expected: String,
 }
 
 impl TailscaleHealth {

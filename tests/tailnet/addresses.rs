@@ -71,6 +71,28 @@ pub(crate) fn register_again(machine: &mut Machine) -> String {
     ip
 }
 
+#[test]
+#[ignore = "requires Tailscale: run tests/tailnet/build first"]
+fn rebuilt_voter_is_found_although_tailscale_renames_it() {
+    let mut cluster = Cluster::unconfigured(&[Kernel; 3]);
+    let key_file = cluster.tailnet.shared("keys");
+    cluster[0].run("umask 077; ringrift-p2p keygen >../keys");
+    let settings = format!("gossip.key_file: {}", key_file.display());
+    cluster.configure(|machine| format!("address: {}", machine.name), &settings);
+    cluster.start_all();
+
+    // The test's coordination server does not add the suffix itself.
+    cluster.stop(2);
+    cluster[2].run("hostname c-1; rm -r /var/lib/ringrift-p2p; echo c >/etc/ringrift/node-id");
+    let ip = register_again(&mut cluster[2]);
+    cluster.start(2);
+    wait_advertised(&cluster, 2, &ip);
+    for node in 0..3 {
+        cluster.wait_problem(node, "tailscale_misnamed", true);
+        assert_eq!(cluster[node].json("GET", 8770, "/leader")["address"], format!("{ip}:8770"));
+    }
+}
+
 /// Waits until a node gives `ip` as its address, and the voter set has it too.
 fn wait_advertised(cluster: &Cluster, node: usize, ip: &str) {
     cluster[node].wait_until(&format!("ringrift-p2p invite --quiet | grep -F {ip}/"));

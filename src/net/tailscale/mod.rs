@@ -9,6 +9,7 @@
 
 pub mod localhost;
 pub mod monitor;
+mod names;
 pub mod userspace;
 
 use core::net::IpAddr;

@@ -1,7 +1,7 @@
 //! Polls Tailscale, so that a node can report it as the cause of a failure.
 //!
 //! Each query spawns a process, so queries are rare while nothing changes. A change in the set of
-//! reachable voters triggers one immediately.
+//! reachable voters or named members triggers one immediately.
 
 use arc_swap::ArcSwap;
 use core::net::IpAddr;
@@ -13,7 +13,10 @@ use std::time::Instant;
 use std::{io, thread};
 use tracing::{info, warn};
 
+use super::names::{NamedMember, named_members};
 use super::{QueryError, Tailscale, try_query_blocking};
+use crate::config::Config;
+use crate::net::resolver::look_up_in_system;
 use crate::telemetry::tailscale::{Outage, TailscaleHealth};
 
 /// How often the node's status is checked for changes.
@@ -30,29 +33,46 @@ const RELAY_GRACE: Duration = Duration::from_secs(10);
 
 /// Starts a thread that passes each new observation to `report`, until the node has stopped.
 ///
+/// Unless the node `is_on_tailnet`, queries begin only once a member's host name has led there. A
+/// cloud's `/etc/hosts` can give a node a private address although its cluster runs over Tailscale.
+///
 /// # Errors
 /// Fails if the thread cannot be spawned.
 pub fn spawn(
     status: &Arc<ArcSwap<Status>>,
+    config: Arc<Config>,
+    is_on_tailnet: bool,
     report: impl Fn(TailscaleHealth) + Send + 'static,
 ) -> io::Result<()> {
+    if !is_on_tailnet && config.hosts.values().all(|host| host.address.ip().is_some()) {
+        return Ok(());
+    }
+
     let status = Arc::downgrade(status);
-    thread::Builder::new().name("tailscale".to_owned()).spawn(move || run(&status, report))?;
+    thread::Builder::new()
+        .name("tailscale".to_owned())
+        .spawn(move || run(&status, &config, is_on_tailnet, report))?;
     Ok(())
 }
 
-fn run(status: &Weak<ArcSwap<Status>>, report: impl Fn(TailscaleHealth)) {
+fn run(
+    status: &Weak<ArcSwap<Status>>,
+    config: &Config,
+    mut is_on_tailnet: bool,
+    report: impl Fn(TailscaleHealth),
+) {
     let mut monitor = Monitor::default();
     let mut last_peers = Peers::default();
     let mut interval = TICK;
     let mut due = Instant::now();
 
-    while let Some(peers) = status.upgrade().map(|status| Peers::from_status(&status.load())) {
+    while let Some(peers) = status.upgrade().map(|status| Peers::new(config, &status.load())) {
+        is_on_tailnet |= peers.named.iter().any(|member| member.address.is_some());
         if peers != last_peers {
             interval = TICK;
             due = Instant::now();
         }
-        if Instant::now() >= due {
+        if is_on_tailnet && Instant::now() >= due {
             let health = monitor.observe(Instant::now(), try_query_blocking(true), &peers);
             let max_interval = if health.outage.is_some() { OUTAGE_INTERVAL } else { MAX_INTERVAL };
             interval = (interval * 2).min(max_interval);
@@ -69,12 +89,13 @@ fn run(status: &Weak<ArcSwap<Status>>, report: impl Fn(TailscaleHealth)) {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Peers {
     reachable_voters: Vec<(NodeId, IpAddr)>,
+    named: Vec<NamedMember>,
     /// There are other members, and none of them is reachable over Tailscale.
     is_isolated: bool,
 }
 
 impl Peers {
-    fn from_status(status: &Status) -> Self {
+    fn new(config: &Config, status: &Status) -> Self {
         let mut has_others = false;
         let mut reaches_any = false;
         let mut reachable_voters = Vec::new();
@@ -90,7 +111,7 @@ impl Peers {
         }
 
         let is_isolated = status.paths.is_off_tailnet || (has_others && !reaches_any);
-        Self { reachable_voters, is_isolated }
+        Self { reachable_voters, named: named_members(config, status), is_isolated }
     }
 }
 
@@ -125,6 +146,8 @@ impl Monitor {
         if let Ok(tailscale) = &tailscale {
             self.health.dns_name = tailscale.dns_name();
             self.health.key_expires = tailscale.key_expires;
+            self.health.misnamed =
+                tailscale.misnamed(&peers.named, |name| look_up_in_system(name, 0));
             self.track_relayed(now, tailscale, peers);
         } else {
             self.relayed_since.clear();
@@ -158,7 +181,7 @@ mod tests {
         let (b, c) = (voter("b", 2), voter("c", 3));
         let (mut monitor, start) = (Monitor::default(), Instant::now());
         let mut relayed = |seconds, reachable_voters| {
-            let peers = Peers { reachable_voters, is_isolated: false };
+            let peers = Peers { reachable_voters, ..Peers::default() };
             let now = start + Duration::from_secs(seconds);
             monitor.observe(now, Ok(parse(recorded::RUNNING).unwrap()), &peers).relayed
         };
