@@ -9,6 +9,7 @@ use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use crate::config::Config;
 use crate::http::response::HttpResponse;
 
 /// How long an admitted name stays reserved, giving the machine time to start its node.
@@ -61,11 +62,13 @@ impl Reservations {
 /// Checks the applicant against the known members. `own_address` is this node's address.
 pub(super) fn check(
     applicant: &Applicant,
+    config: &Config,
     status: &Status,
     own_address: SocketAddr,
 ) -> Result<(), HttpResponse> {
     check_name(applicant, status, own_address)?;
     check_address(applicant, status)?;
+    check_listed_name(applicant, config, status)?;
     check_replaced(applicant, status)
 }
 
@@ -117,6 +120,38 @@ fn check_address(applicant: &Applicant, status: &Status) -> Result<(), HttpRespo
             address.ip()
         );
         return Err(HttpResponse::error(StatusCode::CONFLICT, "ADDRESS_TAKEN", message));
+    }
+    Ok(())
+}
+
+/// Checks that a host name does not give a configured host a second name.
+fn check_listed_name(
+    applicant: &Applicant,
+    config: &Config,
+    status: &Status,
+) -> Result<(), HttpResponse> {
+    let Applicant { name, address, is_name_explicit, replaces } = *applicant;
+    if is_name_explicit {
+        return Ok(());
+    }
+
+    for member in &status.members {
+        let listed = member.id;
+        let Some(host) = config.hosts.get(&listed) else { continue };
+        let has_address = member.address == Some(address)
+            || (host.port == address.port() && host.more_addresses.contains(&address.ip()));
+        // The file keeps listing a founder that has been replaced, whose address may be reused.
+        let is_replaced = replaces == Some(listed)
+            || (config.voters.contains(&listed) && !status.voter_set.contains(listed));
+
+        if has_address && listed != name && !is_replaced && config.address_of(listed).is_some() {
+            let message = format!(
+                "the cluster's configuration lists {} as {listed}: add `--node {listed}`. If that \
+                 entry is outdated, add `--node {name}` instead",
+                address.ip()
+            );
+            return Err(HttpResponse::error(StatusCode::CONFLICT, "ADDRESS_TAKEN", message));
+        }
     }
     Ok(())
 }

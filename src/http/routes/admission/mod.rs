@@ -71,7 +71,12 @@ impl Server {
         let options = request.options.as_ref().unwrap_or(&legacy_options);
         let applicant = self.applicant(request, options, source).await?;
         let Applicant { name, address, .. } = applicant;
-        join_conflicts::check(&applicant, &shared.status.load(), shared.info.address.get())?;
+        join_conflicts::check(
+            &applicant,
+            &shared.info.config,
+            &shared.status.load(),
+            shared.info.address.get(),
+        )?;
 
         let seed_nodes = self.seeds(name, address);
         let config = self.config_for(&applicant, &seed_nodes, &request.key_file, options)?;

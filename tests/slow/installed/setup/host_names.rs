@@ -156,3 +156,23 @@ fn invite_names_the_change_that_admits_a_machine() {
     a.wait_leader("a");
     assert!(a.run_ok("./ringrift-p2p invite").contains("`membership.open: true`"));
 }
+
+#[test]
+fn listed_address_gets_no_second_name_by_default() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(2);
+    let [a, worker] = [0, 1].map(|index| Machine::new(["a", "w"][index], &nets[index]));
+    for address in ["10.99.0.2", "b", "[10.98.0.2, 10.99.0.2]"] {
+        let hosts = format!("hosts: {{a: 10.99.0.1, gpu: {{address: {address}}}}}");
+        configure(&a, &format!("voters: [a]\n{hosts}\n{KEY}"));
+        let mut node = a.start("./ringrift-p2p run");
+        a.wait_leader("a");
+
+        let join = format!("./ringrift-p2p setup {}", a.join_option());
+        worker.assert_refused(&join, "`--node gpu`");
+        for name in ["gpu", "w"] {
+            worker.run_ok(&format!("{join} --node {name} --dry-run"));
+        }
+        stop(&mut node);
+    }
+}
