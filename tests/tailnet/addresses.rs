@@ -71,14 +71,34 @@ pub(crate) fn register_again(machine: &mut Machine) -> String {
     ip
 }
 
-#[test]
-#[ignore = "requires Tailscale: run tests/tailnet/build first"]
-fn rebuilt_voter_is_found_although_tailscale_renames_it() {
-    let mut cluster = Cluster::unconfigured(&[Kernel; 3]);
+/// Prepares three voters whose file has MagicDNS names and a gossip key.
+fn named_cluster() -> Cluster {
+    let cluster = Cluster::unconfigured(&[Kernel; 3]);
     let key_file = cluster.tailnet.shared("keys");
     cluster[0].run("umask 077; ringrift-p2p keygen >../keys");
     let settings = format!("gossip.key_file: {}", key_file.display());
     cluster.configure(|machine| format!("address: {}", machine.name), &settings);
+    cluster
+}
+
+/// GCP's images map a machine's own name to its private address.
+#[test]
+#[ignore = "requires Tailscale: run tests/tailnet/build first"]
+fn invite_ignores_the_private_address_in_etc_hosts() {
+    let mut cluster = named_cluster();
+    for (number, machine) in (1..).zip(&cluster.tailnet.machines) {
+        machine.run(&format!("echo 192.168.{number}.10 {} >>/etc/hosts", machine.name));
+    }
+    cluster.start_all();
+    for machine in &cluster.tailnet.machines {
+        machine.wait_until(&format!("ringrift-p2p invite --quiet | grep -F {}/", machine.ip()));
+    }
+}
+
+#[test]
+#[ignore = "requires Tailscale: run tests/tailnet/build first"]
+fn rebuilt_voter_is_found_although_tailscale_renames_it() {
+    let mut cluster = named_cluster();
     cluster.start_all();
 
     // The test's coordination server does not add the suffix itself.

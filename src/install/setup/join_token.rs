@@ -2,7 +2,8 @@
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
-use ringrift_client::api::{MembersResponse, StatusResponse};
+use ringrift_client::api::{MembersResponse, StatusResponse, VotersResponse};
+use ringrift_proto::transport_choice::is_stream_address;
 use std::io::{self, BufRead, ErrorKind, IsTerminal as _};
 use std::path::Path;
 use std::time::SystemTime;
@@ -11,7 +12,7 @@ use std::{env, fs};
 use super::advice::{ADD_KEY, CHANGE_GUIDE, ENCRYPTION_GUIDE};
 use super::work::DropIn;
 use crate::config::scalar::trimmed;
-use crate::config::{self, Config, DEFAULT_PORT, Env, PlaintextPolicy};
+use crate::config::{self, Config, DEFAULT_PORT, Env, PlaintextPolicy, is_tailscale, local_addrs};
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::node_client::target::local;
@@ -68,6 +69,13 @@ fn own_address(node: &NodeUrl, status: &StatusResponse) -> Result<IpAddr, Failur
         return Ok(ip);
     }
 
+    // The node's own lookup of its name is the last resort, because a cloud's /etc/hosts maps that
+    // name to a private address.
+    let (_, voters) = node.read::<VotersResponse>("/voters")?;
+    if let Some(ip) = address_among_voters(&voters, &status.node_id) {
+        return Ok(ip);
+    }
+
     let (_, members) = node.read::<MembersResponse>("/members")?;
     if let Some(me) = members.members.iter().find(|member| member.is_self)
         && let Some(Ok(address)) = me.address.as_deref().map(str::parse::<SocketAddr>)
@@ -76,6 +84,30 @@ fn own_address(node: &NodeUrl, status: &StatusResponse) -> Result<IpAddr, Failur
         return Ok(address.ip());
     }
     Err(Failure::unavailable(format!("the node does not know its address yet: {host}")))
+}
+
+/// Returns the address at which the other voters reach the node `me`, if that can be inferred.
+fn address_among_voters(voters: &VotersResponse, me: &str) -> Option<IpAddr> {
+    let mut registered = None;
+    let mut others = Vec::new();
+    for voter in &voters.voters {
+        let Ok(address) = voter.address.parse::<SocketAddr>() else { continue };
+        if address.ip().is_unspecified() || is_stream_address(address) {
+            continue;
+        }
+        if voter.node_id == me {
+            registered = Some(address.ip());
+        } else {
+            others.push(address.ip());
+        }
+    }
+
+    // A worker has no entry, and the voter that bootstrapped the cluster has registered itself.
+    let source = local_addrs::stable_source(*others.first()?);
+    if others.into_iter().all(is_tailscale) && source.is_some_and(is_tailscale) {
+        return source;
+    }
+    registered
 }
 
 /// Returns a warning if the cluster would ignore an invited machine that its file does not list.
