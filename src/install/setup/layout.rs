@@ -4,9 +4,11 @@ use ringrift_client::api::StatusResponse;
 use ringrift_wire::NodeId;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use super::machine;
 use super::service::property;
 use super::steps::Manifest;
 use crate::config::identity::{IdentityError, identify};
@@ -18,6 +20,7 @@ use crate::install::restart;
 use crate::net::bind_addr;
 use crate::node_client::target::local;
 use crate::store;
+use crate::system::entry::is_same_mount;
 use crate::system::unit_file::starts_program;
 
 const UNIT: &str = "systemd/system/ringrift-p2p.service";
@@ -209,12 +212,18 @@ impl Layout {
 
     /// Returns the data directories at the default location: that of the node `name`, and any other
     /// with the vote store of the node that it is named after.
+    ///
+    /// Whoever can write to a volume can put a vote store there, so a mount point also needs the
+    /// node's name. After a removal, only the host name is left to suggest that.
     pub(super) fn default_data_dirs(&self, name: Option<NodeId>) -> BTreeSet<PathBuf> {
         let mut dirs = BTreeSet::from_iter(name.map(|name| self.data_dir(None, name)));
         let Some(Ok(entries)) = self.state_dirs().first().map(fs::read_dir) else { return dirs };
         for entry in entries.flatten() {
+            let has_default_name = name.is_none() && entry.file_name() == *machine::hostname();
             if let Ok(id) = entry.file_name().to_string_lossy().parse()
                 && entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && (has_default_name
+                    || is_mount_point(&entry.path()).is_ok_and(|is_mount| !is_mount))
                 && store::stored_voters(&entry.path(), id).is_ok_and(|voters| !voters.is_empty())
             {
                 dirs.insert(entry.path());
@@ -245,6 +254,11 @@ impl Layout {
     pub(super) fn setup_hint(&self, options: &str) -> String {
         format!("`{}{} setup {options}`", self.sudo_prefix(), self.command())
     }
+}
+
+fn is_mount_point(directory: &Path) -> io::Result<bool> {
+    let parent = File::open(directory.join(".."))?;
+    Ok(!is_same_mount(&File::open(directory.join("."))?, &parent)?)
 }
 
 /// Returns whether anyone has installed a unit for the virtual IP helper.

@@ -95,6 +95,7 @@ use self::steps::{Aborted, Manifest, Outcome, Step, execute, preview};
 use self::supplied_file::SuppliedFile;
 use self::work::WorkPlan;
 use super::staged_file::reset_umask;
+use crate::config;
 use crate::config::local::LocalNode;
 use crate::exit::Failure;
 use crate::peer::invitation::Invitation;
@@ -173,6 +174,10 @@ fn plan_changes(
     let (mut plan, mut work_steps) = plan_with_work(context, token, work, guard)?;
     if let Some(file) = context.supplied {
         file.complete(&mut plan, context, work)?;
+    }
+    let installed = config::load(&layout.config).ok().map(|loaded| loaded.config);
+    if let Some(config) = plan.new_config.as_ref().or(installed.as_ref()) {
+        work_steps.extend(work::volumes::steps(layout, work, config, plan.name)?);
     }
     if let Some(step) = member_step {
         // This goes first, so that an interrupted run cannot leave a node without its options.

@@ -11,6 +11,7 @@
 //! | `settings` | combines it with the unit and with the administrator's drop-ins |
 //! | `user_change` | finds what would stop working under another user |
 //! | `ownership` | hands the key and the data to that user |
+//! | `volumes` | keeps systemd from handing over mounted volumes too |
 //! | `root_user` | protects the data directory if that user is root |
 
 mod action;
@@ -19,6 +20,7 @@ mod ownership;
 pub(super) mod root_user;
 mod settings;
 mod user_change;
+pub(super) mod volumes;
 
 use ringrift_wire::NodeId;
 use std::fs;

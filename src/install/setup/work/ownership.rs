@@ -120,6 +120,18 @@ fn ancestors(path: &Path) -> Vec<OwnedPath> {
     ancestors
 }
 
+/// Returns root's directories between the state directory and `data_dir`, if the node has yet to
+/// create that.
+pub(super) fn parents_of_new(data_dir: &Path) -> Vec<OwnedPath> {
+    let mut parents = Vec::new();
+    for directory in below_state_directory(data_dir) {
+        if !data_dir.exists() && owner(directory) == Some(0) {
+            parents.push(OwnedPath { path: directory.to_owned(), kind: Kind::Ancestor });
+        }
+    }
+    parents
+}
+
 /// Returns the directories between the state directory and `path`, outermost first.
 pub(super) fn below_state_directory(path: &Path) -> Vec<&Path> {
     if path.components().any(|component| component == Component::ParentDir) {

@@ -3,6 +3,7 @@
 use super::CONFIG;
 use super::booted::SETUP;
 use super::command::on_machines;
+use support::documents::text;
 use support::systemd::machine::Machine;
 
 const STATE: &str = "/var/lib/ringrift-p2p";
@@ -101,5 +102,78 @@ fn root_node_is_refused_a_volume_that_another_account_can_modify() {
         let output = a.run(&format!("! {SETUP} --user root -- sleep 600 2>&1"));
         assert!(output.contains("could replace with a link"), "{output}");
         assert_eq!(a.run("stat -c %U /srv/disk/a"), "ringrift-p2p");
+    });
+}
+
+/// Mounts /srv/models, which holds a file of the coordinator's account, below the state directory.
+fn mount_models(machine: &Machine) {
+    machine.run(&format!(
+        "mkdir -p /srv/models {STATE}/models; mount --bind /srv/models {STATE}/models
+         install -o coordinator /dev/null /srv/models/weights"
+    ));
+}
+
+#[track_caller]
+fn assert_models_are_intact(machine: &Machine) {
+    assert_eq!(machine.run("stat -c %U /srv/models /srv/models/weights"), "root\ncoordinator");
+}
+
+#[test(part = "systemd")]
+fn first_start_takes_only_the_volume_for_the_nodes_data() {
+    on_machines(|[a]| {
+        mount_models(&a);
+        for (volume, setting) in [("a", String::new()), ("disk", format!("data_dir: {STATE}/disk"))]
+        {
+            a.run(&format!(
+                "mkdir -m 700 /srv/{volume} {STATE}/{volume}; chown root: {STATE}
+                 mount --bind /srv/{volume} {STATE}/{volume}
+                 printf 'voters: [a]\\nhosts: {{a: 10.99.0.1}}\\n{setting}' >mine.yaml
+                 {SETUP} --config mine.yaml"
+            ));
+            assert!(a.run(SETUP).starts_with("Already up to date."));
+
+            a.run(&format!("chgrp root {STATE}; {SETUP} --label a=b; {SETUP} --remove --purge"));
+            assert_models_are_intact(&a);
+        }
+    });
+}
+
+#[test(part = "systemd")]
+fn vote_store_does_not_make_a_volume_the_nodes_own() {
+    on_machines(|[a]| {
+        a.run(&format!(
+            "{SETUP} --new-cluster --node models; {SETUP} --remove; mv {STATE}/models/votes /srv"
+        ));
+        mount_models(&a);
+        a.run("mv /srv/votes /srv/models");
+        for options in
+            ["--new-cluster --user coordinator -- sleep 600", "--remove", "--remove --purge"]
+        {
+            a.run(&format!("{SETUP} {options}"));
+            assert_models_are_intact(&a);
+        }
+    });
+}
+
+#[test(part = "systemd")]
+fn package_scripts_spare_a_volume() {
+    on_machines(|[a]| {
+        for script in ["postinst", "postrm"] {
+            a.install(script, &text(&format!("config/debian/{script}")));
+        }
+        mount_models(&a);
+        a.run(
+            "useradd --system ringrift-p2p; touch /etc/default/ringrift-p2p; postinst configure
+             printf '[Service]\\nType=oneshot\\nUser=ringrift-p2p\\nStateDirectory=ringrift-p2p
+                     ExecStart=/bin/true' >/etc/systemd/system/first-start.service
+             systemctl start first-start",
+        );
+        assert!(a.run("postrm purge 2>&1").contains("a volume is mounted"));
+        assert_models_are_intact(&a);
+
+        // A volume at the directory itself is the node's own.
+        a.run(&format!("umount {STATE}/models; mount --bind /srv/models {STATE}; postrm purge"));
+        assert_eq!(a.run("ls /srv/models"), "");
+        a.run(&format!("umount {STATE}; postrm purge; test ! -e {STATE}"));
     });
 }
