@@ -8,19 +8,21 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::machine;
 use super::service::property;
 use super::steps::Manifest;
+use super::{environment_file, machine, work};
 use crate::config::identity::{IdentityError, identify};
 use crate::config::local_addrs::machine_has;
 use crate::config::{self, Config, Env, SERVICE_USER};
 use crate::exit::Failure;
 use crate::install::account::find_user;
+use crate::install::durable::ENABLED_UNITS;
 use crate::install::restart;
 use crate::net::bind_addr;
 use crate::node_client::target::local;
 use crate::store;
 use crate::system::entry::is_same_mount;
+use crate::system::lock_unit::LockUnit;
 use crate::system::unit_file::starts_program;
 
 const UNIT: &str = "systemd/system/ringrift-p2p.service";
@@ -230,6 +232,28 @@ impl Layout {
             }
         }
         dirs
+    }
+
+    /// Returns a path at or below each directory that `setup` may change.
+    pub(super) fn changed_paths(&self) -> Vec<PathBuf> {
+        let mut paths = self.state_dirs();
+        paths.push(self.config.clone());
+        if let Some((config, name)) = self.installed_node() {
+            paths.extend(name.map(|name| self.data_dir(config.data_dir.as_deref(), name)));
+            paths.extend(config.gossip.key_file);
+        }
+        paths.extend(self.default_data_dirs(None));
+
+        if self.start_method != StartMethod::User {
+            paths.extend([self.binary.clone(), PACKAGED_BINARY.into()]);
+        }
+        if self.is_service() {
+            paths.extend(
+                [ENABLED_UNITS, work::DROP_IN_PATH, environment_file::PATH].map(PathBuf::from),
+            );
+            paths.extend(LockUnit::all_installed().into_iter().map(|unit| unit.drop_in));
+        }
+        paths
     }
 
     /// Returns the status of the node on this machine, if it is running.

@@ -76,7 +76,7 @@ impl Marker {
             set_owner(&file, owner)?;
             set_owner(&directory, owner)?;
         }
-        Ok(())
+        file.sync_all()
     }
 }
 

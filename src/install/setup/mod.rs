@@ -94,6 +94,7 @@ use self::report::Report;
 use self::steps::{Aborted, Manifest, Outcome, Step, execute, preview};
 use self::supplied_file::SuppliedFile;
 use self::work::WorkPlan;
+use super::durable::sync_directories;
 use super::staged_file::reset_umask;
 use crate::config;
 use crate::config::local::LocalNode;
@@ -155,6 +156,8 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
         preview(&steps)?;
     } else if let Err(aborted) = execute(steps, &mut manifest) {
         return Err(guard.recover(aborted));
+    } else {
+        sync_directories(&layout.changed_paths())?;
     }
     guard.disarm()?;
 

@@ -19,6 +19,7 @@ use super::{service, work};
 use crate::config::local::LocalNode;
 use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
 use crate::exit::Failure;
+use crate::install::durable::sync_directories;
 use crate::install::staged_file::temporary_files;
 use crate::system::entry::Entry;
 use crate::system::lock_unit::LockUnit;
@@ -35,6 +36,7 @@ pub(super) fn run(
     // The configuration that locates these is about to be deleted.
     let data_dirs = data_dirs(layout);
     let purged_dirs = purged_dirs(layout);
+    let changed_paths = layout.changed_paths();
 
     let steps = plan(layout, &manifest, options.purge);
     let has_nothing_to_do = steps.is_empty();
@@ -53,6 +55,7 @@ pub(super) fn run(
         remove_if_empty(&layout.unit.with_added_extension("d"));
         service::reload_units()?;
     }
+    sync_directories(&changed_paths)?;
 
     let prefix = if has_nothing_to_do { "Nothing to remove.\n" } else { "" };
     let data = if options.purge {

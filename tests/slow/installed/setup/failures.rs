@@ -217,3 +217,33 @@ fn new_user_survives_a_failure_at_each_step() {
         |machine, round| assert_node_belongs_to(machine, user(round)),
     );
 }
+
+#[test(part = "systemd")]
+fn every_changed_directory_is_synced() {
+    needs(&["strace"]);
+    on_machines(|[a]| {
+        for command in [
+            "setup --new-cluster -- sleep 600",
+            "lock idle --install -- sleep 600",
+            "setup --user coordinator -- sleep 601",
+            "setup --remove --purge",
+        ] {
+            a.run(&format!(
+                "touch /run/start
+                 strace -y -ttt -e trace=fsync -o /run/trace /tmp/dist/ringrift-p2p {command}"
+            ));
+            let trace = a.run("cat /run/trace");
+            let changed = a.run(
+                "find /etc /usr/bin /usr/local/bin -type d -newer /run/start -printf '%T@ %p\\n'",
+            );
+            assert_ne!(changed, "", "{command}");
+
+            // Both kinds of line begin with a Unix time of the same width.
+            for line in changed.lines() {
+                let (changed_at, directory) = line.split_once(' ').unwrap();
+                let sync = trace.lines().rfind(|call| call.contains(&format!("<{directory}>")));
+                assert!(sync.is_some_and(|call| call > changed_at), "{command}: {line}\n{trace}");
+            }
+        }
+    });
+}
