@@ -52,14 +52,33 @@ pub fn property(name: &str) -> String {
 pub fn unit_property(unit: &str, name: &str) -> String {
     // Use `-p` with `--value`, because the shorter `-P` needs systemd 246.
     let value = output(&["systemctl", "show", "-p", name, "--value", unit]).trim().to_owned();
-    if !value.ends_with("[unprintable]") {
+    if !value.split(' ').any(|item| is_unprintable(name, item)) {
         return value;
     }
+    complete_list(name, &value, &output(&["systemctl", "cat", unit]))
+}
 
-    // Before systemd 242, `systemctl` cannot format a list such as `BindPaths=`, even an empty one.
-    let files = output(&["systemctl", "cat", unit]);
-    let assignment = unit_file::settings(&files).rfind(|(key, _)| *key == name);
-    assignment.map(|(_, value)| value.to_owned()).unwrap_or_default()
+/// Before systemd 242, `systemctl` cannot format a list such as `BindPaths=`, even an empty one. Before
+/// 246, it cannot format an item that contains a space.
+fn is_unprintable(name: &str, item: &str) -> bool {
+    item == "[unprintable]" || item.strip_prefix(name) == Some("=[unprintable]")
+}
+
+/// Completes the list that `systemctl` has `shown` from the text of the unit's `files`.
+fn complete_list(name: &str, shown: &str, files: &str) -> String {
+    let files = files.replace("\\\n", " ");
+    let mut items = Vec::new();
+    for (_, value) in unit_file::settings(&files).filter(|(key, _)| *key == name) {
+        if value.is_empty() {
+            items.clear();
+        } else {
+            items.push(value);
+        }
+    }
+
+    // These take precedence, because systemd has expanded their specifiers.
+    items.extend(shown.split(' ').filter(|item| !is_unprintable(name, item)));
+    items.join(" ")
 }
 
 /// Returns the assignments that systemd adds to the environment of every service, one per line.
@@ -186,6 +205,15 @@ fn last_error(journal: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unprintable_item_does_not_hide_the_others() {
+        let files =
+            "Environment=OLD=1\nEnvironment=\nEnvironment=PATH=%h\nEnvironment=\"A=b\\\nc\"\n";
+        let list = complete_list("Environment", "PATH=/root [unprintable]", files);
+        assert_eq!(list, r#"PATH=%h "A=b c" PATH=/root"#);
+        assert_eq!(complete_list("BindPaths", "BindPaths=[unprintable]", files), "");
+    }
 
     #[test]
     fn finds_last_error_in_journal() {
