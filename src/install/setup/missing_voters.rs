@@ -69,9 +69,16 @@ pub(super) fn next_step(
     options: &SetupOptions,
     layout: &Layout,
 ) -> String {
-    // The name and the labels describe only this machine.
+    // These options describe only this machine.
     let node = options.node.as_ref().map(|_| "NAME".to_owned());
-    let shared_options = SetupOptions { node, label: Vec::new(), ..options.clone() };
+    let shared_options = SetupOptions {
+        node,
+        address: None,
+        proxy: None,
+        non_voting: None,
+        label: Vec::new(),
+        ..options.clone()
+    };
     let file = options.config.as_deref().unwrap_or(&layout.config);
     format!(
         "{name} is set up. The cluster starts once all its voters are running.\n\

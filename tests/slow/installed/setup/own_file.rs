@@ -103,6 +103,10 @@ fn plain_setup_does_not_ignore_a_file_that_lists_the_machine() {
     assert!(founds_a_cluster("--new-cluster"));
     machine.assert_refused("./ringrift-p2p setup", &format!("setup --config {FILE}"));
 
+    let options = "--non-voting --label a=b --address 10.99.0.1 --no-command";
+    let (_, output) = machine.run(&format!("./ringrift-p2p setup {options}"));
+    assert!(printed_command(&output).ends_with(options), "{output}");
+
     machine.write("\"it's mine\"", "voters: [x, b, c]");
     let (_, output) =
         machine.run("env RINGRIFT_CONFIG=\"it's mine\" ./ringrift-p2p setup --node x --voters 3");
