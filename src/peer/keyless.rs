@@ -198,6 +198,9 @@ impl Peers {
                 let status = StatusCode::from_u16(response.status);
                 Ok((status.unwrap_or(StatusCode::BAD_GATEWAY), response.body.into()))
             }
+            _ if matches!(status, StatusCode::OK | StatusCode::INTERNAL_SERVER_ERROR) => {
+                Err(NoResponse("its response cannot be authenticated".to_owned()))
+            }
             _ => Err(NotExecuted(match status {
                 StatusCode::UNAUTHORIZED => Refusal::UNAUTHORIZED.to_string(),
                 StatusCode::UPGRADE_REQUIRED => {

@@ -67,7 +67,7 @@ pub struct RefusalResponse {
     /// Always false.
     #[serde(default)]
     pub accepted: bool,
-    /// Always false; omitted if the node is not the leader.
+    /// Always false; omitted if the node is not the leader, or if the outcome is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<bool>,
     /// A machine-readable code, such as `NO_QUORUM`.

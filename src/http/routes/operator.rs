@@ -4,7 +4,7 @@
 
 use hyper::StatusCode;
 use ringrift_client::api::{
-    OperatorResponse, RefusalResponse, TransferTarget, TriggerRequest, TriggerResponse,
+    ErrorCode, OperatorResponse, RefusalResponse, TransferTarget, TriggerRequest, TriggerResponse,
 };
 use ringrift_proto::node::{Command, Reply};
 use ringrift_wire::NodeId;
@@ -166,7 +166,7 @@ pub(in crate::http) fn trigger_response(reply: &Reply, reason: &str, node: NodeI
     HttpResponse::json(StatusCode::OK, &accepted)
 }
 
-/// Returns the response for a command that, as far as is known, had no effect.
+/// Returns the response for a command that had no effect, or with `TIMEOUT`, whose outcome is not known.
 pub(in crate::http) fn refused(
     status: StatusCode,
     code: &str,
@@ -177,8 +177,9 @@ pub(in crate::http) fn refused(
 
 /// Returns the body of a [`refused`] response.
 pub(in crate::http) fn refusal(code: &str, message: impl Into<String>) -> RefusalResponse {
+    let is_certain = ErrorCode::from_name(code) != Some(ErrorCode::Timeout);
     RefusalResponse {
-        started: Some(false),
+        started: is_certain.then_some(false),
         error_code: code.to_owned(),
         error: message.into(),
         ..RefusalResponse::default()
@@ -239,6 +240,11 @@ mod tests {
                 Reply::AlreadyInProgress,
                 200,
                 r#"{"accepted":true,"started":false,"reason":"election_already_in_progress","node_id":"a"}"#,
+            ),
+            (
+                Reply::Refused(Refused::TransferUnconfirmed),
+                409,
+                r#"{"accepted":false,"error_code":"TIMEOUT"}"#,
             ),
             (refused, 409, r#"{"accepted":false,"started":false,"error_code":"NO_QUORUM"}"#),
         ] {

@@ -120,11 +120,17 @@ impl Server {
             Err(mpsc::error::TrySendError::Full(_)) => {
                 return Err(unavailable("BUSY", "too many commands are queued"));
             }
-            Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopping()),
+            Err(mpsc::error::TrySendError::Closed(_)) => {
+                return Err(unavailable("STOPPING", "the node is stopping"));
+            }
         }
 
         match timeout(self.limits.command, reply_receiver).await {
-            Ok(reply) => reply.map_err(|_| stopping()),
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(_)) => {
+                let message = "the node stopped before it replied, so the outcome is not known";
+                Err(unavailable("TIMEOUT", message))
+            }
             Err(_) => {
                 let message =
                     "timed out waiting for the node; check /election/status for the outcome";
@@ -141,8 +147,4 @@ fn too_large() -> HttpResponse {
 
 fn unavailable(code: &str, message: &str) -> HttpResponse {
     operator::refused(StatusCode::SERVICE_UNAVAILABLE, code, message)
-}
-
-fn stopping() -> HttpResponse {
-    unavailable("STOPPING", "the node is stopping")
 }

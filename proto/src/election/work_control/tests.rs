@@ -236,3 +236,22 @@ fn start_leaves_running_work_alone() {
     assert_eq!(*net.reply(1), done(term));
     assert_eq!((net.term(), net.end_work_requests.len()), (term, 0));
 }
+
+#[test]
+fn trigger_on_a_follower_waits_for_work_that_uses_its_grace_period() {
+    let mut net = working();
+    command(&mut net, "c", 1, Command::Trigger);
+    net.run(GRACE - INTERVAL * 2);
+    assert!(!is_answered(&net, 1));
+
+    end_work(&mut net);
+    assert_eq!(*net.reply(1), Reply::Done { leader: Some(id("b")), term: net.term(), note: None });
+}
+
+#[test]
+fn trigger_whose_work_outlasts_the_lease_is_not_denied() {
+    let mut net = working();
+    command(&mut net, "a", 1, Command::Trigger);
+    net.run(GRACE + LEASE * 2);
+    assert_eq!(*net.reply(1), Reply::Refused(Refused::TransferUnconfirmed));
+}
