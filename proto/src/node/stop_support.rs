@@ -83,6 +83,11 @@ impl Node {
 
     /// Returns the reply to `work stop`, unless every member that matters can read a stop.
     pub(super) fn reply_unless_stop_is_supported(&mut self, now: Instant) -> Option<Reply> {
+        // Extending a stop excludes no member that the stop has not excluded already.
+        if self.voters.work_stop.is_some() {
+            return None;
+        }
+
         let surveyed_at = &mut self.stop_support.surveyed_at;
         surveyed_at.take_if(|at| now.since(*at) > SURVEY_TIME + SURVEY_TIME / 2);
         let is_survey_over = now.since(*surveyed_at.get_or_insert(now)) >= SURVEY_TIME;

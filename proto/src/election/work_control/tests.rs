@@ -3,7 +3,7 @@
 use ringrift_wire::Message;
 
 use super::super::test_network::{INTERVAL, LEASE, TestNetwork, id};
-use super::super::{Command, Fact, LossCause};
+use super::super::{Command, Fact};
 use super::*;
 
 const GRACE: Duration = Duration::from_secs(15);
@@ -101,7 +101,7 @@ fn restart_without_votes_changes_nothing_even_later() {
     let term = net.term();
     net.drop_if = |_, _, message| matches!(message, Message::VoteRequest(_));
     restart(&mut net, 1);
-    restart(&mut net, 2);
+    stop(&mut net, "a", 2);
     assert_eq!(*net.reply(2), Reply::Refused(Refused::WorkCommandInProgress));
     net.run(STEP_TIMEOUT);
     assert_eq!(*net.reply(1), Reply::Refused(Refused::NotReelected));
@@ -254,4 +254,72 @@ fn trigger_whose_work_outlasts_the_lease_is_not_denied() {
     command(&mut net, "a", 1, Command::Trigger);
     net.run(GRACE + LEASE * 2);
     assert_eq!(*net.reply(1), Reply::Refused(Refused::TransferUnconfirmed));
+}
+
+#[test]
+fn simultaneous_commands_share_one_term() {
+    let mut net = working();
+    let first_term = net.term();
+    let operations = [WorkOperation::Restart, WorkOperation::Stop(STOP), WorkOperation::Start];
+    for (round, operation) in (1..).zip(operations) {
+        let command_ids = round * 10..round * 10 + 5;
+        net.with(id("a"), |node, now| {
+            for command_id in command_ids.clone() {
+                node.command(now, command_id, Command::Work(operation));
+            }
+        });
+        net.run(INTERVAL);
+        end_work(&mut net);
+
+        for command_id in command_ids {
+            assert_eq!(*net.reply(command_id), done(first_term + round), "{operation:?}");
+        }
+    }
+    assert_eq!(runs(&net), [("a", first_term), ("a", first_term + 1), ("a", first_term + 3)]);
+}
+
+#[test]
+fn pending_stop_admits_only_an_equal_stop() {
+    let mut net = working();
+    stop(&mut net, "a", 1);
+    let longer = WorkOperation::Stop(WorkStop { overdue_unix: 900, ..STOP });
+    for (command_id, operation, why) in [
+        (2, WorkOperation::Start, Refused::StopIntervened),
+        (3, WorkOperation::Restart, Refused::StopIntervened),
+        (4, longer, Refused::WorkCommandInProgress),
+    ] {
+        command(&mut net, "a", command_id, Command::Work(operation));
+        assert_eq!(*net.reply(command_id), Reply::Refused(why));
+    }
+
+    stop(&mut net, "a", 5);
+    assert!(!is_answered(&net, 5), "the run has not ended");
+    end_work(&mut net);
+    assert_eq!(*net.reply(5), done(net.term()));
+}
+
+#[test]
+fn interrupted_restart_may_be_repeated_unless_the_lease_was_lost() {
+    for (cause, why) in [
+        (LossCause::WorkFailed, Refused::Resigning),
+        (LossCause::LeaseExpiring, Refused::WorkUnconfirmed),
+    ] {
+        let mut net = working();
+        net.drop_if = |_, _, message| matches!(message, Message::VoteRequest(_));
+        restart(&mut net, 1);
+        net.with(id("a"), |node, now| node.report(now, Fact::GiveUp { cause }));
+        net.wait_for("the request to stop work", |net| !net.end_work_requests.is_empty());
+        end_work(&mut net);
+        assert_eq!(*net.reply(1), Reply::Refused(why));
+    }
+}
+
+#[test]
+fn repeated_stop_corrects_a_beginning_in_the_future() {
+    let mut net = working();
+    stop(&mut net, "a", 1);
+    end_work(&mut net);
+    let corrected = WorkStop { since_unix: 10, overdue_unix: 13 };
+    command(&mut net, "a", 2, Command::Work(WorkOperation::Stop(corrected)));
+    assert_eq!(net.nodes[&id("b")].safety().voters().work_stop, Some(corrected));
 }
