@@ -12,13 +12,14 @@ use crate::exit::{Exit, Failure};
 use crate::node_client::admin;
 use crate::node_client::target::Target;
 use crate::node_client::work::{wait_for_run, wait_for_summary};
-use crate::state::work_run::StopRequest;
+use crate::state::summary::duration;
+use crate::state::work_run::{RunRequest, StopRequest};
 
-/// How long a command waits while there is no leader, or while the leader is handing over.
+/// How long a command waits for an election, beyond the time that a refusal names.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The same if the refusal names a leader. Unless leadership has just moved, the command cannot be
-/// forwarded at all.
+/// The wait if the refusal names a leader, but no time. Unless leadership has just moved, the command
+/// cannot be forwarded at all.
 const REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The arguments of `work`.
@@ -47,7 +48,8 @@ pub enum WorkCommand {
     ///
     /// The command exits with status 0 once the new run has passed its health check. A program that no
     /// check tests must have run for 10 seconds. The status is 1 if the program exits, a hook fails, the
-    /// check's start period ends, or leadership moves.
+    /// check's start period ends, the virtual IP is not assigned, leadership moves, or `work stop`
+    /// intervenes. Several hosts may run the command at once.
     Restart(WaitArgs),
     /// Stop the work on every present and future leader, until `work start`
     ///
@@ -89,7 +91,7 @@ pub fn run(args: &WorkArgs) -> Result<String, Failure> {
 
 fn stop(target: Target<'_>, length: Duration, is_json: bool) -> Result<String, Failure> {
     let request = StopRequest { for_seconds: Some(length.as_secs_f64()) };
-    let (json, response) = post(target, "/work/stop", &request)?;
+    let (json, response) = post(target, "/work/stop", |_| request)?;
     let OperatorResponse { node_id: leader, term, note, .. } = response;
     wait_for_summary(&target.find()?, term);
 
@@ -111,37 +113,58 @@ fn start_run(
     wait: &WaitArgs,
     is_json: bool,
 ) -> Result<String, Failure> {
-    let (_, response) = post(target, path, &())?;
+    let (_, response) =
+        post(target, path, |waited| RunRequest { waited_seconds: waited.as_secs_f64() })?;
     let node = target.find()?;
     let OperatorResponse { node_id: leader, term, note, .. } = response;
     if let Some(note) = note {
         eprintln!("note: {note}");
     }
-    let show_progress = |step: &str| eprintln!("{leader}, term {term}: {step}");
+    let show_progress = |term: u64, step: &str| eprintln!("{leader}, term {term}: {step}");
     let (json, run) = wait_for_run(&node, &leader, term, wait.timeout, show_progress)?;
-    wait_for_summary(&node, term);
+    wait_for_summary(&node, run.term);
 
     if is_json {
         return Ok(json);
     }
-    Ok(format!("the work serves on {leader} in term {term}: {}\n", run.detail))
+    Ok(format!("the work serves on {leader} in term {}: {}\n", run.term, run.detail))
 }
 
-/// Sends a command, and waits out a change of leader. Failing work causes those, and is just when the
-/// commands are needed.
-fn post(
+/// Returns for how long a command is repeated after this refusal.
+fn retry_timeout(refusal: &RefusalResponse) -> Duration {
+    let names_leader = matches!(refusal.address, Some(Some(_)));
+    match (refusal.error_code(), refusal.retry_after_seconds) {
+        // The command may have been executed.
+        (Some(ErrorCode::Timeout), _) => Duration::ZERO,
+        (_, Some(seconds)) => duration(seconds) + ELECTION_TIMEOUT,
+        (Some(ErrorCode::NotLeader), None) if names_leader => REDIRECT_TIMEOUT,
+        (Some(ErrorCode::NotLeader), None) => ELECTION_TIMEOUT,
+        (_, None) => Duration::ZERO,
+    }
+}
+
+/// Sends a command, and waits out a change of leader or another command. Failing work causes both, and is
+/// just when the commands are needed. `body` receives the time since the first attempt.
+fn post<B: Serialize>(
     target: Target<'_>,
     path: &str,
-    body: &impl Serialize,
+    body: impl Fn(Duration) -> B,
 ) -> Result<(String, OperatorResponse), Failure> {
     let started_at = Instant::now();
-    let is_leader_changing = |refusal: &RefusalResponse| {
-        let names_leader = matches!(refusal.address, Some(Some(_)));
-        let timeout = if names_leader { REDIRECT_TIMEOUT } else { ELECTION_TIMEOUT };
-        refusal.error_code() == Some(ErrorCode::NotLeader) && started_at.elapsed() < timeout
+    let mut has_explained = false;
+    let should_retry = |refusal: &RefusalResponse| {
+        let waited = started_at.elapsed();
+        if waited >= retry_timeout(refusal) {
+            return false;
+        }
+        if waited >= REDIRECT_TIMEOUT && !has_explained {
+            has_explained = true;
+            eprintln!("waiting: {}", refusal.error);
+        }
+        true
     };
 
-    match admin::post_with_retries(target, path, body, is_leader_changing) {
+    match admin::post_with_retries(target, path, || body(started_at.elapsed()), should_retry) {
         Err(failure) if failure.has_code(ErrorCode::NotFound) => Err(Failure::refused(
             "this node or the leader runs a release without `work`: upgrade it to 1.1.0 or later. \
              Nothing has changed",
@@ -150,5 +173,28 @@ fn post(
             Err(Failure::new(Exit::NoLeader, failure.message))
         }
         result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_command_that_was_not_executed_is_repeated() {
+        for (fields, seconds) in [
+            (r#""NOT_LEADER","address":"a:1","retry_after_seconds":60"#, 80),
+            (r#""NOT_LEADER","address":"a:1""#, 1),
+            (r#""NOT_LEADER","address":null"#, 20),
+            (r#""IN_PROGRESS","retry_after_seconds":15"#, 35),
+            // A leader on 1.1.0 also gives this reply while it executes a stop.
+            (r#""IN_PROGRESS""#, 0),
+            (r#""TIMEOUT","retry_after_seconds":1"#, 0),
+            (r#""WORK_STOPPED""#, 0),
+        ] {
+            let body = format!(r#"{{"error":"","error_code":{fields}}}"#);
+            let refusal = serde_json::from_str(&body).unwrap();
+            assert_eq!(retry_timeout(&refusal).as_secs(), seconds, "{body}");
+        }
     }
 }

@@ -27,21 +27,23 @@ pub fn post<T: DeserializeOwned>(
     path: &str,
     body: &impl Serialize,
 ) -> Result<(String, T), Failure> {
-    post_with_retries(target, path, body, |_| false)
+    post_with_retries(target, path, || body, |_| false)
 }
 
-/// Like [`post`], but repeats the command for as long as `should_retry` accepts its refusal.
-pub fn post_with_retries<T: DeserializeOwned>(
+/// Like [`post`], but repeats the command for as long as `should_retry` accepts its refusal. `body` is
+/// called for each attempt.
+pub fn post_with_retries<T: DeserializeOwned, B: Serialize>(
     target: Target<'_>,
     path: &str,
-    body: &impl Serialize,
-    should_retry: impl Fn(&RefusalResponse) -> bool,
+    body: impl Fn() -> B,
+    mut should_retry: impl FnMut(&RefusalResponse) -> bool,
 ) -> Result<(String, T), Failure> {
-    let body = serde_json::to_string(body).ok().filter(|body| body != "null").unwrap_or_default();
     let token = token::find_for_client()?;
 
     loop {
-        let (addr, status, response_body) = send(target, path, body.clone(), token.as_ref())?;
+        let body =
+            serde_json::to_string(&body()).ok().filter(|body| body != "null").unwrap_or_default();
+        let (addr, status, response_body) = send(target, path, body, token.as_ref())?;
         let invalid = |error| {
             let detail = format!("POST {path} returned {status}: {error}");
             failure(&addr, &HttpError::InvalidResponse(detail))
@@ -122,11 +124,15 @@ pub fn refused(
                 Some(Some(leader)) => format!("{leader} ({leader_addr})"),
                 _ => leader_addr.clone(),
             };
-            format!(
-                "{error_code}: {error}. Nothing has changed. Run this on {machine}: `{}`. Nodes \
-                 forward commands only if they have a gossip key or an admin token",
-                command_line(std::env::args())
-            )
+            let advice = if refusal.retry_after_seconds.is_some() {
+                format!(
+                    "See `ringrift-p2p status`, and try again. If {machine} is up, run this there"
+                )
+            } else {
+                format!("Run this on {machine}")
+            };
+            let command = command_line(std::env::args());
+            format!("{error_code}: {error}. Nothing has changed. {advice}: `{command}`")
         }
         _ => format!("{error_code}: {error}"),
     };

@@ -19,56 +19,55 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// seconds.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Polls `leader` through `node` until the run of `term` serves, and returns the report both as JSON and
-/// parsed. `on_progress` is called with each new step. `timeout` defaults to the work's allowance.
+/// Polls `leader` through `node` until the run of `term` or a later one serves, and returns the report
+/// both as JSON and parsed. `on_progress` is called with the term and each new step.
+/// `timeout` defaults to the work's allowance.
 ///
 /// # Errors
-/// Exit status 1 if the run fails or leadership moves, and 69 if the outcome is not known in time.
+/// Exit status 1 if the run fails or is stopped, or leadership moves. 69 if the outcome is not known in time.
 pub fn wait_for_run(
     node: &NodeUrl,
     leader: &str,
-    term: u64,
+    mut term: u64,
     timeout: Option<Duration>,
-    mut on_progress: impl FnMut(&str),
+    mut on_progress: impl FnMut(u64, &str),
 ) -> Result<(String, WorkRun), Failure> {
     let started_at = Instant::now();
-    let failed = |why: &str| {
-        let message = format!(
-            "the run of term {term} on {leader} has failed: {why}. See the log of {leader}"
-        );
-        Failure::new(Exit::NoLeader, message)
-    };
+    let mut replaced_after = Duration::ZERO;
     let mut allowance = FIRST_REPORT_TIMEOUT;
     let mut step = String::new();
 
     loop {
         let detail = match node.read_as_admin::<WorkResponse>(&format!("{PATH}?node={leader}")) {
             Ok((json, report)) => {
-                allowance = duration(report.allowance_seconds);
-                let run = match report.run {
-                    Some(run) if run.term == term => run,
-                    Some(run) if run.term > term => {
-                        return Err(failed("another `work` command has replaced it"));
-                    }
-                    _ => return Err(failed("the node has restarted")),
-                };
+                let run = WorkRun::outcome_of(term, report.run);
+                if run.term > term {
+                    term = run.term;
+                    replaced_after = started_at.elapsed();
+                }
+                allowance = replaced_after + duration(report.allowance_seconds);
+
                 match run.state {
                     RunState::Serving => return Ok((json, run)),
-                    RunState::Failed => return Err(failed(&run.detail)),
-                    RunState::Stopped => return Err(failed(&run.detail)),
+                    RunState::Failed => return Err(run_failure(leader, term, &run.detail)),
+                    RunState::Stopped => {
+                        let message = "an operator has run `work stop` in the meantime";
+                        return Err(Failure::new(Exit::NoLeader, message));
+                    }
                     RunState::Pending => run.detail,
                 }
             }
             Err(_) => {
                 if let Some(successor) = find_successor(node, leader) {
-                    return Err(failed(&format!("it does not respond, and {successor} leads now")));
+                    let why = format!("it does not respond, and {successor} leads now");
+                    return Err(run_failure(leader, term, &why));
                 }
                 format!("waiting for {leader} to respond")
             }
         };
 
         if detail != step {
-            on_progress(&detail);
+            on_progress(term, &detail);
             step = detail;
         }
         if started_at.elapsed() >= timeout.unwrap_or(allowance) {
@@ -80,6 +79,15 @@ pub fn wait_for_run(
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+}
+
+fn run_failure(leader: &str, term: u64, why: &str) -> Failure {
+    let message = format!(
+        "the run of term {term} on {leader} has failed: {why}. Its output is in the node's log on {leader}, \
+         even if leadership has moved since (under systemd: `sudo journalctl -u ringrift-p2p`). After a fix \
+         or a rollback, run `ringrift-p2p work restart`"
+    );
+    Failure::new(Exit::NoLeader, message)
 }
 
 /// Returns the leader that `node` knows, if it is not `leader`.

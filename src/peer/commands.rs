@@ -8,9 +8,11 @@ use core::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode};
 use ringrift_wire::NodeId;
+use std::io;
 use tokio::time::timeout;
 
 use super::client::exchange;
+use super::hello::Refusal;
 use super::{Peers, Purpose};
 
 /// The timeout for connecting and for the handshake.
@@ -22,10 +24,21 @@ pub(super) const MAX_RESPONSE: usize = 128 << 10;
 /// Why a forwarded command has no response. The text is a clause in which "it" is the other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ForwardError {
-    /// The node has not executed the command.
+    /// The command was not sent, and the node may be down.
+    Unreachable(String),
+    /// The node has not executed the command, and another attempt would fare no better.
     NotExecuted(String),
     /// The command was sent, and may have taken effect.
     NoResponse(String),
+}
+
+impl ForwardError {
+    fn from_connect_error(error: io::Error) -> Self {
+        match error.downcast::<Refusal>() {
+            Ok(refusal) => Self::NotExecuted(refusal.to_string()),
+            Err(error) => Self::Unreachable(format!("it is unreachable: {error}")),
+        }
+    }
 }
 
 impl Peers {
@@ -44,7 +57,11 @@ impl Peers {
     ) -> Result<(StatusCode, Bytes), String> {
         match self.send_command(node, path, body, execution_timeout).await {
             Ok(response) => Ok(response),
-            Err(ForwardError::NotExecuted(why) | ForwardError::NoResponse(why)) => Err(why),
+            Err(
+                ForwardError::Unreachable(why)
+                | ForwardError::NotExecuted(why)
+                | ForwardError::NoResponse(why),
+            ) => Err(why),
         }
     }
 
@@ -56,16 +73,17 @@ impl Peers {
         body: String,
         execution_timeout: Duration,
     ) -> Result<(StatusCode, Bytes), ForwardError> {
-        let not_executed = |why: &str| ForwardError::NotExecuted(why.to_owned());
         if self.secrets.load().legacy_keys().is_empty() {
-            return Err(not_executed("the nodes have neither a gossip key nor an admin token"));
+            let why = "the nodes have neither a gossip key nor an admin token";
+            return Err(ForwardError::NotExecuted(why.to_owned()));
         }
-        let target =
-            self.target(node).map_err(|_| not_executed("this node has not heard from it"))?;
+        let Ok(target) = self.target(node) else {
+            return Err(ForwardError::Unreachable("this node has not heard from it".to_owned()));
+        };
         let channel = timeout(CONNECT_TIMEOUT, self.connect_secure(target, Purpose::Command))
             .await
-            .map_err(|_| not_executed("it is unreachable"))?
-            .map_err(|error| not_executed(&error.to_string()))?;
+            .map_err(|_| ForwardError::Unreachable("it is unreachable".to_owned()))?
+            .map_err(ForwardError::from_connect_error)?;
 
         let send = async {
             let Some(channel) = channel else {

@@ -174,7 +174,7 @@ impl Peers {
         path: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), ForwardError> {
-        use ForwardError::{NoResponse, NotExecuted};
+        use ForwardError::{NoResponse, NotExecuted, Unreachable};
 
         let keys = self.secrets.load().legacy_keys();
         let Some(key) = keys.first() else {
@@ -183,8 +183,8 @@ impl Peers {
         let connect = Arc::clone(&self.dialer).connect_anywhere(target.address);
         let stream = timeout(CONNECT_TIMEOUT, connect)
             .await
-            .map_err(|_| NotExecuted("it is unreachable".to_owned()))?
-            .map_err(|error| NotExecuted(format!("it is unreachable: {error}")))?;
+            .map_err(|_| Unreachable("it is unreachable".to_owned()))?
+            .map_err(|error| Unreachable(format!("it is unreachable: {error}")))?;
 
         let (sealed, counter) = self
             .seal_request(key, target, path, body)

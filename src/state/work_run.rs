@@ -18,6 +18,14 @@ pub struct StopRequest {
     pub for_seconds: Option<f64>,
 }
 
+/// The body of `POST /work/restart` and `POST /work/start`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunRequest {
+    /// For how long the client has been repeating the command. A stop during that time overrules it.
+    pub waited_seconds: f64,
+}
+
 /// The body of `GET /work`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -38,6 +46,27 @@ pub struct WorkRun {
     pub state: RunState,
     /// What the run is waiting for, or the evidence for its outcome, as a clause.
     pub detail: String,
+    /// The term of the latest `work stop` on that node. Not from 1.1.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_in_term: Option<u64>,
+}
+
+impl WorkRun {
+    /// Returns the progress of the `restart` or `start` that was accepted in `term`, given the `latest`
+    /// run of its leader. A later run counts too, because it has also begun after the command.
+    #[must_use]
+    pub fn outcome_of(term: u64, latest: Option<Self>) -> Self {
+        match latest {
+            Some(run) if run.stopped_in_term > Some(term) => {
+                Self { state: RunState::Stopped, ..run }
+            }
+            Some(run) if run.term >= term => run,
+            _ => {
+                let detail = "the node has restarted".to_owned();
+                Self { term, state: RunState::Failed, detail, stopped_in_term: None }
+            }
+        }
+    }
 }
 
 /// The progress of a [`WorkRun`]. Every state but `Pending` is final.

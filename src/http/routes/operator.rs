@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use ringrift_client::api::{
     ErrorCode, OperatorResponse, RefusalResponse, TransferTarget, TriggerRequest, TriggerResponse,
 };
-use ringrift_proto::node::{Command, Reply};
+use ringrift_proto::node::{Command, Refused, Reply};
 use ringrift_wire::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -102,6 +102,7 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
                 started: None,
                 leader_id: Some(name(*leader)),
                 address: Some(address),
+                retry_after_seconds: Some(handover_seconds(context)),
                 ..refusal("NOT_LEADER", error)
             };
             HttpResponse::json(StatusCode::CONFLICT, &body)
@@ -116,6 +117,12 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
             let body = RefusalResponse { address: Some(address), ..refusal("NOT_FOUNDER", error) };
             HttpResponse::json(StatusCode::CONFLICT, &body)
         }
+        Reply::Refused(why @ (Refused::Resigning | Refused::WorkCommandInProgress)) => {
+            let retry_after_seconds = Some(handover_seconds(context));
+            let body =
+                RefusalResponse { retry_after_seconds, ..refusal(why.code(), why.to_string()) };
+            HttpResponse::json(StatusCode::CONFLICT, &body)
+        }
         Reply::Refused(why) | Reply::TryLater { why, .. } => {
             refused(StatusCode::CONFLICT, why.code(), why.to_string())
         }
@@ -125,6 +132,13 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
             refused(StatusCode::CONFLICT, "IN_PROGRESS", message)
         }
     }
+}
+
+/// Returns how long a leader may take to stop its work, or its lease to expire.
+fn handover_seconds(context: &RequestContext<'_>) -> f64 {
+    let config = &context.info.config;
+    let grace = config.planned_grace().max(config.hooks.grace);
+    seconds(grace.max(context.view.status.election.lease_length))
 }
 
 /// Translates the node's reply to a trigger.
@@ -190,7 +204,7 @@ pub(in crate::http) fn refusal(code: &str, message: impl Into<String>) -> Refusa
 mod tests {
     use super::*;
     use core::time::Duration;
-    use ringrift_proto::election::{Refused, Seconds};
+    use ringrift_proto::election::Seconds;
 
     #[test]
     fn transfer_requires_voter() {

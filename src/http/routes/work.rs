@@ -17,7 +17,8 @@ use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::leader_work::allowance;
-use crate::state::work_run::{PATH, RunState, StopReport, StopRequest, WorkResponse};
+use crate::state::summary::duration;
+use crate::state::work_run::{PATH, RunRequest, RunState, StopReport, StopRequest, WorkResponse};
 
 /// How long another node may take to send its report.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,10 +61,18 @@ impl Server {
     pub(in crate::http) async fn control_work(
         &self,
         operation: WorkOperation,
+        body: &[u8],
     ) -> Result<Reply, HttpResponse> {
         let is_stop = matches!(operation, WorkOperation::Stop(_));
         if is_stop && self.with_context(leads_without_any_work) {
             return Ok(Reply::Refused(Refused::NoWork { leader: self.shared.info.node }));
+        }
+
+        if !is_stop {
+            let waited = duration(parse::<RunRequest>(body)?.waited_seconds);
+            if self.with_context(|context| was_stopped_within(context, waited)) {
+                return Ok(Reply::Refused(Refused::StopIntervened));
+            }
         }
 
         let mut reply = self.command(Command::Work(operation)).await?;
@@ -132,6 +141,21 @@ fn leads_without_any_work(context: &RequestContext<'_>) -> bool {
     work.is_none_or(|work| work.voters.values().all(|setup| setup.main_part().is_none()))
 }
 
+/// Returns whether this node leads, and an operator has stopped the work within the last `period`.
+fn was_stopped_within(context: &RequestContext<'_>, period: Duration) -> bool {
+    if !context.view.is_leader {
+        return false;
+    }
+    if let Some(stopped_at) = context.info.summary.work_stopped_at.load_full()
+        && context.view.now.since(*stopped_at) < period
+    {
+        return true;
+    }
+
+    // A stop under an earlier leader has only its wall-clock time, in whole seconds.
+    StopReport::of(context).is_some_and(|stop| stop.seconds < period.as_secs().saturating_sub(1))
+}
+
 fn describe_stopped_work(context: &RequestContext<'_>) -> String {
     let config = &context.info.config;
     let mut parts = Vec::new();
@@ -193,6 +217,28 @@ pub(in crate::http) fn report(context: &RequestContext<'_>) -> WorkResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::fixtures::{context, info};
+    use crate::telemetry::fixtures::{self, NOW};
+
+    #[test]
+    fn stop_overrules_only_the_commands_that_were_issued_before_it() {
+        let periods = [0, 9, 12].map(Duration::from_secs);
+        let mut status = fixtures::leader();
+
+        let own = info();
+        own.summary.work_stopped_at.store(Some(Arc::new(NOW - Duration::from_secs(10))));
+        let verdicts = periods.map(|period| was_stopped_within(&context(&status, &own), period));
+        assert_eq!(verdicts, [false, false, true]);
+
+        let successor = info();
+        let wall = context(&status, &successor).wall;
+        let now_unix = wall.duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let stop = WorkStop { since_unix: now_unix - 10, overdue_unix: now_unix };
+        Arc::make_mut(&mut status.voter_set).work_stop = Some(stop);
+        let verdicts =
+            periods.map(|period| was_stopped_within(&context(&status, &successor), period));
+        assert_eq!(verdicts, [false, false, true]);
+    }
 
     #[test]
     fn stop_is_planned_for_an_hour_unless_the_body_says_otherwise() {

@@ -234,14 +234,13 @@ impl Server {
         if let Some(node) = routes::target_node(&parts.uri)?
             && node != self.shared.info.node
         {
-            return self.forward_command(node, path, &body).await;
+            return Ok(self.forward_command(node, path, &body, None).await);
         }
 
         let (response, forward_to) = self.execute_locally(action, &body).await?;
         let Some(node) = forward_to else { return Ok(response) };
-        // If forwarding fails, for example without a shared secret, the response names the node to
-        // contact.
-        Ok(self.forward_command(node, path, &body).await.unwrap_or(response))
+        let own_refusal = serde_json::from_str(&response.body).ok();
+        Ok(self.forward_command(node, path, &body, own_refusal).await)
     }
 
     /// Executes an action on this node. Returns the response and, if another node has to execute it
@@ -269,7 +268,7 @@ impl Server {
 
         let moves_leadership = matches!(command, Command::StepDown | Command::Transfer { .. });
         let reply = match command {
-            Command::Work(operation) => self.control_work(operation).await?,
+            Command::Work(operation) => self.control_work(operation, body).await?,
             command => self.command(command).await?,
         };
         let forward_to = match &reply {

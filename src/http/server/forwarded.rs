@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::connections::ConnectionSlot;
 use super::state::Server;
 use crate::config::text::decode_strict;
+use crate::http::context::seconds;
 use crate::http::response::{HttpResponse, Payload};
 use crate::http::routes::{self, admission, history, operator, status, work};
 use crate::peer::{CommandError, ForwardError, Incoming, Purpose, Revocation};
@@ -27,40 +28,50 @@ impl Server {
     /// Forwards a command to another node. Returns its response, or a 503 response if the command may
     /// have taken effect without one.
     ///
-    /// # Errors
-    /// Returns a 409 response with the reason and that node's address, if it has not executed the command.
+    /// If that node has not executed the command, returns a 409 response with the reason and its address.
+    /// That extends `own_refusal`, if this node has tried the command first.
     pub(super) async fn forward_command(
         &self,
         node: NodeId,
         path: &str,
         body: &[u8],
-    ) -> Result<HttpResponse, HttpResponse> {
+        own_refusal: Option<RefusalResponse>,
+    ) -> HttpResponse {
         let forward = async {
             let body =
                 decode_strict(body).map_err(|why| ForwardError::NotExecuted(why.to_owned()))?;
             self.shared.peers.send_command(node, path, body.into_owned(), self.limits.command).await
         };
 
-        match forward.await {
-            Ok((status, body)) => Ok(HttpResponse::text(
-                status,
-                "application/json",
-                String::from_utf8_lossy(&body).into(),
-            )),
+        let (reason, is_unreachable) = match forward.await {
+            Ok((status, body)) => {
+                let body = String::from_utf8_lossy(&body).into();
+                return HttpResponse::text(status, "application/json", body);
+            }
             Err(ForwardError::NoResponse(reason)) => {
                 let error = format!(
                     "the command was sent to {node}, but its outcome is not known: {reason}. See \
                      `ringrift-p2p status`"
                 );
-                Ok(operator::refused(StatusCode::SERVICE_UNAVAILABLE, "TIMEOUT", error))
+                return operator::refused(StatusCode::SERVICE_UNAVAILABLE, "TIMEOUT", error);
             }
-            Err(ForwardError::NotExecuted(reason)) => {
-                let error = format!("cannot forward the command to {node}: {reason}");
-                let address = Some(Some(self.with_context(|context| context.http_address(node))));
-                let body = RefusalResponse { address, ..operator::refusal("NOT_PASSED_ON", error) };
-                Err(HttpResponse::json(StatusCode::CONFLICT, &body))
-            }
-        }
+            Err(ForwardError::Unreachable(reason)) => (reason, true),
+            Err(ForwardError::NotExecuted(reason)) => (reason, false),
+        };
+
+        let error = format!("cannot forward the command to {node}: {reason}");
+        let mut refusal = match own_refusal {
+            Some(own) => RefusalResponse { error: format!("{}; {error}", own.error), ..own },
+            None => operator::refusal("NOT_PASSED_ON", error),
+        };
+        self.with_context(|context| {
+            refusal.address = Some(Some(context.http_address(node)));
+            // A leader that is down is replaced once its lease has expired.
+            let may_be_down = is_unreachable || !context.view.is_reachable(node);
+            let lease = context.view.status.election.lease_length;
+            refusal.retry_after_seconds = may_be_down.then(|| seconds(lease));
+        });
+        HttpResponse::json(StatusCode::CONFLICT, &refusal)
     }
 
     /// Serves an encrypted connection, which carries one command or any number of reads.

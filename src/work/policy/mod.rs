@@ -193,6 +193,7 @@ impl WorkPolicy {
         feed.is_last_resort.store(*is_last_resort, Ordering::Relaxed);
         feed.restarted_in_term.store(self.restarted_in_term.unwrap_or(0), Ordering::Relaxed);
         if feed.work_run.load().as_deref() != self.run_watch.run() {
+            feed.work_stopped_at.store(self.run_watch.stopped_at().map(Arc::new));
             feed.work_run.store(self.run_watch.run().cloned().map(Arc::new));
         }
     }

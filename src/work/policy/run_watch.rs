@@ -29,12 +29,15 @@ pub(super) struct RunWatch {
     since: Instant,
     /// Whether the command has only stopped the previous run.
     is_stop: bool,
+    /// The term of the latest stop on this node, and when it took effect.
+    last_stop: Option<(u64, Instant)>,
 }
 
 impl RunWatch {
     /// Begins to wait for the run of `term`.
     pub(super) fn begin(&mut self, now: Instant, term: u64) {
-        self.run = Some(WorkRun { term, state: RunState::Pending, detail: String::new() });
+        let stopped_in_term = self.last_stop.map(|(term, _)| term);
+        self.run = Some(WorkRun { term, stopped_in_term, ..WorkRun::default() });
         self.since = now;
         self.is_stop = false;
     }
@@ -48,8 +51,13 @@ impl RunWatch {
 
     /// Begins to wait for the end of the work, which an operator has stopped in `term`.
     pub(super) fn begin_stop(&mut self, now: Instant, term: u64) {
+        self.last_stop = Some((term, now));
         self.begin(now, term);
         self.is_stop = true;
+    }
+
+    pub(super) fn stopped_at(&self) -> Option<Instant> {
+        self.last_stop.map(|(_, at)| at)
     }
 
     pub(super) const fn run(&self) -> Option<&WorkRun> {
