@@ -8,8 +8,8 @@ use core::time::Duration;
 use ringrift_wire::{Eligibility, NodeId, Priority};
 use std::collections::VecDeque;
 
-use super::Params;
 use super::retry::Backoff;
+use super::{LossCause, Params};
 use crate::latest::push_bounded;
 use crate::time::Instant;
 
@@ -92,7 +92,9 @@ pub(super) struct OwnRank {
     /// The voter ranks last until this time because its election round had no winner.
     pub(super) deprioritized_until: Instant,
     /// The voter ranks last until this time because it stepped down.
-    pub(super) step_down_cooldown_until: Instant,
+    step_down_cooldown_until: Instant,
+    /// The same if its work or its health was the cause. `work restart` ends only this cooldown.
+    failure_cooldown_until: Instant,
     /// Keeps the voter ineligible for a while after its leader work fails.
     work: Backoff,
     /// Set if its health check is failing or has not passed yet, or if leader work could not run
@@ -113,7 +115,20 @@ impl OwnRank {
         if is_on_probation {
             // The cooldown that began with the failure would rank it below unhealthy voters.
             self.step_down_cooldown_until = Instant::ZERO;
+            self.failure_cooldown_until = Instant::ZERO;
         }
+    }
+
+    /// Ranks this voter last after it has given up leadership.
+    pub(super) const fn start_cooldown(&mut self, cause: LossCause, until: Instant) {
+        match cause {
+            LossCause::WorkFailed | LossCause::Unhealthy => self.failure_cooldown_until = until,
+            _ => self.step_down_cooldown_until = until,
+        }
+    }
+
+    pub(super) fn cooldown_until(&self) -> Instant {
+        self.step_down_cooldown_until.max(self.failure_cooldown_until)
     }
 
     /// Returns the instability bucket of a voter that has warmed up, which is always even.
@@ -150,10 +165,11 @@ impl OwnRank {
     /// Clears the step-down cooldown and the work backoff, when an operator resumes the voter.
     pub(super) fn clear_penalties(&mut self, params: &Params) {
         self.step_down_cooldown_until = Instant::ZERO;
-        self.clear_work_backoff(params);
+        self.clear_work_penalties(params);
     }
 
-    pub(super) fn clear_work_backoff(&mut self, params: &Params) {
+    pub(super) fn clear_work_penalties(&mut self, params: &Params) {
+        self.failure_cooldown_until = Instant::ZERO;
         self.work = work_backoff(params, Instant::ZERO);
     }
 

@@ -323,3 +323,22 @@ fn repeated_stop_corrects_a_beginning_in_the_future() {
     command(&mut net, "a", 2, Command::Work(WorkOperation::Stop(corrected)));
     assert_eq!(net.nodes[&id("b")].safety().voters().work_stop, Some(corrected));
 }
+
+#[test]
+fn restart_restores_the_rank_after_a_failure_but_not_after_a_step_down() {
+    for (cause, keeps_cooldown) in [
+        (LossCause::WorkFailed, false),
+        (LossCause::Unhealthy, false),
+        (LossCause::SteppedDown, true),
+    ] {
+        let mut net = working();
+        net.with(id("a"), |node, now| node.report(now, Fact::GiveUp { cause }));
+        net.wait_for("the request to stop work", |net| !net.end_work_requests.is_empty());
+        end_work(&mut net);
+        assert!(net.nodes[&id("a")].status(net.now).blocked_until.is_some());
+
+        net.with(id("a"), |node, now| node.report(now, Fact::ForgetWorkFailures));
+        let cooldown = net.nodes[&id("a")].status(net.now).blocked_until;
+        assert_eq!(cooldown.is_some(), keeps_cooldown, "{cause:?}");
+    }
+}
