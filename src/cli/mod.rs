@@ -125,7 +125,7 @@ pub enum CliCommand {
     /// Move leadership, locks and new jobs off a node until `resume`
     Drain(operator::NodeArgs),
     /// Undo a drain, and clear this node's failures as leader
-    Resume(operator::NodeArgs),
+    Resume(operator::ResumeArgs),
     /// Force an election; another voter takes over if one is ready
     ///
     /// Unlike `step-down`, this also works when there is no leader: the node then starts an

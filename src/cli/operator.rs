@@ -5,7 +5,8 @@
 
 use clap::Args;
 use ringrift_client::api::{
-    GossipKeys, OperatorResponse, StatusResponse, TransferTarget, TriggerRequest, TriggerResponse,
+    ErrorCode, GossipKeys, OperatorResponse, StatusResponse, TransferTarget, TriggerRequest,
+    TriggerResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,6 +25,17 @@ pub struct NodeArgs {
     /// Print the node's response as JSON
     #[arg(long)]
     pub json: bool,
+}
+
+/// The arguments of `resume`.
+#[derive(Debug, Args)]
+pub struct ResumeArgs {
+    /// Only clear the failures; a drained node stays drained
+    #[arg(long)]
+    pub keep_drain: bool,
+    /// The node and the output format.
+    #[command(flatten)]
+    pub node: NodeArgs,
 }
 
 /// The arguments of `transfer`.
@@ -88,12 +100,28 @@ fn describe_drain(response: OperatorResponse) -> String {
     format!("{} is drained; {}", response.node_id, describe_leader(&response))
 }
 
-/// `resume`: undoes a drain.
+/// `resume`: undoes a drain, and clears the node's failures.
 ///
 /// # Errors
 /// See [`step_down`].
-pub fn resume(args: &NodeArgs) -> Result<String, Failure> {
-    post(&args.node.target(), args.json, "/election/resume", &(), describe_resume)
+pub fn resume(args: &ResumeArgs) -> Result<String, Failure> {
+    let NodeArgs { node, json } = &args.node;
+    if !args.keep_drain {
+        return post(&node.target(), *json, "/election/resume", &(), describe_resume);
+    }
+
+    // This needs its own route: an earlier release would ignore a new field, and end the drain.
+    match post(&node.target(), *json, "/election/clear_failures", &(), describe_clearing) {
+        Err(failure) if failure.has_code(ErrorCode::NotFound) => Err(Failure::refused(
+            "`--keep-drain` requires release 1.2.0 or later on the node, and on any that forwards the \
+             command. Nothing has changed",
+        )),
+        result => result,
+    }
+}
+
+fn describe_clearing(response: OperatorResponse) -> String {
+    format!("the failures of {} are cleared; {}", response.node_id, describe_leader(&response))
 }
 
 fn describe_resume(response: OperatorResponse) -> String {

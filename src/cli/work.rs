@@ -56,6 +56,8 @@ pub enum WorkCommand {
     /// The command exits with status 0 once a majority of the voters has stored the stop and the work has
     /// ended. The stop outlasts failovers, reboots and voter changes. Failed health checks do not count
     /// meanwhile. Every node must run release 1.1.0 or later.
+    ///
+    /// The status is 1 if the stop is stored, but `on_lose` has failed on a reachable voter.
     Stop {
         /// Report the stop as critical after this long; it does not end by itself
         #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]

@@ -62,7 +62,7 @@ impl<'a> Problems<'a> {
         for reason in &work.hook_failures {
             let fix = format!(
                 "{log_location} has its output. This clears when the hook next succeeds, or with {}",
-                admin_command(context, "resume")
+                admin_command(context, "resume --keep-drain")
             );
             self.add(Kind::HookFailed, format!("On this node, {reason}"), fix);
         }

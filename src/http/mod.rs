@@ -10,6 +10,7 @@
 //! | `POST /election/trigger`, `POST /election/start` | moves leadership to another voter, or starts an election if there is no leader |
 //! | `POST /election/step_down`, `POST /election/transfer` | transfers leadership to the highest-priority voter or to a named one |
 //! | `POST /election/drain`, `POST /election/resume` | excludes this node from leadership, or includes it again |
+//! | `POST /election/clear_failures` | clears this node's failures, and keeps a drain |
 //! | `POST /keys/reload` | reloads the gossip keyring |
 //! | `GET /leader` | 200 on the leader while its lease is valid, otherwise 503; `?wait=30s` long-polls for a change |
 //! | `GET /summary` | the leader's summary of the work, which nodes fetch from each other |

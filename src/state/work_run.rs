@@ -36,6 +36,9 @@ pub struct WorkResponse {
     pub run: Option<WorkRun>,
     /// How long the run may take to serve, if it is healthy.
     pub allowance_seconds: f64,
+    /// Why the latest `on_lose` on that node failed, until an operator clears it. Not from 1.1.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_lose_failure: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,7 +36,7 @@ use crate::config::KillMode;
 use crate::process::reaper::Job;
 use crate::process::virtual_ip::HeldAddress;
 use crate::system::clock::{Clock as _, SystemClock};
-use crate::telemetry::work::{STABLE_AFTER, describe_exit};
+use crate::telemetry::work::STABLE_AFTER;
 
 /// Maximum number of queued leader changes. The oldest are dropped first.
 const MAX_CHANGES: usize = 16;
@@ -134,22 +134,6 @@ impl RunnerReport {
             | Self::CommandExited { term, .. }
             | Self::Stopped { term } => Some(term),
             Self::HookFinished { .. } => None,
-        }
-    }
-
-    /// Describes the failure, if this report means that the work of `term` is over, or may not be the
-    /// only one.
-    pub(crate) fn failure_of(&self, term: Option<u64>) -> Option<String> {
-        match self {
-            Self::HookFinished { hook: "on_lose", failure: Some(why) } => {
-                Some(format!("{why}, so the previous run may not have stopped"))
-            }
-            _ if self.term() != term => None,
-            Self::Failed { why, .. } => Some(why.clone()),
-            Self::CommandExited { code, .. } => {
-                Some(format!("the command has ended with {}", describe_exit(*code)))
-            }
-            _ => None,
         }
     }
 }

@@ -31,6 +31,8 @@ pub(crate) enum Operation {
     Drain,
     /// Undoes a drain.
     Resume,
+    /// Clears the host's failures, and keeps a drain.
+    ClearFailures,
     /// The host's leader work fails.
     GiveUp,
     /// Controls the leader's work.
@@ -83,6 +85,7 @@ impl World {
             Operation::Transfer(to) => Command::Transfer { to: self.hosts[to].id },
             Operation::Drain => Command::Drain,
             Operation::Resume => Command::Resume,
+            Operation::ClearFailures => Command::ClearFailures,
             Operation::Work(operation) => Command::Work(operation),
             Operation::GiveUp => {
                 let fact = Fact::GiveUp { cause: LossCause::WorkFailed };
@@ -131,6 +134,7 @@ impl World {
             Command::Transfer { to } => Operation::Transfer(index_of(*to)),
             Command::Drain => Operation::Drain,
             Command::Resume => Operation::Resume,
+            Command::ClearFailures => Operation::ClearFailures,
             Command::Work(operation) => {
                 if *operation == WorkOperation::Start && self.leading[host].is_some() {
                     self.checkers.leader_work.on_start_requested();

@@ -92,6 +92,8 @@ pub enum Command {
     Drain,
     /// Allow the node to lead again.
     Resume,
+    /// Clear the penalties that `Resume` clears, but keep a drain.
+    ClearFailures,
     /// Control the leader's work. Only valid on the leader, which replies with the term of the run.
     Work(WorkOperation),
     /// Change the voter set. Only valid on the leader.

@@ -127,7 +127,7 @@ pub(super) enum Action {
 }
 
 /// The path, required access level and handler of every route.
-const ROUTES: [(&str, Access, Route); 35] = [
+const ROUTES: [(&str, Access, Route); 36] = [
     ("/", Read, expensive(web_page)),
     ("/health", Public, probe(health)),
     ("/ready", Read, probe(|request| probes::ready(request.context))),
@@ -158,6 +158,7 @@ const ROUTES: [(&str, Access, Route); 35] = [
     ("/election/transfer", Admin, Route::Post(Action::Command(operator::transfer))),
     ("/election/drain", Admin, Route::Post(Action::Command(operator::drain))),
     ("/election/resume", Admin, Route::Post(Action::Command(operator::resume))),
+    ("/election/clear_failures", Admin, Route::Post(Action::Command(operator::clear_failures))),
     ("/work", Read, Route::Work),
     ("/work/restart", Admin, Route::Post(Action::Work(work::restart))),
     ("/work/stop", Admin, Route::Post(Action::Work(work::stop))),

@@ -32,6 +32,10 @@ pub(super) fn resume(body: &[u8]) -> Result<Command, HttpResponse> {
     parse::<Map<String, Value>>(body).map(|_| Command::Resume)
 }
 
+pub(super) fn clear_failures(body: &[u8]) -> Result<Command, HttpResponse> {
+    parse::<Map<String, Value>>(body).map(|_| Command::ClearFailures)
+}
+
 pub(super) fn transfer(body: &[u8]) -> Result<Command, HttpResponse> {
     let TransferTarget { to } = parse(body)?;
     match to.parse() {

@@ -3,11 +3,14 @@
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
 use ringrift_proto::election::WorkOperation;
+use ringrift_proto::node::status::MemberStatus;
 use ringrift_proto::node::{Command, Refused, Reply, format_list};
 use ringrift_wire::{Eligibility, NodeId, WorkStop};
 use serde_json::{Map, Value};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::operator::parse;
@@ -17,8 +20,8 @@ use crate::http::response::HttpResponse;
 use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::leader_work::allowance;
-use crate::state::summary::duration;
-use crate::state::work_run::{PATH, RunRequest, RunState, StopReport, StopRequest, WorkResponse};
+use crate::state::summary::{duration, truncate};
+use crate::state::work_run::{PATH, RunRequest, StopReport, StopRequest, WorkResponse};
 
 /// How long another node may take to send its report.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -82,33 +85,61 @@ impl Server {
             reply = self.command(Command::Work(operation)).await?;
         }
 
-        let Reply::Done { term, note, .. } = &mut reply else { return Ok(reply) };
-        if !is_stop {
-            *note = self.with_context(|context| describe_other_voters(context, operation));
-            return Ok(reply);
+        let Reply::Done { note, .. } = &mut reply else { return Ok(reply) };
+        *note = if is_stop {
+            Some(self.verify_stop().await?)
+        } else {
+            self.with_context(|context| describe_other_voters(context, operation))
+        };
+        Ok(reply)
+    }
+
+    /// Asks every reachable voter whether its `on_lose` has failed, and returns the note for a stop that
+    /// has succeeded. The summary would not do, because it lags behind a failure and behind `resume`.
+    async fn verify_stop(&self) -> Result<String, HttpResponse> {
+        let status = self.shared.status.load_full();
+        let has_lose_hook = self.shared.info.config.hooks.on_lose.is_some();
+        let mut unverified = BTreeSet::new();
+        let mut fetches = JoinSet::new();
+        for id in status.voter_set.ids().filter(|&id| id != status.node) {
+            unverified.insert(id);
+            if status.member(id).is_some_and(MemberStatus::is_reachable) {
+                let reader = Reader::new(Arc::clone(&self.shared.peers), id);
+                fetches.spawn(async move { (id, fetch_report(reader).await) });
+            }
         }
 
-        if let Some(run) = self.shared.info.summary.work_run.load_full()
-            && run.term == *term
-            && run.state == RunState::Failed
-        {
-            let node = self.shared.info.node;
-            let message = format!("no leader will start the work, but on {node}, {}", run.detail);
+        let mut reports = BTreeMap::from([(status.node, self.with_context(report))]);
+        for (id, fetched) in fetches.join_all().await {
+            if let Ok(report) = fetched {
+                unverified.remove(&id);
+                reports.insert(id, report);
+            }
+        }
+        if let Some(message) = describe_lose_failures(&reports) {
             return Err(HttpResponse::error(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "HOOK_FAILED",
                 message,
             ));
         }
-        *note = Some(self.with_context(describe_stopped_work));
-        Ok(reply)
+
+        let mut note = self.with_context(describe_stopped_work);
+        if has_lose_hook && !unverified.is_empty() {
+            let names = format_list(&Vec::from_iter(unverified));
+            note += &format!(
+                ". {names} cannot be reached, so a failed `on_lose` there would go unnoticed"
+            );
+        }
+        Ok(note)
     }
 
     /// Serves `GET /work`, for this node or for the one that `?node=` names.
     pub(in crate::http) async fn work(&self, uri: &Uri) -> Result<HttpResponse, HttpResponse> {
         let report = match super::target_node(uri)? {
             Some(node) if node != self.shared.info.node => {
-                self.fetch_work(node).await.map_err(|problem| {
+                let reader = Reader::new(Arc::clone(&self.shared.peers), node);
+                fetch_report(reader).await.map_err(|problem| {
                     let status = StatusCode::SERVICE_UNAVAILABLE;
                     HttpResponse::error(status, "NO_ANSWER", format!("{node} {problem}"))
                 })?
@@ -117,19 +148,37 @@ impl Server {
         };
         Ok(HttpResponse::json(StatusCode::OK, &report))
     }
+}
 
-    /// Fetches the report of another node. The error is a predicate.
-    async fn fetch_work(&self, node: NodeId) -> Result<WorkResponse, String> {
-        let mut reader = Reader::new(Arc::clone(&self.shared.peers), node);
-        match timeout(FETCH_TIMEOUT, reader.get(PATH, MAX_REPORT_BYTES)).await {
-            Ok(Ok((StatusCode::OK, body))) => serde_json::from_slice(&body)
-                .map_err(|error| format!("sent an invalid response: {error}")),
-            Ok(Ok((StatusCode::NOT_FOUND, _))) => Err("runs an earlier release".to_owned()),
-            Ok(Ok((status, _))) => Err(format!("responded with {status}")),
-            Ok(Err(error)) => Err(format!("is unreachable: {error}")),
-            Err(_) => Err("did not respond".to_owned()),
+/// Fetches the report of another node. The error is a predicate.
+async fn fetch_report(mut reader: Reader) -> Result<WorkResponse, String> {
+    match timeout(FETCH_TIMEOUT, reader.get(PATH, MAX_REPORT_BYTES)).await {
+        Ok(Ok((StatusCode::OK, body))) => serde_json::from_slice(&body)
+            .map_err(|error| format!("sent an invalid response: {error}")),
+        Ok(Ok((StatusCode::NOT_FOUND, _))) => Err("runs an earlier release".to_owned()),
+        Ok(Ok((status, _))) => Err(format!("responded with {status}")),
+        Ok(Err(error)) => Err(format!("is unreachable: {error}")),
+        Err(_) => Err("did not respond".to_owned()),
+    }
+}
+
+/// Names the voters on which the work may have outlived a stop, if there are any.
+fn describe_lose_failures(reports: &BTreeMap<NodeId, WorkResponse>) -> Option<String> {
+    let mut failures = Vec::new();
+    for (id, report) in reports {
+        if let Some(why) = &report.on_lose_failure {
+            failures.push(format!("on {id}, {}", truncate(why)));
         }
     }
+    if failures.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "the stop is stored, so no leader will start the work, but an earlier run may not have stopped: {}. \
+         Stop it by hand, and then run `ringrift-p2p resume --keep-drain` there to clear this failure",
+        failures.join("; ")
+    ))
 }
 
 /// Returns whether this node leads, and no voter is known to have any work.
@@ -211,6 +260,7 @@ pub(in crate::http) fn report(context: &RequestContext<'_>) -> WorkResponse {
         stop: StopReport::of(context),
         run: context.info.summary.work_run.load().as_deref().cloned(),
         allowance_seconds: seconds(allowance(&context.info.config, lease)),
+        on_lose_failure: context.info.work.load().lose_hook_failure.clone(),
     }
 }
 

@@ -16,6 +16,8 @@
 //! 1. The caller executes the actions in order, because the node acts on each fact at once.
 //! 2. The caller publishes the policy's state before it delivers a reply, because the client then reads
 //!    the run.
+//! 3. Only `resume` or a success of the hook clears a failure of `on_lose`, because it is the only sign
+//!    that the work may still be running on this machine.
 
 mod failure_memory;
 mod hang_timer;
@@ -30,11 +32,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use self::health::HealthTracker;
-use self::run_watch::RunWatch;
+use self::run_watch::{Goal, RunWatch};
 use super::RunnerReport;
 use crate::state::NodeInfo;
 use crate::state::leader_work::WorkPlacement;
 use crate::telemetry::work::{Unhealthy, WorkStatus};
+
+const LOSE_HOOK: &str = "on_lose";
 
 /// A decision of the policy, for its caller to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +105,10 @@ impl WorkPolicy {
     /// Handles a command that the node is about to receive.
     pub fn on_command(&mut self, command_id: u64, command: &Command) {
         match command {
-            Command::Resume => self.forget_failed_work(),
+            Command::Resume | Command::ClearFailures => {
+                self.hook_failures.clear();
+                self.forget_failures();
+            }
             Command::Work(WorkOperation::Start) => {
                 self.start_commands.insert(command_id);
             }
@@ -119,7 +126,7 @@ impl WorkPolicy {
                 ElectionEvent::WorkControlled { term, cause } => {
                     self.on_work_controlled(now, term, cause);
                 }
-                ElectionEvent::WorkStopped { .. } => self.forget_all_failures(),
+                ElectionEvent::WorkStopped { .. } => self.forget_failures(),
                 _ => {}
             },
             Output::Reply { command_id, reply } => self.on_reply(now, *command_id, reply),
@@ -130,10 +137,7 @@ impl WorkPolicy {
     /// Handles a report from the runner. `current_term` is the term whose work runs or is about to,
     /// unless it has been told to stop.
     pub fn on_report(&mut self, report: &RunnerReport, current_term: Option<u64>) {
-        if let Some(why) = report.failure_of(current_term) {
-            self.run_watch.fail(why);
-        }
-
+        self.run_watch.on_report(report, current_term);
         if let RunnerReport::HookFinished { hook, failure } = report {
             match failure {
                 Some(why) => self.hook_failures.insert(hook, why.clone()),
@@ -152,7 +156,7 @@ impl WorkPolicy {
         let Observation { is_leader, is_work_stopped, mut work, placement } = observation;
         work.check = self.health.work_check();
         work.hook_failures = self.hook_failures.values().cloned().collect();
-        work.lose_hook_failure = self.hook_failures.get("on_lose").cloned();
+        work.lose_hook_failure = self.hook_failures.get(LOSE_HOOK).cloned();
         self.forget_failures_before(placement.restarted_in_term);
 
         self.health.set_work_stopped(is_work_stopped);
@@ -221,14 +225,14 @@ impl WorkPolicy {
             WorkCause::Restart => {
                 self.restarted_in_term = Some(term);
                 self.forget_failures_before(term);
-                self.run_watch.begin(now, term);
+                self.run_watch.begin(now, term, Goal::Restart);
             }
             WorkCause::Start => {
                 // The run may fail before the reply, which must then not begin another wait.
                 self.start_commands.clear();
-                self.run_watch.begin(now, term);
+                self.run_watch.begin(now, term, Goal::Start);
             }
-            WorkCause::Stop => self.run_watch.begin_stop(now, term),
+            WorkCause::Stop => self.run_watch.begin(now, term, Goal::Stop),
             WorkCause::FailingCheck => self.actions.push_back(Action::CountRestart),
         }
     }
@@ -237,20 +241,15 @@ impl WorkPolicy {
     fn forget_failures_before(&mut self, term: u64) {
         if term > self.cleared_in_term {
             self.cleared_in_term = term;
-            self.forget_all_failures();
+            self.forget_failures();
         }
     }
 
-    /// Clears past failures, and the backoff that the node keeps for them.
-    fn forget_all_failures(&mut self) {
-        self.forget_failed_work();
-        self.actions.push_back(Action::Report(Fact::ForgetWorkFailures));
-    }
-
-    /// Clears past failures, at an operator's request.
-    fn forget_failed_work(&mut self) {
+    /// Clears past failures and the rank that they have cost, except for `on_lose` (invariant 3).
+    fn forget_failures(&mut self) {
         self.health.forget_failure();
-        self.hook_failures.clear();
+        self.hook_failures.retain(|&hook, _| hook == LOSE_HOOK);
         self.actions.push_back(Action::ForgetExits);
+        self.actions.push_back(Action::Report(Fact::ForgetWorkFailures));
     }
 }

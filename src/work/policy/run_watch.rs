@@ -7,8 +7,10 @@ use core::time::Duration;
 use ringrift_proto::election::LossCause;
 use ringrift_proto::time::Instant;
 
+use super::LOSE_HOOK;
 use crate::state::work_run::{RunState, WorkRun};
 use crate::telemetry::work::{Phase, WorkCheck, WorkStatus, describe_exit};
+use crate::work::RunnerReport;
 
 /// How long a program must run if no health check shows that it works.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
@@ -22,38 +24,43 @@ pub(super) struct CheckEvidence {
     pub(super) has_failed: bool,
 }
 
+/// The command whose outcome is awaited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Goal {
+    Restart,
+    #[default]
+    Start,
+    Stop,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct RunWatch {
     run: Option<WorkRun>,
     /// When the wait began. An earlier exit does not count.
     since: Instant,
-    /// Whether the command has only stopped the previous run.
-    is_stop: bool,
+    goal: Goal,
     /// The term of the latest stop on this node, and when it took effect.
     last_stop: Option<(u64, Instant)>,
 }
 
 impl RunWatch {
-    /// Begins to wait for the run of `term`.
-    pub(super) fn begin(&mut self, now: Instant, term: u64) {
+    /// Begins to wait for the outcome of the command that has taken effect in `term`.
+    pub(super) fn begin(&mut self, now: Instant, term: u64, goal: Goal) {
+        if goal == Goal::Stop {
+            self.last_stop = Some((term, now));
+        }
+
         let stopped_in_term = self.last_stop.map(|(term, _)| term);
         self.run = Some(WorkRun { term, stopped_in_term, ..WorkRun::default() });
         self.since = now;
-        self.is_stop = false;
+        self.goal = goal;
     }
 
     /// Like [`Self::begin`], but continues a wait for the same run.
     pub(super) fn resume(&mut self, now: Instant, term: u64) {
         if !self.is_waiting() || self.run.as_ref().is_some_and(|run| run.term != term) {
-            self.begin(now, term);
+            self.begin(now, term, Goal::Start);
         }
-    }
-
-    /// Begins to wait for the end of the work, which an operator has stopped in `term`.
-    pub(super) fn begin_stop(&mut self, now: Instant, term: u64) {
-        self.last_stop = Some((term, now));
-        self.begin(now, term);
-        self.is_stop = true;
     }
 
     pub(super) fn stopped_at(&self) -> Option<Instant> {
@@ -69,8 +76,26 @@ impl RunWatch {
         self.run.as_ref().is_some_and(|run| run.state == RunState::Pending)
     }
 
+    /// See [`WorkPolicy::on_report`](super::WorkPolicy::on_report).
+    pub(super) fn on_report(&mut self, report: &RunnerReport, current_term: Option<u64>) {
+        match report {
+            // If the restart's own hook fails, the old version may be what passes the check.
+            RunnerReport::HookFinished { hook: LOSE_HOOK, failure: Some(why) }
+                if self.goal != Goal::Start =>
+            {
+                self.fail(describe_lose_failure(why));
+            }
+            _ if report.term() != current_term => {}
+            RunnerReport::Failed { why, .. } => self.fail(why.clone()),
+            RunnerReport::CommandExited { code, .. } => {
+                self.fail(format!("the command has ended with {}", describe_exit(*code)));
+            }
+            _ => {}
+        }
+    }
+
     /// Records a failure, unless the outcome is already known.
-    pub(super) fn fail(&mut self, why: String) {
+    fn fail(&mut self, why: String) {
         self.record(RunState::Failed, why);
     }
 
@@ -105,14 +130,10 @@ impl RunWatch {
     ) -> (RunState, String) {
         let waiting = |detail: &str| (RunState::Pending, detail.to_owned());
         let phase = work.phase(now);
-        if self.is_stop && phase == Phase::Idle {
+        if self.goal == Goal::Stop && phase == Phase::Idle {
             // A repeated stop runs no hook, so it must not succeed where the first one has failed.
             if let Some(why) = &work.lose_hook_failure {
-                let detail = format!(
-                    "{why}, so the previous run may not have stopped. Once it has, run \
-                     `ringrift-p2p resume` on that node to clear this failure"
-                );
-                return (RunState::Failed, detail);
+                return (RunState::Failed, describe_lose_failure(why));
             }
             return (RunState::Stopped, "an operator has stopped the work".to_owned());
         }
@@ -164,6 +185,10 @@ impl RunWatch {
     }
 }
 
+fn describe_lose_failure(why: &str) -> String {
+    format!("{why}, so the previous run may not have stopped")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -186,7 +211,7 @@ mod tests {
 
     fn watch(term: u64) -> RunWatch {
         let mut watch = RunWatch::default();
-        watch.begin(NOW, term);
+        watch.begin(NOW, term, Goal::Restart);
         watch
     }
 
@@ -231,7 +256,7 @@ mod tests {
             let lose_hook_failure = failure.map(str::to_owned);
             let work = WorkStatus { term: None, lose_hook_failure, ..running(8) };
             let mut watch = RunWatch::default();
-            watch.begin_stop(NOW, 9);
+            watch.begin(NOW, 9, Goal::Stop);
             watch.update(NOW, &work, CHECKED);
             assert_eq!(state(&watch), expected);
         }
