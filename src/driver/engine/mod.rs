@@ -55,6 +55,7 @@ use tracing::{debug, info, trace, warn};
 
 use super::Error;
 use crate::compat::peer::{LegacyProcesses, Tracker};
+use crate::config::local_addrs::machine_has;
 use crate::http;
 use crate::net::check;
 use crate::net::encryption::keyring::Keyring;
@@ -854,6 +855,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             is_work_stopped: self.handles.status.load().voter_set.work_stop.is_some(),
             work: self.work.as_ref().map(Work::status).unwrap_or_default(),
             placement: &info.summary.work_placement.load(),
+            lacks_address: self.policy.is_run_awaited()
+                && info.config.virtual_ip.is_some_and(|ip| !machine_has(ip)),
         };
         self.policy.update(self.clock.now(), observation);
 

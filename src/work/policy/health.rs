@@ -338,7 +338,7 @@ impl HealthTracker {
 
     /// Returns why clients could not reach this machine as the leader: at the virtual IP if there
     /// is one, and otherwise at its own address. That is never remembered.
-    fn address_problem(&self) -> Option<Unhealthy> {
+    pub(super) fn address_problem(&self) -> Option<Unhealthy> {
         let Some(virtual_ip) = &self.address else {
             return self.is_stranded.then_some(Unhealthy::Stranded);
         };

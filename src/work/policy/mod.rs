@@ -62,6 +62,9 @@ pub struct Observation<'a> {
     /// The policy fills in the check and the failures of the hooks.
     pub work: WorkStatus,
     pub placement: &'a WorkPlacement,
+    /// Whether the work has a virtual IP that is not assigned to this machine. It matters only while
+    /// [`WorkPolicy::is_run_awaited`].
+    pub lacks_address: bool,
 }
 
 /// Judges the leader work of one node.
@@ -153,14 +156,21 @@ impl WorkPolicy {
 
     /// Judges this voter's health and the awaited run.
     pub fn update(&mut self, now: Instant, observation: Observation<'_>) {
-        let Observation { is_leader, is_work_stopped, mut work, placement } = observation;
-        work.check = self.health.work_check();
+        let Observation { is_leader, is_work_stopped, mut work, placement, lacks_address } =
+            observation;
         work.hook_failures = self.hook_failures.values().cloned().collect();
         work.lose_hook_failure = self.hook_failures.get(LOSE_HOOK).cloned();
         self.forget_failures_before(placement.restarted_in_term);
 
         self.health.set_work_stopped(is_work_stopped);
         self.health.update(now, is_leader, &work);
+        // Only now has the tracker noticed a new run, to which earlier passes do not apply.
+        work.check = self.health.work_check();
+
+        self.run_watch.set_address_problem(match self.health.address_problem() {
+            Some(Unhealthy::Address(why)) => Some(why),
+            _ => lacks_address.then(|| "it is not assigned to that machine".to_owned()),
+        });
         self.run_watch.update(now, &work, self.health.evidence());
         self.health.set_awaited(self.run_watch.is_waiting());
 
@@ -170,6 +180,12 @@ impl WorkPolicy {
         }
         let is_last_resort = self.health.is_last_resort(now);
         self.assessment = Assessment { work, problem, is_last_resort };
+    }
+
+    /// Returns whether the outcome of a `work` command is still open.
+    #[must_use]
+    pub fn is_run_awaited(&self) -> bool {
+        self.run_watch.is_waiting()
     }
 
     /// Returns the next action. Call it until it returns `None`.

@@ -15,6 +15,9 @@ use crate::work::RunnerReport;
 /// How long a program must run if no health check shows that it works.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 
+/// How long a run may lack its virtual IP. The helper may just be restarting.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// What the health check says about the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CheckEvidence {
@@ -41,6 +44,8 @@ pub(super) struct RunWatch {
     goal: Goal,
     /// The term of the latest stop on this node, and when it took effect.
     last_stop: Option<(u64, Instant)>,
+    /// Why clients cannot reach this machine at the virtual IP.
+    address_problem: Option<String>,
 }
 
 impl RunWatch {
@@ -103,6 +108,10 @@ impl RunWatch {
         self.fail(format!("the node has given up leadership: {cause}"));
     }
 
+    pub(super) fn set_address_problem(&mut self, problem: Option<String>) {
+        self.address_problem = problem;
+    }
+
     pub(super) fn update(&mut self, now: Instant, work: &WorkStatus, check: CheckEvidence) {
         if self.is_waiting()
             && let Some(run) = &self.run
@@ -159,6 +168,15 @@ impl RunWatch {
             && let WorkCheck::Failing(error) = &work.check
         {
             return (RunState::Failed, format!("the health check does not pass: {error}"));
+        }
+
+        if phase.is_running()
+            && let Some(problem) = &self.address_problem
+        {
+            if work.exits.run_time(now).min(now.since(self.since)) < ADDRESS_TIMEOUT {
+                return waiting("waiting for the virtual IP");
+            }
+            return (RunState::Failed, format!("the virtual IP does not work: {problem}"));
         }
 
         match phase {
