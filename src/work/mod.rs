@@ -28,6 +28,7 @@
 //!    kills it before the lease expires.
 //! 6. A planned stop does not cost `on_lose` its time. If there is such a hook, the stop becomes
 //!    urgent one grace period before the lease expires.
+//! 7. An `on_leader_change` hook that a stop has interrupted runs again, unless leadership is ending.
 
 mod deadlines;
 mod hook_runner;
@@ -174,6 +175,10 @@ pub struct Work {
     runner: RunnerHandle,
     /// The end of the lease, while it makes a stop urgent.
     expiring_lease: watch::Sender<Option<Instant>>,
+    /// The leader changes whose hooks a stop has interrupted.
+    interrupted: mpsc::UnboundedReceiver<RunnerCommand>,
+    /// The latest leader change, unless this node is about to cause another.
+    current_change: Option<RunnerCommand>,
     stage: Stage,
     /// A term that was won before the work of an earlier one had stopped.
     next_term: Option<u64>,
@@ -199,15 +204,17 @@ pub type StartedWork = (Work, mpsc::UnboundedReceiver<RunnerReport>);
 pub fn start(me: NodeId, store: &Path, config: WorkConfig) -> io::Result<StartedWork> {
     descendants::become_subreaper()?;
     let expiring_lease = watch::Sender::new(None);
+    let (interrupted_sender, interrupted) = mpsc::unbounded_channel();
     let (runner, reports) = runner::spawn_with(
         PathBuf::from(SELF_EXE),
         config.hooks.kill_mode,
         expiring_lease.subscribe(),
+        interrupted_sender,
     )?;
     // A non-UTF-8 path cannot be sent to a reaper. With the lossy path, the reaper reports that the
     // directory is missing.
     let store = PathBuf::from(store.to_string_lossy().into_owned());
-    Ok((Work::new(me, store, config, runner, expiring_lease), reports))
+    Ok((Work::new(me, store, config, runner, expiring_lease, interrupted), reports))
 }
 
 impl Work {
@@ -219,6 +226,7 @@ impl Work {
         config: WorkConfig,
         runner: RunnerHandle,
         expiring_lease: watch::Sender<Option<Instant>>,
+        interrupted: mpsc::UnboundedReceiver<RunnerCommand>,
     ) -> Self {
         Self {
             me,
@@ -226,6 +234,8 @@ impl Work {
             config,
             runner,
             expiring_lease,
+            interrupted,
+            current_change: None,
             stage: Stage::Idle,
             next_term: None,
             recent_leaders: [None, None],
@@ -377,7 +387,22 @@ impl Work {
             let job = self.job("on_leader_change", argv, term, leader, previous, cause);
             let deadline = self.config.hooks.deadline;
             let leads = leader == Some(self.me);
-            self.send(RunnerCommand::LeaderChange { job, deadline, leads });
+            let change = RunnerCommand::LeaderChange { job, deadline, leads };
+            self.current_change = Some(change.clone());
+            self.send(change);
+        }
+    }
+
+    /// Queues an interrupted `on_leader_change` again (invariant 7). This waits for the end of the stop,
+    /// so that the hook follows the next run's `on_gain` instead of delaying it.
+    fn repeat_interrupted_change(&mut self) {
+        if matches!(self.stage, Stage::Stopping { .. }) {
+            return;
+        }
+        while let Ok(change) = self.interrupted.try_recv() {
+            if self.current_change.as_ref() == Some(&change) {
+                self.send(change);
+            }
         }
     }
 
@@ -420,6 +445,7 @@ impl Work {
             self.on_gained(next, lease_end);
         }
         self.update_kill_time(lease_end);
+        self.repeat_interrupted_change();
 
         let expiring = lease_end.filter(|&end| end - self.config.grace() <= now);
         match (self.stage, expiring) {
@@ -536,6 +562,10 @@ impl Work {
 
     /// Tells the runner to stop the work of `term`.
     fn request_stop(&mut self, term: u64, cause: StopCause, by: Instant, after: AfterStop) {
+        if matches!(cause, StopCause::Loss(_)) {
+            self.current_change = None;
+        }
+
         let act_at = by - self.config.hung_stop_margin();
         self.stage = Stage::Stopping { term, by, act_at, after };
         // Set the deadline first: it interrupts the running hook, which would otherwise block the

@@ -157,15 +157,17 @@ pub fn spawn(
     program: PathBuf,
 ) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
     let (_, expiring_lease) = watch::channel(None);
-    spawn_with(program, KillMode::default(), expiring_lease)
+    let (interrupted, _) = mpsc::unbounded_channel();
+    spawn_with(program, KillMode::default(), expiring_lease, interrupted)
 }
 
 /// Like [`spawn`], but with the command's `kill_mode`. A stop is urgent while `expiring_lease` holds
-/// the end of the lease.
+/// the end of the lease. A leader change whose hook a stop has interrupted is handed back to `interrupted`.
 pub(super) fn spawn_with(
     program: PathBuf,
     kill_mode: KillMode,
     expiring_lease: watch::Receiver<Option<Instant>>,
+    interrupted: mpsc::UnboundedSender<RunnerCommand>,
 ) -> io::Result<(RunnerHandle, mpsc::UnboundedReceiver<RunnerReport>)> {
     let (requests, request_receiver) = mpsc::unbounded_channel();
     let (end_by, end_by_receiver) = watch::channel(None);
@@ -182,6 +184,7 @@ pub(super) fn spawn_with(
             leftovers: Vec::new(),
         },
         reports: report_sender,
+        interrupted,
         address: None,
         command: None,
         kill_mode,
@@ -219,6 +222,7 @@ enum Phase {
 struct Runner {
     hooks: HookRunner,
     reports: mpsc::UnboundedSender<RunnerReport>,
+    interrupted: mpsc::UnboundedSender<RunnerCommand>,
     address: Option<HeldAddress>,
     command: Option<CommandState>,
     kill_mode: KillMode,
@@ -294,7 +298,7 @@ impl Runner {
         requests: &mut mpsc::UnboundedReceiver<RunnerCommand>,
         queue: &mut VecDeque<RunnerCommand>,
     ) -> ControlFlow<()> {
-        let Self { hooks, command, reports, .. } = self;
+        let Self { hooks, command, reports, interrupted, .. } = self;
         let starter = hooks.starter.clone();
         let is_stale = Notify::new();
         let hook = hooks.run(job, deadline, &is_stale);
@@ -305,8 +309,11 @@ impl Runner {
         loop {
             tokio::select! {
                 biased;
-                // An interrupted hook is not rerun, because another leader change always follows.
                 result = &mut hook => {
+                    if matches!(result, HookResult::Interrupted) {
+                        let job = job.clone();
+                        let _ = interrupted.send(RunnerCommand::LeaderChange { job, deadline, leads });
+                    }
                     report_hook(reports, "on_leader_change", result);
                     return ControlFlow::Continue(());
                 }

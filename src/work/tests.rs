@@ -32,6 +32,7 @@ struct Harness {
     requests: mpsc::UnboundedReceiver<RunnerCommand>,
     end_by: watch::Receiver<Option<Instant>>,
     kill_at: watch::Receiver<Instant>,
+    interrupted: mpsc::UnboundedSender<RunnerCommand>,
 }
 
 /// Creates work with all three hooks, a lease of 60 s and a grace period of 15 s.
@@ -45,8 +46,10 @@ fn harness() -> Harness {
     let runner =
         RunnerHandle { requests: sender, stop_deadline: end_by_sender, kill_at: kill_at_sender };
     let config = WorkConfig { hooks, command: None, address: None };
-    let work = Work::new(id("a"), "/store".into(), config, runner, watch::Sender::new(None));
-    Harness { work, requests, end_by, kill_at }
+    let (interrupted, handed_back) = mpsc::unbounded_channel();
+    let work =
+        Work::new(id("a"), "/store".into(), config, runner, watch::Sender::new(None), handed_back);
+    Harness { work, requests, end_by, kill_at, interrupted }
 }
 
 impl Harness {
@@ -327,4 +330,31 @@ fn kill_time_follows_lease() {
     harness.work.on_report(Instant::ZERO, RunnerReport::Stopped { term: 7 });
     harness.work.tick(at(3), None);
     assert_eq!(killed_at(&harness), Instant::NEVER);
+}
+
+#[test]
+fn interrupted_leader_change_runs_again_unless_leadership_ends() {
+    let restart = StopCause::InPlace(WorkCause::Restart);
+    for (cause, expected) in [
+        (restart, &[("gain", 8), ("change", 0)][..]),
+        (StopCause::InPlace(WorkCause::Stop), &[("change", 0)]),
+        (StopCause::Loss(LossCause::LeaseExpiring), &[]),
+    ] {
+        let mut harness = harness();
+        let lease_end = Some(at(0) + LEASE);
+        harness.work.on_leader_changed(Some(id("a")), 7);
+        let change = harness.requests.try_recv().unwrap();
+        harness.work.on_gained(7, lease_end);
+        harness.work.stop(8, cause, at(1_000));
+        harness.interrupted.send(change).unwrap();
+        harness.work.tick(at(1), lease_end);
+        assert_eq!(harness.take_requests(), [("gain", 7), ("end", 7)]);
+
+        harness.work.on_report(at(2), RunnerReport::Stopped { term: 7 });
+        if cause == restart {
+            harness.work.on_gained(8, lease_end);
+        }
+        harness.work.tick(at(2), lease_end);
+        assert_eq!(harness.take_requests(), expected, "{cause:?}");
+    }
 }
