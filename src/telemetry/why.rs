@@ -124,15 +124,15 @@ impl View<'_> {
     }
 
     /// Returns the cause of the step-down for which this voter ranks last.
-    fn cooldown_cause(&self) -> Option<LossCause> {
+    fn cooldown_cause(&self) -> Option<&'static str> {
         for past in &self.status.election.history {
             if past.winner != Some(self.status.node) {
                 continue;
             }
             let Some((_, reason)) = past.ended else { continue };
             for cause in LossCause::ALL {
-                if cause.reason() == reason && cause.consequences().ranks_last {
-                    return Some(cause);
+                if cause.as_str() == reason.code && cause.consequences().ranks_last {
+                    return Some(reason.text);
                 }
             }
         }

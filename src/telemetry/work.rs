@@ -60,6 +60,8 @@ pub enum WorkCheck {
     Passing,
     /// It is not failing, but has not passed since the election either.
     Pending,
+    /// It fails with this error, but the work is still within its start period.
+    Starting(String),
     /// It fails with this error.
     Failing(String),
 }

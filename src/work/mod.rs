@@ -294,6 +294,11 @@ impl Work {
         self.failure = Some(format!("{why}, in term {term}"));
     }
 
+    /// Counts a restart that no exit of the command has caused.
+    pub const fn count_restart(&mut self) {
+        self.exits.restarts += 1;
+    }
+
     /// Ends the command's crash loop.
     pub fn forget_exits(&mut self) {
         self.exits.forget_failures();

@@ -472,7 +472,7 @@ pub struct WorkInfo {
     /// The `exec` command, if one is configured.
     #[serde(default)]
     pub command: Option<String>,
-    /// How many times the command has exited and been restarted on this node.
+    /// How many times this node has restarted the command, after an exit or by `health.restart_after`.
     #[serde(default)]
     pub restarts: u64,
     /// The command's most recent exit.

@@ -65,6 +65,8 @@ pub enum Fact {
     WorkHangs,
     /// An operator has restarted the work, so its earlier failures on this voter no longer count.
     ForgetWorkFailures,
+    /// The exact reason why this voter gave up `term` as unhealthy, as a clause for the history.
+    ExplainLoss { term: u64, text: &'static str },
     /// This voter's health has changed.
     SetHealth { is_healthy: bool },
     /// This voter's probation has started or ended. A voter on probation is healthy again after a

@@ -808,7 +808,12 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
                     work.record_failure(term, &why);
                 }
             }
-            Action::CountRestart => self.handles.metrics.totals.work_restarts.add(1),
+            Action::CountRestart => {
+                self.handles.metrics.totals.work_restarts.add(1);
+                if let Some(work) = &mut self.work {
+                    work.count_restart();
+                }
+            }
         }
     }
 

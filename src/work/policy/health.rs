@@ -87,6 +87,8 @@ struct Leadership {
     /// When the check first passed after `checked_since`.
     first_pass: Option<Instant>,
     verdict: Verdict,
+    /// Whether the start period lasted at the last update.
+    is_starting: bool,
     crash_loop: Option<CrashLoop>,
     /// Whether `since` is a restart of the work in place, and not the election.
     is_restarted: bool,
@@ -124,6 +126,7 @@ impl Leadership {
             start_period_from: now,
             first_pass: None,
             verdict: Verdict::Ignored,
+            is_starting: true,
             crash_loop: None,
             is_restarted: false,
             work_term: None,
@@ -164,23 +167,15 @@ impl Leadership {
         }
     }
 
-    fn judge(
-        &self,
-        now: Instant,
-        check: &Check,
-        status: &CheckStatus,
-        work: &WorkStatus,
-    ) -> Verdict {
+    fn judge(&self, check: &Check, status: &CheckStatus) -> Verdict {
         let &CheckStatus::Failing { since, .. } = status else { return Verdict::Ignored };
-        let is_starting = now < self.start_period_from + check.start_period
-            && !work.exits.is_restart_overdue(now);
         let has_start_period = check.only_leader || self.is_restarted;
 
         match self.first_pass {
             // Failures that began before the first pass are ignored, even if `rise` has not been
             // reached yet.
             Some(first_pass_at) if since > first_pass_at => Verdict::Lasting,
-            None if has_start_period && !is_starting => Verdict::Lasting,
+            None if has_start_period && !self.is_starting => Verdict::Lasting,
             None if !has_start_period && since >= self.since => Verdict::Transient,
             Some(_) | None => Verdict::Ignored,
         }
@@ -301,12 +296,16 @@ impl HealthTracker {
         self.leadership?.crash_loop
     }
 
-    /// Returns what the check says about the leader work, regardless of the start period.
+    /// Returns what the check says about the leader work, as of the last update.
     #[must_use]
     pub fn work_check(&self) -> WorkCheck {
-        let Some(check) = &self.check else { return WorkCheck::Passing };
+        if self.check.is_none() {
+            return WorkCheck::Passing;
+        }
         let Some(leadership) = self.leadership else { return WorkCheck::Pending };
-        match &**check.state.status.load() {
+        let is_excused = leadership.is_starting && leadership.verdict == Verdict::Ignored;
+        match &*self.check_status {
+            CheckStatus::Failing { why, .. } if is_excused => WorkCheck::Starting(why.clone()),
             CheckStatus::Failing { why, .. } => WorkCheck::Failing(why.clone()),
             CheckStatus::Passing if leadership.first_pass.is_some() => WorkCheck::Passing,
             CheckStatus::Passing | CheckStatus::Pending => WorkCheck::Pending,
@@ -363,7 +362,9 @@ impl HealthTracker {
         leadership.follow_restart(now, work);
         if let Some(check) = &self.check {
             leadership.follow_check(check, work);
-            leadership.verdict = leadership.judge(now, check, &self.check_status, work);
+            leadership.is_starting = now < leadership.start_period_from + check.start_period
+                && !work.exits.is_restart_overdue(now);
+            leadership.verdict = leadership.judge(check, &self.check_status);
         }
 
         // Work that this node has stopped is bound to fail its check until the leadership ends.
@@ -390,6 +391,20 @@ impl HealthTracker {
         } else if now.since(leadership.since) >= STABLE_AFTER && work.is_stable(now) {
             self.memory.record_recovery();
         }
+    }
+
+    /// Says why this leader counts as unhealthy, given its current `problem`, as a clause in the past tense.
+    pub(super) fn explain_loss(&self, problem: Option<&Unhealthy>) -> Option<&'static str> {
+        if self.reported_succession.leader_lacks_work() {
+            return Some("it lacked the work that other voters have");
+        }
+        Some(match problem? {
+            Unhealthy::CheckPending => "its health check had not passed yet",
+            Unhealthy::CheckFailing(_) | Unhealthy::HeldDown => "its health check failed",
+            Unhealthy::CrashLoop(_) => "its program kept exiting with an error",
+            Unhealthy::Address(_) => "it could not hold the virtual IP",
+            Unhealthy::Stranded => "it was cut off from the tailnet",
+        })
     }
 
     /// Starts a hold-down if this node has lost its leadership to its check, or in a crash loop.

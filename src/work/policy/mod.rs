@@ -231,7 +231,13 @@ impl WorkPolicy {
         self.run_watch.on_leadership_lost(cause);
         self.restarted_in_term = None;
 
-        if let Some(why) = self.health.on_lost(now, cause, self.assessment.problem.as_ref()) {
+        let problem = self.assessment.problem.as_ref();
+        if cause == LossCause::Unhealthy
+            && let Some(text) = self.health.explain_loss(problem)
+        {
+            self.actions.push_back(Action::Report(Fact::ExplainLoss { term, text }));
+        }
+        if let Some(why) = self.health.on_lost(now, cause, problem) {
             self.actions.push_back(Action::RecordFailure { term, why });
         }
     }

@@ -33,6 +33,8 @@ use crate::telemetry::work::{WorkCheck, WorkStatus, describe_exit};
 /// A longer gap between updates means that this process was suspended, and has observed nothing.
 const MAX_STEP: Duration = Duration::from_secs(2);
 
+const STARTING: &str = "its work is starting, and its health check has not passed yet";
+
 /// One node's record of the leader's work.
 #[derive(Debug, Default)]
 pub struct WorkTracker {
@@ -106,7 +108,7 @@ impl WorkTracker {
         self.voters.retain(|name, _| status.voters.iter().any(|voter| voter.id.as_str() == name));
 
         let mut state = WorkState::of(&work, now);
-        let mut reason = describe_obstacle(state, &work, setup, now);
+        let mut reason = describe_obstacle(state, &work, setup, now, self.clock.is_overdue());
         if let Some(part) = Coverage::new(status, &self.voters, setup).missing_part(setup) {
             state = WorkState::Missing;
             reason = Some(format!("it lacks the {} that other voters have", part.noun()));
@@ -220,7 +222,7 @@ impl WorkTracker {
     fn take_completion(&mut self, work: &WorkStatus) -> bool {
         let Some(exit) = work.exits.last else { return false };
         let is_new = exit.code == 0 && self.completed_at.replace(exit.at) != Some(exit.at);
-        is_new && !matches!(work.check, WorkCheck::Failing(_))
+        is_new && !matches!(work.check, WorkCheck::Starting(_) | WorkCheck::Failing(_))
     }
 
     /// Sets the clock from the leader's account, which has this `age`.
@@ -341,6 +343,7 @@ fn describe_obstacle(
     work: &WorkStatus,
     setup: WorkSetup,
     now: Instant,
+    is_outage: bool,
 ) -> Option<String> {
     let last_exit = work.exits.last.map(|exit| describe_exit(exit.code)).unwrap_or_default();
     Some(match state {
@@ -359,9 +362,11 @@ fn describe_obstacle(
         WorkState::Restarting => format!("its program has ended with {last_exit}"),
         WorkState::Crashing => format!("its program keeps failing with {last_exit}"),
         WorkState::Unhealthy => match &work.check {
-            WorkCheck::Failing(error) => format!("its health check does not pass: {error}"),
-            WorkCheck::Pending | WorkCheck::Passing => {
-                "its health check has not passed yet".to_owned()
+            // During an ordinary start, the error may date from before the program was up.
+            WorkCheck::Starting(_) if !is_outage => STARTING.to_owned(),
+            WorkCheck::Pending | WorkCheck::Passing => STARTING.to_owned(),
+            WorkCheck::Starting(error) | WorkCheck::Failing(error) => {
+                format!("its health check does not pass: {error}")
             }
         },
         WorkState::Stopping => "its work is stopping".to_owned(),
