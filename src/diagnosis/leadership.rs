@@ -125,9 +125,9 @@ impl Problems<'_> {
 
         let silence = format_duration(view.now.since(lost_leader.heard_at));
         let lease_left = format_duration(view.now.until(lost_leader.valid_until()));
-        let outlook = match self.context.successors().first() {
-            Some(successor) => format!("{successor} will take over within {lease_left}"),
-            None => "no other reachable voter may lead".to_owned(),
+        let outlook = match self.context.successors(id) {
+            Ok(successors) => format!("{} will take over within {lease_left}", successors[0]),
+            Err(obstacle) => obstacle.to_owned(),
         };
         let text = format!("The leader, {id}, has not responded for {silence}; {outlook}");
         self.add(Kind::LeaderLost, text, unreachable_remedy(self.context, &[id]));
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn takeover_is_promised_only_if_a_voter_may_lead() {
-        let mut status = fixtures::follower();
+        let mut status = fixtures::connected(fixtures::follower());
         let leader = status.leader_at(NOW).unwrap();
         status.leader_suspected = true;
         assert!(texts(&status, "leader_lost", leader)[0].contains("will take over"));

@@ -260,7 +260,7 @@ impl Problems<'_> {
     fn check_drained_successors(&mut self) {
         let view = self.context.view;
         let Some(leader) = view.leader else { return };
-        if !self.context.successors().is_empty() {
+        if self.context.electorate().has_candidate_besides(leader) {
             return;
         }
 

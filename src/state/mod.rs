@@ -12,7 +12,7 @@ mod node_info;
 pub(crate) mod query;
 pub(crate) mod services;
 mod snapshot;
-mod succession;
+pub(crate) mod succession;
 pub mod summary;
 pub(crate) mod verdicts;
 pub(crate) mod work_run;

@@ -6,16 +6,16 @@ use ringrift_client::api::{CandidateInfo, ServiceInfo};
 use ringrift_proto::locks::{
     CandidateStatus, LockStatus, STALE_AFTER, ServiceStatus, takeover_time,
 };
-use ringrift_proto::node::Status;
 use ringrift_proto::node::status::Health as MemberHealth;
+use ringrift_proto::node::{Electorate, NoFailover, Status};
 use ringrift_proto::time::Instant;
-use ringrift_wire::{Candidate, Eligibility, Health, LAST_RANK, NodeId, Stage};
+use ringrift_wire::{Candidate, Health, LAST_RANK, NodeId, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Snapshot;
 use super::summary::{
     FailingClaim, LapsingService, MissingClaim, TiedPreference, UnreachableAddress, Unserved,
 };
-use crate::telemetry::View;
 
 /// The preference of the machines that `--prefer` does not list.
 pub(crate) const UNLISTED: u8 = LAST_RANK - 1;
@@ -37,9 +37,15 @@ pub(crate) fn is_holder_silent(now: Instant, status: &Status, held: &LockStatus)
 }
 
 /// Describes every service if this node leads and has recovered the lock table.
-pub(crate) fn describe_all(view: &View<'_>) -> Option<Vec<ServiceInfo>> {
+pub(crate) fn describe_all(context: &Snapshot<'_>) -> Option<Vec<ServiceInfo>> {
+    let view = &context.view;
     let services = view.lock_table()?.services.iter();
-    Some(services.map(|service| Service::new(view.now, view.status, service).describe()).collect())
+    let electorate = context.electorate();
+    Some(
+        services
+            .map(|service| Service::new(view.now, view.status, service).describe(&electorate))
+            .collect(),
+    )
 }
 
 /// Whether a service works, according to the latest request of its holder.
@@ -141,8 +147,7 @@ impl<'a> Service<'a> {
     }
 
     /// Returns the machine that would take over if the holder's were lost.
-    pub(crate) fn successor(self) -> Result<NodeId, Obstacle> {
-        let holder = self.record.holder;
+    pub(crate) fn successor(self, electorate: &Electorate<'_>) -> Result<NodeId, Obstacle> {
         let next = &self.record.candidates[self.next_in_queue().ok_or(Obstacle::NoCandidate)?];
         if !next.candidate.health.is_healthy() {
             return Err(Obstacle::Unhealthy);
@@ -152,19 +157,7 @@ impl<'a> Service<'a> {
             return Err(Obstacle::Stranded);
         }
 
-        let mut survivors = self
-            .status
-            .voters
-            .iter()
-            .filter(|voter| Some(voter.id) != holder && self.status.can_vote(voter));
-        if survivors.clone().count() < self.status.quorum {
-            return Err(Obstacle::NoQuorum);
-        }
-        if holder == Some(self.status.node)
-            && !survivors.any(|voter| may_lead(voter.priority.eligibility))
-        {
-            return Err(Obstacle::NoLeader);
-        }
+        electorate.without(self.record.holder).map_err(Obstacle::NoLeader)?;
         Ok(next.node)
     }
 
@@ -275,7 +268,7 @@ impl<'a> Service<'a> {
         self.record.candidates.iter().flat_map(|entry| entry.candidate.addresses.iter()).collect()
     }
 
-    pub(crate) fn describe(self) -> ServiceInfo {
+    pub(crate) fn describe(self, electorate: &Electorate<'_>) -> ServiceInfo {
         let ServiceStatus { lock, holder, candidates, .. } = self.record;
 
         let mut info = ServiceInfo::default();
@@ -283,7 +276,7 @@ impl<'a> Service<'a> {
         info.holder = holder.map(|holder| holder.to_string());
         info.health = self.holder.map(|holder| holder.candidate.health.as_str().to_owned());
 
-        match self.successor() {
+        match self.successor(electorate) {
             Ok(node) => {
                 info.successor = Some(node.to_string());
                 info.failover_ms = self.failover_time().map(|time| time.as_millis() as u64);
@@ -305,8 +298,7 @@ pub(crate) enum Obstacle {
     NoCandidate,
     Unhealthy,
     Stranded,
-    NoQuorum,
-    NoLeader,
+    NoLeader(NoFailover),
 }
 
 impl Obstacle {
@@ -315,8 +307,11 @@ impl Obstacle {
             Self::NoCandidate => "no other machine is waiting for it",
             Self::Unhealthy => "no healthy machine is next in its queue",
             Self::Stranded => "the next machine in its queue is cut off from the tailnet",
-            Self::NoQuorum => "there is no quorum without its holder",
-            Self::NoLeader => "no voter but its holder may lead",
+            Self::NoLeader(NoFailover::NoQuorum) => "there is no quorum without its holder",
+            Self::NoLeader(NoFailover::NoCandidate) => "no voter but its holder may lead",
+            Self::NoLeader(NoFailover::Disconnected) => {
+                "no voter that may lead is known to reach a quorum without its holder"
+            }
         }
     }
 }
@@ -324,10 +319,6 @@ impl Obstacle {
 fn is_promising(entry: &CandidateStatus) -> bool {
     // A program that fails everywhere keeps moving, and is unchecked whenever it starts.
     entry.candidate.health.is_healthy() && !entry.candidate.failed_recently
-}
-
-const fn may_lead(eligibility: Eligibility) -> bool {
-    !matches!(eligibility, Eligibility::NeverLeads | Eligibility::Drained)
 }
 
 fn has_link(entry: &CandidateStatus) -> bool {

@@ -1,30 +1,38 @@
 //! Decides which voters could replace the leader. Every view that promises a failover starts here.
 
-use ringrift_proto::node::Electorate;
+use ringrift_proto::node::{Electorate, NoFailover, Status};
 use ringrift_wire::NodeId;
 
 use super::Snapshot;
 use crate::config::HostPriority;
 
+/// Returns the electorate in which only the voters that can run the leader's programs may be elected.
+pub(crate) fn electorate(status: &Status, has_programs: impl Fn(NodeId) -> bool) -> Electorate<'_> {
+    let mut candidates = status.eligible_voters();
+    candidates.retain(|&id| has_programs(id));
+    Electorate::new(status, &candidates)
+}
+
 impl Snapshot<'_> {
     /// Returns the electorate, which predicts the failures that the cluster survives.
     pub(crate) fn electorate(&self) -> Electorate<'_> {
-        Electorate::new(self.view.status, &self.candidates())
+        electorate(self.view.status, |id| self.broken_programs(id).is_empty())
     }
 
-    /// Returns the voters that could replace the current leader, highest priority first.
-    pub(crate) fn successors(&self) -> Vec<NodeId> {
-        let mut successors = self.candidates();
-        successors.retain(|&id| self.view.leader != Some(id));
-        successors.sort_by_key(|&id| self.view.voter(id).map(|voter| voter.rank));
-        successors
-    }
-
-    /// Returns the reachable voters that may lead, and can run the leader's programs.
-    fn candidates(&self) -> Vec<NodeId> {
-        let mut candidates = self.view.status.eligible_voters();
-        candidates.retain(|&id| self.broken_programs(id).is_empty());
-        candidates
+    /// Returns the voters that could replace `leader`, highest priority first, or the obstacle as a clause.
+    pub(crate) fn successors(&self, leader: NodeId) -> Result<Vec<NodeId>, &'static str> {
+        match self.electorate().without(Some(leader)) {
+            Ok(mut successors) => {
+                successors.sort_by_key(|&id| self.view.voter(id).map(|voter| voter.rank));
+                Ok(successors)
+            }
+            Err(_) if self.view.status.voters.len() == 1 => Err("the leader is the only voter"),
+            Err(NoFailover::NoQuorum) => Err("there is no quorum without the leader"),
+            Err(NoFailover::NoCandidate) => Err("no other reachable voter may lead"),
+            Err(NoFailover::Disconnected) => {
+                Err("no other voter that may lead is known to reach a quorum without the leader")
+            }
+        }
     }
 
     /// Describes each program that a voter would fail to run as the leader.

@@ -46,19 +46,7 @@ impl Verdicts {
 }
 
 fn no_failover_reason(context: &Snapshot<'_>) -> Option<&'static str> {
-    let status = context.view.status;
-    let leader = context.view.leader?;
-    let others = status.voters.iter().filter(|voter| voter.id != leader && status.can_vote(voter));
-
-    if status.voters.len() == 1 {
-        Some("the leader is the only voter")
-    } else if others.count() < status.quorum {
-        Some("there is no quorum without the leader")
-    } else if context.successors().is_empty() {
-        Some("no other reachable voter may lead")
-    } else {
-        None
-    }
+    context.successors(context.view.leader?).err()
 }
 
 /// Returns a voter's last known vote, unless it is from an earlier term or lost the election.
@@ -82,7 +70,7 @@ mod tests {
     use ringrift_wire::Eligibility;
 
     fn reason_after(edit: impl Fn(&mut VoterStatus)) -> Option<&'static str> {
-        let mut status: Status = fixtures::leader();
+        let mut status: Status = fixtures::connected(fixtures::leader());
         status.voters.iter_mut().filter(|voter| !voter.is_self).for_each(edit);
         no_failover_reason(&context(&status, &info()))
     }
@@ -102,6 +90,22 @@ mod tests {
 
         let reason = reason_after(|voter| voter.problem = Some(VoteProblem::Moved));
         assert_eq!(reason, Some("there is no quorum without the leader"));
+    }
+
+    #[test]
+    fn failover_needs_links_between_the_followers() {
+        let mut status = fixtures::connected(fixtures::leader());
+        let leader = status.node;
+        for row in status.reachability.iter_mut().filter(|row| row.reporter != leader) {
+            for (_, link) in row.links.iter_mut().filter(|(to, _)| *to != leader) {
+                *link = None;
+            }
+        }
+
+        let info = info();
+        let context = context(&status, &info);
+        assert_eq!(context.electorate().indispensable(), [leader]);
+        assert!(no_failover_reason(&context).is_some());
     }
 
     #[test]

@@ -14,8 +14,9 @@ use ringrift_proto::election::ElectionCause;
 use ringrift_proto::election::record::{Restored, RestoredPromise, VoteRecord};
 use ringrift_proto::locks::Table;
 use ringrift_proto::node::status::{
-    ElectionCounters, ElectionStatus, Health, LeaderHint, Lease, LockStatus, LockTableStatus,
-    MemberStatus, PastElection, Promise, Role, VoteOutcome, VoterStatus,
+    ElectionCounters, ElectionStatus, Health, LeaderHint, Lease, LinkQuality, LockStatus,
+    LockTableStatus, MemberStatus, NORMAL_LOSS, PastElection, Promise, ReachabilityRow, Role,
+    VoteOutcome, VoterStatus,
 };
 use ringrift_proto::node::{Node, Status};
 use ringrift_proto::time::Instant;
@@ -78,6 +79,23 @@ fn mark_alive(member: MemberStatus) -> MemberStatus {
 fn voter_set() -> VoterSet {
     let voter = |name: &str| Voter { id: id(name), store: 1, address: address(name) };
     VoterSet::new(VoterSetId { term: 7, version: 1 }, VOTERS.map(voter))
+}
+
+/// Adds a working link between every two voters.
+pub(crate) fn connected(mut status: Status) -> Status {
+    let link = Some(LinkQuality { round_trip: Duration::from_millis(2), loss: NORMAL_LOSS });
+    status.reachability.clear();
+    for reporter in VOTERS.map(id) {
+        let mut links = VOTERS.map(|name| (id(name), link)).to_vec();
+        links.retain(|(to, _)| *to != reporter);
+        status.reachability.push(ReachabilityRow {
+            reporter,
+            stable_since: ago(100),
+            received_at: ago(1),
+            links,
+        });
+    }
+    status
 }
 
 /// Returns the status of `node` in a healthy cluster, before any leader is set.

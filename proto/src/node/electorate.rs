@@ -9,6 +9,17 @@ use super::Status;
 /// A subset of [`Electorate::voters`], with one bit for each index.
 type Subset = u32;
 
+/// Why there could be no leader after a loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoFailover {
+    /// Too few voters would remain.
+    NoQuorum,
+    /// None of the remaining voters may lead.
+    NoCandidate,
+    /// None of those that may lead is connected to a quorum.
+    Disconnected,
+}
+
 /// The voters whose votes count, and which of them may lead.
 #[derive(Clone, Debug)]
 pub struct Electorate<'a> {
@@ -47,13 +58,26 @@ impl<'a> Electorate<'a> {
     /// Returns the voters without any one of which there can be no leader.
     #[must_use]
     pub fn indispensable(&self) -> Vec<NodeId> {
-        let mut indispensable = Vec::new();
-        for (index, &id) in self.voters.iter().enumerate() {
-            if !self.has_leader(self.all() & !(1 << index)) {
-                indispensable.push(id);
-            }
+        self.voters.iter().copied().filter(|&id| self.without(Some(id)).is_err()).collect()
+    }
+
+    /// Returns the voters that could lead after the loss of a node, which need not be a voter.
+    ///
+    /// # Errors
+    ///
+    /// Returns the obstacle if there is no such voter.
+    pub fn without(&self, lost: Option<NodeId>) -> Result<Vec<NodeId>, NoFailover> {
+        let mut remaining = self.all();
+        if let Some(index) = self.voters.iter().position(|&id| Some(id) == lost) {
+            remaining &= !(1 << index);
         }
-        indispensable
+        self.leaders_among(remaining)
+    }
+
+    /// Returns whether any voter but this one may lead, even if it could not be elected now.
+    #[must_use]
+    pub fn has_candidate_besides(&self, voter: NodeId) -> bool {
+        self.leaders.iter().any(|&id| id != voter)
     }
 
     fn all(&self) -> Subset {
@@ -63,12 +87,25 @@ impl<'a> Electorate<'a> {
     fn survives_any(&self, failures: usize) -> bool {
         (0..=self.all())
             .filter(|remaining| remaining.count_ones() as usize + failures == self.voters.len())
-            .all(|remaining| self.has_leader(remaining))
+            .all(|remaining| self.leaders_among(remaining).is_ok())
     }
 
-    fn has_leader(&self, remaining: Subset) -> bool {
-        self.members(remaining)
-            .any(|id| self.leaders.contains(&id) && self.has_quorum(id, remaining))
+    fn leaders_among(&self, remaining: Subset) -> Result<Vec<NodeId>, NoFailover> {
+        let mut leaders: Vec<NodeId> = self.members(remaining).collect();
+        if leaders.len() < self.status.quorum {
+            return Err(NoFailover::NoQuorum);
+        }
+
+        leaders.retain(|id| self.leaders.contains(id));
+        if leaders.is_empty() {
+            return Err(NoFailover::NoCandidate);
+        }
+
+        leaders.retain(|&id| self.has_quorum(id, remaining));
+        if leaders.is_empty() {
+            return Err(NoFailover::Disconnected);
+        }
+        Ok(leaders)
     }
 
     fn has_quorum(&self, leader: NodeId, remaining: Subset) -> bool {

@@ -17,6 +17,7 @@ use super::Fetched;
 use super::services::Tracker;
 use super::stopped::StoppedTracker;
 use crate::state::services::is_holder_silent;
+use crate::state::succession::electorate;
 use crate::state::summary::{
     CommitStall, FailedJob, FetchError, HeldLock, HistoryUsage, MAX_LISTED_LOCKS, Quarantine,
     ServicesSummary, Summary, SummaryResponse, TableSummary, VirtualIp, VoterSummary,
@@ -162,9 +163,12 @@ impl Compiler {
     ) -> ServicesSummary {
         let others = self.voters.iter().map(|(id, voter)| (*id, &voter.report.enabled_locks[..]));
         let enabled = others.chain([(status.node, own_locks)]);
+        let electorate = electorate(status, |id| {
+            self.voters.get(&id).is_none_or(|voter| voter.report.faults.broken_programs.is_empty())
+        });
         let mut summary = ServicesSummary {
             stopped: self.stopped.summarize(now, status, table, enabled),
-            ..self.services.summarize(now, status, &table.services, self.leader)
+            ..self.services.summarize(now, status, &electorate, &table.services, self.leader)
         };
 
         for lock in table.crash_loops.iter().map(ToString::to_string) {

@@ -5,7 +5,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use ringrift_client::api::ServiceInfo;
 use ringrift_proto::locks::{ServiceStatus, TtlCause};
-use ringrift_proto::node::Status;
+use ringrift_proto::node::{Electorate, Status};
 use ringrift_proto::time::{Instant, format_duration};
 use ringrift_wire::{LockName, NodeId};
 use std::collections::BTreeMap;
@@ -111,6 +111,7 @@ impl Tracker {
         &mut self,
         now: Instant,
         status: &Status,
+        electorate: &Electorate<'_>,
         records: &[ServiceStatus],
         leader: LeaderSetup,
     ) -> ServicesSummary {
@@ -141,7 +142,8 @@ impl Tracker {
                 summary.also_down.push(record.lock.to_string());
             }
 
-            let is_alone = !is_down && service.has_live_holder() && service.successor().is_err();
+            let is_alone =
+                !is_down && service.has_live_holder() && service.successor(electorate).is_err();
             let differs = service.first_disagreement().is_some();
             if faults.no_failover.update(now, is_alone, DEGRADED_AFTER).is_some() {
                 is_named |= add(&mut summary.no_failover, || record.lock.to_string());
@@ -158,7 +160,11 @@ impl Tracker {
         summary.count = services.len();
         services.sort_by_key(|(rank, _)| *rank);
         let services = services.iter().map(|(_, service)| *service);
-        summary.listed = services.clone().take(MAX_LISTED_LOCKS).map(describe_briefly).collect();
+        summary.listed = services
+            .clone()
+            .take(MAX_LISTED_LOCKS)
+            .map(|service| describe_briefly(service, electorate))
+            .collect();
         summary.also_down.retain(|lock| summary.listed.iter().any(|listed| listed.lock == *lock));
         summary.shared_addresses = find_shared(&mut self.shared, now, services.clone(), leader);
         summary.ttl_note = explain_ttl(status, services.map(|service| service.record), leader);
@@ -210,8 +216,8 @@ pub(super) fn add<T>(affected: &mut Affected<T>, item: impl FnOnce() -> T) -> bo
 }
 
 /// Describes a service with only the candidates that its problems may have to name.
-fn describe_briefly(service: Service<'_>) -> ServiceInfo {
-    let mut info = service.describe();
+fn describe_briefly(service: Service<'_>, electorate: &Electorate<'_>) -> ServiceInfo {
+    let mut info = service.describe(electorate);
     let named = [service.first_disagreement(), service.next_in_queue()];
     for (index, candidate) in core::mem::take(&mut info.candidates).into_iter().enumerate() {
         if index < MAX_LISTED_CANDIDATES || named.contains(&Some(index)) {

@@ -86,7 +86,7 @@ pub(super) fn current(context: &RequestContext<'_>) -> Option<Summary> {
 /// client.
 pub(super) fn services(context: &RequestContext<'_>) -> Vec<ServiceInfo> {
     let summary = current(context).and_then(|summary| summary.table).unwrap_or_default().services;
-    let mut services = describe_all(&context.view).unwrap_or_else(|| summary.listed.clone());
+    let mut services = describe_all(context).unwrap_or_else(|| summary.listed.clone());
 
     for lock in summary.down_locks() {
         if let Some(service) = services.iter_mut().find(|service| service.lock == *lock) {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::state::succession::electorate;
 use crate::state::summary::Unserved;
 use crate::telemetry::fixtures::{self, NOW, VOTERS, id};
 use ringrift_proto::locks::{CandidateStatus, LockStatus, MAX_LOCKS};
@@ -8,6 +9,10 @@ use ringrift_wire::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+
+fn leader_status() -> Status {
+    fixtures::connected(fixtures::leader())
+}
 
 /// Returns a service with a candidate on each of the first voters. The leader holds it.
 fn service(lock: &str, healths: &[Health]) -> ServiceStatus {
@@ -35,16 +40,23 @@ fn with(mut service: ServiceStatus, edit: impl Fn(usize, &mut CandidateStatus)) 
 }
 
 fn summarize(tracker: &mut Tracker, records: &[ServiceStatus], at: Duration) -> ServicesSummary {
-    tracker.summarize(NOW + at, &fixtures::leader(), records, LeaderSetup::default())
+    let status = leader_status();
+    tracker.summarize(
+        NOW + at,
+        &status,
+        &electorate(&status, |_| true),
+        records,
+        LeaderSetup::default(),
+    )
 }
 
 /// Returns the summary once `records` have not changed for a while.
 fn lasting(status: &Status, records: &[ServiceStatus], leader: LeaderSetup) -> ServicesSummary {
     let mut tracker = Tracker::default();
-    let first = tracker.summarize(NOW, status, records, leader);
+    let first = tracker.summarize(NOW, status, &electorate(status, |_| true), records, leader);
     let counts = [&first.down, &first.no_failover, &first.addresses_differ].map(|list| list.count);
     assert_eq!((counts, first.shared_addresses.count), ([0; 3], 0), "a new fault is transient");
-    tracker.summarize(NOW + DEGRADED_AFTER, status, records, leader)
+    tracker.summarize(NOW + DEGRADED_AFTER, status, &electorate(status, |_| true), records, leader)
 }
 
 #[test]
@@ -75,7 +87,7 @@ fn service_is_down_unless_a_healthy_machine_has_it_or_will_get_it() {
         (unreported, (0, 0)),
     ] {
         let summary =
-            lasting(&fixtures::leader(), core::slice::from_ref(&record), LeaderSetup::default());
+            lasting(&leader_status(), core::slice::from_ref(&record), LeaderSetup::default());
         assert_eq!((summary.down.count, summary.no_failover.count), expected, "{record:?}");
     }
 }
@@ -86,8 +98,10 @@ fn failover_needs_a_leader_without_the_holder() {
         let summary = lasting(status, &[service("web", &[Passing; 2])], LeaderSetup::default());
         summary.listed[0].no_failover_reason.clone().unwrap_or_default()
     };
-    let mut status = fixtures::leader();
+    let mut status = leader_status();
     assert_eq!(reason(&status), "");
+    status.reachability.truncate(1);
+    assert!(reason(&status).contains("reach a quorum"));
     for voter in status.voters.iter_mut().filter(|voter| !voter.is_self) {
         voter.priority.eligibility = Eligibility::NeverLeads;
     }
@@ -98,7 +112,7 @@ fn failover_needs_a_leader_without_the_holder() {
 
 #[test]
 fn stranded_waiter_is_a_successor_only_for_a_virtual_ip() {
-    let mut status = fixtures::leader();
+    let mut status = leader_status();
     status.paths.stranded.insert(id(VOTERS[1]), NOW);
     let plain = service("web", &[Passing; 2]);
     let with_address = with(plain.clone(), |_, entry| {
@@ -131,7 +145,7 @@ fn leaders_address_conflicts_with_a_service() {
     })];
     let shared = |virtual_ip| {
         let leader = LeaderSetup { virtual_ip, has_work: true };
-        lasting(&fixtures::leader(), &records, leader).shared_addresses.first
+        lasting(&leader_status(), &records, leader).shared_addresses.first
     };
     assert_eq!(shared(None), []);
     assert!(shared(Some(address))[0].is_leaders);
@@ -148,7 +162,7 @@ fn address_is_unreachable_only_if_a_working_holder_has_it() {
         })
     };
     let unreachable =
-        |record| lasting(&fixtures::leader(), &[record], LeaderSetup::default()).unreachable.first;
+        |record| lasting(&leader_status(), &[record], LeaderSetup::default()).unreachable.first;
     assert_eq!(unreachable(missed(&[Passing; 3]))[0].waiter, VOTERS[1]);
     assert_eq!(unreachable(missed(&[Unable, Passing])), []);
     assert_eq!(unreachable(missed(&[Passing, Unable])), []);
@@ -156,7 +170,7 @@ fn address_is_unreachable_only_if_a_working_holder_has_it() {
     let stopping = with(missed(&[Passing; 2]), |_, entry| {
         entry.candidate.addresses = entry.candidate.addresses.with_unreachable(&[address]);
     });
-    let summary = lasting(&fixtures::leader(), &[stopping], LeaderSetup::default());
+    let summary = lasting(&leader_status(), &[stopping], LeaderSetup::default());
     assert_eq!((summary.unreachable.count, summary.addresses_differ.count), (0, 0));
     let first = summarize(&mut Tracker::default(), &[missed(&[Passing; 2])], Duration::ZERO);
     assert_eq!(first.unreachable.count, 0, "the holder may be new");
@@ -168,7 +182,7 @@ fn only_listed_machines_can_tie_in_preference() {
         let record = with(service("web", &[Passing; 3]), |index, entry| {
             entry.candidate.preference = positions[index];
         });
-        lasting(&fixtures::leader(), &[record], LeaderSetup::default()).tied_preferences.count
+        lasting(&leader_status(), &[record], LeaderSetup::default()).tied_preferences.count
     };
     let unlisted = Some(crate::state::services::UNLISTED);
     assert_eq!(ties([Some(0), Some(1), Some(0)]), 1);
@@ -190,7 +204,7 @@ fn summary_of_thousands_is_small_and_lists_what_it_names() {
         })
     };
     let records: Vec<_> = (0..MAX_LOCKS).map(record).collect();
-    let summary = lasting(&fixtures::leader(), &records, LeaderSetup::default());
+    let summary = lasting(&leader_status(), &records, LeaderSetup::default());
     assert_eq!((summary.count, summary.listed.len()), (MAX_LOCKS, MAX_LISTED_LOCKS));
     assert_eq!((summary.down.count, summary.addresses_differ.count), (96, 1_096));
     assert_eq!(summary.shared_addresses.count, 8);
@@ -225,14 +239,20 @@ struct Timeline {
 impl Timeline {
     /// Lets `seconds` pass with these records, and returns the last summary.
     fn run(&mut self, seconds: u32, records: &[ServiceStatus]) -> ServicesSummary {
-        let mut status = fixtures::leader();
+        let mut status = leader_status();
         status.election.lease_length = SECOND;
         let mut summary = ServicesSummary::default();
         for _ in 0..seconds {
             self.elapsed += SECOND;
             let now = NOW + self.elapsed;
             status.locks = records.iter().map(|record| held(record, now)).collect();
-            summary = self.tracker.summarize(now, &status, records, LeaderSetup::default());
+            summary = self.tracker.summarize(
+                now,
+                &status,
+                &electorate(&status, |_| true),
+                records,
+                LeaderSetup::default(),
+            );
         }
         summary
     }
@@ -341,7 +361,7 @@ fn run_that_is_too_short_to_be_seen_resets_the_clock() {
 fn every_listed_service_that_is_down_is_known_to_be() {
     let records: Vec<_> =
         (0..30).map(|index| service(&format!("web{index}"), &[Failing])).collect();
-    let summary = lasting(&fixtures::leader(), &records, LeaderSetup::default());
+    let summary = lasting(&leader_status(), &records, LeaderSetup::default());
     assert_eq!(summary.listed.len(), MAX_LISTED_LOCKS);
     assert!(summary.down_locks().eq(summary.listed.iter().map(|service| &service.lock)));
 }
@@ -358,14 +378,14 @@ fn waiter_without_a_claim_is_reported_unless_its_release_cannot_tell() {
     ] {
         let mut record = with_evidence(Some(claimant), None);
         record.candidates[1].candidate = waiter;
-        let summary = lasting(&fixtures::leader(), &[record], LeaderSetup::default());
+        let summary = lasting(&leader_status(), &[record], LeaderSetup::default());
         assert_eq!(summary.missing_claims.count, expected, "{waiter:?}");
     }
 }
 
 #[test]
 fn no_shorter_lease_is_suggested_over_tailscale_alone() {
-    let mut status = fixtures::leader();
+    let mut status = leader_status();
     status.election.lease_length = SECOND * 11;
     let mut record = service("web", &[Passing]);
     record.ttl = Some(SECOND * 14);
@@ -389,7 +409,7 @@ fn holder_without_a_second_path_gets_no_lease_advice() {
     for (has_second_path, lease, blames_tailscale) in
         [(false, 4, true), (false, 11, false), (true, 11, false)]
     {
-        let mut status = fixtures::leader();
+        let mut status = leader_status();
         status.election.is_over_tailscale = false;
         status.election.lease_length = SECOND * lease;
         status.paths.second_paths.extend(has_second_path.then_some(holder));

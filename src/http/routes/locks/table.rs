@@ -209,7 +209,7 @@ fn locks_view(context: &RequestContext<'_>) -> Option<ExtendedLocksResponse> {
     view.quarantine_cause = table.quarantine_cause.as_ref().map(ToString::to_string);
     view.limited_by = legacy_voter.map(|voter| voter.to_string());
     view.long_grants_seconds = last_long_expiry.map(|until| context.seconds_until(until));
-    view.services = services::describe_all(&context.view)?;
+    view.services = services::describe_all(context)?;
     Some(view)
 }
 
