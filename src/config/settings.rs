@@ -5,11 +5,12 @@
 //! differ without harm. So are the settings that `reload-keys` can change at run time.
 
 use ringrift_proto::hash::fnv1a;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{Config, parse};
 
-/// The compared sections. Their positions are part of the protocol, so append new ones.
+/// The compared sections. Their positions are part of the protocol, and so is the next one,
+/// [`WORKER_HOOKS`].
 pub const SECTIONS: [&str; 11] = [
     "standbys",
     "voters_replace_after",
@@ -23,6 +24,23 @@ pub const SECTIONS: [&str; 11] = [
     "scheduling",
     "hosts",
 ];
+
+/// The position of [`Config::worker_hooks_digest`]. Releases before 1.2.0 neither send nor compare it.
+const WORKER_HOOKS: usize = SECTIONS.len();
+
+/// The positions of the sections that configure the leader's work.
+const HOOKS: usize = 5;
+const HEALTH: usize = 6;
+
+/// Returns the section to report if two nodes' digests differ at `position`, unless that does no harm.
+/// `involves_worker` is whether either node is neither a voter nor a standby.
+pub fn drifted_section(position: usize, involves_worker: bool) -> Option<usize> {
+    match position {
+        HOOKS | HEALTH if involves_worker => None,
+        WORKER_HOOKS => Some(HOOKS),
+        _ => (position < SECTIONS.len()).then_some(position),
+    }
+}
 
 /// The keys of a host that affect the decisions of other nodes.
 const HOST_KEYS: [&str; 4] = ["priority", "standby", "zone", "gpu"];
@@ -45,11 +63,18 @@ impl Config {
                 }
             }
 
-            value.sort_all_objects();
-            let hash = fnv1a(value.to_string().bytes());
-            digests.push((hash ^ (hash >> 32)) as u32);
+            digests.push(digest(value));
         }
         digests
+    }
+
+    /// Returns the digest of the part of `hooks` that a worker uses too. The grace period bounds the leases
+    /// that it accepts.
+    pub(crate) fn worker_hooks_digest(&self) -> u32 {
+        let hooks = &self.hooks;
+        let on_leader_change =
+            hooks.on_leader_change.as_ref().map(|argv| (argv, hooks.deadline.as_millis()));
+        digest(json!([on_leader_change, hooks.grace.as_millis()]))
     }
 
     /// Reduces the `keys` of a section to those that its digest covers.
@@ -78,6 +103,12 @@ impl Config {
     }
 }
 
+fn digest(mut value: Value) -> u32 {
+    value.sort_all_objects();
+    let hash = fnv1a(value.to_string().bytes());
+    (hash ^ (hash >> 32)) as u32
+}
+
 fn keep_host_keys(hosts: &mut Map<String, Value>) {
     hosts.retain(|_, host| {
         let Value::Object(keys) = host else { return false };
@@ -97,6 +128,29 @@ mod tests {
             .filter(|&index| left[index] != right[index])
             .map(|index| SECTIONS[index])
             .collect()
+    }
+
+    #[test]
+    fn workers_drift_only_in_the_settings_that_they_use() {
+        for (setting, section, concerns_workers) in [
+            ("health.command: [x]", "health", false),
+            ("hooks: {on_gain: [x], on_lose: [x], deadline: 1m, kill_mode: mixed}", "hooks", false),
+            ("hooks.on_leader_change: [x]", "hooks", true),
+            ("hooks.grace: 2s", "hooks", true),
+            ("election.failback: false", "election", true),
+        ] {
+            let [original, edited] = ["", setting].map(|setting| {
+                let config = parse(&format!("voters: [a]\n{setting}\n")).unwrap().config;
+                [config.settings_digests(), vec![config.worker_hooks_digest()]].concat()
+            });
+            for involves_worker in [false, true] {
+                let drifted = (0..original.len())
+                    .filter(|&position| original[position] != edited[position])
+                    .find_map(|position| drifted_section(position, involves_worker));
+                let expected = (concerns_workers || !involves_worker).then_some(section);
+                assert_eq!(drifted.map(|index| SECTIONS[index]), expected, "{setting}");
+            }
+        }
     }
 
     #[test]

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 use super::advice::{REBUILD_REMEDY, doubts_own_key, fetch_key_remedy, send_key_remedy, sentence};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
-use crate::config::settings::SECTIONS;
+use crate::config::settings::{SECTIONS, drifted_section};
+use crate::state::succession::is_worker;
 use crate::telemetry::events;
 
 /// The maximum number of nodes listed by name.
@@ -52,24 +53,30 @@ impl Problems<'_> {
 
     fn check_settings(&mut self) {
         let status = self.view.status;
-        let mismatches = &status.settings_mismatches;
-        if mismatches.is_empty() {
+        let config = &self.context.info.config;
+        let mut drifted = BTreeSet::new();
+        let mut indices = BTreeSet::new();
+        for mismatch in &status.settings_mismatches {
+            let involves_worker =
+                is_worker(status, config, status.node) || is_worker(status, config, mismatch.id);
+            for &position in &mismatch.sections {
+                if let Some(index) = drifted_section(position, involves_worker) {
+                    drifted.insert(mismatch.id);
+                    indices.insert(index);
+                }
+            }
+        }
+        if drifted.is_empty() {
             return;
         }
 
         let mut nodes: Vec<String> =
-            mismatches.iter().take(MAX_NAMED).map(|mismatch| mismatch.id.to_string()).collect();
-        if mismatches.len() > MAX_NAMED {
-            nodes.push(format!("{} more", mismatches.len() - MAX_NAMED));
+            drifted.iter().take(MAX_NAMED).map(ToString::to_string).collect();
+        if drifted.len() > MAX_NAMED {
+            nodes.push(format!("{} more", drifted.len() - MAX_NAMED));
         }
-
-        let indices: BTreeSet<_> =
-            mismatches.iter().flat_map(|mismatch| &mismatch.sections).collect();
-        let sections: Vec<String> = indices
-            .into_iter()
-            .filter_map(|&index| SECTIONS.get(index))
-            .map(|section| format!("`{section}`"))
-            .collect();
+        let sections: Vec<String> =
+            indices.into_iter().map(|index| format!("`{}`", SECTIONS[index])).collect();
 
         let text = format!(
             "The settings of {} differ from those of {} in {}",

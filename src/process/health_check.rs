@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::thread;
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::config::{HealthCheck, HealthUrl, Probe};
@@ -152,21 +153,26 @@ impl From<&HealthCheck> for Schedule {
     }
 }
 
-/// Starts the configured health check on a thread that runs until the process exits.
+/// Starts the configured health check on a thread that runs until the process exits. The check
+/// pauses while `is_needed` is false.
 ///
 /// # Errors
 /// The thread cannot be created.
-pub fn spawn(me: NodeId, check: HealthCheck) -> io::Result<Arc<CheckResults>> {
+pub fn spawn(
+    me: NodeId,
+    check: HealthCheck,
+    is_needed: watch::Receiver<bool>,
+) -> io::Result<Arc<CheckResults>> {
     let schedule = Schedule::from(&check);
     let interval = check.interval;
     match check.probe {
         Probe::Command(argv) => {
             let command = TimedCommand::for_node(me, argv, interval);
             let check = async move || command.run().await.map_err(|error| error.to_string());
-            spawn_periodic(schedule, check)
+            spawn_periodic(schedule, is_needed, check)
         }
         Probe::Http(url) => {
-            spawn_periodic(schedule, async move || check_http(&url, interval).await)
+            spawn_periodic(schedule, is_needed, async move || check_http(&url, interval).await)
         }
     }
 }
@@ -206,6 +212,7 @@ pub fn address_problem(ip: IpAddr) -> Option<String> {
 
 fn spawn_periodic(
     schedule: Schedule,
+    is_needed: watch::Receiver<bool>,
     check: impl AsyncFn() -> Result<(), String> + Send + 'static,
 ) -> io::Result<Arc<CheckResults>> {
     let state = Arc::<CheckResults>::default();
@@ -213,18 +220,27 @@ fn spawn_periodic(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new()
         .name("health".into())
-        .spawn(move || runtime.block_on(run(schedule, check, &shared)))?;
+        .spawn(move || runtime.block_on(run(schedule, is_needed, check, &shared)))?;
     Ok(state)
 }
 
 async fn run(
     schedule: Schedule,
+    mut is_needed: watch::Receiver<bool>,
     check: impl AsyncFn() -> Result<(), String>,
     state: &CheckResults,
 ) {
-    let mut streak = Streak::default();
-    let on_result = |started, result| state.record(&mut streak, schedule, started, result);
-    repeat(schedule.interval, check, on_result).await;
+    while is_needed.wait_for(|&is_needed| is_needed).await.is_ok() {
+        let mut streak = Streak::default();
+        let on_result = |started, result| state.record(&mut streak, schedule, started, result);
+        tokio::select! {
+            _ = repeat(schedule.interval, &check, on_result) => {}
+            _ = is_needed.wait_for(|&is_needed| !is_needed) => {}
+        }
+
+        // The last result would be stale by the time that the check is needed again.
+        state.status.store(Arc::new(CheckStatus::Pending));
+    }
 }
 
 /// Runs `check` once per `period`, and passes its start time and result to `on_result`.

@@ -4,7 +4,34 @@ use ringrift_proto::node::{Electorate, NoFailover, Status};
 use ringrift_wire::NodeId;
 
 use super::Snapshot;
-use crate::config::HostPriority;
+use crate::config::{Config, HostPriority};
+
+/// Returns whether the leader counts this node as a standby: a non-voter that may replace a dead
+/// voter. `Status::standbys` lists only the other nodes.
+pub(crate) fn is_standby(status: &Status, config: &Config) -> bool {
+    let is_retired = status.removed || status.drained || status.non_voting;
+    // A node without a configuration file does not know the cluster's standby policy.
+    if is_retired || status.voter_set.contains(status.node) || config.path.is_none() {
+        return false;
+    }
+
+    match config.hosts.get(&status.node) {
+        Some(host) if !config.is_unlisted => host.standby && host.priority != HostPriority::Never,
+        _ => config.standbys.allow_unlisted,
+    }
+}
+
+/// Returns whether a node is neither a voter nor a standby, so that the leader's work does not concern it.
+pub(crate) fn is_worker(status: &Status, config: &Config, id: NodeId) -> bool {
+    let is_voter = if status.voter_set.is_empty() {
+        config.voters.contains(&id)
+    } else {
+        status.voter_set.contains(id)
+    };
+    let is_standby =
+        if id == status.node { is_standby(status, config) } else { status.standbys.contains(&id) };
+    !is_voter && !is_standby
+}
 
 /// Returns the electorate in which only the voters that can run the leader's programs may be elected.
 pub(crate) fn electorate(status: &Status, has_programs: impl Fn(NodeId) -> bool) -> Electorate<'_> {

@@ -37,6 +37,8 @@ pub struct SettingsMismatch {
 pub(super) struct Bulletins {
     /// The digest of each section of this node's configuration.
     settings: Vec<u32>,
+    /// How many of those an announcement covers. See [`Node::add_subsection`].
+    announced_sections: usize,
     /// The differing sections of each member, with the nonce of the process that reported them.
     mismatches: BTreeMap<NodeId, (u64, Vec<usize>)>,
     next_announcement: Instant,
@@ -47,7 +49,16 @@ impl Node {
     /// Sets the digests of this node's configuration, one per section. Call this at startup.
     pub fn set_settings(&mut self, mut digests: Vec<u32>) {
         digests.truncate(MAX_SECTIONS);
+        self.bulletins.announced_sections = digests.len();
         self.bulletins.settings = digests;
+    }
+
+    /// Appends the digest of a part of a section, if this node has settings. It can differ only if its
+    /// section does, so announcements leave it out, and still equal those of a release that lacks it.
+    pub fn add_subsection(&mut self, digest: u32) {
+        if (1..MAX_SECTIONS).contains(&self.bulletins.settings.len()) {
+            self.bulletins.settings.push(digest);
+        }
     }
 
     /// Restores the last [`Output::StoreRemovals`]. Call this at startup.
@@ -168,7 +179,12 @@ impl Node {
     }
 
     fn bulletin_digest(&self) -> u32 {
-        let settings = self.bulletins.settings.iter().map(|digest| u64::from(*digest));
+        let settings = self
+            .bulletins
+            .settings
+            .iter()
+            .take(self.bulletins.announced_sections)
+            .map(|digest| u64::from(*digest));
         let removals = self.standbys.removals.entries().iter();
         let removals =
             removals.flat_map(|entry| [entry.name_hash, entry.revision.into(), entry.state as u64]);

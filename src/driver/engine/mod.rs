@@ -50,7 +50,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, trace, warn};
 
 use super::Error;
@@ -64,6 +64,7 @@ use crate::net::peer_names::PeerNames;
 pub use crate::net::transport::DatagramSink;
 use crate::net::udp::{ErrorClass, classify};
 use crate::state::NodeInfo;
+use crate::state::succession::is_worker;
 use crate::store::disk_probe::DiskProbeResult;
 use crate::store::worker::{WriteRequest, WriteResult};
 use crate::store::{legacy_voters, removals, text_file};
@@ -154,6 +155,7 @@ pub struct Engine<M, S, C> {
     /// Actions that the leader work has requested, and that have yet to run.
     work_actions: VecDeque<WorkAction>,
     policy: WorkPolicy,
+    is_check_needed: watch::Sender<bool>,
     publishing: PublishSchedule,
     /// How long leader work may take to stop in a planned shutdown, if this node's are planned.
     shutdown_grace: Option<Duration>,
@@ -209,6 +211,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             work: None,
             work_actions: VecDeque::new(),
             policy: WorkPolicy::default(),
+            is_check_needed: watch::Sender::default(),
             publishing: PublishSchedule::new(),
             shutdown_grace: None,
             stop_deadline: None,
@@ -229,8 +232,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         self.legacy_processes = Tracker::new(processes);
     }
 
-    /// Sets the checks that determine this voter's health.
-    pub fn set_health_tracker(&mut self, health: HealthTracker) {
+    /// Sets the checks that determine this voter's health, and the switch that pauses them on a worker.
+    pub fn set_health_tracker(
+        &mut self,
+        health: HealthTracker,
+        is_check_needed: watch::Sender<bool>,
+    ) {
+        self.is_check_needed = is_check_needed;
         self.policy = WorkPolicy::new(health);
     }
 
@@ -855,9 +863,16 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
     /// Updates the policy, and passes its conclusions to the HTTP API and the node.
     fn tick_policy(&mut self) {
         let info = &self.handles.info;
+        let status = self.handles.status.load();
+        let is_worker = is_worker(&status, &info.config, info.node);
+        if *self.is_check_needed.borrow() == is_worker {
+            self.is_check_needed.send_replace(!is_worker);
+        }
+
         let observation = Observation {
+            is_worker,
             is_leader: self.node.lease_end().is_some(),
-            is_work_stopped: self.handles.status.load().voter_set.work_stop.is_some(),
+            is_work_stopped: status.voter_set.work_stop.is_some(),
             work: self.work.as_ref().map(Work::status).unwrap_or_default(),
             placement: &info.summary.work_placement.load(),
             lacks_address: self.policy.is_run_awaited()

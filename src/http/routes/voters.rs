@@ -10,27 +10,10 @@ use ringrift_proto::node::{Command, Replacement};
 use ringrift_wire::{Eligibility, NodeId, Voter};
 
 use super::operator;
-use crate::config::HostPriority;
 use crate::diagnosis::advice;
 use crate::http::context::{RequestContext, name, names};
 use crate::http::response::HttpResponse;
-
-/// Returns whether the leader counts this node as a standby: a non-voter that may replace a dead
-/// voter. `Status::standbys` lists only the other nodes.
-fn is_standby(context: &RequestContext<'_>) -> bool {
-    let status = context.view.status;
-    let config = &context.info.config;
-    let is_retired = status.removed || status.drained || status.non_voting;
-    // A node without a configuration file does not know the cluster's standby policy.
-    if is_retired || status.voter_set.contains(status.node) || config.path.is_none() {
-        return false;
-    }
-
-    match config.hosts.get(&status.node) {
-        Some(host) if !config.is_unlisted => host.standby && host.priority != HostPriority::Never,
-        _ => config.standbys.allow_unlisted,
-    }
-}
+use crate::state::succession::is_standby;
 
 /// Lists the voter set as this node knows it.
 pub(super) fn response(context: &RequestContext<'_>) -> ExtendedVotersResponse {
@@ -151,7 +134,7 @@ fn standby_entries(context: &RequestContext<'_>) -> Vec<StandbyEntry> {
         });
     }
 
-    if !status.voter_set.is_empty() && is_standby(context) {
+    if !status.voter_set.is_empty() && is_standby(status, &context.info.config) {
         standbys.push(StandbyEntry {
             node_id: context.node_id(),
             state: Health::Alive.into_str().to_owned(),

@@ -57,6 +57,8 @@ pub enum Action {
 #[derive(Debug)]
 pub struct Observation<'a> {
     pub is_leader: bool,
+    /// Whether this node is neither a voter nor a standby, and therefore skips its health check.
+    pub is_worker: bool,
     /// Whether the voter set has a stop.
     pub is_work_stopped: bool,
     /// The policy fills in the check and the failures of the hooks.
@@ -156,8 +158,14 @@ impl WorkPolicy {
 
     /// Judges this voter's health and the awaited run.
     pub fn update(&mut self, now: Instant, observation: Observation<'_>) {
-        let Observation { is_leader, is_work_stopped, mut work, placement, lacks_address } =
-            observation;
+        let Observation {
+            is_leader,
+            is_worker,
+            is_work_stopped,
+            mut work,
+            placement,
+            lacks_address,
+        } = observation;
         work.hook_failures = self.hook_failures.values().cloned().collect();
         work.lose_hook_failure = self.hook_failures.get(LOSE_HOOK).cloned();
         self.forget_failures_before(placement.restarted_in_term);
@@ -178,6 +186,9 @@ impl WorkPolicy {
         for fact in self.health.take_changes(problem.is_none(), placement) {
             self.actions.push_back(Action::Report(fact));
         }
+
+        // The node still learns that a worker's check has not passed, so that it ranks low when it is promoted.
+        let problem = if is_worker { None } else { problem };
         let is_last_resort = self.health.is_last_resort(now);
         self.assessment = Assessment { work, problem, is_last_resort };
     }
