@@ -1,6 +1,7 @@
 //! The items that this repository's own integration tests, benchmarks and fuzz targets use.
 //!
-//! They are covered by the compatibility promise, but other programs should use `ringrift_client`.
+//! Other programs should use `ringrift_client`. The compatibility promise covers every module but
+//! [`unstable`], so add new items there.
 
 pub mod cli {
     pub use crate::cli::Arguments;
@@ -64,6 +65,15 @@ pub mod system {
 pub mod telemetry {
     pub use crate::telemetry::metrics::{FAMILIES, Family, MetricType};
     pub use crate::telemetry::{Metrics, View, events};
+}
+
+/// Items that may change or disappear in any release.
+///
+/// A Cargo feature would hide them better, but `cargo build` and `cargo test` would then each compile
+/// the daemon.
+pub mod unstable {
+    pub use crate::state::work_run::{RunState, WorkRun};
+    pub use crate::work::policy::{Action, Observation, WorkPolicy};
 }
 
 pub mod work {

@@ -225,6 +225,7 @@ impl World {
             wake_at: 0,
             wake_for: Instant::ZERO,
             spins: 0,
+            exchanges: None,
             stopping: false,
         });
         self.drain(host);

@@ -8,7 +8,7 @@ use ringrift_wire::{Envelope, Message, PreVoteResult, Refusal, Verdict};
 use crate::checkers::Violation;
 use crate::codec::round_trip;
 use crate::coverage::CoveragePoint;
-use crate::host::{Disk, SOCKET_BUFFER, host_at};
+use crate::host::{Disk, Exchange, SOCKET_BUFFER, host_at};
 use crate::mutator::Mutation;
 use crate::options::{FaultKind, MS, Nanos, between, chance};
 use crate::timeline::describe;
@@ -115,6 +115,7 @@ impl World {
 
     /// Collects the node's outputs, runs the checkers, and then executes the outputs.
     pub(crate) fn drain(&mut self, host: usize) {
+        let at = self.hosts[host].clock.local(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
         let first_new = process.outputs.len();
         while let Some(output) = process.node.poll_output() {
@@ -127,6 +128,11 @@ impl World {
         let mut leadership_changed = false;
         let mut started_term = None;
         for output in process.outputs.iter().skip(first_new) {
+            if let Some(exchanges) = &mut process.exchanges
+                && matches!(output, Output::Notify(_) | Output::Reply { .. })
+            {
+                exchanges.push(Exchange::Output { at, output: output.clone() });
+            }
             match output {
                 Output::Notify(event) => events.push(*event),
                 Output::Persist { write: Write::Record { record, .. }, .. } => {
@@ -449,6 +455,11 @@ impl World {
             if self.hosts.iter().filter(|other| other.id == name).count() == 1 {
                 self.checkers.resurrection.on_leave_request(name, sequence);
             }
+        }
+        if let Some(process) = &mut self.hosts[host].process
+            && let Some(exchanges) = &mut process.exchanges
+        {
+            exchanges.push(Exchange::Command { command_id, command: command.clone() });
         }
         self.feed(host, Input::Command { command_id, command });
         command_id

@@ -1,11 +1,13 @@
 //! Compares the failures that the nodes promise to survive with those that the cluster survives.
 
 use ringrift_proto::election::VoterChange;
-use ringrift_proto::node::{Electorate, Status};
+use ringrift_proto::node::{Electorate, NoFailover, Status};
 use ringrift_proto::rng::Rng;
 use ringrift_wire::NodeId;
+use std::collections::BTreeSet;
 
 use crate::host::CrashKind;
+use crate::network::Topology;
 use crate::operator::Operation;
 use crate::options::{Nanos, Options, between, chance};
 use crate::scenarios::{LEASE, Sim};
@@ -105,6 +107,40 @@ fn every_node_promises_exactly_what_the_cluster_survives() {
         }
     }
     assert!(limited_by_leaders > 0, "in every cluster, only the quorum mattered");
+}
+
+#[test]
+fn failover_is_promised_exactly_if_the_links_between_the_followers_allow_it() {
+    let mut verdicts = BTreeSet::new();
+    for seed in 0..SEEDS {
+        let rng = &mut Rng::new(seed);
+        let voters = between(rng, 3, 5) as usize;
+        let mut sim = Sim::started(Options { seed, ..Options::quiet(voters) });
+        sim.advance(SETTLE_TIME);
+        let leader = sim.leader().expect("there should be a leader");
+
+        let followers = Vec::from_iter((0..voters).filter(|&host| host != leader));
+        let mut broken = Vec::new();
+        for pair in choices(&followers, 2) {
+            if chance(rng, 500) {
+                broken.extend([(pair[0], pair[1]), (pair[1], pair[0])]);
+            }
+        }
+        sim.set_topology(&Topology::Links(broken));
+        sim.advance(3 * SETTLE_TIME);
+
+        let status = status(&sim, leader).expect("the leader should run");
+        let promise =
+            Electorate::new(&status, &status.eligible_voters()).without(Some(status.node));
+        sim.crash(leader, CrashKind::Killed);
+        sim.advance(SETTLE_TIME);
+        match sim.leader() {
+            Some(host) => assert!(promise.unwrap().contains(&sim.hosts[host].id), "seed {seed}"),
+            None => assert_eq!(promise, Err(NoFailover::Disconnected), "seed {seed}"),
+        }
+        verdicts.insert(sim.leader().is_some());
+    }
+    assert_eq!(verdicts.len(), 2, "the links never made a difference");
 }
 
 /// The abort raises the version of the voter set once more, without changing the voters.

@@ -1,20 +1,22 @@
 //! The leader's work: a program under `exec`, perhaps with an `on_gain` hook and a health check.
 //!
 //! The world starts and stops the work of each term. This module models what the work does in between,
-//! and passes that to the production code that judges the leader's health.
+//! and passes that to the production [`WorkPolicy`].
 
 use ringrift_p2p::internals::health::{CheckResults, HealthTracker, Streak, WorkStatus};
 use ringrift_p2p::internals::http::NodeInfo;
+use ringrift_p2p::internals::unstable::{Action, Observation, WorkPolicy};
+use ringrift_p2p::internals::work::RunnerReport;
 use ringrift_proto::election::LossCause;
-use ringrift_proto::node::{Fact, Input};
+use ringrift_proto::node::{Command, Fact, Input, Output, Reply};
 use ringrift_proto::rng::Rng;
 use ringrift_proto::time::Instant;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::runs::{Run, Runs};
 use super::service::{START_PERIOD, Server};
-use crate::host::{CrashKind, duration};
+use crate::host::{CrashKind, Exchange, duration};
 use crate::options::{MS, Nanos, SECOND, between, chance};
 use crate::world::World;
 
@@ -29,6 +31,9 @@ const MAX_RESTART_DELAY: Nanos = 30 * SECOND;
 const MIN_RECOVERY_TIME: Nanos = 30 * SECOND;
 const MIN_HOLD_DOWN: Nanos = 30 * SECOND;
 const PENALTY: Nanos = 600 * SECOND;
+
+/// docs/hooks.md: a program without a check must run for 10 s, by a clock that may be fast.
+const SETTLING_TIME: Nanos = 9_900 * MS;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Spec {
@@ -55,21 +60,40 @@ pub(super) struct Environment {
 #[derive(Default)]
 pub(super) struct Machine {
     pub(super) environment: Environment,
+    pub(super) lose_hook_fails: bool,
     runs: Runs,
     node: Option<Node>,
+}
+
+/// What has really happened under one process of a node.
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    pub(super) terms: BTreeMap<u64, TermRecord>,
+    pub(super) replies: BTreeMap<u64, Reply>,
+    pub(super) lose_hook_failed_at: Option<Nanos>,
+    /// Whether the latest `on_lose` has failed, and no operator has attended to that.
+    pub(super) has_stray_run: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TermRecord {
+    pub(super) started_at: Nanos,
+    /// When the program last passed its check or, without one, had been running for long enough.
+    pub(super) proven_at: Option<Nanos>,
+    /// Whether the hook or the program has hung, or the program has exited.
+    pub(super) has_failed: bool,
 }
 
 /// The state that lasts as long as a node's process.
 struct Node {
     epoch: u64,
     status: WorkStatus,
-    health: HealthTracker,
+    policy: WorkPolicy,
+    record: Record,
     results: Arc<CheckResults>,
     streak: Streak,
     next_check_at: Nanos,
     term: Option<Term>,
-    /// How many of the host's lost leaderships have been reported to `health`.
-    losses: u64,
     /// The longest hold-down that the terms which have failed so far can have earned.
     hold_down: Nanos,
     barred_until: Nanos,
@@ -87,8 +111,8 @@ struct Term {
     restart_delay: Nanos,
     /// The consecutive failures since the program last recovered.
     failures: usize,
-    /// When the check last passed, or else the start of the term.
-    passed_at: Nanos,
+    /// When the check last passed.
+    passed_at: Option<Nanos>,
     /// Whether the check may have failed for long enough to count.
     has_failed_check: bool,
     /// Whether the current run will never respond again.
@@ -220,6 +244,10 @@ impl Machine {
         now >= started_at + spec.start_time && !self.hangs()
     }
 
+    pub(super) fn record(&self) -> Option<&Record> {
+        Some(&self.node.as_ref()?.record)
+    }
+
     pub(super) fn hangs(&self) -> bool {
         self.environment.server == Server::Hangs || self.term().is_some_and(|term| term.is_stuck)
     }
@@ -249,26 +277,28 @@ impl Machine {
         };
         self.node.take_if(|node| node.epoch != process.epoch);
         let has_work = !self.environment.lacks_work;
-        let node = self
-            .node
-            .get_or_insert_with(|| Node::new(process.epoch, world.losses[host], has_work, info));
+        let node = self.node.get_or_insert_with(|| Node::new(process.epoch, has_work, info));
+        node.pass_exchanges(world, host);
         if !has_work {
             return node.report(world, host, info);
         }
 
+        node.run_lose_hook(world, host, self.lose_hook_fails);
         node.follow_leadership(world, host, self.environment);
         node.run_hook(world, host, spec);
         self.run_program(world, host, spec);
 
         let responds = self.responds(world.now, spec);
+        let hangs = self.hangs();
         if let Some(node) = &mut self.node {
             node.run_check(world, host, responds, info);
             if spec.has_check
                 && let Some(term) = &mut node.term
             {
                 term.has_failed_check |= self.environment.server == Server::Hangs
-                    || world.now >= term.passed_at + spec.start_period;
+                    || world.now >= term.passed_at.unwrap_or(term.started_at) + spec.start_period;
             }
+            node.record_term(world.now, spec, hangs);
             node.report(world, host, info);
         }
     }
@@ -302,22 +332,78 @@ impl Machine {
 }
 
 impl Node {
-    fn new(epoch: u64, losses: u64, has_work: bool, info: &NodeInfo) -> Self {
+    fn new(epoch: u64, has_work: bool, info: &NodeInfo) -> Self {
         let results = Arc::<CheckResults>::default();
         let check = info.config.health.as_ref().map(|check| (check, Arc::clone(&results)));
         let command = has_work.then(|| "coordinator".to_owned());
         Self {
             epoch,
             status: WorkStatus { configured: has_work, command, ..WorkStatus::default() },
-            health: HealthTracker::new(check, has_work, None),
+            policy: WorkPolicy::new(HealthTracker::new(check, has_work, None)),
+            record: Record::default(),
             results,
             streak: Streak::default(),
             next_check_at: 0,
             term: None,
-            losses,
             hold_down: 0,
             barred_until: 0,
             is_barred_by_check: false,
+        }
+    }
+
+    /// Shows the policy what the node has received and emitted since the last step.
+    fn pass_exchanges(&mut self, world: &mut World, host: usize) {
+        let Some(process) = &mut world.hosts[host].process else { return };
+        for exchange in process.exchanges.replace(Vec::new()).unwrap_or_default() {
+            match exchange {
+                Exchange::Command { command_id, command } => {
+                    self.policy.on_command(command_id, &command);
+                    if matches!(command, Command::Resume | Command::ClearFailures) {
+                        self.record.has_stray_run = false;
+                        if let Some(term) = &mut self.term {
+                            term.failures = 0;
+                        }
+                    }
+                }
+                Exchange::Output { at, output } => {
+                    self.policy.on_output(at, &output);
+                    if let Output::Reply { command_id, reply } = output {
+                        self.record.replies.insert(command_id, reply);
+                    }
+                }
+            }
+        }
+        self.run_actions(world, host);
+    }
+
+    /// Finishes `on_lose` if the world has ended the work of a term.
+    fn run_lose_hook(&mut self, world: &World, host: usize, fails: bool) {
+        let current_term = world.leader_work[host].map(|work| work.term);
+        if self.status.term.is_none() || self.status.term == current_term {
+            return;
+        }
+
+        self.record.has_stray_run = fails;
+        if fails {
+            self.record.lose_hook_failed_at = Some(world.now);
+        }
+        let failure = fails.then(|| "the on_lose hook exited with status 1".to_owned());
+        self.policy.on_report(&RunnerReport::HookFinished { hook: "on_lose", failure }, None);
+    }
+
+    fn record_term(&mut self, now: Nanos, spec: Spec, hangs: bool) {
+        let (Some(number), Some(term)) = (self.status.term, self.term) else { return };
+        let record = self.record.terms.entry(number).or_default();
+        record.started_at = term.started_at;
+        record.has_failed |= hangs || term.hook_hangs || self.status.exits.last.is_some();
+
+        let is_proven = if spec.has_check {
+            term.passed_at == Some(now)
+        } else {
+            term.run_starts_at.is_some_and(|at| now >= at + SETTLING_TIME)
+        };
+        if is_proven {
+            record.proven_at = Some(now);
         }
     }
 
@@ -342,7 +428,7 @@ impl Node {
                 run_starts_at: None,
                 restart_delay: 0,
                 failures: 0,
-                passed_at: world.now,
+                passed_at: None,
                 has_failed_check: false,
                 is_stuck: false,
             });
@@ -373,6 +459,9 @@ impl Node {
 
         if term.hook_hangs {
             self.end_term(world.now);
+            let term = self.status.term.expect("the hook should belong to a term");
+            let why = "the on_gain hook was killed at its deadline".to_owned();
+            self.policy.on_report(&RunnerReport::Failed { term, why }, Some(term));
             world.feed(host, Input::Fact(Fact::GiveUp { cause: LossCause::WorkFailed }));
         } else {
             term.run_starts_at = Some(world.now);
@@ -386,39 +475,43 @@ impl Node {
         if world.now >= self.next_check_at {
             self.next_check_at = world.now + CHECK_INTERVAL;
             if passes && let Some(term) = &mut self.term {
-                term.passed_at = world.now;
+                term.passed_at = Some(world.now);
             }
             let result = if passes { Ok(()) } else { Err("timed out".to_owned()) };
             self.results.record(&mut self.streak, check.into(), local_time(world, host), result);
         }
     }
 
-    /// Publishes the state of the work and the voter's health, as the engine does.
+    /// Lets the policy judge the work.
     fn report(&mut self, world: &mut World, host: usize, info: &NodeInfo) {
-        if core::mem::replace(&mut self.losses, world.losses[host]) != self.losses
-            && let Some(cause) = world.last_loss
-        {
-            self.health.on_lost(local_time(world, host), cause, info.unhealthy.load().as_deref());
-        }
+        let observation = Observation {
+            is_leader: world.leader() == Some(host),
+            is_worker: false,
+            is_work_stopped: knows_of_stop(world, host),
+            work: self.status.clone(),
+            placement: &info.summary.work_placement.load(),
+            lacks_address: false,
+        };
+        self.policy.update(local_time(world, host), observation);
+        self.policy.publish(info);
+        self.run_actions(world, host);
+    }
 
-        let is_leader = world.leader() == Some(host);
-        self.health.update(local_time(world, host), is_leader, &self.status);
-        let problem = self.health.current_problem(local_time(world, host));
-        self.status.check = self.health.work_check();
-        let placement = info.summary.work_placement.load();
-        for fact in self.health.take_changes(problem.is_none(), &placement) {
-            world.feed(host, Input::Fact(fact));
-        }
-
-        if info.unhealthy.load().as_deref() != problem.as_ref() {
-            info.unhealthy.store(problem.map(Arc::new));
-        }
-        let is_last_resort = self.health.is_last_resort(local_time(world, host));
-        info.summary.is_last_resort.store(is_last_resort, Ordering::Relaxed);
-        if **info.work.load() != self.status {
-            info.work.store(Arc::new(self.status.clone()));
+    fn run_actions(&mut self, world: &mut World, host: usize) {
+        while let Some(action) = self.policy.poll_action() {
+            match action {
+                Action::Report(fact) => world.feed(host, Input::Fact(fact)),
+                Action::ForgetExits => self.status.exits.forget_failures(),
+                // These only feed counters and messages.
+                Action::RecordFailure { .. } | Action::CountRestart => {}
+            }
         }
     }
+}
+
+pub(super) fn knows_of_stop(world: &World, host: usize) -> bool {
+    let process = world.hosts[host].process.as_ref();
+    process.is_some_and(|process| process.node.core().voters().work_stop.is_some())
 }
 
 fn local_time(world: &World, host: usize) -> Instant {

@@ -2,8 +2,8 @@
 //! a working server.
 //!
 //! Each machine runs the production [`Candidate`](ringrift_p2p::internals::holder::Candidate), and
-//! each node's problems come from the production summary and diagnosis. So does the health of
-//! a leader. Servers, programs, hooks, the checks of services, the watchdog and the provider are models.
+//! each node's problems come from the production summary and diagnosis. Each node runs the production
+//! policy for leader work. Servers, programs, hooks, the checks of services, the watchdog and the provider are models.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | `service.rs` | one service: its machines, and where its users arrive |
 //! | `unit.rs` | the `lock` process of one machine |
 //! | `coordinator.rs` | the leader's work |
+//! | `commands.rs` | an operator's `work` commands, and the checks of their outcomes |
 //! | `runs.rs` | how the runs of a program have ended |
 //! | `provider.rs` | the floating IP that claims move |
 //! | `monitor.rs` | what `status` reports on each node |
@@ -21,6 +22,7 @@
 //! `SIM_RUNS` scales the number of seeds. `SERVICES_SEED=0x2a` runs one seed and prints its timeline.
 
 mod checkers;
+mod commands;
 mod coordinator;
 mod faults;
 mod monitor;
@@ -31,7 +33,10 @@ mod service;
 mod site;
 mod unit;
 
+use std::collections::BTreeSet;
+
 use self::checkers::Checkers;
+use self::commands::Operator;
 use self::coordinator::Coordinator;
 use self::faults::Faults;
 use self::site::{Site, Workload};
@@ -40,6 +45,9 @@ use crate::options::{Nanos, SECOND};
 
 /// A seed covers about ten minutes, so `SIM_RUNS` is divided by this.
 const SWEEP_RUNS_PER_SEED: u64 = 20;
+
+/// A sweep of this many seeds must meet every outcome of the `work` commands.
+const FULL_COVERAGE_SEEDS: u64 = 100;
 
 const FAULT_SPAN: Nanos = 420 * SECOND;
 
@@ -50,16 +58,31 @@ const RECOVERY_TIMEOUT: Nanos = 780 * SECOND;
 const CALM_PERIOD: Nanos = 20 * SECOND;
 
 /// Runs one seed, and returns the first violation.
-fn run(site: &mut Site) -> Result<(), String> {
+fn run(site: &mut Site, mut operator: Option<&mut Operator>) -> Result<(), String> {
     let (mut faults, mut checkers) = (Faults::new(site), Checkers::new(site));
     while site.world.now < FAULT_SPAN {
+        if let Some(operator) = &mut operator {
+            operator.check(site)?;
+            operator.act(site);
+        }
         faults.advance(site);
         site.run_for_a_second()?;
         checkers.check(site)?;
     }
     faults.repair_all(site);
-    // A call that already hangs still fails at its timeout, so the faults have not ended before then.
     let repaired_at = site.world.now;
+    while let Some(operator) = &mut operator {
+        site.run_for_a_second()?;
+        checkers.check(site)?;
+        operator.check(site)?;
+        if !operator.clean_up(site) {
+            break;
+        }
+        if site.world.now > repaired_at + RECOVERY_TIMEOUT {
+            return Err("live: the work cannot be started after all repairs".to_owned());
+        }
+    }
+    // A call that already hangs still fails at its timeout, so the faults have not ended before then.
     while site.has_call_from(repaired_at) {
         site.run_for_a_second()?;
         checkers.check(site)?;
@@ -111,9 +134,14 @@ fn sweep(workload: Workload) {
     let runs = env_u64("SIM_RUNS").map_or(1, |runs| runs.div_ceil(SWEEP_RUNS_PER_SEED));
     let first = env_u64("SIM_FIRST").unwrap_or(1);
     let mut failures = 0;
+    let mut outcomes = BTreeSet::new();
     for seed in single_seed.map_or(first..first + runs, |seed| seed..seed + 1) {
         let mut site = Site::new(seed, workload, single_seed.is_some());
-        let result = run(&mut site);
+        // Commands clear failures, so the other seeds show whether the work recovers unattended.
+        let has_operator = workload == Workload::LeaderWork && seed % 2 == 1;
+        let mut operator = has_operator.then(|| Operator::new(seed));
+        let result = run(&mut site, operator.as_mut());
+        outcomes.extend(operator.into_iter().flat_map(|operator| operator.outcomes));
         site.timeline.lines().iter().for_each(|line| println!("{line}"));
         if let Err(violation) = result {
             println!("SERVICES_SEED={seed:#x} at {} s: {violation}", site.world.now / SECOND);
@@ -121,4 +149,7 @@ fn sweep(workload: Workload) {
         }
     }
     assert_eq!(failures, 0, "the output lists the seeds that have failed");
+    if workload == Workload::LeaderWork && single_seed.is_none() && runs >= FULL_COVERAGE_SEEDS {
+        assert!(outcomes.len() >= Operator::OUTCOME_KINDS, "only {outcomes:?} have occurred");
+    }
 }

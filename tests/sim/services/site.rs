@@ -6,7 +6,7 @@ use ringrift_wire::VoterSet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::coordinator::Coordinator;
+use super::coordinator::{Coordinator, knows_of_stop};
 use super::monitor::{FETCH_INTERVAL, Monitor};
 use super::service::{Kind, Service};
 use super::unit::Unit;
@@ -171,6 +171,14 @@ impl Site {
     pub(super) fn has_call_from(&self, time: Nanos) -> bool {
         let units = self.services.iter().flat_map(Service::units);
         units.filter_map(Unit::call_started_at).any(|started_at| started_at <= time)
+    }
+
+    /// Returns whether the leader has a stop of the work or, while there is no leader, any node has one.
+    pub(super) fn is_work_stopped(&self) -> bool {
+        match self.world.leader() {
+            Some(leader) => knows_of_stop(&self.world, leader),
+            None => (0..self.world.hosts.len()).any(|host| knows_of_stop(&self.world, host)),
+        }
     }
 
     pub(super) fn is_connected(&self, host: usize) -> bool {

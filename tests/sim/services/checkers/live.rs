@@ -155,6 +155,11 @@ impl Live {
         self.check_last_resort(site, work)
     }
 
+    pub(super) const fn on_work_stopped(&mut self, now: Nanos) {
+        self.due_at = now;
+        self.hoarded_since = now;
+    }
+
     /// docs/reference/timing.md, "Failing leader work": a failed check does not bar a voter from relieving a
     /// leader whose program keeps exiting, unless more voters have other faults.
     fn check_last_resort(&mut self, site: &Site, work: &Coordinator) -> Result<(), String> {

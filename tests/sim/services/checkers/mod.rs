@@ -51,6 +51,12 @@ impl Checkers {
         let loss = site.world.last_loss.take();
         if let Some(coordinator) = &site.coordinator {
             let (truthful, quiet, live) = &mut self.leader_work;
+            // docs/hooks.md, "Restart, stop and start the work": a stop is no outage.
+            if site.is_work_stopped() {
+                truthful.on_work_stopped(site.world.now);
+                live.on_work_stopped(site.world.now);
+                return quiet::check_stopped_work(site);
+            }
             truthful.check_leader_work(site, coordinator)?;
             quiet.check_leader_work(site, coordinator)?;
             return live.check_leader_work(site, coordinator);

@@ -3,7 +3,7 @@
 //! every warning ends.
 
 use crate::options::{Nanos, SECOND};
-use crate::services::coordinator::{CHECK_INTERVAL, Coordinator};
+use crate::services::coordinator::{CHECK_INTERVAL, Coordinator, knows_of_stop};
 use crate::services::monitor::FETCH_INTERVAL;
 use crate::services::service::{Kind, MOVE_GRACE, START_PERIOD, Service};
 use crate::services::site::Site;
@@ -87,6 +87,18 @@ impl Quiet {
         }
         Ok(())
     }
+}
+
+/// Checks that no node which knows of a stop holds a failed check or program against itself.
+pub(super) fn check_stopped_work(site: &Site) -> Result<(), String> {
+    for (host, info) in site.monitor.infos.iter().enumerate() {
+        if knows_of_stop(&site.world, host)
+            && let Some(why) = info.unhealthy.load_full()
+        {
+            return Err(format!("quiet: the work is stopped, but on {}, {why}", info.node));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that all services work, and that no node has a warning other than the `allowed` ones.

@@ -117,6 +117,11 @@ impl Truthful {
         check_missing_work(site, work)
     }
 
+    pub(super) fn on_work_stopped(&mut self, now: Nanos) {
+        self.stable_at = now;
+        self.observed.clear();
+    }
+
     fn follow_outage(&mut self, site: &Site, work: &Coordinator) {
         let now = site.world.now;
         let leader = site.world.leader();
