@@ -286,3 +286,6 @@ impl WorkPolicy {
         self.actions.push_back(Action::Report(Fact::ForgetWorkFailures));
     }
 }
+
+#[cfg(test)]
+mod tests;

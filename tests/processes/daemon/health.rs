@@ -2,6 +2,7 @@
 
 use super::{ALL, ALL_FIVE};
 use support::cluster::{Cluster, Timing, on_loopback};
+use support::daemon::work_status::{Fixture, OBSERVER, VOTERS};
 use support::process::program;
 use support::{NAMES, wait_for};
 
@@ -145,4 +146,36 @@ fn hung_check_is_killed_and_failures_are_reported() {
         background_pids.push(pid);
         outlives.then_some(())
     });
+}
+
+#[test]
+fn worker_ignores_the_check_and_the_leader_hooks_until_it_is_promoted() {
+    let mut fixture = Fixture::new();
+    let cluster = &mut fixture.cluster;
+    let announced = cluster.dir.path().join("announced-");
+    let checked = cluster.dir.path().join("checked");
+    let hook = format!("[sh, -c, 'touch {}$RINGRIFT_NODE_ID']", announced.display());
+    cluster.config.append(&format!("hooks.on_leader_change: {hook}\n"));
+    for node in VOTERS {
+        cluster.start(node);
+    }
+    let (leader, _) = cluster.wait_agreed(&VOTERS);
+
+    // The third difference shows when the nodes have compared their settings.
+    configure_health_check(cluster, &format!("command: [touch, {}]", checked.display()));
+    cluster.config.append("hooks.on_lose: [/bin/true]\nvoters_replace_after: 1h\n");
+    let mut command = cluster.supervised_command(OBSERVER);
+    command.arg("--non-voting");
+    cluster.start_with(OBSERVER, command);
+    cluster.wait_until_up(OBSERVER);
+
+    let announced = cluster.dir.path().join(format!("announced-{}", NAMES[OBSERVER]));
+    wait_for("on_leader_change", || announced.exists().then_some(()));
+    fixture.expect(&[leader, OBSERVER], "configuration", &["in `voters_replace_after`."]);
+    assert!(!checked.exists());
+
+    let (code, printed) = fixture.run(leader, &format!("voters add {}", NAMES[OBSERVER]));
+    assert_eq!(code, Some(0), "{printed}");
+    wait_for("the check", || checked.exists().then_some(()));
+    fixture.expect(&[leader, OBSERVER], "configuration", &["`hooks`, `health`"]);
 }

@@ -160,9 +160,10 @@ election: {{lease: 10s, heartbeat_interval: 250ms, failback: false}}
 }
 
 /// Routes whose sample would only repeat another route's, or show nothing that a client can use.
-const WITHOUT_SAMPLE: [&str; 12] = [
+const WITHOUT_SAMPLE: [&str; 13] = [
     "/",
     "/command",
+    "/election/clear_failures",
     "/election/drain",
     "/election/resume",
     "/election/start",

@@ -35,6 +35,8 @@ fn restart_reports_the_outcome_of_its_own_run() {
     // The version that hangs is tried by both voters, which are then unhealthy.
     site.fixture.expect(&[OBSERVER], "leader_unhealthy", &["no healthy voter"]);
     site.fixture.expect(&[OBSERVER], "unhealthy", &[]);
+    let history = site.succeed(OBSERVER, "history");
+    assert!(history.contains("its health check failed"), "{history}");
     site.deploy("serve");
     site.succeed(OBSERVER, "work restart");
     site.succeed(OBSERVER, "status --check");
@@ -108,6 +110,89 @@ fn failed_on_lose_hook_is_no_success() {
 }
 
 #[test]
+fn stop_names_a_former_leader_whose_on_lose_has_failed() {
+    let site = Coordinator::start("");
+    let [former, ..] = site.fixture.roles();
+    fs::write(site.dir().join("lose-fails"), "").expect("create the file");
+    site.succeed(former, "drain");
+    fs::remove_file(site.dir().join("lose-fails")).expect("remove the file");
+
+    for command in ["work restart", "work start"] {
+        site.succeed(OBSERVER, command);
+        let (code, printed) = site.fixture.run(OBSERVER, "work stop");
+        assert_eq!(code, Some(1), "{printed}");
+        assert!(printed.contains("HOOK_FAILED"), "{printed}");
+        for voter in VOTERS {
+            assert_eq!(printed.contains(NAMES[voter]), voter == former, "{printed}");
+        }
+    }
+
+    let problem = site.fixture.expect(&[former], "hook_failed", &["on_lose"]);
+    site.fixture.apply_fix(former, &problem, "resume", "");
+    site.succeed(OBSERVER, "work stop");
+    site.fixture.expect(&[former], "drained", &[]);
+}
+
+#[test]
+fn commands_succeed_on_every_node_at_once() {
+    let site = Coordinator::start("");
+    for (command, last_action) in
+        [("work restart", "start"), ("work stop", "lose work_stop"), ("work start", "start")]
+    {
+        let logged = site.log().len();
+        for mut client in ALL.map(|node| site.fixture.spawn(node, command)) {
+            assert_eq!(client.wait().code(), Some(0), "{command}");
+        }
+        assert_eq!(site.actions()[logged..].last().unwrap(), last_action);
+    }
+}
+
+#[test]
+fn waiting_restart_fails_if_a_stop_intervenes() {
+    let site = Coordinator::start("health.start_period: 1m\n");
+    site.deploy("sleep 600");
+    let mut client = site.fixture.spawn(OBSERVER, "work restart");
+    wait_for("the second run", || (site.count("start") == 2).then_some(()));
+    site.fixture.wait_status(OBSERVER, "its work is starting");
+
+    site.succeed(OBSERVER, "work stop");
+    assert_eq!(client.wait().code(), Some(1));
+}
+
+#[test]
+fn command_waits_for_the_successor_of_a_dead_leader() {
+    let site = Coordinator::start("");
+    let [leader, follower, _] = site.fixture.roles();
+    site.fixture.network.link(leader, "down");
+    let mut clients = [follower, OBSERVER].map(|node| site.fixture.spawn(node, "work restart"));
+
+    let (code, printed) = site.fixture.run(follower, "step-down");
+    assert_eq!(code, Some(75), "{printed}");
+    assert!(printed.contains("unreachable"), "{printed}");
+    assert!(!printed.contains("gossip key"), "{printed}");
+
+    for client in &mut clients {
+        assert_eq!(client.wait().code(), Some(0));
+    }
+}
+
+#[test]
+fn restart_repeats_the_on_leader_change_hook_that_it_interrupts() {
+    let mut site = Coordinator::prepare("");
+    let hook =
+        "test $RINGRIFT_LEADER = $RINGRIFT_NODE_ID || exit 0; echo - 0 announce >>log; sleep 600";
+    let setting = format!("hooks:\n  on_leader_change: [sh, -c, '{hook}']\n");
+    site.fixture.cluster.config.replace("hooks:\n", &setting);
+    for node in VOTERS {
+        site.start_voter(node);
+    }
+    wait_for("the hook", || (site.count("announce") == 1).then_some(()));
+
+    site.succeed(0, "work restart");
+    wait_for("the hook to run again", || (site.count("announce") == 2).then_some(()));
+}
+
+#[test]
 fn hung_program_is_restarted_if_no_voter_can_take_over() {
     let site = Coordinator::start("health.restart_after: 1s\n");
     let [_, first, second] = site.fixture.roles();
@@ -118,6 +203,7 @@ fn hung_program_is_restarted_if_no_voter_can_take_over() {
     fs::write(site.dir().join("hang"), "").expect("create the file");
     wait_for("a second run", || (site.count("start") == 2).then_some(()));
     assert_eq!(site.actions()[2], "lose restart_after");
+    site.fixture.wait_status(first, ", 1 restart");
     wait_for("the recovery", || (site.fixture.run(first, "status --check").0? == 0).then_some(()));
 }
 

@@ -91,7 +91,7 @@ fn crash_loop_avoids_the_voter_without_the_command_and_returns_to_a_repaired_one
     assert_eq!(next, Some(first), "{}", fixture.dump(&ALL));
     assert!(since.elapsed() >= Duration::from_secs(30));
 
-    fixture.apply_fix(second, &problem, "resume", "");
+    fixture.apply_fix(first, &problem, "work restart", "");
     fixture.wait_status(OBSERVER, &format!("running on {}", NAMES[first]));
 }
 

@@ -67,6 +67,7 @@ fn release_1_0_0_never_runs_stopped_work_and_can_be_restored_afterwards() {
     let problem = site.fixture.expect(&[1, 2], "vote_not_counted", &[NAMES[0]]);
     assert!(problem["fix"].as_str().unwrap().starts_with("Upgrade"), "{problem}");
     assert_eq!(site.succeed(OBSERVER, "leader"), NAMES[1]);
+    site.succeed(1, "work stop --for 2h");
 
     // It could only win with a voter that has the stop, and on which 1.0.0 does not start.
     stop_node(&mut site, 1);

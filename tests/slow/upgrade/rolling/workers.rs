@@ -1,14 +1,15 @@
-//! Labels and non-voting nodes in a cluster that partly runs 0.5.0.
+//! Labels and non-voting nodes in a cluster that partly runs an earlier release.
 
 use serde_json::Value;
 
 use super::{assert_all_decoded, replace};
 use crate::upgrade::{ALL, LONG_LEASE, get_json};
 use support::cluster::{Cluster, on_loopback};
+use support::daemon::work_status::{Fixture, OBSERVER, VOTERS};
 use support::node::Node;
 use support::process::Process;
-use support::releases::released_binary;
-use support::wait_for;
+use support::releases::{current_binary, released_binary};
+use support::{NAMES, wait_for};
 
 /// Returns the names in the list `field` of a node's response.
 fn names(cluster: &Cluster, node: usize, path: &str, field: &str) -> Vec<Value> {
@@ -60,4 +61,31 @@ fn leader_of_0_5_0_passes_over_a_non_voting_node() {
         assert!(!voters.contains(&"spot".into()));
         voters.contains(&"standby".into()).then_some(())
     });
+}
+
+/// The worker's file has one deliberate difference, whose report shows that the nodes have compared theirs.
+#[test]
+fn unchanged_settings_are_no_drift_on_either_side_of_an_upgrade_from_1_1_0() {
+    let release = released_binary("1.1.0");
+    let mut fixture = Fixture::new();
+    let cluster = &mut fixture.cluster;
+    let host = format!("  {}:\n", NAMES[OBSERVER]);
+    cluster.config.replace(&host, &format!("{host}    is_ephemeral: true\n"));
+    cluster.config.append("health.command: [/bin/true]\n");
+    cluster.config.append("hooks: {on_gain: [/bin/true], on_leader_change: [/bin/true]}\n");
+    cluster.start_binary(0, &release);
+    cluster.start(1);
+    cluster.start(2);
+    cluster.wait_agreed(&VOTERS);
+    cluster.config.append("voters_replace_after: 1h\n");
+
+    for (binary, voter) in [(release, 1), (current_binary(), 0)] {
+        fixture.cluster.start_binary(OBSERVER, &binary);
+        fixture.cluster.wait_until_up(OBSERVER);
+        let only_difference = "in `voters_replace_after`.";
+        fixture.expect(&[OBSERVER], "configuration", &[NAMES[voter], only_difference]);
+        let only_node = format!("settings of {} differ", NAMES[OBSERVER]);
+        fixture.expect(&VOTERS, "configuration", &[&only_node, only_difference]);
+        fixture.cluster.kill(OBSERVER);
+    }
 }
