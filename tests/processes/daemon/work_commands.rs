@@ -9,7 +9,7 @@ use support::{NAMES, wait_for};
 #[test]
 fn restart_reports_the_outcome_of_its_own_run() {
     let mut site = Coordinator::start("");
-    let [leader, _, off] = site.fixture.roles();
+    let [leader, successor, off] = site.fixture.roles();
     site.fixture.cluster.kill(off);
     let elections =
         |site: &Coordinator| site.fixture.cluster.metric(leader, "ringrift_p2p_election_count");
@@ -33,7 +33,11 @@ fn restart_reports_the_outcome_of_its_own_run() {
     }
 
     // The version that hangs is tried by both voters, which are then unhealthy.
-    site.fixture.expect(&[OBSERVER], "leader_unhealthy", &["no healthy voter"]);
+    site.fixture.expect(
+        &[OBSERVER],
+        "leader_unhealthy",
+        &[&format!("{} is unhealthy", NAMES[successor]), "no healthy voter"],
+    );
     site.fixture.expect(&[OBSERVER], "unhealthy", &[]);
     let history = site.succeed(OBSERVER, "history");
     assert!(history.contains("its health check failed"), "{history}");
