@@ -106,6 +106,7 @@ pub fn parse(text: &str) -> Result<LoadedConfig, ConfigErrors> {
         scheduling,
     };
     (config.election.lease_memory, _) = config.lease_memory(false);
+    warnings.extend(config.ephemeral_advice().map(Warning::Advice));
     Ok(LoadedConfig { config, warnings, unknown_keys })
 }
 

@@ -146,7 +146,7 @@ fn path_under_hosts(name: &str) -> Option<Vec<&str>> {
         if let Some(path) = host_path(key) {
             return Some([vec!["hosts", host], path].concat());
         }
-        if SCHEMA.keys_of(HOST).contains(&key) {
+        if SCHEMA.keys_of(HOST).contains(&key) || key == "is_ephemeral" {
             return Some(vec!["hosts", host, key]);
         }
     }

@@ -115,8 +115,13 @@ impl Config {
         config.gossip.key_file = Some(key_file.to_owned());
         config.retired.clear();
         config.hosts.retain(|id, host| {
-            host.omits_address
-                || (*id != name && (known_nodes.contains_key(id) || self.voters.contains(id)))
+            // With `standbys: all`, an ephemeral host would be a standby if it were not listed.
+            let is_needed = known_nodes.contains_key(id)
+                || self.voters.contains(id)
+                || (host.is_ephemeral
+                    && self.standbys.allow_unlisted
+                    && host.address.ip() != Some(address.ip()));
+            host.omits_address || (*id != name && is_needed)
         });
 
         for (id, address) in known_nodes.iter().chain([(&name, &address)]) {
@@ -132,6 +137,14 @@ impl Config {
                 host.port = address.port();
                 host.http_port = address.port();
             }
+        }
+
+        if let Some(listed) = self.hosts.get(&name)
+            && let Some(host) = config.hosts.get_mut(&name)
+        {
+            host.standby = listed.standby;
+            host.is_ephemeral = listed.is_ephemeral;
+            host.overrides_ephemeral = listed.overrides_ephemeral;
         }
 
         HEADER.to_owned() + &config.to_short_yaml()

@@ -41,6 +41,10 @@ group! {
         more_addresses: Vec<IpAddr>,
         /// How many of those are written in `address`. A further one comes from `tailscale_ip`.
         listed_fallbacks: usize,
+        /// Whether the entry has `is_ephemeral: true`, which changes the default of `standby`.
+        is_ephemeral: bool,
+        /// Whether such an entry also sets `standby`.
+        overrides_ephemeral: bool,
         /// The value of `tailscale_ip`, shown in `/status`.
         tailscale_ip: Option<String>
     {
@@ -48,7 +52,8 @@ group! {
         port: u16 = integer(1..=u16::MAX), or DEFAULT_PORT;
         /// Local IP address to listen on, or `tailscale` for the machine's Tailscale address.
         bind: Option<Bind> = bind(), "all addresses";
-        /// Whether this host may be promoted to replace a dead voter.
+        /// Whether this host may be promoted to replace a dead voter. With
+        /// [`is_ephemeral`](#inventory-keys), the default is `false`.
         standby: bool = boolean(), or true, to_value only_false, "`true`";
         /// Failure domain: a label shared by hosts that can fail together. A standby is never
         /// promoted if that would newly give its zone a majority of the voters.
@@ -308,12 +313,20 @@ fn host(
     section.skip_if_foreign("standby", |value| value.text().and_then(parse_bool).is_some());
     section.skip_if_foreign("zone", |value| value.text().is_some());
     section.skip_if_foreign("gpu", |value| value.text().is_some());
+    let is_ephemeral = is_ephemeral(&mut section);
+    let sets_standby = section.peek("standby").is_some_and(|value| !value.is_null());
 
     let address = match explicit {
         Some(address) => address,
         None => address::from_name(id, &section.key_path(""), section.at, section.diagnostics),
     };
-    let (mut host, section) = Host::with_address(address, http_default).read(section);
+    let defaults = Host {
+        is_ephemeral,
+        overrides_ephemeral: is_ephemeral && sets_standby,
+        standby: !is_ephemeral,
+        ..Host::with_address(address, http_default)
+    };
+    let (mut host, section) = defaults.read(section);
     host.omits_address = !is_voter && !has_address;
     host.listed_fallbacks = more_addresses.len();
     host.more_addresses = more_addresses;
@@ -340,6 +353,16 @@ fn host(
     host.priority = priority;
     host.tailscale_ip = tailscale.as_ref().map(ToString::to_string);
     host
+}
+
+/// Takes `is_ephemeral` if it is a boolean. The key belongs to the inventory, so it is not in the
+/// schema, and neither another value nor a similar name is a mistake.
+fn is_ephemeral(section: &mut Section<'_>) -> bool {
+    let value = section.peek("is_ephemeral").and_then(Value::text).and_then(parse_bool);
+    if value.is_some() {
+        section.take("is_ephemeral");
+    }
+    value == Some(true)
 }
 
 /// Returns the key and value that mark a host as out of service, following the conventions of

@@ -70,6 +70,7 @@ mod section;
 mod serialize;
 pub mod settings;
 pub mod shared_range;
+mod standbys;
 pub mod token;
 mod trust;
 mod virtual_ip;

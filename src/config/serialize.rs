@@ -66,6 +66,15 @@ impl Host {
             ("priority", self.priority.to_value()),
         ]);
         keys.extend(declared);
+
+        // An implied `standby` is omitted, because 1.1.0 would count it as drift.
+        if self.is_ephemeral {
+            keys.insert("is_ephemeral".to_owned(), true.into());
+            keys.shift_remove("standby");
+        }
+        if self.overrides_ephemeral {
+            keys.insert("standby".to_owned(), self.standby.into());
+        }
         keys.into()
     }
 

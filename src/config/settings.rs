@@ -113,6 +113,10 @@ fn keep_host_keys(hosts: &mut Map<String, Value>) {
     hosts.retain(|_, host| {
         let Value::Object(keys) = host else { return false };
         keys.retain(|key, _| HOST_KEYS.contains(&key.as_str()));
+        // This only overrides `is_ephemeral`, which the digests of 1.1.0 do not cover.
+        if keys.get("standby") == Some(&Value::Bool(true)) {
+            keys.shift_remove("standby");
+        }
         !keys.is_empty()
     });
 }

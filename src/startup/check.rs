@@ -238,6 +238,18 @@ impl Cluster {
         self.voters.contains(&me) || (config.election.voter_count > 0 && self.may_vote(config, me))
     }
 
+    /// Describes failback, if it would interrupt the leader's work.
+    pub fn describe_failback(&self, config: &Config, runs_exec: bool) -> Option<&'static str> {
+        // The file does not show the command of `exec`, but a health check suggests one.
+        let has_work = runs_exec
+            || self.hooks.has_work()
+            || config.virtual_ip.is_some()
+            || config.health.is_some();
+        let text = "on, so a higher-ranked voter takes the work from a healthy leader; to prevent \
+                    that, set `election.failback: false`";
+        (has_work && config.election.failback && self.voters.len() > 1).then_some(text)
+    }
+
     pub fn has_same_voters(&self, config: &Config) -> bool {
         self.voters.len() == config.voters.len()
             && self.voters.iter().all(|id| config.voters.contains(id))

@@ -184,6 +184,13 @@ fn summary(
     if matches_file {
         out += &line("priority", &order(config).join(", "));
     }
+    if let Some(failback) = cluster.describe_failback(config, runs_exec) {
+        out += &line("failback", failback);
+    }
+    out += &line("standbys", &config.describe_standbys(voters));
+    if config.gossip.key_file.is_none() {
+        out += &line("gossip", "not encrypted, because `gossip.key_file` is not set");
+    }
 
     out += &match me {
         Some(me) => describe_this_node(config, me, env),
@@ -416,6 +423,25 @@ mod tests {
             let yaml = format!("voters: [a, b, c]\nhosts: {{{hosts}}}\n{election}");
             let text = summary_of(&yaml, None);
             assert!(text.contains(&format!("failover  {expected}")), "{yaml}\n{text}");
+        }
+    }
+
+    #[test]
+    fn summary_shows_standbys_failback_and_a_missing_key() {
+        let file = "voters: [a, b, c]\nhosts: {d: {}, e: {}}\nhosts.e.is_ephemeral: true\n";
+        let work = "hooks.on_gain: [/bin/true]\n";
+        for (settings, expected) in [
+            (String::new(), [false, true]),
+            (work.to_owned(), [true, true]),
+            (format!("{work}election.failback: false\ngossip.key_file: /k"), [false, false]),
+        ] {
+            let text = summary_of(&format!("{file}{settings}"), None);
+            assert!(text.contains("\nstandbys  d, unless"), "{text}");
+            assert_eq!(
+                ["\nfailback ", "\ngossip "].map(|label| text.contains(label)),
+                expected,
+                "{text}"
+            );
         }
     }
 

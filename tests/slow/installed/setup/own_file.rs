@@ -127,8 +127,14 @@ fn voters_are_set_up_one_at_a_time() {
         }
 
         let output = a.run(&format!("{SETUP} --config mine.yaml {SETUP_ARGUMENTS}"));
-        for expected in ["Gossip is encrypted", "15 s for b.", "run this on b,", "cannot reach it"]
-        {
+        for expected in [
+            "Gossip is encrypted",
+            "Standbys: none",
+            "Failback is on",
+            "15 s for b.",
+            "run this on b,",
+            "cannot reach it",
+        ] {
             assert!(output.contains(expected), "{output}");
         }
         assert_node_belongs_to(&a, "coordinator");

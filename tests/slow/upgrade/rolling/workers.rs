@@ -86,6 +86,7 @@ fn unchanged_settings_are_no_drift_on_either_side_of_an_upgrade_from_1_1_0() {
         fixture.expect(&[OBSERVER], "configuration", &[NAMES[voter], only_difference]);
         let only_node = format!("settings of {} differ", NAMES[OBSERVER]);
         fixture.expect(&VOTERS, "configuration", &[&only_node, only_difference]);
+        assert!(names(&fixture.cluster, 1, "/voters", "standbys").is_empty());
         fixture.cluster.kill(OBSERVER);
     }
 }
