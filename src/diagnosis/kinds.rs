@@ -101,6 +101,7 @@ kinds! {
     DiskFull = "disk_full" Warning: "the disk that holds the vote store is full",
     ForwardFull = "forward_full" Warning: "`forward` has reached its connection limit in the last minute",
     KeyFileUnusable = "key_file_unusable" Warning: "this node would fail to read its gossip keys on the next start",
+    KeyFileChanged = "key_file_changed" Warning: "the key file differs from the gossip keys that this node uses",
     Configuration = "configuration" Warning:
         "the node warned about its configuration at startup, or its settings differ from another node's",
     Stalls = "stalls" Info:

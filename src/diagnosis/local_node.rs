@@ -14,6 +14,7 @@ impl Problems<'_> {
         self.check_vote_store();
         self.check_removal();
         self.check_files();
+        self.check_pending_keys();
 
         let context = self.context;
         let plaintext = plaintext_warning(&context.info.keys.load().public);
@@ -107,6 +108,26 @@ impl Problems<'_> {
                 self.add(Kind::Configuration, text, fix);
             }
         }
+    }
+
+    /// Reports keys that the next restart would load. The remedy must not be a reload of this node
+    /// alone, which could cut it off just the same.
+    fn check_pending_keys(&mut self) {
+        let active = self.context.info.keys.load();
+        let in_use = &active.public.keys;
+        let in_file = self.context.keys_in_file();
+        if in_use.is_empty() || in_file.is_empty() || in_file == *in_use {
+            return;
+        }
+
+        let text = format!(
+            "The gossip key file has {}, but this node uses {}, so a restart could cut it off",
+            in_file.join(", "),
+            in_use.join(", ")
+        );
+        let fix = "Finish the rotation on all nodes, as in \"Rotate a key\" in docs/networks.md, or \
+                   restore the file";
+        self.add(Kind::KeyFileChanged, text, fix.to_owned());
     }
 
     pub(super) fn check_lock_table(&mut self) {

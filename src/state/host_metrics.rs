@@ -6,6 +6,7 @@
 
 use arc_swap::ArcSwap;
 use core::time::Duration;
+use ringrift_wire::KeyId;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -13,14 +14,17 @@ use std::{fs, io, thread};
 
 use super::node_info::NodeInfo;
 use crate::config::programs::{why_denied, why_not_executable};
-use crate::config::{FileState, FileWatch, GossipConfig};
-use crate::net::encryption::keyring::Keyring;
+use crate::config::{FileState, FileWatch};
+use crate::net::encryption::keyring::{Keyring, MAX_KEYS};
 use crate::system::{lock_unit, systemd};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the list that the leader fetches within its size limit.
 const MAX_ENABLED_LOCKS: usize = 1_024;
+
+/// A list of key IDs, as an array so that a sample can be copied.
+type KeyIds = [Option<KeyId>; MAX_KEYS];
 
 /// Resource usage in percent; `None` where it is unavailable.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -30,6 +34,8 @@ pub(crate) struct HostUsage {
     pub(crate) cpu: Option<f64>,
     /// The state of the configuration file compared with startup.
     pub(crate) file: FileState,
+    /// The IDs in the key file, if they differed from the keys in use when the sample was taken.
+    pub(crate) pending_keys: Option<KeyIds>,
 }
 
 /// A handle to the sampling thread. Dropping it stops the thread.
@@ -60,16 +66,15 @@ impl HostMetrics {
                     (Some(previous), Some(current)) => current.busy_since(previous),
                     _ => None,
                 };
-                let file = match file.poll(info.keys.load().public.plaintext.as_deref()) {
-                    FileState::Unchanged | FileState::Changed
-                        if has_unusable_keys(file.gossip()) =>
-                    {
-                        FileState::InvalidKeyFile
-                    }
-                    state => state,
-                };
+                let (file, pending_keys) = inspect_files(&mut file, &info);
                 let disk = disk_usage(&info.data_dir);
-                published.store(Arc::new(HostUsage { disk, memory: memory_usage(), cpu, file }));
+                published.store(Arc::new(HostUsage {
+                    disk,
+                    memory: memory_usage(),
+                    cpu,
+                    file,
+                    pending_keys,
+                }));
 
                 info.broken_programs.store(Arc::new(broken_programs(&info)));
                 if is_service {
@@ -110,8 +115,21 @@ fn broken_programs(info: &NodeInfo) -> Vec<String> {
     broken
 }
 
-fn has_unusable_keys(gossip: &GossipConfig) -> bool {
-    gossip.key_file.as_deref().is_some_and(|path| Keyring::read(path).is_err())
+/// Returns the state of the configuration, and the keys in the key file unless they are in use.
+fn inspect_files(watch: &mut FileWatch, info: &NodeInfo) -> (FileState, Option<KeyIds>) {
+    let active = info.keys.load_full();
+    let state = watch.poll(active.public.plaintext.as_deref());
+    let Some(path) = &watch.gossip().key_file else { return (state, None) };
+    let ids = match Keyring::read(path) {
+        Ok(keyring) => keyring.ids(),
+        Err(_) if state == FileState::Invalid => return (state, None),
+        Err(_) => return (FileState::InvalidKeyFile, None),
+    };
+
+    if ids.iter().map(ToString::to_string).eq(active.public.keys.iter().cloned()) {
+        return (state, None);
+    }
+    (state, Some(core::array::from_fn(|index| ids.get(index).copied())))
 }
 
 /// Returns the disk usage in percent, computed as `df` does.

@@ -5,6 +5,7 @@ use ringrift_wire::NodeId;
 use std::time::SystemTime;
 
 use super::{HostUsage, NodeInfo};
+use crate::config::FileState;
 use crate::telemetry::View;
 
 /// The protocol's status, the process's state and the host's usage at one instant.
@@ -22,6 +23,16 @@ impl<'a> Snapshot<'a> {
     #[must_use]
     pub fn simulated(view: View<'a>, info: &'a NodeInfo) -> Self {
         Self { view, wall: SystemTime::UNIX_EPOCH, info, usage: HostUsage::default() }
+    }
+
+    /// Returns the IDs of the keys in the key file, or none if it is unusable.
+    pub(crate) fn keys_in_file(&self) -> Vec<String> {
+        match self.usage.pending_keys {
+            Some(ids) => ids.iter().flatten().map(ToString::to_string).collect(),
+            None if self.usage.file == FileState::InvalidKeyFile => Vec::new(),
+            // A reload since the last sample has read the file more recently.
+            None => self.info.keys.load().public.keys.clone(),
+        }
     }
 
     /// Returns a node's gossip address, or `None` until its host name is resolved.

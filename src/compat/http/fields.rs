@@ -161,7 +161,8 @@ mod tests {
         let public = GossipKeys { sealed: true, plaintext, keys: Vec::new() };
         info.keys.store(Arc::new(crate::state::ActiveKeys { public, ..Default::default() }));
         let body = parse(&status::page(&context(&leader, &info), true, false));
-        let gossip = r#"{"sealed":true,"plaintext":"deny","keys":[],"unsealed":"refuse"}"#;
+        let gossip =
+            r#"{"sealed":true,"plaintext":"deny","keys":[],"unsealed":"refuse","keys_in_file":[]}"#;
         assert_eq!(body["gossip"].to_string(), gossip);
         assert_eq!(body["warnings"][0].as_str().unwrap(), body["problems"][0]["text"]);
         assert_eq!(body["guardian_pid"], 41);

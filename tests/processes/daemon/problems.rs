@@ -284,6 +284,23 @@ fn unusable_key_file_is_reported() {
 }
 
 #[test]
+fn changed_key_file_is_reported_until_it_is_reloaded() {
+    let mut cluster = three_voters();
+    cluster.encrypt();
+    cluster.start(0);
+    wait_no_problem(&cluster, 0, "key_file_changed");
+    write_key_file(cluster.dir.path(), 0x22);
+    wait_problem(&cluster, 0, "key_file_changed");
+    let before = cluster.status(0).0["gossip"].clone();
+    assert_ne!(before["keys_in_file"], before["keys"]);
+
+    cluster.request(0, "POST", "/keys/reload");
+    let after = cluster.status(0).0;
+    assert_eq!(after["gossip"]["keys"], before["keys_in_file"]);
+    assert!(!after["problems"].to_string().contains("key_file_changed"), "{after}");
+}
+
+#[test]
 fn two_voters_report_no_redundancy() {
     let network = Network::new(2);
     let mut cluster = network.cluster(Timing::STEADY);

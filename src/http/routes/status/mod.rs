@@ -64,7 +64,10 @@ pub(crate) fn page(
         summary,
         http: info.config.http.access_keys(),
     };
-    HttpResponse::json(StatusCode::OK, &fields::merge(&body))
+    let mut body = fields::merge(&body);
+    // The released type of `gossip` cannot gain a field either.
+    body["gossip"]["keys_in_file"] = context.keys_in_file().into();
+    HttpResponse::json(StatusCode::OK, &body)
 }
 
 /// Builds the released part of the body. `alive_only` omits unreachable nodes from `peers`.
