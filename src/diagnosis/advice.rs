@@ -7,11 +7,19 @@ use ringrift_wire::NodeId;
 
 use crate::state::Snapshot;
 
-/// Must precede any advice to match keys or cluster names, which would let the empty cluster of a
+/// Must accompany any advice to match keys or cluster names, which would let the empty cluster of a
 /// rebuilt machine take over.
 pub(crate) const REBUILD_REMEDY: &str = "If `setup` has founded a new cluster on a rebuilt machine, \
     run `sudo ringrift-p2p setup --remove --purge` there, which deletes its data and /etc/ringrift, \
     and rejoin with `setup --join TOKEN`";
+
+/// Returns the advice for keys that differ. `key_remedy` is the clause that makes them equal.
+pub(crate) fn missed_rotation_remedy(key_remedy: &str) -> String {
+    format!(
+        "After a missed key rotation, {key_remedy}. Never copy a key between two clusters. \
+         {REBUILD_REMEDY}"
+    )
+}
 
 /// Returns whether a node whose gossip key differs from another's should replace its own. A key that
 /// works with the leader, or with a quorum that is about to elect one, is the cluster's.

@@ -8,7 +8,10 @@ use ringrift_proto::node::{Event, format_list};
 use ringrift_wire::{DecodeError, NodeId};
 use std::collections::BTreeSet;
 
-use super::advice::{REBUILD_REMEDY, doubts_own_key, fetch_key_remedy, send_key_remedy, sentence};
+use super::advice::{
+    REBUILD_REMEDY, doubts_own_key, fetch_key_remedy, missed_rotation_remedy, send_key_remedy,
+    sentence,
+};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 use crate::config::settings::{SECTIONS, drifted_section};
 use crate::state::succession::is_worker;
@@ -161,7 +164,12 @@ impl Problems<'_> {
             ),
         };
 
-        let fix = format!("{REBUILD_REMEDY}. Otherwise {fix}");
+        let fix = match error {
+            DecodeError::Sealed | DecodeError::Plaintext => {
+                format!("{REBUILD_REMEDY}. Otherwise {fix}")
+            }
+            _ => missed_rotation_remedy(&fix),
+        };
         self.add(Kind::OtherKey, text + self.bare_quorum_warning(), fix);
     }
 
@@ -225,8 +233,19 @@ impl Problems<'_> {
             "Gossip of another cluster keeps arriving from {}. If both clusters run the same work, it runs twice",
             senders.join(", ")
         );
+
+        // A worker that has missed a rotation is a stranger once this node has restarted. A sole voter
+        // is more likely to be the rebuilt machine itself.
+        let has_other_key = unreadable.values().any(|peer| peer.error == DecodeError::Seal);
+        let remedy = if has_other_key && self.view.status.voter_set.len() > 1 {
+            missed_rotation_remedy(
+                "copy the newest key file to the node that lacks it, and run `ringrift-p2p reload-keys` there",
+            )
+        } else {
+            REBUILD_REMEDY.to_owned()
+        };
         let fix = format!(
-            "{REBUILD_REMEDY}. Otherwise run `ringrift-p2p status` on the sender, which is \
+            "{remedy}. Otherwise run `ringrift-p2p status` on the sender, which is \
              misconfigured or still lists a former node at this address"
         );
         self.add(Kind::OtherCluster, text, fix);
@@ -329,12 +348,14 @@ mod tests {
     }
 
     #[test]
-    fn each_mismatch_is_one_problem_that_first_advises_a_purge() {
+    fn each_mismatch_is_one_problem_that_advises_the_key_before_a_purge() {
         for error in [DecodeError::Seal, DecodeError::Cluster] {
             for is_member in [true, false] {
                 let problems = mismatches(is_member, error, 60, 0);
                 assert_eq!(problems.len(), 1, "{problems:?}");
-                assert!(problems[0].fix.as_ref().unwrap().starts_with(REBUILD_REMEDY));
+                let (before, _) =
+                    problems[0].fix.as_ref().unwrap().split_once(REBUILD_REMEDY).unwrap();
+                assert_eq!(before.contains("reload-keys"), error == DecodeError::Seal);
             }
         }
     }

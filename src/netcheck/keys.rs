@@ -4,7 +4,9 @@ use ringrift_client::api::GossipKeys;
 use serde_json::Value;
 
 use crate::config::Config;
-use crate::diagnosis::advice::{REBUILD_REMEDY, doubts_own_key, fetch_key_remedy, send_key_remedy};
+use crate::diagnosis::advice::{
+    doubts_own_key, fetch_key_remedy, missed_rotation_remedy, send_key_remedy,
+};
 use crate::driver::key_reload::active_keys;
 use crate::net::encryption::keyring::Keyring;
 
@@ -42,7 +44,8 @@ impl LocalKeys {
             send_key_remedy(&self.file, &voters)
         };
         format!(
-            "this machine's gossip key differs from the key on {voters}. {REBUILD_REMEDY}. Otherwise {remedy}"
+            "this machine's gossip key differs from the key on {voters}. {}",
+            missed_rotation_remedy(&remedy)
         )
     }
 }
