@@ -46,12 +46,24 @@ impl Workstation {
     /// Applies a configuration with a rolling restart.
     #[track_caller]
     pub fn change_setting(&self, config: &str) {
-        fs::write(self.home.path().join("distributed_hosts.yaml"), config).unwrap();
-        let script = Markdown::read("docs/operations.md").section("Change a setting").block("sh");
-        self.run(&script.replace("a b c", &self.hosts.join(" "))).unwrap();
+        self.change_setting_on(config, &self.hosts.join(" "), "").unwrap();
     }
 
-    fn run(&self, script: &str) -> Result<String, String> {
+    /// Like [`Self::change_setting`], for these space-separated hosts.
+    pub fn change_setting_on(
+        &self,
+        config: &str,
+        voters: &str,
+        workers: &str,
+    ) -> Result<String, String> {
+        fs::write(self.home.path().join("distributed_hosts.yaml"), config).unwrap();
+        let script = Markdown::read("docs/operations.md").section("Change a setting").block("sh");
+        let workers = format!("workers=\"{workers}\"");
+        self.run(&script.replace("a b c", voters).replace("workers=\"\"", &workers))
+    }
+
+    /// Runs a script, and returns its output.
+    pub fn run(&self, script: &str) -> Result<String, String> {
         let output = Command::new("unshare")
             .args(["--net", "timeout", &SCRIPT_TIMEOUT.as_secs().to_string()])
             .args(["bash", "-ec", &format!("exec 2>&1; PATH=$PWD:$PATH\n{script}")])

@@ -13,13 +13,13 @@ pub const FIREWALL: &str = "/etc/ringrift.nft";
 const VOTERS: [(&str, u64); 5] = [("a", 10), ("b", 10), ("c", 40), ("d", 75), ("e", 75)];
 
 /// Returns the guide's code blocks, with the public addresses of the test bed.
-fn blocks<const N: usize>(language: &str) -> [String; N] {
+pub fn blocks<const N: usize>(language: &str) -> [String; N] {
     all_blocks(PAGE, language).map(|block| block.replace("203.0.113.", "198.18.0."))
 }
 
 /// Builds the fleet from empty machines.
 pub fn follow() -> Site {
-    // `coordinator::install` and the procedures run the other blocks.
+    // `coordinator::install`, `inventory` and the procedures run the other blocks.
     let [
         _,
         _,
@@ -27,9 +27,14 @@ pub fn follow() -> Site {
         restart,
         join,
         inspect,
+        _,
+        _,
         join_worker,
         list_workers,
         find_coordinator,
+        _,
+        _,
+        _,
         monitor,
         _,
         _,
@@ -38,7 +43,7 @@ pub fn follow() -> Site {
         _,
     ] = blocks("sh");
     let [firewall] = blocks("nft");
-    let [hosts, scrape_config] = blocks("yaml");
+    let [hosts, _, scrape_config] = blocks("yaml");
     let [last_report] = blocks("text");
 
     let mut site = Site::new();

@@ -3,6 +3,7 @@
 mod dashboard;
 mod guide;
 mod instruments;
+mod inventory;
 mod own_file;
 mod procedures;
 mod runs;

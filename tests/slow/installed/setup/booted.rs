@@ -61,7 +61,7 @@ fn hardened_0_2_0_machine_is_repaired_and_purged() {
     // hook is corrected.
     let procedure =
         documented_commands("docs/operations.md", "Change a setting").replace("a b c", "a");
-    a.install("ssh", r#"[ "$1" != -n ] || shift; shift; exec sh -c "$*""#);
+    a.install("ssh", r#"case $1 in -n) shift;; -o) shift 2; esac; shift; exec sh -c "$*""#);
     let procedure = format!("umask 027; cd /root\n{procedure}");
     a.assert_fails(&procedure, "ProtectHome");
     a.run(&format!("! grep /root/hook {CONFIG}"));
