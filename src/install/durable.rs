@@ -13,20 +13,23 @@ use crate::exit::Failure;
 /// The directory in which `systemctl enable` links our units.
 pub(super) const ENABLED_UNITS: &str = "/etc/systemd/system/multi-user.target.wants";
 
-/// Syncs the directories among `paths` and their ancestors, any of which may have been created or
-/// deleted.
+/// Syncs `paths`, whose owners may have changed, and their ancestors. Any of them may have been created
+/// or deleted.
 ///
 /// # Errors
 /// Exit status 69 if the disk fails.
-pub(super) fn sync_directories(paths: &[PathBuf]) -> Result<(), Failure> {
-    let directories: BTreeSet<&Path> = paths.iter().flat_map(|path| path.ancestors()).collect();
-    for path in directories {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+pub(super) fn sync_paths(paths: &[PathBuf]) -> Result<(), Failure> {
+    let paths: BTreeSet<&Path> = paths.iter().flat_map(|path| path.ancestors()).collect();
+    for path in paths {
+        // Merely opening a device can have an effect.
+        let kind =
+            if path.is_file() { OFlags::NOFOLLOW | OFlags::NONBLOCK } else { OFlags::DIRECTORY };
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | kind;
         match open(path, flags, Mode::empty()).and_then(fsync) {
             Ok(()) => {}
-            // There is no such directory, or it is not this user's to change.
+            // The path is gone, is a link, or is not this user's to change.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::ACCESS) => {}
-            // The file system cannot sync a directory.
+            // The file system does not support syncing.
             Err(Errno::INVAL | Errno::ROFS | Errno::NOTSUP | Errno::NOSYS | Errno::BADF) => {}
             Err(error) => {
                 return Err(Failure::unavailable(format!(

@@ -14,7 +14,7 @@ use std::time::{Instant, SystemTime};
 use std::{env, fs, io, thread};
 
 use self::drop_in::{Directory, DropIn};
-use super::durable::{ENABLED_UNITS, sync_directories};
+use super::durable::{ENABLED_UNITS, sync_paths};
 use super::setup::service::{failure_since, unit_property};
 use super::setup::steps::command;
 use super::staged_file::{StagedFile, reset_umask};
@@ -94,7 +94,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     }
 
     systemctl(&["enable", &unit.name])?;
-    sync_directories(&[unit.drop_in.clone(), ENABLED_UNITS.into()])?;
+    sync_paths(&[unit.drop_in.clone(), ENABLED_UNITS.into()])?;
 
     let outcome = if must_restart {
         let was_active = unit_property(&unit.name, "ActiveState") == "active";

@@ -94,7 +94,7 @@ use self::report::Report;
 use self::steps::{Aborted, Manifest, Outcome, Step, execute, preview};
 use self::supplied_file::SuppliedFile;
 use self::work::WorkPlan;
-use super::durable::sync_directories;
+use super::durable::sync_paths;
 use super::staged_file::reset_umask;
 use crate::config;
 use crate::config::local::LocalNode;
@@ -157,7 +157,7 @@ pub fn run(options: &SetupOptions) -> Result<(), Failure> {
     } else if let Err(aborted) = execute(steps, &mut manifest) {
         return Err(guard.recover(aborted));
     } else {
-        sync_directories(&layout.changed_paths())?;
+        sync_paths(&layout.changed_paths())?;
     }
     guard.disarm()?;
 

@@ -19,7 +19,7 @@ use super::{service, work};
 use crate::config::local::LocalNode;
 use crate::config::{ADMIN_GROUP, SERVICE_USER, uid_and_gid};
 use crate::exit::Failure;
-use crate::install::durable::sync_directories;
+use crate::install::durable::sync_paths;
 use crate::install::staged_file::temporary_files;
 use crate::system::entry::Entry;
 use crate::system::lock_unit::LockUnit;
@@ -55,7 +55,7 @@ pub(super) fn run(
         remove_if_empty(&layout.unit.with_added_extension("d"));
         service::reload_units()?;
     }
-    sync_directories(&changed_paths)?;
+    sync_paths(&changed_paths)?;
 
     let prefix = if has_nothing_to_do { "Nothing to remove.\n" } else { "" };
     let data = if options.purge {

@@ -330,8 +330,7 @@ pub(super) fn change_key_owner(
     let text = format!("change the owner of {} to {owner}", path.display());
     Ok(Some(Step::new(text, move || {
         set_owner(&key, uid_and_gid(&owner)?)?;
-        key.set_permissions(fs::Permissions::from_mode(mode))?;
-        key.sync_all()
+        key.set_permissions(fs::Permissions::from_mode(mode))
     })))
 }
 

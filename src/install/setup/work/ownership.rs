@@ -228,9 +228,7 @@ fn hand_over(
         return Ok(());
     }
     if !metadata.is_dir() {
-        set_owner(file, (uid, gid))?;
-        // Any other file becomes durable with its directory, whose owner changes later.
-        return if kind == Kind::Key { file.sync_all() } else { Ok(()) };
+        return set_owner(file, (uid, gid));
     }
 
     // A directory changes after its contents, so that an interrupted run can be repeated.

@@ -178,6 +178,10 @@ fn fail_each_step(command: impl Fn(&Machine, u32) -> String, verify: impl Fn(&Ma
 
                 a.run(&setup);
                 verify(&a, round);
+                // All later calls belong to the same loop.
+                if output.contains("cannot sync") {
+                    break;
+                }
             }
         }
         assert!(failures >= 7, "only {failures} failures were injected");
