@@ -558,6 +558,22 @@ tests:
       - expr: 'ALERTS{alertname="RingriftLeaderUnhealthy",alertstate="firing"}'
         eval_time: 3m
         exp_samples: []
+  - name: RingriftTwoClusters fires
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="two_clusters"}', values: '1x120'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 20m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftTwoClusters",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+  - name: RingriftTwoClusters is quiet
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="two_clusters"}', values: '0x120'}
+    promql_expr_test:
+      - expr: 'ALERTS'
+        eval_time: 20m
+        exp_samples: []
   - name: RingriftWorkStopOverdue fires
     interval: 15s
     input_series:

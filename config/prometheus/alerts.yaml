@@ -82,6 +82,14 @@ groups:
             This should be impossible. Compare GET /leader on the nodes of {{ $labels.job }}, and check that they all belong
             to one cluster.
           runbook: docs/runbook.md#two-leaders
+      - alert: RingriftTwoClusters
+        expr: max by (job) (ringrift_p2p_problem{problem="two_clusters"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The nodes of {{ $labels.job }} form two clusters, each with a leader
+          description: Both may run the same work and grant the same locks. `ringrift-p2p status` on a leader names the other nodes.
+          runbook: docs/runbook.md#members-belong-to-another-cluster
       - alert: RingriftLeadersDisagree
         # Longer than a one-minute lease: until that expires, some nodes may report the previous leader.
         expr: >-
@@ -280,7 +288,7 @@ groups:
         # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps
         # recovering and failing again may never reach its own alert.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
           or max by (job, problem) (changes(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m
         labels: {severity: warning}

@@ -29,6 +29,14 @@ pub struct Setup {
     pub rng_seed: u64,
 }
 
+impl Setup {
+    /// Returns whether the cluster is meant to have so many more voters than the configured ones that
+    /// it could be running without them.
+    pub(crate) fn may_have_outgrown_seed(&self) -> bool {
+        2 * self.initial_voters.len() <= usize::from(self.voter_count)
+    }
+}
+
 /// Another host from the configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {

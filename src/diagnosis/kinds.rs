@@ -30,6 +30,7 @@ macro_rules! kinds {
 kinds! {
     NoQuorum = "no_quorum" Critical: "this node cannot reach a quorum of voters",
     NoLeader = "no_leader" Critical: "there is no leader, for a reason other than quorum loss",
+    TwoClusters = "two_clusters" Critical: "some members belong to another cluster, and both clusters have a leader",
     StoreFailed = "store_failed" Critical: "this node cannot write its vote store",
     LeaderUnhealthy = "leader_unhealthy" Critical:
         "the leader's work has not been served for its allowance, or its health check or command \

@@ -22,6 +22,7 @@ mod leadership;
 mod local_node;
 mod locks;
 mod network;
+mod other_clusters;
 pub(crate) mod peers;
 mod services;
 #[cfg(test)]

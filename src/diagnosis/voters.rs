@@ -17,7 +17,7 @@ impl Problems<'_> {
         for voter in &self.view.status.voters {
             self.check_vote(voter);
         }
-        self.check_foreign_voters();
+        self.check_foreign_members();
         self.check_voter_sets();
         self.check_drained();
         self.check_drained_successors();
@@ -199,26 +199,6 @@ impl Problems<'_> {
             address.unwrap_or_default()
         );
         self.add(Kind::VoteNotCounted, text, fix);
-    }
-
-    fn check_foreign_voters(&mut self) {
-        // The election remembers a foreign node for minutes, even once the real voter is back.
-        let mut foreign = self.view.status.election.foreign.clone();
-        foreign.retain(|&id| !self.follows_leader(id));
-        if foreign.is_empty() {
-            return;
-        }
-
-        let belong = if foreign.len() == 1 { "belongs" } else { "belong" };
-        let text = format!("{} {belong} to another cluster", format_list(&foreign));
-        let fix = "Decide which cluster to keep. On each machine of the other one: stop the node, delete its data \
-                   directory, and start it again";
-        self.add(Kind::OtherCluster, text, fix.to_owned());
-    }
-
-    fn follows_leader(&self, id: NodeId) -> bool {
-        self.view.leader != Some(id)
-            && self.voter_summary(id).is_some_and(|seen| seen.unacknowledged_seconds.is_none())
     }
 
     fn check_voter_sets(&mut self) {

@@ -81,6 +81,15 @@ impl VoterSet {
         self.cluster == other.cluster || other.is_empty()
     }
 
+    /// Returns whether both sets have the same cluster ID and share a voter, by name and store ID.
+    /// Store IDs are random, so such sets have a common history. An empty `other` matches any set.
+    #[must_use]
+    pub fn is_related(&self, other: &Self) -> bool {
+        let shares_voter =
+            self.voters.iter().any(|voter| other.contains_store(voter.id, voter.store));
+        other.is_empty() || (self.cluster == other.cluster && shares_voter)
+    }
+
     /// Returns whether this set supersedes `other`.
     ///
     /// A set from another cluster never supersedes it. Otherwise a machine that was used in another

@@ -7,6 +7,7 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 use ringrift_wire::{MemberState, NodeId, Update};
+use std::collections::BTreeSet;
 
 use super::local_health::LocalHealth;
 use super::table::{Table, member_hash};
@@ -26,6 +27,8 @@ pub(crate) struct Context {
     /// Whether this node has left the cluster. If so, it ignores all further inputs.
     pub(super) has_left: bool,
     pub(super) table: Table,
+    /// The members that an operator has removed from the cluster.
+    pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) health: LocalHealth,
     /// A single generator for all components, so that one seed reproduces a whole run.
     pub(super) rng: Rng,

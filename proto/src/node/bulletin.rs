@@ -9,7 +9,7 @@
 //! indirect probe. Earlier releases ignore such a nack, whereas they would count a bulletin as a
 //! malformed datagram. A bulletin is therefore sent only to a node that has sent an announcement.
 
-use ringrift_wire::{Bulletin, MAX_SECTIONS, Message, Nack, NodeId, Removal, RemovalState};
+use ringrift_wire::{Bulletin, MAX_SECTIONS, Message, Nack, NodeId, RemovalState};
 use std::collections::BTreeMap;
 
 use super::{Node, Output};
@@ -61,11 +61,6 @@ impl Node {
         }
     }
 
-    /// Restores the last [`Output::StoreRemovals`]. Call this at startup.
-    pub fn restore_removals(&mut self, removals: &[Removal]) {
-        self.standbys.removals.merge(removals);
-    }
-
     /// Records the removals that follow from an operator's successful change of the voters.
     pub(super) fn record_change(&mut self, change: VoterChange) {
         match change {
@@ -98,17 +93,13 @@ impl Node {
         if !self.standbys.removals.set(id, state) {
             return;
         }
-        self.store_removals();
+        self.on_removals_changed();
         let reachable = self.membership.members().filter(|member| member.health.is_reachable());
         let mut voters_first: Vec<_> = reachable.map(|member| (!member.voter, member.id)).collect();
         voters_first.sort_unstable();
         for (_, member) in voters_first.into_iter().take(MAX_DIRECT_NOTICES) {
             self.announce_to(member);
         }
-    }
-
-    fn store_removals(&mut self) {
-        self.push(Output::StoreRemovals(self.standbys.removals.entries().to_vec()));
     }
 
     /// Returns whether a member was removed for good and no longer responds, in which case the
@@ -139,6 +130,7 @@ impl Node {
         self.bulletins.next_announcement =
             now + self.membership.probe_interval() * ANNOUNCE_INTERVALS;
         self.survey_voters();
+        self.tick_removal_sync(now);
 
         let Self { bulletins, membership, .. } = self;
         bulletins.mismatches.retain(|id, _| membership.member(*id).is_some());
@@ -178,7 +170,7 @@ impl Node {
         }
     }
 
-    fn bulletin_digest(&self) -> u32 {
+    pub(super) fn bulletin_digest(&self) -> u32 {
         let settings = self
             .bulletins
             .settings
@@ -200,6 +192,7 @@ impl Node {
                     return;
                 }
                 if *digest == self.bulletin_digest() {
+                    self.on_removals_synced(sender.id);
                     self.bulletins.mismatches.remove(&sender.id);
                 } else {
                     self.send_bulletin(sender.id, true);
@@ -218,9 +211,7 @@ impl Node {
                     self.bulletins.mismatches.insert(sender.id, (sender.boot.nonce, sections));
                 }
 
-                if self.is_trusted(sender.id) && self.standbys.removals.merge(&bulletin.removals) {
-                    self.store_removals();
-                }
+                self.on_removals(sender, &bulletin.removals);
                 if bulletin.wants_reply {
                     self.send_bulletin(sender.id, false);
                 }
@@ -231,7 +222,7 @@ impl Node {
 
     /// Sends the bulletin to the member's validated address, because it is larger than the datagram
     /// that requests it.
-    fn send_bulletin(&mut self, id: NodeId, wants_reply: bool) {
+    pub(super) fn send_bulletin(&mut self, id: NodeId, wants_reply: bool) {
         let Some(to) = self.membership.member(id).and_then(Member::address) else { return };
         let bulletin = Bulletin {
             wants_reply,

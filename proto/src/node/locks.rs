@@ -135,7 +135,15 @@ impl Node {
     /// Sets the lock table to what is on stable storage. Call this before the first input; without
     /// it the table is that of a new vote store.
     pub fn restore_lock_table(&mut self, stored: StoredTable) {
+        // A node that joins another cluster can crash after it has stored the voter set, and before
+        // it has discarded its table. A later leader would take that table for the newest.
+        let is_left_over = !self.voters.is_empty()
+            && !self.core().is_voter()
+            && stored.version.term > self.voters.id.term;
         self.locks.restore_table(stored);
+        if is_left_over {
+            self.locks.discard_table();
+        }
     }
 
     /// Restores the last [`Output::StoreLegacyVoters`]. Call this at startup.

@@ -1,0 +1,150 @@
+//! Decides which [removals](super::removals) a node accepts from the other members, and applies
+//! them.
+//!
+//! A machine that comes from another cluster brings that cluster's removals, and a bulletin does not
+//! say to which cluster it belongs. A member's removals are therefore accepted only once its process
+//! has reported a related voter set.
+
+use core::time::Duration;
+use ringrift_wire::{NodeId, Removal, RemovalState, VoterSet};
+use std::collections::BTreeMap;
+
+use super::removals::Removals;
+use super::{Node, Output};
+use crate::election;
+use crate::membership::Sender;
+use crate::time::Instant;
+
+/// How long a new node asks the leader for its removals. A leader that has none does not reply.
+const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What is known about the cluster of a member that has sent removals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Requested,
+    /// The process with this nonce belongs to this cluster.
+    Confirmed(u64),
+}
+
+/// Whether a node that has started with empty data has read the removals from before its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FirstSync {
+    WaitingForLeader,
+    Asking { until: Instant },
+    Done,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct RemovalSync {
+    origins: BTreeMap<NodeId, Origin>,
+    first_sync: FirstSync,
+}
+
+impl RemovalSync {
+    pub(super) const fn new(has_data: bool) -> Self {
+        let first_sync = if has_data { FirstSync::Done } else { FirstSync::WaitingForLeader };
+        Self { origins: BTreeMap::new(), first_sync }
+    }
+}
+
+impl Node {
+    /// Restores the last [`Output::StoreRemovals`]. Call this at startup.
+    pub fn restore_removals(&mut self, removals: &[Removal]) {
+        self.standbys.removals.merge(removals);
+        self.stop_probing_removed_members();
+    }
+
+    /// Handles the removals in a member's bulletin.
+    pub(super) fn on_removals(&mut self, sender: Sender, removals: &[Removal]) {
+        let mut merged = self.standbys.removals.clone();
+        if !merged.merge(removals) {
+            return self.on_removals_synced(sender.id);
+        }
+        if !self.is_trusted(sender.id) {
+            return;
+        }
+
+        let origins = &mut self.removal_sync.origins;
+        if origins.get(&sender.id) != Some(&Origin::Confirmed(sender.boot.nonce)) {
+            origins.insert(sender.id, Origin::Requested);
+            // A node without a set would adopt this member's. It asks the configured hosts instead.
+            if !self.voters.is_empty() {
+                self.election
+                    .handle(self.now, election::Input::VoterSetMismatch { with: sender.id });
+            }
+            return;
+        }
+
+        self.standbys.removals = merged;
+        self.on_removals_changed();
+        if self.removal_sync.first_sync != FirstSync::Done && self.election.is_non_voting() {
+            // The mark was meant for an earlier machine with this name.
+            self.set_removal(self.id, RemovalState::Readmitted);
+        }
+        self.on_removals_synced(sender.id);
+    }
+
+    /// Records that this node has all the removals of `member`.
+    pub(super) fn on_removals_synced(&mut self, member: NodeId) {
+        if self.voters.contains(member) {
+            self.removal_sync.first_sync = FirstSync::Done;
+        }
+    }
+
+    /// Requests a member's removals again, if its voter set shows that they are this cluster's.
+    pub(super) fn confirm_origin_of_removals(&mut self, sender: Sender, its_voters: &VoterSet) {
+        if its_voters.is_related(&self.voters)
+            && let Some(origin @ Origin::Requested) = self.removal_sync.origins.get_mut(&sender.id)
+        {
+            *origin = Origin::Confirmed(sender.boot.nonce);
+            self.send_bulletin(sender.id, true);
+        }
+    }
+
+    /// Forgets the removals of the cluster that this node has left.
+    pub(super) fn discard_removals(&mut self) {
+        self.removal_sync.origins.clear();
+        if !self.standbys.removals.entries().is_empty() {
+            self.standbys.removals = Removals::default();
+            self.on_removals_changed();
+        }
+    }
+
+    pub(super) fn on_removals_changed(&mut self) {
+        self.push(Output::StoreRemovals(self.standbys.removals.entries().to_vec()));
+        self.stop_probing_removed_members();
+    }
+
+    /// Runs with each periodic announcement.
+    pub(super) fn tick_removal_sync(&mut self, now: Instant) {
+        self.removal_sync.origins.retain(|id, _| self.membership.member(*id).is_some());
+        self.stop_probing_removed_members();
+
+        let Some((leader, _)) = self.election.leader_and_term(now) else { return };
+        let until = match self.removal_sync.first_sync {
+            FirstSync::WaitingForLeader => now + FIRST_SYNC_TIMEOUT,
+            FirstSync::Asking { until } => until,
+            FirstSync::Done => return,
+        };
+        if now < until && self.election.is_non_voting() {
+            self.removal_sync.first_sync = FirstSync::Asking { until };
+            self.send_announcement(leader, self.bulletin_digest());
+        } else {
+            self.removal_sync.first_sync = FirstSync::Done;
+        }
+    }
+
+    fn stop_probing_removed_members(&mut self) {
+        let removals = &self.standbys.removals;
+        // If every voter in the file has been removed, they could bootstrap a second cluster from
+        // that file, and only these probes would find it.
+        let seed = &self.setup().initial_voters;
+        let watches_seed =
+            !self.setup().may_have_outgrown_seed() && seed.iter().all(|&id| removals.excludes(id));
+
+        let members = self.membership.members().map(|member| member.id);
+        let removed =
+            members.filter(|id| removals.excludes(*id) && !(watches_seed && seed.contains(id)));
+        self.membership.cx.removed = removed.collect();
+    }
+}
