@@ -24,6 +24,7 @@ mod locks;
 mod man;
 mod members;
 mod operator;
+mod recovery;
 pub(crate) mod run;
 mod services;
 mod setup;

@@ -2,7 +2,7 @@
 
 use ringrift_p2p_address::{Problem, Refusal};
 use ringrift_proto::membership::Health;
-use ringrift_proto::node::format_list;
+use ringrift_proto::node::{RescueStatus, format_list};
 use ringrift_wire::NodeId;
 
 use crate::state::Snapshot;
@@ -67,6 +67,10 @@ pub(super) fn on(context: &Snapshot<'_>, node: NodeId) -> String {
     if node == context.view.status.node { String::new() } else { format!("On {node}: ") }
 }
 
+/// Precedes every recommendation of [`rescue`].
+pub(crate) const RESCUE_CONDITION: &str =
+    "If the quorum is permanently lost, and no machine is merely cut off, rescue the cluster.";
+
 /// Returns the command that recovers from permanent quorum loss, if there is no quorum.
 pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
     let (run_on, lost) = context.view.rescue()?;
@@ -83,8 +87,35 @@ pub(crate) fn rescue(context: &Snapshot<'_>) -> Option<String> {
         on(context, run_on)
     };
 
-    let lost: Vec<&str> = lost.iter().map(NodeId::as_str).collect();
-    Some(prefix + &admin_command(context, &format!("voters rescue --lost {}", lost.join(","))))
+    // A voter that runs without its vote store need not be named, and must not be powered off.
+    let view = context.view;
+    let workers = view.lost_workers();
+    let mut names = Vec::new();
+    for id in &lost {
+        if *id != view.status.node && !view.is_reachable(*id) && !workers.contains(id) {
+            names.push(id.as_str());
+        }
+    }
+
+    let mut command = "voters rescue".to_owned();
+    if !names.is_empty() {
+        command += &format!(" --lost {}", names.join(","));
+    }
+    if !workers.is_empty() {
+        command += " --lost-workers";
+    }
+    Some(prefix + &admin_command(context, &command))
+}
+
+/// Returns [`rescue`] with the condition under which it is safe, unless something else comes first.
+pub(super) fn rescue_remedy(context: &Snapshot<'_>) -> Option<String> {
+    let status = context.view.status;
+    let is_rescuing = matches!(status.rescue, Some(RescueStatus::InProgress(_)));
+    // This node may be the one that has another cluster's data.
+    if is_rescuing || !status.election.foreign.is_empty() {
+        return None;
+    }
+    Some(format!("{RESCUE_CONDITION} {}", rescue(context)?))
 }
 
 /// Returns a sentence to append if one of `reasons` says that the virtual IP is already in use.

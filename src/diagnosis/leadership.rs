@@ -4,12 +4,13 @@ use core::time::Duration;
 use ringrift_proto::election::auto_lease::LeaseMemory;
 use ringrift_proto::locks::ADDRESS_MARGIN;
 use ringrift_proto::membership::Health;
+use ringrift_proto::node::status::VoteProblem;
 use ringrift_proto::node::{RescueStatus, format_list};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, LockName, NodeId};
 use std::collections::BTreeMap;
 
-use super::advice::{sentence, unreachable_remedy};
+use super::advice::{rescue_remedy, sentence, unreachable_remedy};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 use crate::state::summary::StallReport;
 
@@ -18,6 +19,9 @@ const MIN_STALLS: usize = 3;
 
 /// The number of services that are named.
 const MAX_SERVICES: usize = 3;
+
+/// A shorter outage is most likely a reboot, for which a rescue is the wrong remedy.
+const RESCUE_ADVICE_DELAY: Duration = Duration::from_secs(30);
 
 impl Problems<'_> {
     pub(super) fn check_leadership(&mut self) {
@@ -80,8 +84,25 @@ impl Problems<'_> {
             } else {
                 Some(unreachable_remedy(self.context, &missing) + &restore_hint)
             };
-        let fix = fix.map(|fix| self.key_hint(&missing) + &fix);
+        let fix = fix.map(|fix| self.key_hint(&missing) + &fix + &self.rescue_hint());
         self.add(Kind::NoQuorum, sentence(self.context, &view.status.no_leader_reason), fix);
+    }
+
+    /// Returns the rescue as a last resort to append, unless the report of lost vote stores has it.
+    fn rescue_hint(&self) -> String {
+        let view = self.view;
+        let leaderless_since = view.status.election.leaderless_since;
+        let is_lasting =
+            leaderless_since.is_some_and(|since| view.now.since(since) >= RESCUE_ADVICE_DELAY);
+        let lost_stores = self.voters_where(|voter| voter.problem == Some(VoteProblem::LostStore));
+        if is_lasting
+            && lost_stores.is_empty()
+            && !self.context.info.installation.is_demo
+            && let Some(remedy) = rescue_remedy(self.context)
+        {
+            return format!(". {remedy}");
+        }
+        String::new()
     }
 
     /// Returns a sentence to put first if the `missing` voters may merely be unable to decrypt this

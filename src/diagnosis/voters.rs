@@ -5,7 +5,7 @@ use ringrift_proto::node::{describe_unresponsive, format_list};
 use ringrift_proto::time::format_duration;
 use ringrift_wire::{Eligibility, NodeId};
 
-use super::advice::{admin_command, command, rescue, unreachable_remedy};
+use super::advice::{admin_command, command, rescue_remedy, unreachable_remedy};
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 use crate::state::summary::duration;
 
@@ -101,7 +101,7 @@ impl Problems<'_> {
             "{} {have} lost the vote store, and no quorum is left to readmit {them}",
             format_list(&lost)
         );
-        self.add(Kind::VoteNotCounted, text, rescue(self.context));
+        self.add(Kind::VoteNotCounted, text, rescue_remedy(self.context));
     }
 
     /// Reports a voter that is reachable, but whose vote does not count.

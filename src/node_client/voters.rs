@@ -125,16 +125,19 @@ pub fn wait_until_removed(node: &NodeUrl, name: &str) -> bool {
     false
 }
 
-/// Refuses to bootstrap if an existing cluster, or a supposedly missing machine, is reachable over
-/// TCP.
+/// Returns the known hosts that respond neither to gossip nor over HTTP.
 ///
+/// # Errors
+/// Exit status 75 if an existing cluster, or one of the `missing` machines, is reachable over TCP.
 /// Such a machine can look dead in gossip only because a firewall drops its UDP datagrams.
-pub fn check_bootstrap(node: &NodeUrl, missing: &[String]) -> Result<(), Failure> {
+pub fn silent_hosts(node: &NodeUrl, missing: &[String]) -> Result<Vec<String>, Failure> {
     let (_, members) = node.read_as_admin::<MembersResponse>("/members")?;
+    let mut silent = Vec::new();
     let tcp_responders = std::thread::scope(|scope| {
         let mut threads = Vec::new();
         for member in &members.members {
             if !member.is_self && member.state() != Some(MemberState::Alive) {
+                silent.push(member.node_id.clone());
                 threads.push(scope.spawn(move || query_voters(member)));
             }
         }
@@ -156,8 +159,9 @@ pub fn check_bootstrap(node: &NodeUrl, missing: &[String]) -> Result<(), Failure
                  be blocking UDP: run `ringrift-p2p check --net`. Nothing has changed"
             )));
         }
+        silent.retain(|other| *other != name);
     }
-    Ok(())
+    Ok(silent)
 }
 
 /// Returns a member's name, its address and its view of the voters, if it responds over HTTP.

@@ -10,6 +10,7 @@
 //! 2. A view is created for one response and never stored.
 
 use core::time::Duration;
+use ringrift_proto::election::RivalState;
 use ringrift_proto::node::Status;
 use ringrift_proto::node::status::{
     Health, LeaderHint, LockTableStatus, MemberStatus, Role, VoteProblem, VoterStatus,
@@ -208,30 +209,46 @@ impl<'a> View<'a> {
 
     /// Returns the node on which to run `voters rescue`, the command that recovers from permanent
     /// quorum loss, and the nodes to list as lost. Returns `None` while the remaining voters can
-    /// elect a leader. The node is a witness only if no other node is left.
+    /// elect a leader, or another cluster is running. The node is a witness only if no other node is
+    /// left.
     #[must_use]
     pub fn rescue(&self) -> Option<(NodeId, Vec<NodeId>)> {
         let status = self.status;
         let (survivors, lost_voters): (Vec<&VoterStatus>, Vec<&VoterStatus>) =
             status.voters.iter().partition(|voter| self.has_survived(voter));
-        if self.leader.is_some() || survivors.len() >= status.quorum {
+        if self.leader.is_some()
+            || survivors.len() >= status.quorum
+            || status.bootstrap.is_some()
+            || status.election.rival != RivalState::NoMajority
+        {
             return None;
         }
 
-        let best_voter =
-            survivors.iter().max_by_key(|voter| (!self.is_witness(voter.id), voter.is_self))?.id;
-        let run_on = if self.is_witness(best_voter) {
-            self.reachable_non_voter().unwrap_or(best_voter)
-        } else {
-            best_voter
+        // A voter that has lost its store still has the leader's programs, which a worker lacks.
+        let reachable =
+            status.voters.iter().filter(|voter| voter.is_self || self.is_reachable(voter.id));
+        let best_voter = reachable.max_by_key(|voter| {
+            (!self.is_witness(voter.id), self.has_survived(voter), voter.is_self)
+        });
+        let run_on = match best_voter {
+            Some(voter) if !self.is_witness(voter.id) => voter.id,
+            Some(witness) => self.reachable_non_voter().unwrap_or(witness.id),
+            None => self.reachable_non_voter()?,
         };
 
         // An unreachable observer may have become a voter without this node's knowledge.
         let members =
             status.members.iter().map(|member| member.id).filter(|&id| !self.is_reachable(id));
-        let voters = lost_voters.iter().map(|voter| voter.id);
+        let voters = lost_voters.iter().map(|voter| voter.id).filter(|&id| id != run_on);
         let lost: BTreeSet<NodeId> = voters.chain(members).collect();
         Some((run_on, lost.into_iter().collect()))
+    }
+
+    /// Returns the unreachable members that were last known as non-voting.
+    pub(crate) fn lost_workers(&self) -> Vec<NodeId> {
+        let mut workers = self.status.non_voting_members.clone();
+        workers.retain(|&id| self.status.member(id).is_some() && !self.is_reachable(id));
+        workers
     }
 
     fn has_survived(&self, voter: &VoterStatus) -> bool {

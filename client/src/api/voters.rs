@@ -71,6 +71,10 @@ pub struct ExtendedVotersResponse {
     /// The voters without any one of which there can be no leader. Empty up to 1.0.0.
     #[serde(default)]
     pub indispensable: Vec<String>,
+    /// The unresponsive members that were last known as non-voting, which
+    /// `voters rescue --lost-workers` declares lost. Empty up to 1.1.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_workers: Vec<String>,
 }
 
 /// The node that is added to or removed from the voter set next.

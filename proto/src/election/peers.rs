@@ -124,6 +124,13 @@ impl Peers {
         self.by_id.keys().copied().collect()
     }
 
+    /// Discards the store IDs that the voters have reported.
+    pub(super) fn forget_stores(&mut self) {
+        for peer in self.by_id.values_mut() {
+            peer.store = None;
+        }
+    }
+
     /// Discards reports that name a leader other than the new `leader`.
     pub(super) fn forget_reports_of_others(&mut self, leader: NodeId) {
         for peer in self.by_id.values_mut() {

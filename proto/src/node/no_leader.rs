@@ -186,17 +186,17 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
         );
     }
 
-    if *needs_confirmation && unresponsive.is_empty() {
-        return String::from(
-            "this node has no vote history, and no other node responds. If the cluster is running elsewhere, \
-             run `ringrift-p2p check --net` to diagnose the connection. If this is the only node left, \
-             run `ringrift-p2p voters init`",
-        );
-    }
-
     if unresponsive.is_empty() {
         let bootstrap_node =
             bootstrap_node.map_or_else(|| "a voter".to_owned(), |id| id.to_string());
+        if *needs_confirmation {
+            return format!(
+                "this node has no vote history, and no other node has sent it a voter set. If it is merely \
+                 cut off from its cluster, run `ringrift-p2p check --net`. If all voters have lost their \
+                 data, run `ringrift-p2p voters init` on {bootstrap_node}, which starts a new cluster \
+                 without the old one's locks or `work stop`"
+            );
+        }
         return format!("there is no cluster yet: {bootstrap_node} is about to bootstrap it");
     }
 
@@ -204,7 +204,10 @@ fn bootstrap_reason(bootstrap: &BootstrapStatus) -> String {
     let subject = if unresponsive.len() == 1 { "it is" } else { "they are" };
     if !has_majority {
         return format!(
-            "{waiting}. If {subject} running, run `ringrift-p2p check --net` to diagnose the connection"
+            "{waiting}. If {subject} running, run `ringrift-p2p check --net` to diagnose the connection. \
+             If {subject} permanently lost, not merely cut off, and `status` offers a rescue on no other node, \
+             start a new cluster, without the old one's locks or `work stop`: list only the remaining machines \
+             under `voters` and `hosts` in every configuration file, and restart the nodes"
         );
     }
 

@@ -21,6 +21,7 @@ pub(super) fn response(context: &RequestContext<'_>) -> ExtendedVotersResponse {
     response.base = base_response(context);
     response.quorum_tolerance = Some(context.view.status.failure_tolerance());
     response.indispensable = names(context.electorate().indispensable());
+    response.lost_workers = names(context.view.lost_workers());
     for (id, to) in &context.view.status.pending_moves {
         response.pending_moves.insert(id.to_string(), to.to_string());
     }
