@@ -25,7 +25,7 @@ mod checkers;
 mod commands;
 mod coordinator;
 mod faults;
-mod monitor;
+pub(crate) mod monitor;
 mod outages;
 mod provider;
 mod runs;

@@ -1,5 +1,6 @@
 //! What `status` reports on each node. This replaces only the transport of the summary.
 
+use core::net::SocketAddr;
 use ringrift_client::api::Problem;
 use ringrift_p2p::internals::config;
 use ringrift_p2p::internals::diagnosis::{
@@ -8,6 +9,7 @@ use ringrift_p2p::internals::diagnosis::{
 use ringrift_p2p::internals::http::NodeInfo;
 use ringrift_p2p::internals::telemetry::View;
 use ringrift_proto::node::Status;
+use ringrift_wire::NodeId;
 use std::sync::Arc;
 
 use super::coordinator::Coordinator;
@@ -142,11 +144,21 @@ impl Monitor {
 fn node_info(world: &World, host: usize, settings: &str) -> NodeInfo {
     let config =
         config::parse(&format!("voters: [v1]\nhosts: {{v1: {{address: 10.0.0.1}}}}\n{settings}"));
+    let config = config.expect("the configuration should be valid").config;
+    idle_node_info(world.hosts[host].id, config, address(host))
+}
+
+/// Returns what a daemon that has just started knows besides the protocol's status.
+pub(crate) fn idle_node_info(
+    node: NodeId,
+    config: config::Config,
+    address: SocketAddr,
+) -> NodeInfo {
     NodeInfo {
-        node: world.hosts[host].id,
-        config: Arc::new(config.expect("the configuration should be valid").config),
-        address: address(host).into(),
-        initial_ip: address(host).ip(),
+        node,
+        config: Arc::new(config),
+        address: address.into(),
+        initial_ip: address.ip(),
         initial_ip_warning: None,
         http_port: 8_770,
         data_dir: "/var/lib/ringrift-p2p".into(),
