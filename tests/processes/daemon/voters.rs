@@ -240,6 +240,22 @@ fn bootstrap_without_voter_requires_init() {
     cluster.wait_voters(&["a", "b", "c"]);
 }
 
+#[test]
+fn init_without_missing_requires_the_names_of_the_silent_hosts() {
+    let mut cluster = DynamicCluster::new(3, "");
+    cluster.start(0);
+    cluster.start(1);
+    wait_for("the two voters to meet", || {
+        cluster.get(0, "/voters")?.1["waiting"].as_str()?.contains("--missing c`").then_some(())
+    });
+
+    let (code, printed) = cluster.command(0, &["init"]);
+    assert_eq!(code, Some(75), "{printed}");
+    let printed = cluster.command_ok(0, &["init", "--yes-these-are-off", &HOSTS[2..].join(",")]);
+    assert!(printed.contains("`work stop`"), "{printed}");
+    cluster.wait_voters(&["a", "b"]);
+}
+
 /// `d` is imaged as a standby, becomes a voter, is partitioned and is removed. A machine that
 /// starts from the image is added under the same name. The original then returns on the minority
 /// side of a partition.

@@ -142,3 +142,33 @@ fn rescue_recovers_from_quorum_loss() {
     }
     cluster.wait_voters(&["a", "b", "c"]);
 }
+
+#[test]
+fn one_word_confirms_the_lost_workers_but_not_a_standby() {
+    let mut cluster = DynamicCluster::new(3, "");
+    (0..4).for_each(|node| cluster.start(node));
+    for worker in 4..HOSTS.len() {
+        cluster.start_with_options(worker, address(worker), &["--non-voting"]);
+    }
+    cluster.wait_voters(&HOSTS[..3]);
+    wait_for("the roles of the workers", || {
+        (cluster.get(0, "/voters")?.1["standbys"].as_array()?.len() == 1).then_some(())
+    });
+
+    (1..HOSTS.len()).for_each(|node| cluster.kill(node));
+    wait_for("the rescue command", || {
+        let voters = cluster.get(0, "/voters")?.1;
+        let is_complete = voters["lost_workers"] == serde_json::json!(HOSTS[4..]);
+        let command = "`ringrift-p2p voters rescue --lost b,c,d --lost-workers`";
+        (is_complete && voters["rescue"] == command).then_some(())
+    });
+
+    for (lost, confirmed, expected) in
+        [("b,c,d", "b,c,d", 75), ("b,c", "b,c,workers", 75), ("b,c,d", "b,c,d,workers", 0)]
+    {
+        let rescue = ["rescue", "--lost", lost, "--lost-workers", "--yes-these-are-off", confirmed];
+        let (code, printed) = cluster.command(0, &rescue);
+        assert_eq!(code, Some(expected), "{rescue:?}: {printed}");
+    }
+    cluster.wait_voters(&["a"]);
+}

@@ -4,6 +4,7 @@
 
 mod connections;
 mod locks;
+mod moved_worker;
 mod services;
 mod table;
 mod witness;

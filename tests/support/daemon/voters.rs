@@ -108,16 +108,26 @@ impl DynamicCluster {
     }
 
     pub fn start_at(&mut self, node: usize, listen_address: SocketAddr) {
+        self.start_with_options(node, listen_address, &[]);
+    }
+
+    pub fn start_with_options(
+        &mut self,
+        node: usize,
+        listen_address: SocketAddr,
+        options: &[&str],
+    ) {
         let (name, ip) = (name(node), listen_address.ip().to_string());
         // Use a private copy, since the test may rewrite the file before a slow node has read it.
         let config = self.config.copy_to(self.dir.path().join(format!("{name}.yaml")));
-        let command = Node::named(&name)
+        let mut command = Node::named(&name)
             .address(&ip)
             .config(config.path())
             .data_dir(self.data_dir(node))
             .promise_in_data_dir()
             .without_supervisor()
             .command(program(&self.net));
+        command.args(options);
         let process = Process::start(command, self.dir.path(), &name);
         self.nodes.resize_with(self.nodes.len().max(node + 1), || None);
         self.nodes[node] = Some(process);

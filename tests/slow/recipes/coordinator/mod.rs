@@ -2,6 +2,7 @@
 
 mod container;
 mod procedures;
+mod restore;
 mod sandbox;
 
 use std::fs;
@@ -24,7 +25,7 @@ struct Site {
     machines: Vec<Machine>,
     nets: Vec<Net>,
     bridge: Bridge,
-    _binary: TempDir,
+    binary: TempDir,
 }
 
 impl Site {
@@ -41,7 +42,7 @@ impl Site {
             machine.run(CREATE_ADMIN);
             machines.push(machine);
         }
-        Self { machines, nets, bridge, _binary: binary }
+        Self { machines, nets, bridge, binary }
     }
 
     /// Creates the cluster in the guide's order, with `settings` added to the configuration.
