@@ -1,14 +1,11 @@
 //! Checks the documentation against the code: routes, exit statuses, events, metrics, configuration
-//! keys, commands and links.
+//! keys and links.
 //!
 //! `UPDATE=1 cargo test --test docs` regenerates the reference tables.
 
 #![cfg(test)]
 
-use clap::Parser as _;
-use clap::error::ErrorKind;
 use ringrift_p2p::Exit;
-use ringrift_p2p::internals::cli::Arguments;
 use ringrift_p2p::internals::config;
 use ringrift_p2p::internals::http;
 use ringrift_p2p::internals::telemetry::events::{self, EventKind};
@@ -16,37 +13,8 @@ use ringrift_p2p::internals::telemetry::{FAMILIES, Family, MetricType};
 use ringrift_proto::election::LossCause;
 use std::collections::BTreeSet;
 use support::documents::{
-    Markdown, anchor, column, diagnostics, file, has_anchor, rows, text, with_key,
+    Markdown, anchor, column, diagnostics, documents, file, files, has_anchor, rows, text, with_key,
 };
-
-/// Lists the files under a project directory that have this suffix.
-fn files(directory: &str, suffix: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(file(directory)).unwrap() {
-        let entry = entry.unwrap();
-        let path = format!("{directory}/{}", entry.file_name().to_str().unwrap());
-        if entry.file_type().unwrap().is_dir() {
-            found.extend(files(&path, suffix));
-        } else if path.ends_with(suffix) {
-            found.push(path);
-        }
-    }
-    found.sort();
-    found
-}
-
-fn documents() -> Vec<String> {
-    let top = [
-        "README.md",
-        "SECURITY.md",
-        "CONTRIBUTING.md",
-        "CHANGELOG.md",
-        "ARCHITECTURE.md",
-        "benches/README.md",
-        "tests/README.md",
-    ];
-    top.iter().map(|&name| name.to_owned()).chain(files("docs", ".md")).collect()
-}
 
 fn sorted(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut names: Vec<String> = names.collect();
@@ -188,40 +156,6 @@ fn every_configuration_key_is_documented_once_with_its_default() {
         let has_row = |key: &&str| **key == known || key.starts_with(&inner);
         assert!(keys.iter().any(has_row), "{known} is not documented");
     }
-}
-
-#[test]
-fn documented_commands_parse() {
-    let mut count = 0;
-    for document in documents() {
-        for line in Markdown::read(&document).code_lines() {
-            // Quoted shell code is one argument.
-            let line = ["--health", "--notify"].into_iter().fold(line, |line, option| {
-                match line.split_once(&format!("{option} '")).map(|(a, b)| (a, b.split_once('\'')))
-                {
-                    Some((before, Some((_, after)))) => format!("{before}{option} CODE{after}"),
-                    _ => line,
-                }
-            });
-            // These characters end a command without being separate words.
-            let line = line.replace([')', ';'], " | ").replace("' ||", " |");
-            let words = line.split_whitespace().skip_while(|&word| word != "ringrift-p2p");
-            let words: Vec<&str> =
-                words.take_while(|word| !["#", ">", "|", "&&"].contains(word)).collect();
-            // In `journalctl -u ringrift-p2p -n 50` and `chown ringrift-p2p /etc`, the name is an
-            // argument.
-            if words.get(1).is_none_or(|word| !word.starts_with(|c: char| c.is_ascii_lowercase())) {
-                continue;
-            }
-            if let Err(error) = Arguments::try_parse_from(&words) {
-                // Prose may mention a command without its arguments.
-                let only_lacks_arguments = error.kind() == ErrorKind::MissingRequiredArgument;
-                assert!(only_lacks_arguments, "{document}: {error}");
-            }
-            count += 1;
-        }
-    }
-    assert!(count > 30, "only {count} were found");
 }
 
 #[test]

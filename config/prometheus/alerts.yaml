@@ -447,7 +447,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The job history of {{ $labels.job }} is nearly full'
-          description: Jobs with new names may soon be refused. Remove retired jobs with `ringrift-p2p jobs forget`.
+          description: Jobs with new names may soon be refused. Remove retired jobs with `ringrift-p2p jobs forget NAME`.
           runbook: docs/runbook.md#the-job-history-is-nearly-full
       - alert: RingriftSummaryMissing
         expr: max by (job) (ringrift_p2p_problem{problem="summary_missing"}) == 1

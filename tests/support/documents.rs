@@ -15,6 +15,36 @@ pub fn text(name: &str) -> String {
     std::fs::read_to_string(file(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
+/// Lists the files under a project directory that have this suffix.
+pub fn files(directory: &str, suffix: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(file(directory)).unwrap() {
+        let entry = entry.unwrap();
+        let path = format!("{directory}/{}", entry.file_name().to_str().unwrap());
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(files(&path, suffix));
+        } else if path.ends_with(suffix) {
+            found.push(path);
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Lists the pages of the manual, and the other documents.
+pub fn documents() -> Vec<String> {
+    let top = [
+        "README.md",
+        "SECURITY.md",
+        "CONTRIBUTING.md",
+        "CHANGELOG.md",
+        "ARCHITECTURE.md",
+        "benches/README.md",
+        "tests/README.md",
+    ];
+    top.iter().map(|&name| name.to_owned()).chain(files("docs", ".md")).collect()
+}
+
 /// Returns the rows of every table whose first column has this header.
 pub fn rows(text: &str, header: &str) -> Vec<Vec<String>> {
     let mut rows = Vec::new();

@@ -155,7 +155,7 @@ fn replacement(context: &RequestContext<'_>, replacement: &Replacement) -> Strin
             format!("{new} will replace {old} in {seconds_left} s unless {old} comes back")
         }
         Err(why) => format!(
-            "{old} will not be replaced automatically: {why}. See `ringrift-p2p voters replace`"
+            "{old} will not be replaced automatically: {why}. To replace it: `ringrift-p2p voters replace {old} NAME`"
         ),
     }
 }
