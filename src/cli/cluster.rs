@@ -3,6 +3,7 @@
 use clap::Args;
 use std::path::PathBuf;
 
+use crate::config::programs::why_not_executable;
 use crate::demo;
 use crate::exit::Failure;
 
@@ -14,7 +15,8 @@ pub struct ClusterArgs {
     /// Addresses are replaced with 127.0.0.1, 127.0.0.2, ... in the order of the voter list. Timing
     /// settings are kept.
     ///
-    /// Default: five built-in voters with a heartbeat interval of 100ms and a lease of 400ms.
+    /// Default: five built-in voters with a heartbeat interval of 100ms and a lease of 400ms, or of
+    /// 2s with a command.
     #[arg(long, short, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Directory for the voters' logs and vote stores (persistent term and vote)
@@ -22,6 +24,12 @@ pub struct ClusterArgs {
     /// Default: a temporary directory, which is removed on exit.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// A command to run on the leader, with its arguments, after `--`
+    ///
+    /// Each line of its output is shown with the name of its node. If you kill the leader, the
+    /// command stops there and then starts on the next leader, as under `exec`.
+    #[arg(last = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
 }
 
 /// Runs the cluster until the user quits.
@@ -29,5 +37,10 @@ pub struct ClusterArgs {
 /// # Errors
 /// See [`demo::run`].
 pub fn run(args: &ClusterArgs) -> Result<(), Failure> {
-    demo::run(args.config.as_deref(), args.data_dir.as_deref())
+    if let Some(program) = args.command.first()
+        && let Some(problem) = why_not_executable(program)
+    {
+        return Err(Failure::usage(format!("cannot run the command: {problem}")));
+    }
+    demo::run(args.config.as_deref(), args.data_dir.as_deref(), &args.command)
 }

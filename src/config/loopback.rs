@@ -7,13 +7,6 @@ use super::convert::parse;
 use super::error::ConfigErrors;
 use super::{Address, Config, DEFAULT_PORT, Host, LoadedConfig};
 
-/// The lease is short so that a demo fails over quickly.
-const BUILT_IN: &str = "\
-cluster: ringrift-loopback
-voters: [a, b, c, d, e]
-election: {heartbeat_interval: 100ms, lease: 400ms, peer_timeout: 2s, election_timeout: 500ms}
-";
-
 /// How the voters on one machine are addressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
@@ -28,7 +21,21 @@ pub enum Layout {
 /// # Errors
 /// Fails only if the built-in configuration is invalid, which would be a bug.
 pub fn loopback() -> Result<LoadedConfig, ConfigErrors> {
-    parse(BUILT_IN)
+    // The lease is short so that a demo fails over quickly.
+    built_in("400ms")
+}
+
+/// Like [`loopback`], with a lease that leaves a command time to stop.
+pub(crate) fn loopback_for_work() -> Result<LoadedConfig, ConfigErrors> {
+    built_in("2s")
+}
+
+fn built_in(lease: &str) -> Result<LoadedConfig, ConfigErrors> {
+    parse(&format!(
+        "cluster: ringrift-loopback\n\
+         voters: [a, b, c, d, e]\n\
+         election: {{heartbeat_interval: 100ms, lease: {lease}, peer_timeout: 2s, election_timeout: 500ms}}\n"
+    ))
 }
 
 /// Moves the voters of `config` to loopback addresses, in list order. Timings, priorities and GPUs

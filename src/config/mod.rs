@@ -102,6 +102,7 @@ pub use hosts::{Host, names_a_gpu};
 pub use http::{ADMIN_GROUP, HttpConfig};
 pub use lease_memory::ExplicitKeys;
 pub use local::add_seeds;
+pub(crate) use loopback::loopback_for_work;
 pub use loopback::{Layout, loopback, on_loopback};
 pub use membership::MembershipConfig;
 pub use params::{derived_params, node_params, static_ranks};

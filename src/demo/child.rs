@@ -13,6 +13,7 @@ use std::process::{ExitStatus, Stdio};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
+use super::output;
 use crate::config::{Address, Config};
 use crate::node_client::{NodeUrl, get_with_timeout, parse};
 use crate::state::DEMO_VARIABLE;
@@ -25,12 +26,26 @@ pub(super) struct Launcher {
     executable: PathBuf,
     config: PathBuf,
     directory: PathBuf,
+    /// The command that the leader runs, if it is not empty.
+    work: Vec<String>,
+    work_output: mpsc::Sender<String>,
 }
 
 impl Launcher {
     /// Creates a launcher that runs the current binary.
-    pub(super) fn new(config: PathBuf, directory: PathBuf) -> io::Result<Self> {
-        Ok(Self { executable: std::env::current_exe()?, config, directory })
+    pub(super) fn new(
+        config: PathBuf,
+        directory: PathBuf,
+        work: &[String],
+        work_output: mpsc::Sender<String>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            executable: std::env::current_exe()?,
+            config,
+            directory,
+            work: work.to_vec(),
+            work_output,
+        })
     }
 
     fn start(&self, id: NodeId) -> io::Result<Child> {
@@ -43,7 +58,7 @@ impl Launcher {
         }
         command
             .env(DEMO_VARIABLE, "1")
-            .arg("run")
+            .arg(if self.work.is_empty() { "run" } else { "exec" })
             .arg("--config")
             .arg(&self.config)
             .args(["--node", id.as_str(), "--promise-in-data-dir"])
@@ -55,8 +70,21 @@ impl Launcher {
             .stdout(Stdio::from(log.try_clone()?))
             .stderr(Stdio::from(log))
             // Only the parent receives Ctrl-C. It then stops the voters itself.
-            .process_group(0)
-            .spawn()
+            .process_group(0);
+
+        if !self.work.is_empty() {
+            // The node logs to standard error, so the shell moves the command's errors to the pipe.
+            command.args(["--", "/bin/sh", "-c", r#"exec "$@" 2>&1"#, "sh"]).args(&self.work);
+            command.stdout(Stdio::piped());
+            // Python would hold back its output, because a pipe is not a terminal.
+            command.env("PYTHONUNBUFFERED", "1");
+        }
+
+        let mut child = command.spawn()?;
+        if let Some(stdout) = child.stdout.take() {
+            tokio::spawn(output::forward(id, stdout, self.work_output.clone()));
+        }
+        Ok(child)
     }
 }
 

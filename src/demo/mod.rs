@@ -1,14 +1,16 @@
 //! `cluster`: runs every voter of a configuration on this machine, as a demo.
 //!
 //! Each voter is a child process that runs exactly as it would on its own machine. Only its address
-//! and data directory are overridden. `child` manages the processes, and `view` displays them.
+//! and data directory are overridden. `child` manages the processes, `output` reads what the leader's
+//! command prints, and `view` displays both.
 
 mod child;
+mod output;
 mod view;
 
 use core::time::Duration;
 use std::fs::{self, DirBuilder};
-use std::io::{self, BufRead as _, IsTerminal as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
@@ -25,21 +27,27 @@ use crate::terminal::ColorMode;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the voters may take to stop before they are killed.
+/// How long the voters may take to stop before they are killed, besides their work's grace period.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 const INPUT_HELP: &str = "`restart NAME` restarts a dead voter; `quit` or Ctrl-C stops the cluster";
 
-/// Runs every voter as a child process, until the user quits or a termination signal arrives.
+/// Runs every voter as a child process, until the user quits or a termination signal arrives. The
+/// leader runs the command `work`, unless that is empty.
 ///
 /// # Errors
 /// See [`Exit`].
-pub fn run(config_file: Option<&Path>, data_dir: Option<&Path>) -> Result<(), Failure> {
+pub fn run(
+    config_file: Option<&Path>,
+    data_dir: Option<&Path>,
+    work: &[String],
+) -> Result<(), Failure> {
     let loaded = match config_file {
         Some(path) => config::load(path)?,
-        None => config::loopback()?,
+        None if work.is_empty() => config::loopback()?,
+        None => config::loopback_for_work()?,
     };
     config::may_run_hooks(&loaded.config, config_file, &Env::default())?;
     for warning in &loaded.warnings {
@@ -52,7 +60,7 @@ pub fn run(config_file: Option<&Path>, data_dir: Option<&Path>) -> Result<(), Fa
     check_ports(&config)?;
 
     let directory = Directory::create(data_dir).map_err(directory_failure)?;
-    let result = run_voters(&config, &directory);
+    let result = run_voters(&config, &directory, work);
     directory.clean_up(matches!(result, Ok(true)));
     result.map(|_| ())
 }
@@ -114,20 +122,22 @@ impl Directory {
 }
 
 /// Runs the cluster until it is stopped. Returns `true` if no voter exited with an error.
-fn run_voters(config: &Config, directory: &Directory) -> Result<bool, Failure> {
+fn run_voters(config: &Config, directory: &Directory, work: &[String]) -> Result<bool, Failure> {
     let file = directory.path.join("cluster.yaml");
     let yaml = config.to_yaml();
     fs::write(&file, yaml).map_err(directory_failure)?;
 
     let result = block_on(async {
-        let launcher = Launcher::new(file, directory.path.clone())?;
+        let (sender, output) = mpsc::channel(64);
+        let launcher = Launcher::new(file, directory.path.clone(), work, sender)?;
         let voters = config
             .voters
             .iter()
             .filter_map(|id| Voter::new(config, *id, &directory.path))
             .collect();
-        let cluster = Cluster { launcher, voters, directory: directory.path.clone() };
-        cluster.run().await
+        let cluster = Cluster { launcher, voters, directory: directory.path.clone(), output };
+        let work_grace = if work.is_empty() { None } else { Some(config.hooks.grace) };
+        cluster.run(work_grace).await
     });
     result.flatten().map_err(|error| Failure::new(Exit::Invariant, error.to_string()))
 }
@@ -137,18 +147,21 @@ struct Cluster {
     launcher: Launcher,
     voters: Vec<Voter>,
     directory: PathBuf,
+    /// The lines that the leader's command prints.
+    output: mpsc::Receiver<String>,
 }
 
 impl Cluster {
     /// Runs the cluster until it is stopped. Returns `true` if no voter exited with an error.
-    async fn run(mut self) -> io::Result<bool> {
+    /// `work_grace` is set if the leader runs a command.
+    async fn run(mut self, work_grace: Option<Duration>) -> io::Result<bool> {
         let mut signals = Signals::listen()?;
         let on_terminal = io::stdout().is_terminal();
         let mut input = read_lines(on_terminal)?;
         let (poll_tx, mut poll_rx) = mpsc::channel(self.voters.len().max(1));
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut screen = Screen::new(on_terminal, ColorMode::Auto.painter());
+        let mut screen = Screen::new(on_terminal, ColorMode::Auto.painter(), work_grace.is_some());
 
         for voter in &mut self.voters {
             voter.start(&self.launcher)?;
@@ -171,6 +184,11 @@ impl Cluster {
                     }
                 }
                 Some(poll) = poll_rx.recv() => self.handle_poll(poll),
+                Some(line) = self.output.recv() => {
+                    if screen.add_output(line).is_err() {
+                        break;
+                    }
+                }
                 Some(line) = input.recv() => match self.execute(line.trim()) {
                     Some(text) => {
                         if !on_terminal && !text.is_empty() {
@@ -185,7 +203,7 @@ impl Cluster {
         }
 
         screen.leave();
-        self.stop().await;
+        self.stop(STOP_GRACE + work_grace.unwrap_or_default()).await;
         Ok(!self.voters.iter().any(Voter::has_failed))
     }
 
@@ -229,24 +247,29 @@ impl Cluster {
         }
     }
 
-    /// Sends SIGTERM to all voters, and kills those that have not exited after [`STOP_GRACE`].
-    async fn stop(&mut self) {
+    /// Sends SIGTERM to all voters, and kills those that have not exited after `grace`.
+    async fn stop(&mut self, grace: Duration) {
         for voter in &mut self.voters {
             voter.terminate();
         }
 
         let all_exited = async {
-            while self.voters.iter_mut().any(Voter::is_running) {
-                tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+            loop {
+                match tokio::time::timeout(STOP_CHECK_INTERVAL, self.output.recv()).await {
+                    // The voters must stop even if standard output is closed.
+                    Ok(Some(line)) => _ = writeln!(io::stdout(), "{line}"),
+                    _ if self.voters.iter_mut().any(Voter::is_running) => {}
+                    _ => return,
+                }
             }
         };
-        if tokio::time::timeout(STOP_GRACE, all_exited).await.is_err() {
+        if tokio::time::timeout(grace, all_exited).await.is_err() {
             for voter in &mut self.voters {
                 voter.kill().await;
             }
         }
 
-        println!("all voters have stopped");
+        let _ = writeln!(io::stdout(), "all voters have stopped");
     }
 }
 
@@ -279,9 +302,11 @@ mod tests {
     fn cluster() -> Cluster {
         let config = config::on_loopback(&config::loopback().unwrap().config, Layout::Addresses);
         let directory = PathBuf::from("/nowhere");
-        let launcher = Launcher::new(directory.join("cluster.yaml"), directory.clone()).unwrap();
+        let (sender, output) = mpsc::channel(1);
+        let launcher =
+            Launcher::new(directory.join("cluster.yaml"), directory.clone(), &[], sender).unwrap();
         let voters = config.voters.iter().filter_map(|id| Voter::new(&config, *id, &directory));
-        Cluster { launcher, voters: voters.collect(), directory }
+        Cluster { launcher, voters: voters.collect(), directory, output }
     }
 
     #[test]

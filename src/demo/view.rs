@@ -6,6 +6,7 @@
 //! On a terminal, the number of lines is constant and no line exceeds 80 columns. Otherwise a line
 //! would wrap and the table would overwrite the prompt.
 
+use std::collections::VecDeque;
 use std::io::{self, Write as _};
 use std::path::Path;
 
@@ -17,6 +18,8 @@ use crate::terminal::{Painter, Style, table_lines, with_header};
 const HEADLINE_LINES: usize = 3;
 /// The number of lines reserved for the reply to the user's input.
 const REPLY_LINES: usize = 2;
+/// The number of lines reserved for the command's output, with which five voters fit in 24 rows.
+const OUTPUT_LINES: usize = 6;
 
 /// The displayed state of one voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,11 +180,35 @@ pub(super) struct Screen {
     previous: Option<String>,
     /// The most recent leader.
     leader: Option<String>,
+    /// The command's latest lines. Empty if there is no command.
+    output: VecDeque<String>,
+    has_new_output: bool,
 }
 
 impl Screen {
-    pub(super) const fn new(is_terminal: bool, painter: Painter) -> Self {
-        Self { is_terminal, painter, last: None, previous: None, leader: None }
+    pub(super) fn new(is_terminal: bool, painter: Painter, has_command: bool) -> Self {
+        let output = vec![String::new(); if has_command { OUTPUT_LINES } else { 0 }].into();
+        Self {
+            is_terminal,
+            painter,
+            last: None,
+            previous: None,
+            leader: None,
+            output,
+            has_new_output: false,
+        }
+    }
+
+    /// Prints a line of the command's output. On a terminal, it appears with the next table.
+    pub(super) fn add_output(&mut self, line: String) -> io::Result<()> {
+        if !self.is_terminal {
+            return write_out(&format!("{line}\n"));
+        }
+
+        self.output.push_back(line);
+        self.output.pop_front();
+        self.has_new_output = true;
+        Ok(())
     }
 
     /// Displays whatever has changed since the last call.
@@ -193,7 +220,8 @@ impl Screen {
             }
             return Ok(());
         }
-        if last.as_ref() == Some(table) {
+        let has_new_output = core::mem::take(&mut self.has_new_output);
+        if last.as_ref() == Some(table) && !has_new_output {
             return Ok(());
         }
 
@@ -202,7 +230,15 @@ impl Screen {
         {
             self.previous = self.leader.replace(leader.clone());
         }
-        write_out(&frame(&table.lines(self.previous.as_deref(), self.painter), last.is_none()))
+
+        let mut lines = table.lines(self.previous.as_deref(), self.painter);
+        if !self.output.is_empty() {
+            let reply = lines.split_off(lines.len() - REPLY_LINES);
+            lines.extend(self.output.iter().cloned());
+            lines.push(String::new());
+            lines.extend(reply);
+        }
+        write_out(&frame(&lines, last.is_none()))
     }
 
     /// Forces a full redraw, after user input has moved the cursor.

@@ -24,7 +24,7 @@ fn start_demo(arguments: &[&str]) -> DemoCluster {
     let dir = tempfile::tempdir().expect("create the directory");
     let data = dir.path().join("data");
     let mut command = program(&net);
-    command.arg("cluster").args(arguments).arg("--data-dir").arg(data);
+    command.arg("cluster").arg("--data-dir").arg(data).args(arguments).current_dir(dir.path());
     let process = Process::start(command, dir.path(), "cluster");
     DemoCluster { dir, net, process }
 }
@@ -69,6 +69,35 @@ fn reports_events_and_stops_on_sigint() {
         let log = std::fs::read_to_string(&log).expect("expected a log for each voter");
         assert!(log.contains("stopping"), "{name} did not stop gracefully:\n{log}");
     }
+}
+
+#[test]
+fn command_moves_with_the_leader_and_ends_with_the_demo() {
+    // Each copy holds a lock on one file for as long as any of its processes lives.
+    let script = "exec 9>running; flock -n 9 || echo overlap; echo started >&2; sleep 600 & wait";
+    let mut demo = start_demo(&["--", "sh", "-c", script]);
+    let latest_runner = || {
+        let out = demo.process.out();
+        let name =
+            out.lines().rev().find_map(|line| line.strip_prefix('[')?.strip_suffix("] started"));
+        name.map(str::to_owned)
+    };
+
+    let first = wait_for("the command to start", latest_runner);
+    rustix::process::kill_process(pid_of(&demo.net, &first), Signal::KILL)
+        .expect("signal the process");
+    wait_for("the command to move", || latest_runner().filter(|name| *name != first));
+
+    demo.process.signal(Signal::INT);
+    assert_eq!(demo.process.wait().code(), Some(0), "{}", demo.process.log());
+    assert!(!demo.process.out().contains("overlap"), "{}", demo.process.out());
+    assert_eq!(demo.net.pids(), [0; 0], "processes are left");
+}
+
+#[test]
+fn missing_command_is_a_usage_error() {
+    let mut demo = start_demo(&["--", "./no-such-program"]);
+    assert_eq!(demo.process.wait().code(), Some(64), "{}", demo.process.log());
 }
 
 #[test]
