@@ -28,8 +28,8 @@ pub struct ExecArgs {
     ///
     /// The command starts when this node becomes leader, with RINGRIFT_TERM (the fencing token),
     /// RINGRIFT_NODE_ID, RINGRIFT_LEADER and RINGRIFT_PREVIOUS_LEADER in its environment. Before
-    /// this node loses leadership, the command and all its descendants receive SIGTERM, followed by
-    /// SIGKILL if they do not exit in time. They have all exited before another node becomes
+    /// this node loses leadership, the command's process group receives SIGTERM. Any descendant that
+    /// does not exit in time receives SIGKILL. They have all exited before another node becomes
     /// leader, unless this machine freezes or the node may not kill one of them, as under sudo.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,

@@ -4,10 +4,11 @@ use clap::Command;
 use core::fmt::Write as _;
 
 pub(super) const LONG_ABOUT: &str = "\
-Gossip membership, leader election and distributed locks for a small cluster. `lock` makes a \
-service highly available: it keeps a program or a virtual IP on one healthy machine at a time.
+Keep one copy of your program running on a few Linux machines. If its machine fails, another starts \
+it within seconds, after the old copy has stopped. `exec` runs your main program on the leader, \
+`once` runs a cron job on one machine, and `lock` keeps a service or a virtual IP on a healthy one.
 
-Nodes track each other's liveness by gossip over UDP. The voters elect at most one leader, which \
+Nodes track each other's liveness by SWIM gossip over UDP. The voters elect at most one leader, which \
 holds a lease granted by a majority. Each node serves its status, metrics and admin API over HTTP \
 on the same port number as gossip, 8770 by default.
 
@@ -20,7 +21,7 @@ macro_rules! config_search_order {
   2. ./config/distributed_hosts.yaml
   3. /etc/ringrift/distributed_hosts.yaml
   4. ~/.config/ringrift/distributed_hosts.yaml (except for root)
-If a file does not list this machine but the next one does, the next one is used."
+Among 2 to 4, a file that does not list this machine is skipped if the next one lists it."
     };
 }
 
@@ -43,6 +44,7 @@ Exit status:
   69  The node is unreachable
       run, exec: the port is in use, or another running node has the same name
       work: the outcome is not known
+      check --net: a problem was found; setup: a step has failed
   70  Internal error: an invariant was violated
   74  The vote store (persistent term and vote) cannot be locked, read or written
   75  The request was refused, and nothing has changed
