@@ -31,7 +31,9 @@ impl Problems<'_> {
                 text +=
                     ", which has a leader. This node may have kept the data of an earlier cluster";
             }
-            (Some(_), RivalState::NoMajority) => place = format!("On {names}"),
+            (Some(_), RivalState::NoMajority) => {
+                place = format!("If this node's cluster is the one to keep, then on {names}")
+            }
             _ => {}
         }
 

@@ -7,7 +7,7 @@
 
 use core::time::Duration;
 use ringrift_wire::{NodeId, Removal, RemovalState, VoterSet};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::removals::Removals;
 use super::{Node, Output};
@@ -136,15 +136,21 @@ impl Node {
 
     fn stop_probing_removed_members(&mut self) {
         let removals = &self.standbys.removals;
-        // If every voter in the file has been removed, they could bootstrap a second cluster from
-        // that file, and only these probes would find it.
         let seed = &self.setup().initial_voters;
-        let watches_seed =
-            !self.setup().may_have_outgrown_seed() && seed.iter().all(|&id| removals.excludes(id));
+        let is_seed_removed = seed.iter().all(|&id| removals.excludes(id));
+        let bootstraps_unasked = !self.setup().may_have_outgrown_seed();
 
-        let members = self.membership.members().map(|member| member.id);
-        let removed =
-            members.filter(|id| removals.excludes(*id) && !(watches_seed && seed.contains(id)));
-        self.membership.cx.removed = removed.collect();
+        let mut removed = BTreeSet::new();
+        for id in self.membership.members().map(|member| member.id) {
+            // If every voter in the file has been removed, they cannot find this cluster with empty
+            // disks. Only these probes keep them from bootstrapping a second one.
+            let must_be_found = is_seed_removed
+                && seed.contains(&id)
+                && (bootstraps_unasked || !removals.is_decommissioned(id));
+            if removals.excludes(id) && !must_be_found {
+                removed.insert(id);
+            }
+        }
+        self.membership.cx.removed = removed;
     }
 }

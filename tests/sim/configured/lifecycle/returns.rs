@@ -1,6 +1,7 @@
 //! A cluster's own machines that return with a voter set that is unrelated to the current one.
 
 use ringrift_proto::election::VoterChange;
+use ringrift_proto::node::Command;
 
 use super::deployment::{Deployment, File};
 use crate::configured::net::{SECOND, id};
@@ -158,4 +159,48 @@ fn lock_table_of_another_cluster_does_not_survive_a_crash_during_the_move() {
 
     let grants = cluster.data["d"].table.table.grants();
     assert_eq!(grants.map(|(lock, _)| lock.to_string()).collect::<Vec<_>>(), ["production"]);
+}
+
+#[test]
+fn node_that_has_missed_all_replacements_cannot_rescue_the_cluster() {
+    let mut cluster = with_all_voters_replaced();
+    cluster.stop_work();
+    cluster.power_off(&["a", "b", "e", "f"]);
+    cluster.run(20);
+    cluster.start(&["c"]);
+    cluster.run(30);
+
+    let rescue = Command::Rescue { lost: ["a", "b", "e", "f"].map(id).to_vec() };
+    cluster.command("c", rescue.clone());
+    cluster.run(30);
+    assert!(cluster.leaders().is_empty());
+
+    cluster.command("d", rescue);
+    assert_eq!(cluster.wait_for_leader(), "d");
+    assert!(cluster.voter_set("c").work_stop.is_some());
+}
+
+#[test]
+fn old_voters_join_the_single_voter_in_their_new_file() {
+    let mut cluster = Deployment::three_voters(&[]);
+    cluster.net.allows_many_leaders = true;
+    cluster.wipe(&["a"]);
+    cluster.power_off(&["b", "c"]);
+    cluster.file = File::listing(&["a"]);
+    cluster.bootstrap(&["a"], &["b", "c"]);
+    assert_eq!(cluster.voters(), ["a"]);
+}
+
+#[test]
+fn running_worker_follows_a_founder_that_has_started_again() {
+    let voters = ["a", "b", "c"];
+    let mut cluster = Deployment::new(File::from_setup(&voters), 1, 1);
+    cluster.bootstrap(&voters, &["w1"]);
+    cluster.partition(&["w1"]);
+    cluster.wipe(&voters);
+    cluster.start(&["a"]);
+    cluster.command("a", Command::StartWithout { missing: Vec::new() });
+    cluster.run(20);
+    cluster.net.cut.clear();
+    assert_eq!(cluster.wait_for_leader(), "a");
 }
