@@ -5,12 +5,13 @@
 
 #![cfg(test)]
 
+use ringrift_client::api::ErrorCode;
 use ringrift_p2p::Exit;
 use ringrift_p2p::internals::config;
 use ringrift_p2p::internals::http;
 use ringrift_p2p::internals::telemetry::events::{self, EventKind};
 use ringrift_p2p::internals::telemetry::{FAMILIES, Family, MetricType};
-use ringrift_proto::election::LossCause;
+use ringrift_proto::election::{LossCause, Refused};
 use std::collections::BTreeSet;
 use support::documents::{
     Markdown, anchor, column, diagnostics, documents, file, files, has_anchor, rows, text, with_key,
@@ -65,6 +66,25 @@ fn problem_list_is_current() {
     let all = http::problem_codes().map(|(code, meaning)| format!("- `{code}`: {meaning}\n"));
     let header = "<!-- generated: problems -->\n\n";
     assert_generated("docs/reference/api.md", header, &all.collect::<String>());
+}
+
+#[test]
+fn error_code_table_is_current() {
+    let source = text("client/src/api/codes.rs");
+    let (_, table) = source.split_once("pub enum ErrorCode {").unwrap();
+    let (table, _) = table.split_once('}').unwrap();
+    let rows = sorted(table.split("/// ").skip(1).map(|entry| {
+        let (meaning, variant) = entry.split_once('\n').unwrap();
+        format!("| `{}` | {meaning} |\n", variant.split('"').nth(1).unwrap())
+    }));
+    assert_generated("docs/reference/errors.md", "| code | meaning |\n|---|---|\n", &rows.concat());
+}
+
+#[test]
+fn every_refusal_has_a_declared_error_code() {
+    for code in Refused::CODES {
+        assert!(ErrorCode::from_name(code).is_some(), "add {code} to client/src/api/codes.rs");
+    }
 }
 
 #[test]

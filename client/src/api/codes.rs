@@ -50,8 +50,10 @@ named_enum! {
     }
 }
 
+// The manual's list is generated from this table, so keep each description on one line. Append new
+// codes, so that the released ones keep their discriminants.
 named_enum! {
-    /// The error codes that clients act on. Other codes are available only as strings.
+    /// The `error_code` of a response. A later release may add codes.
     pub enum ErrorCode {
         /// Another change of the voters has not finished.
         ChangeInProgress = "CHANGE_IN_PROGRESS",
@@ -67,7 +69,7 @@ named_enum! {
         NotAdmin = "NOT_ADMIN",
         /// The route does not exist, for example because the node runs an earlier release.
         NotFound = "NOT_FOUND",
-        /// Another node has to found the cluster.
+        /// Another node has to bootstrap the cluster.
         NotFounder = "NOT_FOUNDER",
         /// The command applies only to a lock that is held.
         NotHeld = "NOT_HELD",
@@ -85,9 +87,9 @@ named_enum! {
         ReadRestricted = "READ_RESTRICTED",
         /// A later invocation of the job has replaced this one.
         Superseded = "SUPERSEDED",
-        /// The command did not finish in time, and may still take effect.
+        /// The request did not finish in time, and may still take effect.
         Timeout = "TIMEOUT",
-        /// A limit on locks, waiters, jobs or voters has been reached.
+        /// A limit on locks, waiters, jobs, voters or invalid join tokens has been reached.
         TooMany = "TOO_MANY",
         /// The invocation is older than the job's recorded history.
         TooOld = "TOO_OLD",
@@ -95,6 +97,108 @@ named_enum! {
         Unidentified = "UNIDENTIFIED",
         /// A new leader is waiting for existing holders to renew.
         Unsettled = "UNSETTLED",
+        /// The voter has restarted without a record of its last promise, and cannot vote yet.
+        Abstaining = "ABSTAINING",
+        /// The joining machine has the address of another node.
+        AddressTaken = "ADDRESS_TAKEN",
+        /// The replacement is a voter already.
+        AlreadyAVoter = "ALREADY_A_VOTER",
+        /// The inviting node's configuration does not allow a machine to join.
+        BadConfig = "BAD_CONFIG",
+        /// The request's body, query or path is invalid.
+        BadRequest = "BAD_REQUEST",
+        /// The request's body is larger than 64 KiB.
+        BodyTooLarge = "BODY_TOO_LARGE",
+        /// The node has too many connections, subscribers or queued commands. Try again.
+        Busy = "BUSY",
+        /// A node has a voter set, so no new cluster is bootstrapped.
+        ClusterExists = "CLUSTER_EXISTS",
+        /// A majority of the voters is not storing changes to the lock table.
+        CommitsStalled = "COMMITS_STALLED",
+        /// An election was triggered recently.
+        Cooldown = "COOLDOWN",
+        /// The node may not lead or take the lock: it is drained, removed or a witness, or its work has failed.
+        Drained = "DRAINED",
+        /// The join token has expired.
+        Expired = "EXPIRED",
+        /// The request may have been sent by a browser on behalf of another site.
+        Forbidden = "FORBIDDEN",
+        /// The route belongs to `p2p_orchestrator.py`, and is not provided.
+        Gone = "GONE",
+        /// The cluster has a leader, so it needs no rescue.
+        HasLeader = "HAS_LEADER",
+        /// A majority of the voters, or of another voter set, is reachable, which rules out a rescue.
+        HasQuorum = "HAS_QUORUM",
+        /// The lock is not broken, because its holder may still be running.
+        HolderAlive = "HOLDER_ALIVE",
+        /// An election, a transfer, a drain or another `work` command has not finished.
+        InProgress = "IN_PROGRESS",
+        /// The node has failed to generate a random number or to encrypt a response.
+        Internal = "INTERNAL",
+        /// The key file cannot be used, so the node keeps its keys.
+        KeysUnchanged = "KEYS_UNCHANGED",
+        /// The last voter cannot be removed.
+        LastVoter = "LAST_VOTER",
+        /// Another machine has the name of the joining one.
+        NameTaken = "NAME_TAKEN",
+        /// The cluster does not know the new voter's address.
+        NoAddress = "NO_ADDRESS",
+        /// The leader, or another node that the request needs, has not responded in time.
+        NoAnswer = "NO_ANSWER",
+        /// No voter set is known, so there is no cluster to rescue.
+        NoCluster = "NO_CLUSTER",
+        /// The cluster has no gossip key, so a machine cannot join with a token.
+        NoKey = "NO_KEY",
+        /// This node knows of no leader.
+        NoLeader = "NO_LEADER",
+        /// A bootstrap needs a majority of the configured voters.
+        NoMajority = "NO_MAJORITY",
+        /// The node that `setup --replace` names is not a member.
+        NoMember = "NO_MEMBER",
+        /// Too few voters are reachable, or have acknowledged the change.
+        NoQuorum = "NO_QUORUM",
+        /// The requested successor, or every other voter, is not ready to lead.
+        NoTarget = "NO_TARGET",
+        /// The leader has no command, hooks or address.
+        NoWork = "NO_WORK",
+        /// This node, or the one that the command names, is not a voter.
+        NotAVoter = "NOT_A_VOTER",
+        /// Another machine holds the lock.
+        NotHolder = "NOT_HOLDER",
+        /// A machine that the rescue declares lost is responding.
+        NotLost = "NOT_LOST",
+        /// A voter that the bootstrap declares missing is responding.
+        NotMissing = "NOT_MISSING",
+        /// The command could not be forwarded to another node, and was not executed.
+        NotPassedOn = "NOT_PASSED_ON",
+        /// The inviting node cannot reach the joining machine, or too few voters can reach a new voter.
+        NotReached = "NOT_REACHED",
+        /// The new voter does not acknowledge the leader's heartbeats.
+        NotReady = "NOT_READY",
+        /// A node runs a release that does not support `work stop`.
+        OldNode = "OLD_NODE",
+        /// A forwarded command comes from a newer release.
+        OtherRelease = "OTHER_RELEASE",
+        /// The voter's promise to the previous leader has not expired yet.
+        Promised = "PROMISED",
+        /// The node was resumed before its drain had completed.
+        Resumed = "RESUMED",
+        /// A member does not respond, but the rescue does not declare it lost.
+        SilentNode = "SILENT_NODE",
+        /// The node is shutting down.
+        Stopping = "STOPPING",
+        /// A vote store that the command needs cannot be written.
+        Store = "STORE",
+        /// The admin token is missing or wrong, or the caller may not send commands.
+        Unauthorized = "UNAUTHORIZED",
+        /// The voter set is no longer at `if_version`, or a member has a newer one than the rescuing node.
+        Version = "VERSION",
+        /// A witness cannot rescue the cluster.
+        Witness = "WITNESS",
+        /// An operator has stopped the leader's work.
+        WorkStopped = "WORK_STOPPED",
+        /// The join token is mistyped, predates a key change, or belongs to another cluster.
+        WrongToken = "WRONG_TOKEN",
     }
 }
 
