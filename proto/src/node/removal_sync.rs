@@ -18,10 +18,19 @@ use crate::time::Instant;
 /// How long a new node asks the leader for its removals. A leader that has none does not reply.
 const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long after its reply a non-voter's removals are still ignored. It may have only just joined,
+/// and its reply may have overtaken a bulletin with the removals of its previous cluster.
+const REORDERING_TIME: Duration = Duration::from_millis(500);
+
 /// What is known about the cluster of a member that has sent removals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     Requested,
+    /// The process has reported a related set, and its removals count from `accept_at` on.
+    Reported {
+        nonce: u64,
+        accept_at: Instant,
+    },
     /// The process with this nonce belongs to this cluster.
     Confirmed(u64),
 }
@@ -51,7 +60,6 @@ impl Node {
     /// Restores the last [`Output::StoreRemovals`]. Call this at startup.
     pub fn restore_removals(&mut self, removals: &[Removal]) {
         self.standbys.removals.merge(removals);
-        self.stop_probing_removed_members();
     }
 
     /// Handles the removals in a member's bulletin.
@@ -65,6 +73,9 @@ impl Node {
         }
 
         let origins = &mut self.removal_sync.origins;
+        if matches!(origins.get(&sender.id), Some(Origin::Reported { .. })) {
+            return;
+        }
         if origins.get(&sender.id) != Some(&Origin::Confirmed(sender.boot.nonce)) {
             origins.insert(sender.id, Origin::Requested);
             // A node without a set would adopt this member's. It asks the configured hosts instead.
@@ -91,13 +102,36 @@ impl Node {
         }
     }
 
-    /// Requests a member's removals again, if its voter set shows that they are this cluster's.
-    pub(super) fn confirm_origin_of_removals(&mut self, sender: Sender, its_voters: &VoterSet) {
+    /// Records that a member's voter set shows its removals to be this cluster's, if it does.
+    pub(super) fn record_origin_of_removals(
+        &mut self,
+        sender: Sender,
+        store: u64,
+        its_voters: &VoterSet,
+    ) {
         if its_voters.is_related(&self.voters)
             && let Some(origin @ Origin::Requested) = self.removal_sync.origins.get_mut(&sender.id)
         {
-            *origin = Origin::Confirmed(sender.boot.nonce);
-            self.send_bulletin(sender.id, true);
+            let is_voter = its_voters.contains_store(sender.id, store);
+            let accept_at = if is_voter { self.now } else { self.now + REORDERING_TIME };
+            *origin = Origin::Reported { nonce: sender.boot.nonce, accept_at };
+            self.request_confirmed_removals(self.now);
+        }
+    }
+
+    /// Requests the removals that were ignored while their origin was unknown.
+    pub(super) fn request_confirmed_removals(&mut self, now: Instant) {
+        let mut confirmed = Vec::new();
+        for (&id, origin) in &mut self.removal_sync.origins {
+            if let Origin::Reported { nonce, accept_at } = *origin
+                && now >= accept_at
+            {
+                *origin = Origin::Confirmed(nonce);
+                confirmed.push(id);
+            }
+        }
+        for id in confirmed {
+            self.send_bulletin(id, true);
         }
     }
 
@@ -135,6 +169,12 @@ impl Node {
     }
 
     fn stop_probing_removed_members(&mut self) {
+        // Without a leader, the removals may be another cluster's, and name this one's voters.
+        if self.election.leader_and_term(self.now).is_none() {
+            self.membership.cx.removed.clear();
+            return;
+        }
+
         let removals = &self.standbys.removals;
         let seed = &self.setup().initial_voters;
         let is_seed_removed = seed.iter().all(|&id| removals.excludes(id));
