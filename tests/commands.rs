@@ -16,7 +16,7 @@ use support::documents::{Markdown, documents, files, text};
 const PROGRAM: &str = "ringrift-p2p ";
 
 /// As in "written by `ringrift-p2p lock --install`".
-const MENTION_WORDS: [&str; 2] = ["by", "of"];
+const MENTION_WORDS: [&str; 3] = ["by", "of", "alternatively,"];
 
 /// The commands that run a program of the user's.
 const WRAPPERS: [&str; 3] = ["exec", "lock", "once"];
@@ -83,13 +83,14 @@ fn shell_words(line: &str) -> Vec<String> {
 
 /// Returns a sample value if `word` is a placeholder, and nothing if it stands for further options.
 fn sample<'a>(previous: &str, word: &'a str) -> Option<&'a str> {
-    if word.starts_with('-') {
+    // In `status{arguments}`, the placeholder begins with a space.
+    if word.starts_with('-') || previous == PROGRAM.trim() {
         return word.split('$').next();
     }
-    if matches!(word, "$options" | "...") && previous != "--" {
+    if (word == "..." || word.to_lowercase().ends_with("options")) && previous != "--" {
         return None;
     }
-    if !word.contains('$') && !word.starts_with(|first: char| first.is_ascii_uppercase()) {
+    if !word.contains(['$', '%']) && !word.starts_with(|first: char| first.is_ascii_uppercase()) {
         return Some(word);
     }
 
@@ -178,7 +179,8 @@ fn find_in_source(source: &str, has_help: bool) -> Vec<CommandLine> {
         if is_helper_call && starts_with_subcommand(piece) {
             found.push(CommandLine { arguments: piece.to_owned(), is_mention: false });
         }
-        is_helper_call = piece.rsplit_once("command(").is_some_and(|(_, rest)| !rest.contains(')'));
+        is_helper_call =
+            piece.rsplit_once("command(").is_some_and(|(_, rest)| !rest.contains([')', '[']));
 
         // A code span can continue on the next line of a message.
         let mut message = String::new();

@@ -157,7 +157,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The cluster has fewer voters than its target
-          description: No standby of {{ $labels.job }} is ready to join. Add a voter with `ringrift-p2p voters add`.
+          description: No standby of {{ $labels.job }} is ready to join. Add a voter with `ringrift-p2p voters add NAME`.
           runbook: docs/runbook.md#the-cluster-has-too-few-voters
       - alert: RingriftClockStepped
         expr: increase(ringrift_p2p_clock_steps_total[15m]) > 0

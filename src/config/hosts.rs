@@ -177,7 +177,8 @@ pub(super) fn hosts(
             }
             let problem =
                 format!("this host is a voter, but `{marker}` marks it as out of service");
-            let remedy = "remove that key, or replace the voter with `ringrift-p2p voters replace`";
+            let remedy =
+                "remove that key, or replace the voter with `ringrift-p2p voters replace OLD NEW`";
             diagnostics.warn(&path, Some(entry.at), problem, remedy);
         }
 
