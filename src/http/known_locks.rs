@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
+use super::response::code_of;
+
 /// The locks of this node's clients, and the holders that it watches.
 #[derive(Debug, Default)]
 pub struct KnownLocks {
@@ -130,12 +132,12 @@ pub(super) enum Unavailable {
 
 impl Unavailable {
     /// Returns the `error_code` of the response.
-    pub(super) fn code(&self) -> &'static str {
+    pub(super) fn code(&self) -> ErrorCode {
         match self {
-            Self::NoHolder(_) => ErrorCode::NoHolder.as_str(),
-            Self::NoLeader(_) => "NO_LEADER",
-            Self::NoAnswer(_) => "NO_ANSWER",
-            Self::Refused(why) => why.code(),
+            Self::NoHolder(_) => ErrorCode::NoHolder,
+            Self::NoLeader(_) => ErrorCode::NoLeader,
+            Self::NoAnswer(_) => ErrorCode::NoAnswer,
+            Self::Refused(why) => code_of(why),
         }
     }
 }

@@ -8,7 +8,8 @@ use http_body_util::{Either, Full};
 use hyper::body::{Body, Bytes, Frame};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
-use ringrift_client::api::ErrorResponse;
+use ringrift_client::api::{ErrorCode, ErrorResponse};
+use ringrift_proto::node::Refused;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -38,13 +39,16 @@ impl HttpResponse {
     }
 
     /// Creates an error response with a machine-readable code and a human-readable message.
-    pub(crate) fn error(status: StatusCode, code: &str, error: impl Into<String>) -> Self {
-        Self::json(status, &ErrorResponse { error: error.into(), error_code: code.to_owned() })
+    pub(crate) fn error(status: StatusCode, code: ErrorCode, error: impl Into<String>) -> Self {
+        Self::json(
+            status,
+            &ErrorResponse { error: error.into(), error_code: code.as_str().to_owned() },
+        )
     }
 
     /// Creates a 400 response.
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
-        Self::error(StatusCode::BAD_REQUEST, "BAD_REQUEST", message)
+        Self::error(StatusCode::BAD_REQUEST, ErrorCode::BadRequest, message)
     }
 
     /// Adds a header.
@@ -57,6 +61,11 @@ impl HttpResponse {
     pub(crate) fn closing(self) -> Self {
         self.with_header(header::CONNECTION, HeaderValue::from_static("close"))
     }
+}
+
+/// Returns the code of one of the protocol's refusals. `tests/docs.rs` checks that each is declared.
+pub(crate) fn code_of(refusal: &Refused) -> ErrorCode {
+    ErrorCode::from_name(refusal.code()).unwrap_or(ErrorCode::Internal)
 }
 
 /// A response body: either complete or an event stream.

@@ -1,7 +1,9 @@
 //! Routes and fields that exist only for clients of the Python `p2p_orchestrator`.
 
 use hyper::StatusCode;
-use ringrift_client::api::{OldClusterStatus, OldNodeFields, OldPeer, PeerInfo, StatusResponse};
+use ringrift_client::api::{
+    ErrorCode, OldClusterStatus, OldNodeFields, OldPeer, PeerInfo, StatusResponse,
+};
 use ringrift_wire::NodeId;
 use serde_json::{Map, Value};
 
@@ -19,7 +21,7 @@ pub(crate) const GONE: [(&str, &str); 2] = [
 pub(crate) fn gone(path: &str) -> Option<HttpResponse> {
     let (_, command) = GONE.iter().find(|(removed_path, _)| *removed_path == path)?;
     let error = format!("this endpoint has been removed; use `{command}`");
-    Some(HttpResponse::error(StatusCode::GONE, "GONE", error))
+    Some(HttpResponse::error(StatusCode::GONE, ErrorCode::Gone, error))
 }
 
 /// Returns the orchestrator's extra fields for a node.

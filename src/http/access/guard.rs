@@ -31,6 +31,7 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
+use ringrift_client::api::ErrorCode;
 
 use crate::http::response::HttpResponse;
 use crate::state::NodeInfo;
@@ -180,7 +181,7 @@ pub(super) fn is_proxied(headers: &HeaderMap) -> bool {
 }
 
 fn forbidden(message: &str) -> HttpResponse {
-    HttpResponse::error(StatusCode::FORBIDDEN, "FORBIDDEN", message)
+    HttpResponse::error(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
 }
 
 fn parse_authority(value: &HeaderValue) -> Option<Authority> {

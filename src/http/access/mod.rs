@@ -190,7 +190,7 @@ impl Caller {
                  commands. Set {VARIABLE} or {VARIABLE}_FILE in its environment, or remove the \
                  empty variable"
             );
-            return unauthorized("UNAUTHORIZED", error);
+            return unauthorized(ErrorCode::Unauthorized, error);
         }
 
         if required == Access::Admin
@@ -210,10 +210,10 @@ impl Caller {
                  `ringrift-p2p` commands, which connect through the node's Unix socket, or start \
                  the node with {VARIABLE} and send that token"
             );
-            return unauthorized("UNAUTHORIZED", error);
+            return unauthorized(ErrorCode::Unauthorized, error);
         }
 
-        unauthorized("UNAUTHORIZED", NO_EXPLANATION)
+        unauthorized(ErrorCode::Unauthorized, NO_EXPLANATION)
     }
 
     /// Returns whether the response is certain to stay on this machine. TCP from localhost may be a
@@ -241,7 +241,7 @@ impl Caller {
             "{subject} is not allowed to read this node's API. Connect from a machine of the cluster, add {address} to \
              `http.readers` in the node's configuration, or send the node's {READ_VARIABLE} as a bearer token"
         );
-        unauthorized(ErrorCode::ReadRestricted.as_str(), error)
+        unauthorized(ErrorCode::ReadRestricted, error)
     }
 
     fn admin_refusal(&self, group: &str) -> HttpResponse {
@@ -264,7 +264,7 @@ impl Caller {
 
         let error =
             format!("admin commands need root, the node's own user or the group {group}. {remedy}");
-        HttpResponse::error(StatusCode::FORBIDDEN, code.as_str(), error)
+        HttpResponse::error(StatusCode::FORBIDDEN, code, error)
     }
 }
 
@@ -309,7 +309,7 @@ fn is_bearer(value: &HeaderValue, token: &Token) -> bool {
     scheme.eq_ignore_ascii_case(BEARER) && token.matches(sent_token)
 }
 
-fn unauthorized(code: &str, error: impl Into<String>) -> HttpResponse {
+fn unauthorized(code: ErrorCode, error: impl Into<String>) -> HttpResponse {
     HttpResponse::error(StatusCode::UNAUTHORIZED, code, error)
         .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))
 }

@@ -22,6 +22,7 @@ pub(super) mod work;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::election::WorkOperation;
 use ringrift_proto::node::Command;
 use ringrift_wire::NodeId;
@@ -266,7 +267,7 @@ fn find_route(method: &str, path: &str) -> Result<(Access, Route), HttpResponse>
 }
 
 pub(super) fn not_found() -> HttpResponse {
-    HttpResponse::error(StatusCode::NOT_FOUND, "NOT_FOUND", "no such endpoint")
+    HttpResponse::error(StatusCode::NOT_FOUND, ErrorCode::NotFound, "no such endpoint")
 }
 
 /// Returns the POST action at `path`.
@@ -308,7 +309,7 @@ fn matches_path(route: &str, path: &str) -> bool {
 fn method_not_allowed(allowed: &[&str]) -> HttpResponse {
     let allowed = HeaderValue::try_from(allowed.join(", ")).expect("method names are ASCII");
     let text = "method not allowed for this endpoint";
-    HttpResponse::error(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", text)
+    HttpResponse::error(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::MethodNotAllowed, text)
         .with_header(header::ALLOW, allowed)
 }
 

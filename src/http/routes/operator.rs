@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 use crate::config::text::decode_strict;
 use crate::http::context::{RequestContext, name, seconds};
-use crate::http::response::HttpResponse;
+use crate::http::response::{HttpResponse, code_of};
 
 /// The maximum length of a trigger's reason, in characters.
 const MAX_REASON_CHARS: usize = 200;
@@ -107,7 +107,7 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
                 leader_id: Some(name(*leader)),
                 address: Some(address),
                 retry_after_seconds: Some(handover_seconds(context)),
-                ..refusal("NOT_LEADER", error)
+                ..refusal(ErrorCode::NotLeader, error)
             };
             HttpResponse::json(StatusCode::CONFLICT, &body)
         }
@@ -118,22 +118,23 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
                 None => "another voter".to_owned(),
             };
             let error = format!("{bootstrap_node} bootstraps the cluster; send the command there");
-            let body = RefusalResponse { address: Some(address), ..refusal("NOT_FOUNDER", error) };
+            let body =
+                RefusalResponse { address: Some(address), ..refusal(ErrorCode::NotFounder, error) };
             HttpResponse::json(StatusCode::CONFLICT, &body)
         }
         Reply::Refused(why @ (Refused::Resigning | Refused::WorkCommandInProgress)) => {
             let retry_after_seconds = Some(handover_seconds(context));
             let body =
-                RefusalResponse { retry_after_seconds, ..refusal(why.code(), why.to_string()) };
+                RefusalResponse { retry_after_seconds, ..refusal(code_of(why), why.to_string()) };
             HttpResponse::json(StatusCode::CONFLICT, &body)
         }
         Reply::Refused(why) | Reply::TryLater { why, .. } => {
-            refused(StatusCode::CONFLICT, why.code(), why.to_string())
+            refused(StatusCode::CONFLICT, code_of(why), why.to_string())
         }
         // Only triggers and lock commands get these replies.
         Reply::Lock { .. } | Reply::Started { .. } | Reply::AlreadyInProgress => {
             let message = "an election is in progress; see /election/status";
-            refused(StatusCode::CONFLICT, "IN_PROGRESS", message)
+            refused(StatusCode::CONFLICT, ErrorCode::InProgress, message)
         }
     }
 }
@@ -168,17 +169,17 @@ pub(in crate::http) fn trigger_response(reply: &Reply, reason: &str, node: NodeI
             ..accepted
         },
         Reply::Refused(why) => {
-            return refused(StatusCode::CONFLICT, why.code(), why.to_string());
+            return refused(StatusCode::CONFLICT, code_of(why), why.to_string());
         }
         Reply::TryLater { why, after } => {
             let retry_after_seconds = Some(seconds(*after));
             let body =
-                RefusalResponse { retry_after_seconds, ..refusal(why.code(), why.to_string()) };
+                RefusalResponse { retry_after_seconds, ..refusal(code_of(why), why.to_string()) };
             return HttpResponse::json(StatusCode::CONFLICT, &body);
         }
         Reply::NotLeader { .. } | Reply::NotBootstrapNode { .. } | Reply::Lock { .. } => {
             let message = "this node is no longer the leader; see /election/status";
-            return refused(StatusCode::CONFLICT, "NOT_LEADER", message);
+            return refused(StatusCode::CONFLICT, ErrorCode::NotLeader, message);
         }
     };
     HttpResponse::json(StatusCode::OK, &accepted)
@@ -187,18 +188,18 @@ pub(in crate::http) fn trigger_response(reply: &Reply, reason: &str, node: NodeI
 /// Returns the response for a command that had no effect, or with `TIMEOUT`, whose outcome is not known.
 pub(in crate::http) fn refused(
     status: StatusCode,
-    code: &str,
+    code: ErrorCode,
     message: impl Into<String>,
 ) -> HttpResponse {
     HttpResponse::json(status, &refusal(code, message))
 }
 
 /// Returns the body of a [`refused`] response.
-pub(in crate::http) fn refusal(code: &str, message: impl Into<String>) -> RefusalResponse {
-    let is_certain = ErrorCode::from_name(code) != Some(ErrorCode::Timeout);
+pub(in crate::http) fn refusal(code: ErrorCode, message: impl Into<String>) -> RefusalResponse {
+    let is_certain = code != ErrorCode::Timeout;
     RefusalResponse {
         started: is_certain.then_some(false),
-        error_code: code.to_owned(),
+        error_code: code.as_str().to_owned(),
         error: message.into(),
         ..RefusalResponse::default()
     }

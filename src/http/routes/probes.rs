@@ -3,7 +3,9 @@
 use core::time::Duration;
 use hyper::StatusCode;
 use hyper::header::{HeaderName, HeaderValue};
-use ringrift_client::api::{HealthResponse, LeaderResponse, OldHealthFields, ReadyResponse};
+use ringrift_client::api::{
+    ErrorCode, HealthResponse, LeaderResponse, OldHealthFields, ReadyResponse,
+};
 use ringrift_proto::time::millis_u64;
 use serde_json::json;
 
@@ -45,7 +47,7 @@ pub(super) fn public_leader(is_leader: bool) -> HttpResponse {
     }
     HttpResponse::error(
         StatusCode::SERVICE_UNAVAILABLE,
-        "NOT_LEADER",
+        ErrorCode::NotLeader,
         "this node is not the leader",
     )
 }
@@ -58,7 +60,7 @@ pub(super) fn ready(context: &RequestContext<'_>) -> HttpResponse {
         ready: error.is_none(),
         node_id: context.node_id(),
         leader_id: name(context.view.leader),
-        error_code: error.as_ref().map(|_| "NO_LEADER".to_owned()),
+        error_code: error.as_ref().map(|_| ErrorCode::NoLeader.as_str().to_owned()),
         error,
     };
     HttpResponse::json(status, &body)
@@ -83,10 +85,10 @@ pub(super) fn leader(context: &RequestContext<'_>) -> HttpResponse {
     }
 
     let (code, message) = match context.no_leader_reason() {
-        Some(reason) => ("NO_LEADER", reason),
-        None => ("NOT_LEADER", "this node is not the leader".to_owned()),
+        Some(reason) => (ErrorCode::NoLeader, reason),
+        None => (ErrorCode::NotLeader, "this node is not the leader".to_owned()),
     };
-    body.error_code = Some(code.to_owned());
+    body.error_code = Some(code.as_str().to_owned());
     body.error = Some(message);
     with_headers(StatusCode::SERVICE_UNAVAILABLE, &body)
 }

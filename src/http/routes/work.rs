@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::election::WorkOperation;
 use ringrift_proto::node::status::MemberStatus;
 use ringrift_proto::node::{Command, Refused, Reply, format_list};
@@ -119,7 +120,7 @@ impl Server {
         if let Some(message) = describe_lose_failures(&reports) {
             return Err(HttpResponse::error(
                 StatusCode::INTERNAL_SERVER_ERROR,
-                "HOOK_FAILED",
+                ErrorCode::HookFailed,
                 message,
             ));
         }
@@ -141,7 +142,7 @@ impl Server {
                 let reader = Reader::new(Arc::clone(&self.shared.peers), node);
                 fetch_report(reader).await.map_err(|problem| {
                     let status = StatusCode::SERVICE_UNAVAILABLE;
-                    HttpResponse::error(status, "NO_ANSWER", format!("{node} {problem}"))
+                    HttpResponse::error(status, ErrorCode::NoAnswer, format!("{node} {problem}"))
                 })?
             }
             _ => self.with_context(report),

@@ -11,6 +11,7 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 use hyper::StatusCode;
+use ringrift_client::api::ErrorCode;
 use std::io;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
@@ -171,7 +172,7 @@ fn refuse(server: &Server, socket: &Socket) {
 
 fn busy_response() -> String {
     let error = "too many open connections";
-    let body = HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, "BUSY", error).body;
+    let body = HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, error).body;
     format!(
         "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\n\
          content-length: {}\r\nconnection: close\r\n\r\n{body}",

@@ -11,6 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::node::{Command, Refused, Reply};
 use ringrift_wire::NodeId;
 use std::sync::Arc;
@@ -304,11 +305,11 @@ impl Server {
         match outcome {
             Some(Ok(keys)) => fields::gossip_keys(&keys),
             Some(Err(message)) => {
-                HttpResponse::error(StatusCode::CONFLICT, "KEYS_UNCHANGED", message)
+                HttpResponse::error(StatusCode::CONFLICT, ErrorCode::KeysUnchanged, message)
             }
             None => {
                 let message = "cannot reload the keys right now; check the log and try again";
-                HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, "BUSY", message)
+                HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, message)
             }
         }
     }

@@ -7,7 +7,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use ringrift_client::api::RefusalResponse;
+use ringrift_client::api::{ErrorCode, RefusalResponse};
 use ringrift_wire::NodeId;
 use std::io;
 use std::sync::Arc;
@@ -53,7 +53,11 @@ impl Server {
                     "the command was sent to {node}, but its outcome is not known: {reason}. See \
                      `ringrift-p2p status`"
                 );
-                return operator::refused(StatusCode::SERVICE_UNAVAILABLE, "TIMEOUT", error);
+                return operator::refused(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    ErrorCode::Timeout,
+                    error,
+                );
             }
             Err(ForwardError::Unreachable(reason)) => (reason, true),
             Err(ForwardError::NotExecuted(reason)) => (reason, false),
@@ -62,7 +66,7 @@ impl Server {
         let error = format!("cannot forward the command to {node}: {reason}");
         let mut refusal = match own_refusal {
             Some(own) => RefusalResponse { error: format!("{}; {error}", own.error), ..own },
-            None => operator::refusal("NOT_PASSED_ON", error),
+            None => operator::refusal(ErrorCode::NotPassedOn, error),
         };
         self.with_context(|context| {
             refusal.address = Some(Some(context.http_address(node)));
@@ -117,7 +121,7 @@ impl Server {
         let body = self.read(body).await?;
         if revocation.is_revoked() {
             let message = "the gossip key of this connection has been removed";
-            return Err(admission::unauthorized("UNAUTHORIZED", message));
+            return Err(admission::unauthorized(ErrorCode::Unauthorized, message));
         }
 
         match (parts.method, parts.uri.path()) {
@@ -145,18 +149,26 @@ impl Server {
         let command =
             self.shared.peers.open_legacy_command(sealed).map_err(|error| match error {
                 CommandError::Unauthorized => admission::unauthorized(
-                    "UNAUTHORIZED",
+                    ErrorCode::Unauthorized,
                     "this endpoint is only for nodes that share a gossip key or an admin token",
                 ),
                 CommandError::Unsupported => {
                     let message = "the command was sent by a newer release; upgrade this node";
-                    HttpResponse::error(StatusCode::UPGRADE_REQUIRED, "OTHER_RELEASE", message)
+                    HttpResponse::error(
+                        StatusCode::UPGRADE_REQUIRED,
+                        ErrorCode::OtherRelease,
+                        message,
+                    )
                 }
             })?;
 
         let response = self.execute_forwarded(&command.path, command.body.as_bytes()).await;
         let sealed = command.seal_response(response.status, response.body).map_err(|error| {
-            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", error.to_string())
+            HttpResponse::error(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                ErrorCode::Internal,
+                error.to_string(),
+            )
         })?;
         Ok(HttpResponse::text(StatusCode::OK, "text/plain", sealed))
     }

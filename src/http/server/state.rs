@@ -6,6 +6,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::http::request::Parts;
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::node::{Command, Reply};
 use std::io;
 use std::sync::Arc;
@@ -104,7 +105,8 @@ impl Server {
             }
             Err(_) => {
                 let message = "timed out reading the request body";
-                Err(HttpResponse::error(StatusCode::REQUEST_TIMEOUT, "TIMEOUT", message).closing())
+                Err(HttpResponse::error(StatusCode::REQUEST_TIMEOUT, ErrorCode::Timeout, message)
+                    .closing())
             }
         }
     }
@@ -118,10 +120,10 @@ impl Server {
         match self.shared.commands.try_send((command, reply)) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => {
-                return Err(unavailable("BUSY", "too many commands are queued"));
+                return Err(unavailable(ErrorCode::Busy, "too many commands are queued"));
             }
             Err(mpsc::error::TrySendError::Closed(_)) => {
-                return Err(unavailable("STOPPING", "the node is stopping"));
+                return Err(unavailable(ErrorCode::Stopping, "the node is stopping"));
             }
         }
 
@@ -129,12 +131,12 @@ impl Server {
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(_)) => {
                 let message = "the node stopped before it replied, so the outcome is not known";
-                Err(unavailable("TIMEOUT", message))
+                Err(unavailable(ErrorCode::Timeout, message))
             }
             Err(_) => {
                 let message =
                     "timed out waiting for the node; check /election/status for the outcome";
-                Err(unavailable("TIMEOUT", message))
+                Err(unavailable(ErrorCode::Timeout, message))
             }
         }
     }
@@ -142,9 +144,9 @@ impl Server {
 
 fn too_large() -> HttpResponse {
     let status = StatusCode::PAYLOAD_TOO_LARGE;
-    HttpResponse::error(status, "BODY_TOO_LARGE", "the body is larger than 64 KiB").closing()
+    HttpResponse::error(status, ErrorCode::BodyTooLarge, "the body is larger than 64 KiB").closing()
 }
 
-fn unavailable(code: &str, message: &str) -> HttpResponse {
+fn unavailable(code: ErrorCode, message: &str) -> HttpResponse {
     operator::refused(StatusCode::SERVICE_UNAVAILABLE, code, message)
 }

@@ -3,6 +3,7 @@
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use hyper::StatusCode;
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::node::status::Status;
 use ringrift_proto::time::Instant;
 use ringrift_wire::NodeId;
@@ -119,7 +120,7 @@ fn check_address(applicant: &Applicant, status: &Status) -> Result<(), HttpRespo
             "{} is the address of voter {replaced}; to replace it, add `--replace {replaced}`",
             address.ip()
         );
-        return Err(HttpResponse::error(StatusCode::CONFLICT, "ADDRESS_TAKEN", message));
+        return Err(HttpResponse::error(StatusCode::CONFLICT, ErrorCode::AddressTaken, message));
     }
     Ok(())
 }
@@ -150,7 +151,11 @@ fn check_listed_name(
                  entry is outdated, add `--node {name}` instead",
                 address.ip()
             );
-            return Err(HttpResponse::error(StatusCode::CONFLICT, "ADDRESS_TAKEN", message));
+            return Err(HttpResponse::error(
+                StatusCode::CONFLICT,
+                ErrorCode::AddressTaken,
+                message,
+            ));
         }
     }
     Ok(())
@@ -168,7 +173,7 @@ fn check_replaced(applicant: &Applicant, status: &Status) -> Result<(), HttpResp
             "--replace: there is no member named {replaced}; the voters are {}",
             voters.join(", ")
         );
-        return Err(HttpResponse::error(StatusCode::CONFLICT, "NO_MEMBER", message));
+        return Err(HttpResponse::error(StatusCode::CONFLICT, ErrorCode::NoMember, message));
     }
     Ok(())
 }
@@ -177,7 +182,7 @@ fn name_taken(name: NodeId, holder: IpAddr, hint: &str) -> HttpResponse {
     let message = format!(
         "the name {name} is in use by the machine at {holder}; choose another with `--node NAME`{hint}"
     );
-    HttpResponse::error(StatusCode::CONFLICT, "NAME_TAKEN", message)
+    HttpResponse::error(StatusCode::CONFLICT, ErrorCode::NameTaken, message)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
+use ringrift_client::api::ErrorCode;
 use ringrift_proto::node::{Command, Reply};
 use ringrift_proto::transport_choice;
 use ringrift_wire::NodeId;
@@ -98,14 +99,22 @@ impl Server {
             voters: Some(CurrentVoters::from(&*shared.status.load().voter_set)),
         };
         let response = received.seal_response(&join_response, shared.random).map_err(|error| {
-            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", error.to_string())
+            HttpResponse::error(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                ErrorCode::Internal,
+                error.to_string(),
+            )
         })?;
 
         // Log dry runs as well, because they also receive the key (invariant 2).
         let reply = self.command(Command::RecordAdmission { name, address }).await?;
         if !matches!(reply, Reply::Done { .. }) {
             let message = format!("{local_node} is too busy to record the admission; try again");
-            return Err(HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, "BUSY", message));
+            return Err(HttpResponse::error(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::Busy,
+                message,
+            ));
         }
         Ok(HttpResponse::text(StatusCode::OK, "application/json", response))
     }
@@ -118,7 +127,8 @@ impl Server {
 
         let message = "too many invalid join tokens; try again in a minute";
         let retry_after = 60 - now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() % 60;
-        let response = HttpResponse::error(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY", message);
+        let response =
+            HttpResponse::error(StatusCode::TOO_MANY_REQUESTS, ErrorCode::TooMany, message);
         Err(response.with_header(header::RETRY_AFTER, retry_after.into()))
     }
 
@@ -137,7 +147,7 @@ impl Server {
             let message = "unknown join token: it belongs to another cluster, is mistyped, or predates \
                        a key change. Run `sudo ringrift-p2p invite` on a cluster machine to get a \
                        new one";
-            return Err(unauthorized("WRONG_TOKEN", message));
+            return Err(unauthorized(ErrorCode::WrongToken, message));
         };
 
         // Allow for a few minutes of clock skew.
@@ -148,7 +158,7 @@ impl Server {
                 "this join token has expired: run `sudo ringrift-p2p invite` on {local_node} to get a new \
                  one. If you have just created it, check the clocks of both machines"
             );
-            return Err(unauthorized("EXPIRED", message));
+            return Err(unauthorized(ErrorCode::Expired, message));
         }
         Ok(received)
     }
@@ -213,7 +223,7 @@ impl Server {
             let message = format!(
                 "the configuration file of {local_node} is invalid: run `ringrift-p2p check` there"
             );
-            return Err(HttpResponse::error(StatusCode::CONFLICT, "BAD_CONFIG", message));
+            return Err(HttpResponse::error(StatusCode::CONFLICT, ErrorCode::BadConfig, message));
         };
 
         // The default of `membership.open` follows the encryption settings, but only at startup.
@@ -225,7 +235,7 @@ impl Server {
                  encrypted or `membership.open` was set. Restart the nodes one at a time, and try again",
                 self.shared.info.node
             );
-            return Err(HttpResponse::error(StatusCode::CONFLICT, "BAD_CONFIG", message));
+            return Err(HttpResponse::error(StatusCode::CONFLICT, ErrorCode::BadConfig, message));
         }
 
         let is_verbatim = options.wants_same_file
@@ -279,7 +289,7 @@ impl Server {
             "{name} can reach {local_node}, but {local_node} cannot reach {name} at {ip}{alternative}: {reason}. Open port \
              {port} for TCP and UDP on {name}, or specify another of its addresses with `--address`"
         );
-        Err(HttpResponse::error(StatusCode::CONFLICT, "NOT_REACHED", message))
+        Err(HttpResponse::error(StatusCode::CONFLICT, ErrorCode::NotReached, message))
     }
 
     /// Connects to `address` and checks that the joining node's greeting arrives.
@@ -308,12 +318,12 @@ fn no_key() -> HttpResponse {
     let message = "cannot invite a machine, because this cluster's gossip is not encrypted. \
                    Copy the configuration file instead, or first give all nodes a key with \
                    `ringrift-p2p keygen`";
-    HttpResponse::error(StatusCode::CONFLICT, "NO_KEY", message)
+    HttpResponse::error(StatusCode::CONFLICT, ErrorCode::NoKey, message)
 }
 
 /// Returns a 401 response. Its challenge uses a custom scheme, because the credential is the
 /// request body.
-pub(in crate::http) fn unauthorized(code: &str, message: impl Into<String>) -> HttpResponse {
+pub(in crate::http) fn unauthorized(code: ErrorCode, message: impl Into<String>) -> HttpResponse {
     HttpResponse::error(StatusCode::UNAUTHORIZED, code, message)
         .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Ringrift-Join"))
 }

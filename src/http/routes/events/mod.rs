@@ -18,7 +18,7 @@ use core::time::Duration;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
-use ringrift_client::api::StateEvent;
+use ringrift_client::api::{ErrorCode, StateEvent};
 use serde_json::{Map, Value};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{mpsc, watch};
@@ -197,7 +197,8 @@ impl Server {
         let Some(permit) = SubscriberPermit::take(&self, client.id()) else {
             self.shared.metrics.totals.event_readers_refused.add(1);
             let why = "too many clients are subscribed to events";
-            let response = HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, "BUSY", why);
+            let response =
+                HttpResponse::error(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, why);
             return Err(response.with_header(header::RETRY_AFTER, RETRY_AFTER));
         };
 

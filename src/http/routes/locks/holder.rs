@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 use hyper::{StatusCode, Uri};
-use ringrift_client::api::LeaderResponse;
+use ringrift_client::api::{ErrorCode, LeaderResponse};
 use ringrift_wire::LockName;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -122,12 +122,12 @@ fn response(context: &RequestContext<'_>, lock: LockName, holder: HolderResult) 
                 body.lease_ttl = seconds(left);
                 return probes::with_headers(StatusCode::OK, &body);
             }
-            ("NOT_HOLDER", format!("{node} holds {lock}"))
+            (ErrorCode::NotHolder, format!("{node} holds {lock}"))
         }
         Err(unavailable) => (unavailable.code(), unavailable.to_string()),
     };
 
-    body.error_code = Some(code.to_owned());
+    body.error_code = Some(code.as_str().to_owned());
     body.error = Some(message);
     probes::with_headers(StatusCode::SERVICE_UNAVAILABLE, &body)
 }

@@ -16,7 +16,7 @@ mod withdraw;
 use core::time::Duration;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
-use ringrift_client::api::LockRequestBody;
+use ringrift_client::api::{ErrorCode, LockRequestBody};
 use ringrift_client::user_namespace::identifies_user;
 use ringrift_proto::locks::{LockCommand, MAX_ATTEMPT};
 use ringrift_wire::{Caller, LockOp, LockResult, UserName};
@@ -128,7 +128,7 @@ impl Server {
     fn new_attempt_id(&self) -> Result<u64, HttpResponse> {
         let random = (self.shared.random)().map_err(|error| {
             let message = format!("cannot generate an attempt ID: {error}");
-            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL", message)
+            HttpResponse::error(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Internal, message)
         })?;
         Ok(random % MAX_ATTEMPT)
     }

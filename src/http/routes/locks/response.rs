@@ -7,7 +7,7 @@ use ringrift_proto::node::Refused;
 use ringrift_wire::{Limit, LockName, LockOp, LockResult, NodeId, Run};
 
 use crate::http::known_locks::Unavailable;
-use crate::http::response::HttpResponse;
+use crate::http::response::{HttpResponse, code_of};
 use crate::http::routes::operator;
 
 /// Returns the response to `command`. `result` is `None` if the command named a term other than the
@@ -139,7 +139,7 @@ pub(super) fn superseded(command: &LockCommand, term: Option<u64>) -> HttpRespon
 
 /// Returns the response for a command that the leader has refused.
 pub(super) fn conflict(refusal: &Refused) -> HttpResponse {
-    operator::refused(StatusCode::CONFLICT, refusal.code(), refusal.to_string())
+    operator::refused(StatusCode::CONFLICT, code_of(refusal), refusal.to_string())
 }
 
 /// Returns the response for a command that no leader has answered.
