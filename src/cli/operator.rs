@@ -33,9 +33,12 @@ pub struct ResumeArgs {
     /// Only clear the failures; a drained node stays drained
     #[arg(long)]
     pub keep_drain: bool,
-    /// The node and the output format.
+    /// The node to send the command to.
     #[command(flatten)]
-    pub node: NodeArgs,
+    pub node: NamedArgs,
+    /// Print the node's response as JSON
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// The arguments of `transfer`.
@@ -105,7 +108,7 @@ fn describe_drain(response: OperatorResponse) -> String {
 /// # Errors
 /// See [`step_down`].
 pub fn resume(args: &ResumeArgs) -> Result<String, Failure> {
-    let NodeArgs { node, json } = &args.node;
+    let ResumeArgs { node, json, .. } = args;
     if !args.keep_drain {
         return post(&node.target(), *json, "/election/resume", &(), describe_resume);
     }

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use core::time::Duration;
-use ringrift_client::api::{ErrorCode, OperatorResponse, RefusalResponse};
+use ringrift_client::api::{ErrorCode, OperatorResponse};
 use ringrift_proto::time::format_duration;
 use serde::Serialize;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use crate::node_client::admin;
 use crate::node_client::target::Target;
 use crate::node_client::work::{wait_for_run, wait_for_summary};
 use crate::state::summary::duration;
-use crate::state::work_run::{RunRequest, StopRequest};
+use crate::state::work_run::{RetryableRefusal, RunRequest, StopRequest};
 
 /// How long a command waits for an election, beyond the time that a refusal names.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -49,7 +49,8 @@ pub enum WorkCommand {
     /// The command exits with status 0 once the new run has passed its health check. A program that no
     /// check tests must have run for 10 seconds. The status is 1 if the program exits, a hook fails, the
     /// check's start period ends, the virtual IP is not assigned, leadership moves, or `work stop`
-    /// intervenes. Several hosts may run the command at once.
+    /// ends the run. It is 75 if the stop comes before the leader has accepted the command. Several hosts
+    /// may run the command at once.
     Restart(WaitArgs),
     /// Stop the work on every present and future leader, until `work start`
     ///
@@ -73,7 +74,7 @@ pub enum WorkCommand {
 /// The arguments of the commands that wait for a run.
 #[derive(Debug, Args)]
 pub struct WaitArgs {
-    /// Stop waiting after this long, with status 69 (default: the time that a failover may take)
+    /// Stop waiting after this long, with status 69, or 75 if nothing has changed (default: the time that a failover may take)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
 }
@@ -93,7 +94,7 @@ pub fn run(args: &WorkArgs) -> Result<String, Failure> {
 
 fn stop(target: Target<'_>, length: Duration, is_json: bool) -> Result<String, Failure> {
     let request = StopRequest { for_seconds: Some(length.as_secs_f64()) };
-    let (json, response) = post(target, "/work/stop", |_| request)?;
+    let (json, response) = post(target, "/work/stop", None, |_| request)?;
     let OperatorResponse { node_id: leader, term, note, .. } = response;
     wait_for_summary(&target.find()?, term);
 
@@ -115,15 +116,16 @@ fn start_run(
     wait: &WaitArgs,
     is_json: bool,
 ) -> Result<String, Failure> {
-    let (_, response) =
-        post(target, path, |waited| RunRequest { waited_seconds: waited.as_secs_f64() })?;
+    let started_at = Instant::now();
+    let request = |waited: Duration| RunRequest { waited_seconds: waited.as_secs_f64() };
+    let (_, response) = post(target, path, wait.timeout, request)?;
     let node = target.find()?;
     let OperatorResponse { node_id: leader, term, note, .. } = response;
     if let Some(note) = note {
         eprintln!("note: {note}");
     }
     let show_progress = |term: u64, step: &str| eprintln!("{leader}, term {term}: {step}");
-    let (json, run) = wait_for_run(&node, &leader, term, wait.timeout, show_progress)?;
+    let (json, run) = wait_for_run(&node, &leader, term, started_at, wait.timeout, show_progress)?;
     wait_for_summary(&node, run.term);
 
     if is_json {
@@ -133,9 +135,9 @@ fn start_run(
 }
 
 /// Returns for how long a command is repeated after this refusal.
-fn retry_timeout(refusal: &RefusalResponse) -> Duration {
-    let names_leader = matches!(refusal.address, Some(Some(_)));
-    match (refusal.error_code(), refusal.retry_after_seconds) {
+fn retry_timeout(refusal: &RetryableRefusal) -> Duration {
+    let names_leader = matches!(refusal.base.address, Some(Some(_)));
+    match (refusal.base.error_code(), refusal.retry_for_seconds) {
         // The command may have been executed.
         (Some(ErrorCode::Timeout), _) => Duration::ZERO,
         (_, Some(seconds)) => duration(seconds) + ELECTION_TIMEOUT,
@@ -150,18 +152,19 @@ fn retry_timeout(refusal: &RefusalResponse) -> Duration {
 fn post<B: Serialize>(
     target: Target<'_>,
     path: &str,
+    timeout: Option<Duration>,
     body: impl Fn(Duration) -> B,
 ) -> Result<(String, OperatorResponse), Failure> {
     let started_at = Instant::now();
     let mut has_explained = false;
-    let should_retry = |refusal: &RefusalResponse| {
+    let should_retry = |refusal: &RetryableRefusal| {
         let waited = started_at.elapsed();
-        if waited >= retry_timeout(refusal) {
+        if waited >= retry_timeout(refusal).min(timeout.unwrap_or(Duration::MAX)) {
             return false;
         }
         if waited >= REDIRECT_TIMEOUT && !has_explained {
             has_explained = true;
-            eprintln!("waiting: {}", refusal.error);
+            eprintln!("waiting: {}", refusal.base.error);
         }
         true
     };
@@ -185,13 +188,13 @@ mod tests {
     #[test]
     fn only_a_command_that_was_not_executed_is_repeated() {
         for (fields, seconds) in [
-            (r#""NOT_LEADER","address":"a:1","retry_after_seconds":60"#, 80),
+            (r#""NOT_LEADER","address":"a:1","retry_for_seconds":60"#, 80),
             (r#""NOT_LEADER","address":"a:1""#, 1),
             (r#""NOT_LEADER","address":null"#, 20),
-            (r#""IN_PROGRESS","retry_after_seconds":15"#, 35),
+            (r#""IN_PROGRESS","retry_for_seconds":15"#, 35),
             // A leader on 1.1.0 also gives this reply while it executes a stop.
             (r#""IN_PROGRESS""#, 0),
-            (r#""TIMEOUT","retry_after_seconds":1"#, 0),
+            (r#""TIMEOUT","retry_for_seconds":1"#, 0),
             (r#""WORK_STOPPED""#, 0),
         ] {
             let body = format!(r#"{{"error":"","error_code":{fields}}}"#);

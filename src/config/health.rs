@@ -30,7 +30,7 @@ group! {
         /// Restart the leader's work in place once its check has counted as failing for this long, because
         /// no other voter has taken over. The delay doubles up to ten minutes, until the check passes.
         restart_after: Option<Duration> = duration(seconds(1)..=DAY);
-        /// Whether a failed check counts only on the leader. The check runs on every node either way.
+        /// Whether a failed check counts only on the leader. Voters and standbys run it either way.
         only_leader: Option<bool> = boolean(), "`true` with `exec`, `on_gain` or `on_lose`";
     }
 }

@@ -21,7 +21,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Polls `leader` through `node` until the run of `term` or a later one serves, and returns the report
 /// both as JSON and parsed. `on_progress` is called with the term and each new step.
-/// `timeout` defaults to the work's allowance.
+/// `timeout` counts from `started_at`. Without one, the run has the work's allowance from now.
 ///
 /// # Errors
 /// Exit status 1 if the run fails or is stopped, or leadership moves. 69 if the outcome is not known in time.
@@ -29,12 +29,12 @@ pub fn wait_for_run(
     node: &NodeUrl,
     leader: &str,
     mut term: u64,
+    started_at: Instant,
     timeout: Option<Duration>,
     mut on_progress: impl FnMut(u64, &str),
 ) -> Result<(String, WorkRun), Failure> {
-    let started_at = Instant::now();
-    let mut replaced_after = Duration::ZERO;
-    let mut allowance = FIRST_REPORT_TIMEOUT;
+    let mut begun_after = started_at.elapsed();
+    let mut allowance = begun_after + FIRST_REPORT_TIMEOUT;
     let mut step = String::new();
 
     loop {
@@ -43,9 +43,9 @@ pub fn wait_for_run(
                 let run = WorkRun::outcome_of(term, report.run);
                 if run.term > term {
                     term = run.term;
-                    replaced_after = started_at.elapsed();
+                    begun_after = started_at.elapsed();
                 }
-                allowance = replaced_after + duration(report.allowance_seconds);
+                allowance = begun_after + duration(report.allowance_seconds);
 
                 match run.state {
                     RunState::Serving => return Ok((json, run)),

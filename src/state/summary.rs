@@ -558,7 +558,7 @@ pub struct SummaryFeed {
     pub work_run: ArcSwapOption<WorkRun>,
     /// See [`WorkSummary::restarted_in_term`]; zero means `None`.
     pub restarted_in_term: AtomicU64,
-    /// When this node last executed `work stop`.
+    /// When this node last executed or learned of a `work stop`.
     pub(crate) work_stopped_at: ArcSwapOption<Instant>,
     latest: ArcSwap<LatestSummary>,
     summary_version: watch::Sender<u64>,

@@ -94,7 +94,7 @@ pub enum Command {
     Drain,
     /// Allow the node to lead again.
     Resume,
-    /// Clear the penalties that `Resume` clears, but keep a drain.
+    /// Clear the penalties for failed work, but keep a drain and the cooldown of a step-down.
     ClearFailures,
     /// Control the leader's work. Only valid on the leader, which replies with the term of the run.
     Work(WorkOperation),

@@ -869,6 +869,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             self.is_check_needed.send_replace(!is_worker);
         }
 
+        self.policy.set_work_stop(self.clock.now(), status.voter_set.work_stop);
         let observation = Observation {
             is_worker,
             is_leader: self.node.lease_end().is_some(),

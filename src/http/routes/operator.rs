@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 use crate::config::text::decode_strict;
 use crate::http::context::{RequestContext, name, seconds};
 use crate::http::response::{HttpResponse, code_of};
+use crate::state::work_run::RetryableRefusal;
 
 /// The maximum length of a trigger's reason, in characters.
 const MAX_REASON_CHARS: usize = 200;
@@ -106,10 +107,9 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
                 started: None,
                 leader_id: Some(name(*leader)),
                 address: Some(address),
-                retry_after_seconds: Some(handover_seconds(context)),
                 ..refusal(ErrorCode::NotLeader, error)
             };
-            HttpResponse::json(StatusCode::CONFLICT, &body)
+            refused_until_handover(body, context)
         }
         Reply::NotBootstrapNode { bootstrap_node } => {
             let address = bootstrap_node.map(|bootstrap_node| context.http_address(bootstrap_node));
@@ -123,10 +123,7 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
             HttpResponse::json(StatusCode::CONFLICT, &body)
         }
         Reply::Refused(why @ (Refused::Resigning | Refused::WorkCommandInProgress)) => {
-            let retry_after_seconds = Some(handover_seconds(context));
-            let body =
-                RefusalResponse { retry_after_seconds, ..refusal(code_of(why), why.to_string()) };
-            HttpResponse::json(StatusCode::CONFLICT, &body)
+            refused_until_handover(refusal(code_of(why), why.to_string()), context)
         }
         Reply::Refused(why) | Reply::TryLater { why, .. } => {
             refused(StatusCode::CONFLICT, code_of(why), why.to_string())
@@ -137,6 +134,11 @@ pub(in crate::http) fn response(reply: &Reply, context: &RequestContext<'_>) -> 
             refused(StatusCode::CONFLICT, ErrorCode::InProgress, message)
         }
     }
+}
+
+fn refused_until_handover(base: RefusalResponse, context: &RequestContext<'_>) -> HttpResponse {
+    let body = RetryableRefusal { base, retry_for_seconds: Some(handover_seconds(context)) };
+    HttpResponse::json(StatusCode::CONFLICT, &body)
 }
 
 /// Returns how long a leader may take to stop its work, or its lease to expire.

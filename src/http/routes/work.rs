@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::operator::parse;
 use super::summary;
@@ -22,7 +22,8 @@ use crate::http::server::state::Server;
 use crate::peer::Reader;
 use crate::state::leader_work::allowance;
 use crate::state::summary::{duration, truncate};
-use crate::state::work_run::{PATH, RunRequest, StopReport, StopRequest, WorkResponse};
+use crate::state::work_run::{PATH, RunRequest, RunState, StopReport, StopRequest, WorkResponse};
+use crate::telemetry::work::Phase;
 
 /// How long another node may take to send its report.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,6 +32,11 @@ const MAX_REPORT_BYTES: usize = 64 << 10;
 
 /// How often a command is repeated while the leader asks the members for their releases.
 const MAX_RETRIES: usize = 50;
+
+/// How long a restart waits for the `on_gain` hook of another command's run, which may hang.
+const GAIN_HOOK_TIMEOUT: Duration = Duration::from_secs(10);
+
+const GAIN_HOOK_POLL_MILLIS: u32 = 50;
 
 /// The time that a stop is planned for by default, and the longest one, in seconds.
 const DEFAULT_STOP_SECONDS: f64 = 3_600.0;
@@ -73,7 +79,11 @@ impl Server {
         }
 
         if !is_stop {
-            let waited = duration(parse::<RunRequest>(body)?.waited_seconds);
+            let mut waited = duration(parse::<RunRequest>(body)?.waited_seconds);
+            let has_gain_hook = self.shared.info.config.hooks.on_gain.is_some();
+            if operation == WorkOperation::Restart && has_gain_hook {
+                waited = waited.saturating_add(self.wait_for_gain_hook().await);
+            }
             if self.with_context(|context| was_stopped_within(context, waited)) {
                 return Ok(Reply::Refused(Refused::StopIntervened));
             }
@@ -93,6 +103,21 @@ impl Server {
             self.with_context(|context| describe_other_voters(context, operation))
         };
         Ok(reply)
+    }
+
+    /// Lets the `on_gain` hook that another command awaits finish, and returns how long that took. After
+    /// an interrupted hook, `on_lose` may fail for lack of anything to stop, and fail both commands.
+    async fn wait_for_gain_hook(&self) -> Duration {
+        let started_at = Instant::now();
+        while started_at.elapsed() < GAIN_HOOK_TIMEOUT
+            && self.with_context(is_preparing_awaited_run)
+        {
+            // Waiting restarts wake at the same instants, so that they share the next run.
+            let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let millis = GAIN_HOOK_POLL_MILLIS - wall.subsec_millis() % GAIN_HOOK_POLL_MILLIS;
+            sleep(Duration::from_millis(u64::from(millis))).await;
+        }
+        started_at.elapsed()
     }
 
     /// Asks every reachable voter whether its `on_lose` has failed, and returns the note for a stop that
@@ -191,6 +216,17 @@ fn leads_without_any_work(context: &RequestContext<'_>) -> bool {
     work.is_none_or(|work| work.voters.values().all(|setup| setup.main_part().is_none()))
 }
 
+/// Returns whether a restart or a start waits for a run whose `on_gain` hook has yet to succeed.
+fn is_preparing_awaited_run(context: &RequestContext<'_>) -> bool {
+    let Some(run) = context.info.summary.work_run.load_full() else { return false };
+    if run.state != RunState::Pending || run.stopped_in_term == Some(run.term) {
+        return false;
+    }
+
+    let work = context.info.work.load_full();
+    work.term != Some(run.term) || work.phase(context.view.now) == Phase::Preparing
+}
+
 /// Returns whether this node leads, and an operator has stopped the work within the last `period`.
 fn was_stopped_within(context: &RequestContext<'_>, period: Duration) -> bool {
     if !context.view.is_leader {
@@ -202,7 +238,7 @@ fn was_stopped_within(context: &RequestContext<'_>, period: Duration) -> bool {
         return true;
     }
 
-    // A stop under an earlier leader has only its wall-clock time, in whole seconds.
+    // A stop from before this process started has only its wall-clock time, in whole seconds.
     StopReport::of(context).is_some_and(|stop| stop.seconds < period.as_secs().saturating_sub(1))
 }
 
@@ -269,7 +305,27 @@ pub(in crate::http) fn report(context: &RequestContext<'_>) -> WorkResponse {
 mod tests {
     use super::*;
     use crate::http::fixtures::{context, info};
+    use crate::state::work_run::WorkRun;
     use crate::telemetry::fixtures::{self, NOW};
+    use crate::telemetry::work::WorkStatus;
+
+    #[test]
+    fn restart_waits_only_until_an_awaited_run_is_prepared() {
+        let status = fixtures::leader();
+        let node = info();
+        for (state, term, is_ready, expected) in [
+            (RunState::Pending, 7, true, true),
+            (RunState::Pending, 8, false, true),
+            (RunState::Pending, 8, true, false),
+            (RunState::Failed, 8, false, false),
+        ] {
+            let run = WorkRun { term: 8, state, ..WorkRun::default() };
+            let work = WorkStatus { term: Some(term), is_ready, ..WorkStatus::default() };
+            node.summary.work_run.store(Some(Arc::new(run)));
+            node.work.store(Arc::new(work));
+            assert_eq!(is_preparing_awaited_run(&context(&status, &node)), expected);
+        }
+    }
 
     #[test]
     fn stop_overrules_only_the_commands_that_were_issued_before_it() {

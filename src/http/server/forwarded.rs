@@ -22,7 +22,7 @@ use crate::http::response::{HttpResponse, Payload};
 use crate::http::routes::{self, admission, history, operator, status, work};
 use crate::peer::{CommandError, ForwardError, Incoming, Purpose, Revocation};
 use crate::state::summary::PATH as SUMMARY_PATH;
-use crate::state::work_run::PATH as WORK_PATH;
+use crate::state::work_run::{PATH as WORK_PATH, RetryableRefusal};
 
 impl Server {
     /// Forwards a command to another node. Returns its response, or a 503 response if the command may
@@ -68,14 +68,15 @@ impl Server {
             Some(own) => RefusalResponse { error: format!("{}; {error}", own.error), ..own },
             None => operator::refusal(ErrorCode::NotPassedOn, error),
         };
-        self.with_context(|context| {
+        let retry_for_seconds = self.with_context(|context| {
             refusal.address = Some(Some(context.http_address(node)));
             // A leader that is down is replaced once its lease has expired.
             let may_be_down = is_unreachable || !context.view.is_reachable(node);
             let lease = context.view.status.election.lease_length;
-            refusal.retry_after_seconds = may_be_down.then(|| seconds(lease));
+            may_be_down.then(|| seconds(lease))
         });
-        HttpResponse::json(StatusCode::CONFLICT, &refusal)
+        let response = RetryableRefusal { base: refusal, retry_for_seconds };
+        HttpResponse::json(StatusCode::CONFLICT, &response)
     }
 
     /// Serves an encrypted connection, which carries one command or any number of reads.

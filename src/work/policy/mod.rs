@@ -28,6 +28,7 @@ use core::sync::atomic::Ordering;
 use ringrift_proto::election::{Event as ElectionEvent, LossCause, WorkCause, WorkOperation};
 use ringrift_proto::node::{Command, Event, Fact, Output, Refused, Reply};
 use ringrift_proto::time::Instant;
+use ringrift_wire::WorkStop;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -82,6 +83,12 @@ pub struct WorkPolicy {
     restarted_in_term: Option<u64>,
     /// The term of the latest `work restart`, on any leader, that has cleared this node's failures.
     cleared_in_term: u64,
+    /// The stop in the voter set.
+    work_stop: Option<WorkStop>,
+    /// Whether `work_stop` has been set. The stop that a node finds when it starts is not a new one.
+    knows_work_stop: bool,
+    /// When this node last executed a stop, or learned of a new or extended one.
+    stopped_at: Option<Instant>,
     assessment: Assessment,
     actions: VecDeque<Action>,
 }
@@ -156,6 +163,15 @@ impl WorkPolicy {
         self.health.set_stranded(is_stranded);
     }
 
+    /// Records the stop in the voter set. Followers need its time too, in case they lead next.
+    pub fn set_work_stop(&mut self, now: Instant, stop: Option<WorkStop>) {
+        if self.knows_work_stop && stop.is_some() && stop != self.work_stop {
+            self.stopped_at = Some(now);
+        }
+        self.work_stop = stop;
+        self.knows_work_stop = true;
+    }
+
     /// Judges this voter's health and the awaited run.
     pub fn update(&mut self, now: Instant, observation: Observation<'_>) {
         let Observation {
@@ -223,8 +239,10 @@ impl WorkPolicy {
         let feed = &info.summary;
         feed.is_last_resort.store(*is_last_resort, Ordering::Relaxed);
         feed.restarted_in_term.store(self.restarted_in_term.unwrap_or(0), Ordering::Relaxed);
+        if feed.work_stopped_at.load().as_deref() != self.stopped_at.as_ref() {
+            feed.work_stopped_at.store(self.stopped_at.map(Arc::new));
+        }
         if feed.work_run.load().as_deref() != self.run_watch.run() {
-            feed.work_stopped_at.store(self.run_watch.stopped_at().map(Arc::new));
             feed.work_run.store(self.run_watch.run().cloned().map(Arc::new));
         }
     }
@@ -265,7 +283,10 @@ impl WorkPolicy {
                 self.start_commands.clear();
                 self.run_watch.begin(now, term, Goal::Start);
             }
-            WorkCause::Stop => self.run_watch.begin(now, term, Goal::Stop),
+            WorkCause::Stop => {
+                self.stopped_at = Some(now);
+                self.run_watch.begin(now, term, Goal::Stop);
+            }
             WorkCause::FailingCheck => self.actions.push_back(Action::CountRestart),
         }
     }

@@ -42,8 +42,8 @@ pub(super) struct RunWatch {
     /// When the wait began. An earlier exit does not count.
     since: Instant,
     goal: Goal,
-    /// The term of the latest stop on this node, and when it took effect.
-    last_stop: Option<(u64, Instant)>,
+    /// The term of the latest stop on this node.
+    stopped_in_term: Option<u64>,
     /// Why clients cannot reach this machine at the virtual IP.
     address_problem: Option<String>,
 }
@@ -52,10 +52,10 @@ impl RunWatch {
     /// Begins to wait for the outcome of the command that has taken effect in `term`.
     pub(super) fn begin(&mut self, now: Instant, term: u64, goal: Goal) {
         if goal == Goal::Stop {
-            self.last_stop = Some((term, now));
+            self.stopped_in_term = Some(term);
         }
 
-        let stopped_in_term = self.last_stop.map(|(term, _)| term);
+        let stopped_in_term = self.stopped_in_term;
         self.run = Some(WorkRun { term, stopped_in_term, ..WorkRun::default() });
         self.since = now;
         self.goal = goal;
@@ -66,10 +66,6 @@ impl RunWatch {
         if !self.is_waiting() || self.run.as_ref().is_some_and(|run| run.term != term) {
             self.begin(now, term, Goal::Start);
         }
-    }
-
-    pub(super) fn stopped_at(&self) -> Option<Instant> {
-        self.last_stop.map(|(_, at)| at)
     }
 
     pub(super) const fn run(&self) -> Option<&WorkRun> {

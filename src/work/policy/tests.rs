@@ -146,3 +146,16 @@ fn check_is_blamed_only_after_the_start_period() {
     leader.advance(60);
     assert_eq!(leader.policy.assessment.work.check, WorkCheck::Failing(why));
 }
+
+#[test]
+fn follower_dates_an_extended_stop_but_not_a_restored_one() {
+    let mut policy = WorkPolicy::default();
+    let restored = WorkStop { since_unix: 1, overdue_unix: 2 };
+    policy.set_work_stop(NOW, Some(restored));
+    assert_eq!(policy.stopped_at, None);
+
+    let extended = WorkStop { overdue_unix: 3, ..restored };
+    policy.set_work_stop(NOW, Some(extended));
+    policy.set_work_stop(NOW + Duration::from_secs(1), Some(extended));
+    assert_eq!(policy.stopped_at, Some(NOW));
+}

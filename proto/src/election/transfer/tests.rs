@@ -1077,3 +1077,13 @@ fn voter_on_probation_ranks_between_healthy_and_unhealthy_voters() {
         assert_eq!(net.leader(), Some(id(successor)));
     }
 }
+
+#[test]
+fn clearing_failures_keeps_the_step_down_cooldown() {
+    let mut net = TestNetwork::with_leader(&["a", "b", "c"], |_| {});
+    step_down(&mut net, "a", 1);
+    net.wait_for_new_leader("a");
+    net.with(id("a"), |node, now| node.command(now, 2, Command::ClearFailures));
+    net.run(INTERVAL);
+    assert!(net.nodes[&id("a")].cx.own_priority(net.now).ranks_last);
+}

@@ -3,7 +3,7 @@
 use ringrift_wire::Message;
 
 use super::super::test_network::{INTERVAL, LEASE, TestNetwork, id};
-use super::super::{Command, Fact};
+use super::super::{Command, Fact, Input, PeerHealth};
 use super::*;
 
 const GRACE: Duration = Duration::from_secs(15);
@@ -341,4 +341,19 @@ fn restart_restores_the_rank_after_a_failure_but_not_after_a_step_down() {
         let cooldown = net.nodes[&id("a")].status(net.now).blocked_until;
         assert_eq!(cooldown.is_some(), keeps_cooldown, "{cause:?}");
     }
+}
+
+#[test]
+fn trigger_outlasts_a_suspicion_of_the_leader_that_hands_over() {
+    let mut net = working();
+    command(&mut net, "c", 1, Command::Trigger);
+    net.run(GRACE / 3);
+    net.with(id("c"), |node, now| {
+        node.handle(now, Input::PeerHealth { voter: id("a"), health: PeerHealth::Suspected(now) });
+    });
+    assert!(net.replies.is_empty(), "{:?}", net.replies);
+
+    end_work(&mut net);
+    net.run(LEASE * 2);
+    assert!(matches!(net.reply(1), Reply::Done { .. }), "{:?}", net.replies);
 }
