@@ -62,7 +62,7 @@ fn shell_words(line: &str) -> Vec<String> {
         match (closing, character) {
             (Some(expected), _) if expected == character => closing = None,
             (None, '\'' | '"') if line[index + 1..].contains(character) => {
-                closing = Some(character)
+                closing = Some(character);
             }
             (None, '\'' | '"' | ')' | ';') => break,
             (None, ' ') => words.push(String::new()),

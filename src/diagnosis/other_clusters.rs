@@ -32,7 +32,7 @@ impl Problems<'_> {
                     ", which has a leader. This node may have kept the data of an earlier cluster";
             }
             (Some(_), RivalState::NoMajority) => {
-                place = format!("If this node's cluster is the one to keep, then on {names}")
+                place = format!("If this node's cluster is the one to keep, then on {names}");
             }
             _ => {}
         }
