@@ -139,7 +139,7 @@ impl<'a> Join<'a> {
 
         let config = parse_config(&response.config)?;
         if let Some(data) = KeptData::find(layout, &config, name) {
-            data.check_join(&config, member.role(None), self.token, &admission)?;
+            data.check_join(&config, self.token, &admission)?;
         }
 
         let Admission { local, response } = admission;

@@ -18,7 +18,6 @@ use super::refuse;
 use crate::config::{BOOTSTRAP_MARKER, Config};
 use crate::exit::Failure;
 use crate::peer::invitation::{CurrentVoters, Invitation};
-use crate::startup::role::Role;
 use crate::store;
 
 /// A data directory that ties the node `name` to some cluster.
@@ -77,7 +76,6 @@ impl KeptData {
     pub(super) fn check_join(
         &self,
         config: &Config,
-        role: Role,
         token: &Invitation,
         admission: &Admission,
     ) -> Result<(), Failure> {
@@ -88,13 +86,13 @@ impl KeptData {
 
         match &admission.response.voters {
             Some(current) if current.stores.is_empty() => self.check_file(config).map(drop),
-            Some(current) if self.may_join(current, role) => Ok(()),
+            Some(current) if self.may_join(current) => Ok(()),
             Some(current) => Err(self.refusal(&parse_names(current.stores.keys()))),
             None => self.check_names(config, token, admission),
         }
     }
 
-    fn may_join(&self, current: &CurrentVoters, role: Role) -> bool {
+    fn may_join(&self, current: &CurrentVoters) -> bool {
         let stored = &self.voters;
         let has_same_id = stored.cluster == current.cluster;
         let shares_voter = stored
@@ -108,13 +106,10 @@ impl KeptData {
             return false;
         }
 
-        // Between equal cluster IDs, only a non-voting node leaves several voters for a single one.
-        let would_prevail = has_same_id && stored.len() > 1 && current.stores.len() == 1;
-        if !stored.contains(self.name) {
-            return role == Role::NonVoting || !would_prevail;
-        }
+        // Between equal cluster IDs, several voters prevail over a single one.
+        let would_prevail = stored.len() > 1 && current.stores.len() == 1;
 
-        // The cluster may have replaced all its voters since this one left.
+        // The cluster may have replaced all its voters since this node left.
         let is_earlier = stored.id.term <= current.term && stored.id.version < current.version;
         has_same_id && is_earlier && !would_prevail
     }
@@ -127,7 +122,8 @@ impl KeptData {
         token: &Invitation,
         admission: &Admission,
     ) -> Result<(), Failure> {
-        if !self.would_lead_alone() && self.is_described_by(config) {
+        let is_voter = self.voters.contains(self.name);
+        if is_voter && !self.would_lead_alone() && self.is_described_by(config) {
             return Ok(());
         }
 
@@ -249,7 +245,9 @@ mod tests {
             ("sole voter", set("b", "b", 1), set("b", "b", 1), true),
             ("replaced voter", set("a", "abc", 3), set("a", "ade", 7), true),
             ("all voters replaced", set("a", "abc", 3), set("a", "def", 9), true),
-            ("foreign standby", set("a", "AXY", 9), set("a", "acd", 3), true),
+            ("foreign standby", set("a", "AXY", 9), set("a", "acd", 3), false),
+            ("foreign worker", set("x", "xyz", 3), set("a", "acd", 5), false),
+            ("worker, all voters replaced", set("a", "acd", 3), set("a", "efg", 9), true),
             ("foreign voter", set("x", "bxy", 3), set("a", "acd", 5), false),
             ("voter among namesakes", set("a", "ABC", 3), set("a", "abc", 3), false),
             ("foreign rescuer", set("a", "B", 4), set("a", "abc", 5), false),
@@ -257,10 +255,7 @@ mod tests {
             ("standby after refounding", set("a", "Acd", 3), set("a", "a", 1), false),
         ] {
             let current = CurrentVoters::from(&current);
-            assert_eq!(data_of_b(stored).may_join(&current, Role::Ordinary), expected, "{case}");
+            assert_eq!(data_of_b(stored).may_join(&current), expected, "{case}");
         }
-
-        let refounded = CurrentVoters::from(&set("a", "a", 1));
-        assert!(data_of_b(set("a", "Acd", 3)).may_join(&refounded, Role::NonVoting));
     }
 }
