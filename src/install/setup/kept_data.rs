@@ -6,18 +6,19 @@
 //!
 //! A voter's own data must never be refused lightly, because its cluster may need that vote.
 
-use ringrift_proto::election::names_hash;
+use ringrift_proto::election::{RESCUE_LEAD_SECONDS, names_hash};
 use ringrift_proto::node::format_list;
 use ringrift_wire::{NodeId, VoterSet};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use super::join::{Admission, fetch_status};
 use super::layout::Layout;
 use super::refuse;
 use crate::config::{BOOTSTRAP_MARKER, Config};
 use crate::exit::Failure;
-use crate::peer::invitation::{CurrentVoters, Invitation};
+use crate::peer::invitation::{CurrentVoters, Invitation, unix_minute};
 use crate::store;
 
 /// A data directory that ties the node `name` to some cluster.
@@ -84,15 +85,16 @@ impl KeptData {
             return Ok(());
         }
 
+        let unix_now = unix_minute(SystemTime::now()) * 60;
         match &admission.response.voters {
             Some(current) if current.stores.is_empty() => self.check_file(config).map(drop),
-            Some(current) if self.may_join(current) => Ok(()),
+            Some(current) if self.may_join(current, unix_now) => Ok(()),
             Some(current) => Err(self.refusal(&parse_names(current.stores.keys()))),
             None => self.check_names(config, token, admission),
         }
     }
 
-    fn may_join(&self, current: &CurrentVoters) -> bool {
+    fn may_join(&self, current: &CurrentVoters, unix_now: u64) -> bool {
         let stored = &self.voters;
         let has_same_id = stored.cluster == current.cluster;
         let shares_voter = stored
@@ -104,6 +106,12 @@ impl KeptData {
         }
         if self.would_lead_alone() {
             return false;
+        }
+
+        // A standby that has rescued the cluster shares no voter with the sets before the rescue.
+        let is_rescued = current.term > unix_now + RESCUE_LEAD_SECONDS;
+        if has_same_id && is_rescued && stored.id.term < current.term {
+            return true;
         }
 
         // Between equal cluster IDs, several voters prevail over a single one.
@@ -239,6 +247,18 @@ mod tests {
     }
 
     #[test]
+    fn join_accepts_a_return_after_a_rescue_by_a_standby() {
+        let mut current = CurrentVoters::from(&set("a", "s", 4));
+        current.term = 2 * RESCUE_LEAD_SECONDS;
+        for voters in ["abc", "acd"] {
+            let data = data_of_b(set("a", voters, 3));
+            assert!(data.may_join(&current, 1), "{voters}");
+            assert!(!data.may_join(&current, current.term), "{voters}");
+        }
+        assert!(!data_of_b(set("x", "bxy", 3)).may_join(&current, 1));
+    }
+
+    #[test]
     fn join_tells_a_return_from_an_arrival() {
         for (case, stored, current, expected) in [
             ("voter", set("a", "abc", 3), set("a", "abc", 3), true),
@@ -255,7 +275,7 @@ mod tests {
             ("standby after refounding", set("a", "Acd", 3), set("a", "a", 1), false),
         ] {
             let current = CurrentVoters::from(&current);
-            assert_eq!(data_of_b(stored).may_join(&current), expected, "{case}");
+            assert_eq!(data_of_b(stored).may_join(&current, 1), expected, "{case}");
         }
     }
 }
