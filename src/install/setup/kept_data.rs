@@ -59,8 +59,11 @@ impl KeptData {
         let is_listed = |id: NodeId| {
             config.voters.contains(&id) || (id != self.name && config.hosts.contains_key(&id))
         };
-        if !self.voters.contains(self.name) || !self.voters.ids().any(is_listed) {
-            return Err(self.refusal(&config.voters));
+        if self.voters.len() == 1 || !self.voters.ids().any(is_listed) {
+            return Err(refuse(&format!(
+                "{}. If this is the same cluster, update `voters` in the file instead",
+                self.describe_conflict(&config.voters)
+            )));
         }
         Ok(Some(format!(
             "{}, and that takes precedence over `voters` in the file. If it is this cluster, update \
@@ -174,13 +177,17 @@ impl KeptData {
     }
 
     fn refusal(&self, intended: &[NodeId]) -> Failure {
-        refuse(&format!(
+        refuse(&self.describe_conflict(intended))
+    }
+
+    fn describe_conflict(&self, intended: &[NodeId]) -> String {
+        format!(
             "{}. {} is joining a different cluster, {}, which that data could split or take over. \
              Delete that directory, and repeat this command",
             self.describe(),
             self.name,
             whose(intended)
-        ))
+        )
     }
 }
 
@@ -229,6 +236,7 @@ mod tests {
             ("replaced, founding file", set("abc", "def", 7), "c, b, a", "accepted"),
             ("replaced, later file", set("axy", "acd", 7), "a, b, c", "accepted"),
             ("voter, outdated file", set("axy", "bde", 9), "a, b, c", "warned"),
+            ("replaced, outdated file", set("a", "ade", 9), "a, b, c", "warned"),
             ("trial's founder", set("b", "b", 1), "a, b, c", "refused"),
             ("founder that never ran", VoterSet::default(), "a, b, c", "refused"),
             ("trial's standby", set("a", "a", 1), "a, b, c", "refused"),
