@@ -143,7 +143,9 @@ fn check_listed_name(
             || (host.port == address.port() && host.more_addresses.contains(&address.ip()));
         // The file keeps listing a founder that has been replaced, whose address may be reused.
         let is_replaced = replaces == Some(listed)
-            || (config.voters.contains(&listed) && !status.voter_set.contains(listed));
+            || (config.voters.contains(&listed)
+                && !status.voter_set.is_empty()
+                && !status.voter_set.contains(listed));
 
         if has_address && listed != name && !is_replaced && config.address_of(listed).is_some() {
             let message = format!(
