@@ -37,9 +37,7 @@ pub(in crate::install::setup) fn steps(
     };
 
     // The service's own account may not exist yet. Any other unknown one is dynamic or remote.
-    let is_unknown = user != SERVICE_USER && find_user(&user).is_err();
-    let state = fs::metadata(STATE_DIRECTORY)?;
-    if is_unknown || ids(&user, &group).is_ok_and(|ids| ids == (state.uid(), state.gid())) {
+    if user != SERVICE_USER && find_user(&user).is_err() {
         return Ok(Vec::new());
     }
 
@@ -50,8 +48,13 @@ pub(in crate::install::setup) fn steps(
     }
     owned.extend(ownership::parents_of_new(&layout.data_dir(config.data_dir.as_deref(), name)));
 
-    // Those steps ignore `Group=`, and skip a directory that only has the wrong group.
     let mut steps = ownership::steps(&owned, &user)?;
+    let state = fs::metadata(STATE_DIRECTORY)?;
+    if ids(&user, &group).is_ok_and(|ids| ids == (state.uid(), state.gid())) {
+        return Ok(steps);
+    }
+
+    // Those steps ignore `Group=`, and skip a directory that only has the wrong group.
     let step = Step::new(format!("protect the volumes below {STATE_DIRECTORY}"), move || {
         let directory = Entry::resolve_target(Path::new(STATE_DIRECTORY))?.handle()?;
         set_owner(&directory, ids(&user, &group)?)
