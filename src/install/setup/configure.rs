@@ -226,11 +226,15 @@ pub(super) fn bootstrap_step(context: Context<'_>, name: NodeId) -> Result<Step,
     let layout = context.layout;
     let directory = layout.data_dir(None, name);
     if directory.join("votes").exists() {
+        let remedy = if layout.is_spared_volume(&directory) {
+            "empty that directory".to_owned()
+        } else {
+            format!("delete the data with {}", layout.setup_hint("--remove --purge"))
+        };
         return Err(Failure::refused(format!(
             "{name} already has a vote store in {}. To rejoin its cluster, run `setup --join` with \
-             a token from that cluster. To bootstrap a new one, first delete the data with {}",
-            directory.display(),
-            layout.setup_hint("--remove --purge")
+             a token from that cluster. To bootstrap a new one, first {remedy}",
+            directory.display()
         ))
         .nothing_changed());
     }

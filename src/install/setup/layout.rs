@@ -234,6 +234,13 @@ impl Layout {
         dirs
     }
 
+    /// Returns whether `directory` is a volume that a purge spares once the node has been removed.
+    pub(super) fn is_spared_volume(&self, directory: &Path) -> bool {
+        self.state_dirs().iter().any(|state| directory.parent() == Some(state.as_path()))
+            && !directory.ends_with(machine::hostname())
+            && is_mount_point(directory).unwrap_or(false)
+    }
+
     /// Returns a path at or below each directory that `setup` may change.
     pub(super) fn changed_paths(&self) -> Vec<PathBuf> {
         let mut paths = self.state_dirs();

@@ -222,6 +222,8 @@ fn describe_kept_data(layout: &Layout, data_dirs: &[PathBuf]) -> String {
     let is_default = layout.state_dirs().contains(kept);
     let advice = if is_default && !layout.config.exists() {
         "`setup --remove --purge` deletes it"
+    } else if layout.is_spared_volume(kept) {
+        "If you no longer need it, empty that directory"
     } else {
         "If you no longer need it, delete it yourself"
     };
@@ -364,7 +366,10 @@ fn leave_instructions(node: &StatusResponse) -> Option<String> {
 
 /// Returns the directories that hold the node's data, most specific first.
 fn data_dirs(layout: &Layout) -> Vec<PathBuf> {
-    configured_data_dir(layout).into_iter().chain(layout.state_dirs()).collect()
+    let mut dirs = Vec::from_iter(configured_data_dir(layout));
+    dirs.extend(default_dirs(layout).into_iter().filter(|path| layout.is_spared_volume(path)));
+    dirs.extend(layout.state_dirs());
+    dirs
 }
 
 /// Returns the directories that a purge deletes, unless a mount point prevents that.
