@@ -66,6 +66,12 @@ pub(super) fn new_name(
         )));
     }
     // A command that was meant for another machine must not cost the cluster a voter.
+    if options.config.is_none() && !is_clone {
+        return Err(refuse(&format!(
+            "this machine is configured as {current}. To rename it, stop the node and repeat this \
+             command with `--config FILE`. {name} would not inherit the vote of {current}"
+        )));
+    }
     if is_running && !is_clone {
         return Err(refuse(&format!(
             "this machine is running as {current}. To rename it, stop the node and repeat this \

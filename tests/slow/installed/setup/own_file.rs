@@ -217,6 +217,7 @@ fn clone_runs_only_once_its_name_is_confirmed_or_changed() {
 
         b.assert_fails(&format!("{install} --node d"), "stop the node");
         b.run("systemctl stop ringrift-p2p");
+        b.assert_fails(&format!("{SETUP} --node d"), "--config FILE");
         assert_runs_as("d");
 
         b.run("/tmp/dist/old setup; /tmp/dist/old setup --remove; test ! -e /etc/ringrift");
