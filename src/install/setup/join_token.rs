@@ -2,7 +2,7 @@
 
 use core::net::{IpAddr, SocketAddr};
 use core::time::Duration;
-use ringrift_client::api::{MembersResponse, StatusResponse, VotersResponse};
+use ringrift_client::api::{MemberState, MembersResponse, StatusResponse, VotersResponse};
 use ringrift_proto::transport_choice::is_stream_address;
 use std::io::{self, BufRead, ErrorKind, IsTerminal as _};
 use std::path::Path;
@@ -72,11 +72,11 @@ fn own_address(node: &NodeUrl, status: &StatusResponse) -> Result<IpAddr, Failur
     // The node's own lookup of its name is the last resort, because a cloud's /etc/hosts maps that
     // name to a private address.
     let (_, voters) = node.read::<VotersResponse>("/voters")?;
-    if let Some(ip) = address_among_voters(&voters, &status.node_id) {
+    let (_, members) = node.read::<MembersResponse>("/members")?;
+    if let Some(ip) = address_among_peers(&voters, &members, &status.node_id) {
         return Ok(ip);
     }
 
-    let (_, members) = node.read::<MembersResponse>("/members")?;
     if let Some(me) = members.members.iter().find(|member| member.is_self)
         && let Some(Ok(address)) = me.address.as_deref().map(str::parse::<SocketAddr>)
         && !address.ip().is_unspecified()
@@ -86,8 +86,12 @@ fn own_address(node: &NodeUrl, status: &StatusResponse) -> Result<IpAddr, Failur
     Err(Failure::unavailable(format!("the node does not know its address yet: {host}")))
 }
 
-/// Returns the address at which the other voters reach the node `me`, if that can be inferred.
-fn address_among_voters(voters: &VotersResponse, me: &str) -> Option<IpAddr> {
+/// Returns the address at which the other nodes reach the node `me`, if that can be inferred.
+fn address_among_peers(
+    voters: &VotersResponse,
+    members: &MembersResponse,
+    me: &str,
+) -> Option<IpAddr> {
     let mut registered = None;
     let mut others = Vec::new();
     for voter in &voters.voters {
@@ -99,6 +103,20 @@ fn address_among_voters(voters: &VotersResponse, me: &str) -> Option<IpAddr> {
             registered = Some(address.ip());
         } else {
             others.push(address.ip());
+        }
+    }
+
+    // A sole voter has only the other members to go by, and has registered its own lookup.
+    if others.is_empty() {
+        registered = None;
+        for member in &members.members {
+            if !member.is_self
+                && member.state() == Some(MemberState::Alive)
+                && let Some(Ok(address)) = member.address.as_deref().map(str::parse::<SocketAddr>)
+                && !is_stream_address(address)
+            {
+                others.push(address.ip());
+            }
         }
     }
 
