@@ -33,8 +33,9 @@ impl Problems<'_> {
                  names that machine {actual}"
             );
             let fix = format!(
-                "In Tailscale's admin console, remove the old machine {expected} if it is still \
-                 listed, and rename {actual} to {expected}"
+                "If {id} was rebuilt, remove the old machine {expected} in Tailscale's admin \
+                 console, and rename {actual} to {expected}. Otherwise correct \
+                 `hosts.{id}.address`"
             );
             self.add(Kind::TailscaleMisnamed, text, fix);
         }
