@@ -5,6 +5,7 @@
 
 use ringrift_wire::NodeId;
 use serde::{Deserialize, Serialize};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::error::ConfigErrors;
@@ -21,8 +22,12 @@ pub struct NameOwner {
 }
 
 impl NameOwner {
-    /// Assigns `name` to this machine, if it has a machine ID.
+    /// Assigns `name` to this machine, if it has a permanent machine ID.
     pub fn this_machine(name: NodeId) -> Option<Self> {
+        let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
+        if has_transient_id(&String::from_utf8_lossy(&mounts)) {
+            return None;
+        }
         Some(Self { name: name.to_string(), machine_id: machine_id()? })
     }
 
@@ -42,5 +47,22 @@ impl NameOwner {
 
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
+    }
+}
+
+/// Returns whether systemd has mounted a machine ID that lasts only until the next boot, as it does
+/// in a container or on a read-only root.
+fn has_transient_id(mounts: &str) -> bool {
+    mounts.contains(" /etc/machine-id tmpfs ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_machine_id_on_tmpfs_is_transient() {
+        assert!(has_transient_id("tmpfs /etc/machine-id tmpfs ro 0 0\n"));
+        assert!(!has_transient_id("tmpfs /run tmpfs rw 0 0\nsda /etc/machine-id ext4 ro 0 0\n"));
     }
 }
