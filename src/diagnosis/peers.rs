@@ -217,14 +217,14 @@ impl Problems<'_> {
     /// of a member that it has lost.
     fn check_foreign_gossip(&mut self) {
         let unreadable = self.context.info.unreadable.load();
-        let senders: Vec<String> = unreadable
+        let (senders, errors): (Vec<String>, Vec<DecodeError>) = unreadable
             .iter()
             .filter(|(_, peer)| peer.is_recent(self.view.now))
             .filter(|(_, peer)| peer.last_at.since(peer.first_at) >= PERSISTENCE_THRESHOLD)
             .filter(|(ip, _)| !self.is_member_address(**ip))
             .take(MAX_SENDERS)
-            .map(|(ip, _)| ip.to_string())
-            .collect();
+            .map(|(ip, peer)| (ip.to_string(), peer.error))
+            .unzip();
         if senders.is_empty() {
             return;
         }
@@ -236,13 +236,17 @@ impl Problems<'_> {
 
         // A worker that has missed a rotation is a stranger once this node has restarted. A sole voter
         // is more likely to be the rebuilt machine itself.
-        let has_other_key = unreadable.values().any(|peer| peer.error == DecodeError::Seal);
-        let remedy = if has_other_key && self.view.status.voter_set.len() > 1 {
-            missed_rotation_remedy(
-                "copy the newest key file to the node that lacks it, and run `ringrift-p2p reload-keys` there",
-            )
-        } else {
+        let view = self.view;
+        let remedy = if !errors.contains(&DecodeError::Seal) || view.status.voter_set.len() <= 1 {
             REBUILD_REMEDY.to_owned()
+        } else if doubts_own_key(view.leader.is_some(), view.quorum_ok) {
+            missed_rotation_remedy(&fetch_key_remedy("the key file"))
+        } else {
+            format!(
+                "If the sender is a node of this cluster that has only missed a key rotation, {}. \
+                 Never give the key to an expelled machine or to another cluster. {REBUILD_REMEDY}",
+                send_key_remedy("the key file", "the sender")
+            )
         };
         let fix = format!(
             "{remedy}. Otherwise run `ringrift-p2p status` on the sender, which is \
@@ -317,6 +321,27 @@ mod tests {
         for (length, silence, expected) in [(0, 20, 0), (9, 0, 0), (10, 0, 1), (10, 30, 0)] {
             let problems = mismatches(false, DecodeError::Seal, length, silence);
             assert_eq!(problems.len(), expected, "{length} s, {silence} s ago");
+        }
+    }
+
+    #[test]
+    fn key_advice_depends_only_on_the_reported_senders() {
+        for (error, advises_key) in [(DecodeError::Seal, true), (DecodeError::Cluster, false)] {
+            let now = NOW + PERSISTENCE_THRESHOLD;
+            let persistent = UnreadablePeer { error, first_at: NOW, last_at: now };
+            let stray = UnreadablePeer { error: DecodeError::Seal, first_at: now, last_at: now };
+            let mut senders = UnreadablePeers::default();
+            senders.insert(IpAddr::from([192, 0, 2, 201]), persistent);
+            senders.insert(IpAddr::from([192, 0, 2, 202]), stray);
+            let info = info();
+            info.unreadable.store(Arc::new(senders));
+
+            let status = fixtures::follower();
+            let problems = problems(&context_at(&status, &info, now));
+            let problem = problems.iter().find(|problem| problem.code == "other_cluster").unwrap();
+            let fix = problem.fix.as_ref().unwrap();
+            assert_eq!(fix.contains("reload-keys"), advises_key, "{fix}");
+            assert_eq!(fix.contains("from this node to the sender"), advises_key, "{fix}");
         }
     }
 
