@@ -12,7 +12,7 @@ use super::diagnostics::Diagnostics;
 use super::error::Position;
 use super::keys::HOST;
 use super::raw::{Node, Value};
-use super::scalar::trimmed;
+use super::scalar::{parse_bool, trimmed};
 use super::schema::{SCHEMA, known_keys};
 use crate::compat::names;
 
@@ -21,6 +21,7 @@ use crate::compat::names;
 pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
     split_host_entries(root);
     expand_in(root, top_level_path);
+    expand_ephemeral(root);
     warn_misspelt(root, diagnostics);
 
     let Value::Map(top) = &mut root.value else { return };
@@ -33,6 +34,35 @@ pub(super) fn expand(root: &mut Node, diagnostics: &Diagnostics) {
             }
         }
     }
+}
+
+/// Moves each `hosts.NAME.is_ephemeral: true` into the host's entry, if that can take it.
+///
+/// Release 1.1.0 ignored this key, so it must neither add a host nor become a duplicate key.
+fn expand_ephemeral(root: &mut Node) {
+    for (key, value) in with_merged_keys(&root.value) {
+        let Some(name) = ephemeral_host(&key, &value) else { continue };
+        let Some(hosts) = child_mut(root, "hosts") else { return };
+        let Some(host) = child_mut(hosts, name) else { continue };
+        if child(host, "is_ephemeral").is_some() {
+            continue;
+        }
+
+        if host.value.is_null() {
+            host.value = Value::Map(Rc::default());
+        }
+        let Value::Map(fields) = &mut host.value else { continue };
+        insert(Rc::make_mut(fields), &["is_ephemeral"], &key, value);
+        if let Value::Map(top) = &mut root.value {
+            Rc::make_mut(top).retain(|(other, _)| other.value.text() != key.value.text());
+        }
+    }
+}
+
+/// Returns `NAME` if the entry is `hosts.NAME.is_ephemeral: true`.
+fn ephemeral_host<'a>(key: &'a Node, value: &Node) -> Option<&'a str> {
+    let name = trimmed(key.value.text()?).strip_prefix("hosts.")?.strip_suffix(".is_ephemeral")?;
+    parse_bool(value.value.text()?)?.then_some(name)
 }
 
 /// Warns about each remaining dotted key that is within two edits of one of ours.
@@ -94,6 +124,12 @@ fn child<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
     node.value.entries().into_iter().find(|(key, _)| key.value.is(name)).map(|(_, value)| value)
 }
 
+/// Like [`child`], but without the entries that are inherited through `<<`.
+fn child_mut<'a>(node: &'a mut Node, name: &str) -> Option<&'a mut Node> {
+    let Value::Map(entries) = &mut node.value else { return None };
+    Rc::make_mut(entries).iter_mut().find(|(key, _)| key.value.is(name)).map(|(_, value)| value)
+}
+
 /// Returns the dotted keys that a `hosts.NAME` entry stands for, or `None` if it sets none of our
 /// keys.
 fn host_entry((key, value): &(Node, Node)) -> Option<Vec<(Node, Node)>> {
@@ -117,7 +153,8 @@ fn host_entry((key, value): &(Node, Node)) -> Option<Vec<(Node, Node)>> {
     }
     let sets_our_key =
         entries.iter().any(|(key, _)| key.value.text().and_then(top_level_path).is_some());
-    sets_our_key.then_some(entries)
+    let is_ephemeral = entries.iter().any(|(key, value)| ephemeral_host(key, value).is_some());
+    (sets_our_key || is_ephemeral).then_some(entries)
 }
 
 fn dotted_key(prefix: &str, field: &str, at: Position) -> Node {
@@ -146,7 +183,7 @@ fn path_under_hosts(name: &str) -> Option<Vec<&str>> {
         if let Some(path) = host_path(key) {
             return Some([vec!["hosts", host], path].concat());
         }
-        if SCHEMA.keys_of(HOST).contains(&key) || key == "is_ephemeral" {
+        if SCHEMA.keys_of(HOST).contains(&key) {
             return Some(vec!["hosts", host, key]);
         }
     }

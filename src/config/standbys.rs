@@ -72,6 +72,26 @@ mod tests {
     }
 
     #[test]
+    fn dotted_ephemeral_key_is_never_an_error_and_adds_no_host() {
+        for (worker, value, is_applied) in [
+            ("w: {address: 10.0.0.4}", "true", true),
+            ("w: {address: 10.0.0.4}", "sometimes", false),
+            ("w: {address: 10.0.0.4, is_ephemeral: false}", "true", false),
+            ("w: 10.0.0.4", "true", false),
+            ("x: 10.0.0.4", "true", false),
+            ("x: 10.0.0.4", "false", false),
+        ] {
+            let text = format!(
+                "voters: [a]\nhosts: {{a: 10.0.0.1, {worker}}}\nhosts.w.is_ephemeral: {value}"
+            );
+            let loaded = parse(&text).unwrap();
+            let hosts = &loaded.config.hosts;
+            assert_eq!(hosts.len(), 2, "{text}");
+            assert_eq!(hosts.values().any(|host| host.is_ephemeral), is_applied, "{text}");
+        }
+    }
+
+    #[test]
     fn ephemeral_host_is_no_standby_unless_it_says_so() {
         let w = "w".parse().unwrap();
         for (value, standby, is_standby, warnings) in [
