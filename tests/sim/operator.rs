@@ -146,7 +146,7 @@ impl World {
                 Operation::StartWithout(missing.first().map_or(0, |&id| index_of(id)))
             }
             Command::Rescue { lost } => {
-                // docs/reference/limits.md: a rescue keeps only a stop that its node has stored.
+                // docs/reference/leader-work.md: a rescue keeps only a stop that its node has stored.
                 let record = self.hosts[host].disk.record();
                 if record.is_none_or(|record| record.voters.work_stop.is_none()) {
                     self.checkers.leader_work.on_start_requested();

@@ -1,6 +1,6 @@
 //! Decides when `--claim` runs, and when its failures count against this machine.
 //!
-//! These are the rules of the table under "Claims" in `docs/reference/timing.md`.
+//! These are the rules of the table under "Claims" in `docs/reference/services.md`.
 
 use core::time::Duration;
 use ringrift_proto::time::Instant;

@@ -24,7 +24,7 @@ use crate::world::World;
 pub(super) const HOOK_DEADLINE: Nanos = 30 * SECOND;
 pub(super) const CHECK_INTERVAL: Nanos = 5 * SECOND;
 
-/// docs/reference/timing.md: the restart delays, the shortest run that is a recovery, the first hold-down after a
+/// docs/reference/leader-work.md: the restart delays, the shortest run that is a recovery, the first hold-down after a
 /// crash loop, and how long a failure as leader counts.
 const MIN_RESTART_DELAY: Nanos = 250 * MS;
 const MAX_RESTART_DELAY: Nanos = 30 * SECOND;

@@ -87,7 +87,7 @@ fn run(site: &mut Site, mut operator: Option<&mut Operator>) -> Result<(), Strin
         site.run_for_a_second()?;
         checkers.check(site)?;
     }
-    // docs/reference/limits.md, "Programs that fail their check": a hung run may stay until another
+    // docs/reference/leader-work.md, "Programs that fail their check": a hung run may stay until another
     // voter's failure is forgotten. The memory of its own failure begins only then.
     while site.coordinator.as_ref().is_some_and(Coordinator::has_hung_run) {
         if site.world.now > repaired_at + RECOVERY_TIMEOUT {

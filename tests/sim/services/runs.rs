@@ -2,7 +2,7 @@
 
 use crate::options::{Nanos, SECOND};
 
-/// docs/reference/timing.md, "Failing programs under a lock".
+/// docs/reference/locks-and-jobs.md, "Failing programs under a lock".
 const CRASH_WINDOW: Nanos = 300 * SECOND;
 
 #[derive(Clone, Copy, Debug)]

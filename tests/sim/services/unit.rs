@@ -18,7 +18,7 @@ use crate::world::World;
 
 const RELEASE_TIMEOUT: Nanos = 2 * SECOND;
 
-/// docs/reference/timing.md, "Claims" and "Services with a command".
+/// docs/reference/services.md, "Claims" and "Services with a command".
 const MIN_PENALTY: Nanos = 60 * SECOND;
 const MAX_PENALTY: Nanos = 600 * SECOND;
 

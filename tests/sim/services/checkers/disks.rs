@@ -22,7 +22,7 @@ impl Disks {
     /// `loss` is why a leader has resigned since the last call.
     pub(super) fn check(&mut self, site: &Site, loss: Option<LossCause>) -> Result<(), String> {
         let now = site.world.now;
-        // docs/reference/limits.md, "Disk failures and wear": a failure counts once a probe has found it.
+        // docs/reference/members.md, "Disk failures and wear": a failure counts once a probe has found it.
         if site.can_elect(|host| {
             site.is_connected(host)
                 && site.disk_failures.get(&host).is_none_or(|&known_at| now <= known_at)

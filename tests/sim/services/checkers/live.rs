@@ -16,7 +16,7 @@ const ELECTION: Nanos = 14 * SECOND;
 /// docs/failover.md: three checks or a restart of the unit, and then the renewals of a handover.
 const HANDOVER: Nanos = 6 * SECOND;
 
-/// docs/reference/timing.md, "Claims".
+/// docs/reference/services.md, "Claims".
 const MAX_RETRY_DELAY: Nanos = 30 * SECOND;
 const REPEAT_INTERVAL: Nanos = 300 * SECOND;
 
@@ -160,7 +160,7 @@ impl Live {
         self.hoarded_since = now;
     }
 
-    /// docs/reference/timing.md, "Failing leader work": a failed check does not bar a voter from relieving a
+    /// docs/reference/leader-work.md, "Failing leader work": a failed check does not bar a voter from relieving a
     /// leader whose program keeps exiting, unless more voters have other faults.
     fn check_last_resort(&mut self, site: &Site, work: &Coordinator) -> Result<(), String> {
         let now = site.world.now;
@@ -202,7 +202,7 @@ fn gets_a_turn(service: &Service, machine: &Machine) -> bool {
     service.machines.iter().filter(|other| ranks[other.host] < ranks[machine.host]).count() < 2
 }
 
-/// docs/reference/timing.md, "Health checks of voters": a voter that has failed as the leader relieves no other for a while.
+/// docs/reference/leader-work.md, "Health checks of voters": a voter that has failed as the leader relieves no other for a while.
 fn could_lead(site: &Site, work: &Coordinator, host: usize) -> bool {
     is_sound(site, work, host) && work.machines[host].barred_until() <= site.world.now
 }
@@ -250,14 +250,14 @@ fn documented_delay(site: &Site, service: &Service, since: Nanos) -> Nanos {
     let penalty =
         able.map(|machine| machine.penalized_until.saturating_sub(since)).min().unwrap_or(0);
     match (spec.kind, holder.environment.server) {
-        // docs/reference/timing.md, "Services with a command": a program is known to be broken only once it has
+        // docs/reference/services.md, "Services with a command": a program is known to be broken only once it has
         // been tried, and keeps the lock while the others have failed recently too.
         (Kind::Program, Server::Hangs | Server::CrashesAfter(_)) => {
             let trials =
                 service.machines.len() as Nanos * (START_PERIOD + HANDOVER + spec.stop_time);
             trials + penalty
         }
-        // docs/reference/timing.md, "Claims": a failing claim does not move the lock to a penalized machine, and
+        // docs/reference/services.md, "Claims": a failing claim does not move the lock to a penalized machine, and
         // a failed repeat moves nothing at all.
         (Kind::FloatingIp, Server::Works) if holder.environment.has_wrong_credentials => {
             if holder.has_claimed() { Nanos::MAX - since } else { penalty + spec.start_timeout }
@@ -266,7 +266,7 @@ fn documented_delay(site: &Site, service: &Service, since: Nanos) -> Nanos {
         (Kind::FloatingIp, Server::Works) if service.is_misdirected() => {
             REPEAT_INTERVAL + spec.start_timeout
         }
-        // docs/reference/timing.md, "Claims": a call from before the repair has to end, and the retry has a delay.
+        // docs/reference/services.md, "Claims": a call from before the repair has to end, and the retry has a delay.
         (Kind::FloatingIp, Server::Works)
             if tenure.has_failed_call
                 || tenure.call.is_some_and(|(_, since)| since <= service.changed_at) =>

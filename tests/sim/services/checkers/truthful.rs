@@ -82,7 +82,7 @@ impl Truthful {
             return Ok(());
         }
 
-        // docs/reference/timing.md, "The allowance of leader work".
+        // docs/reference/leader-work.md, "The allowance of leader work".
         let mut allowance = self.lease + MOVE_GRACE + work.spec.start_period;
         if work.spec.hook_time.is_some() {
             allowance += HOOK_DEADLINE;
@@ -129,7 +129,7 @@ impl Truthful {
             self.stable_at = now;
         }
 
-        // docs/reference/timing.md, "The allowance of leader work": the clock starts with the third failed check,
+        // docs/reference/leader-work.md, "The allowance of leader work": the clock starts with the third failed check,
         // work that few voters have is optional, and a restart of a node may lose its count.
         let detection_time = if work.spec.has_check { 3 * CHECK_INTERVAL } else { SECOND };
         if now <= work.worked_at + detection_time || is_work_optional(site, work) {

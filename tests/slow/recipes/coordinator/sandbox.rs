@@ -29,7 +29,8 @@ fn drop_in_lifts_the_sandbox() {
     a.wait_until("test -e /tmp/allowed");
     assert_eq!(a.run("cat /tmp/allowed; rm /tmp/allowed"), "");
 
-    let drop_in = Markdown::read("docs/reference/limits.md").block_with("ini", "NoNewPrivileges");
+    let drop_in =
+        Markdown::read("docs/reference/leader-work.md").block_with("ini", "NoNewPrivileges");
     a.run(&format!("echo '{drop_in}' >{DROP_INS}/override.conf"));
     a.run("systemctl daemon-reload; systemctl restart ringrift-p2p");
     a.wait_until("test -e /tmp/allowed");
