@@ -21,7 +21,8 @@ election:
   election_timeout: 30 # seconds
   # Because `peer_timeout` is set, a stall lengthens the lease for 10 to 20 days: a leader is rarely deposed, but failover
   # then takes up to 10 s. On Tailscale, the lease is 10 s from the start. With this line, a stall is forgotten within a
-  # minute, and failover takes at most about 3 s:
+  # minute, and failover takes at most about 3 s. If the leader runs a program or hooks, Tailscale also needs a second
+  # path for a short lease (docs/tailscale.md).
   # lease_memory: short
 
 # Encrypts the gossip. Create the file with `ringrift-p2p keygen`.

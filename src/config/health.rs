@@ -25,7 +25,8 @@ group! {
         rise: u32 = integer(1..=100_u32), or 2;
         /// Number of consecutive failures after which a voter is unhealthy.
         fall: u32 = integer(1..=100_u32), or 3;
-        /// Time allowed for a new leader's service to start before failed checks count.
+        /// Time allowed for a new leader's service to start before failed checks count, if
+        /// `only_leader` is true. Work that is restarted in place always gets this time.
         start_period: Duration = duration(ms(0)..=DAY), or minutes(1);
         /// Restart the leader's work in place once its check has counted as failing for this long, because
         /// no other voter has taken over. The delay doubles up to ten minutes, until the check passes.
