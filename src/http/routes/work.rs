@@ -224,7 +224,12 @@ fn is_preparing_awaited_run(context: &RequestContext<'_>) -> bool {
     }
 
     let work = context.info.work.load_full();
-    work.term != Some(run.term) || work.phase(context.view.now) == Phase::Preparing
+    match work.phase(context.view.now) {
+        // Until the previous run has ended, a restart can still share the next one.
+        Phase::Stopping => false,
+        Phase::Preparing => true,
+        _ => work.term != Some(run.term),
+    }
 }
 
 /// Returns whether this node leads, and an operator has stopped the work within the last `period`.
@@ -324,6 +329,10 @@ mod tests {
             node.summary.work_run.store(Some(Arc::new(run)));
             node.work.store(Arc::new(work));
             assert_eq!(is_preparing_awaited_run(&context(&status, &node)), expected);
+
+            let stopping = WorkStatus { term: Some(7), is_stopping: true, ..WorkStatus::default() };
+            node.work.store(Arc::new(stopping));
+            assert!(!is_preparing_awaited_run(&context(&status, &node)));
         }
     }
 
