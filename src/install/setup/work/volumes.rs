@@ -13,6 +13,7 @@ use crate::config::{Config, SERVICE_USER, STATE_DIRECTORY};
 use crate::exit::Failure;
 use crate::install::account::{find_group, find_user, uid_and_gid};
 use crate::install::setup::layout::Layout;
+use crate::install::setup::service;
 use crate::install::setup::steps::Step;
 use crate::system::entry::{Entry, set_owner};
 
@@ -41,6 +42,13 @@ pub(in crate::install::setup) fn steps(
         return Ok(Vec::new());
     }
 
+    // A running node can use its files, even if they belong to another account.
+    let state = fs::metadata(STATE_DIRECTORY)?;
+    let is_protected = ids(&user, &group).is_ok_and(|ids| ids == (state.uid(), state.gid()));
+    if is_protected && service::is_active() {
+        return Ok(Vec::new());
+    }
+
     let mut owned = Vec::new();
     if work.is_none_or(|work| work.user.is_none()) {
         owned = ownership::owned_paths(layout, config, Some(name));
@@ -49,8 +57,7 @@ pub(in crate::install::setup) fn steps(
     owned.extend(ownership::parents_of_new(&layout.data_dir(config.data_dir.as_deref(), name)));
 
     let mut steps = ownership::steps(&owned, &user)?;
-    let state = fs::metadata(STATE_DIRECTORY)?;
-    if ids(&user, &group).is_ok_and(|ids| ids == (state.uid(), state.gid())) {
+    if is_protected {
         return Ok(steps);
     }
 
