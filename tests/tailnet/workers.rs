@@ -64,6 +64,9 @@ fn dead_workers_do_not_hide_the_restarted_voters() {
     let _survivors = start_workers(&survivor, LIVE_WORKERS);
     let reclaimed = start_workers(&spot, DEAD_WORKERS);
     wait_members(&voters, "alive", VOTERS + LIVE_WORKERS + DEAD_WORKERS);
+    wait_for("the survivor to know every member", || {
+        (count_members(&survivor, "alive")? == VOTERS + LIVE_WORKERS + DEAD_WORKERS).then_some(())
+    });
     spot.set_uplink(false);
     drop(reclaimed);
     wait_members(&voters, "dead", DEAD_WORKERS);
