@@ -135,6 +135,7 @@ fn first_start_takes_only_the_volume_for_the_nodes_data() {
             let data = if setting.is_empty() { "/srv/a" } else { "/srv/disk/a" };
             a.run(&format!("chmod 770 {data}; chown root:ringrift-p2p {data}; {SETUP}"));
             assert_eq!(a.run(&format!("stat -c %U {data}")), "root", "the node is running");
+            a.run(&format!("chmod 700 {data}"));
             a.run(&format!("systemctl stop ringrift-p2p; chown -R 4321 {data}; {SETUP}"));
             assert_eq!(a.run(&format!("stat -c %U {data}/votes")), "ringrift-p2p");
 
