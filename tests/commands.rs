@@ -81,7 +81,7 @@ fn shell_words(line: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns a sample value if `word` is a placeholder, and nothing if it stands for further options.
+/// Returns a sample value if `word` is a placeholder, and nothing if it represents further options.
 fn sample<'a>(previous: &str, word: &'a str) -> Option<&'a str> {
     // In `status{arguments}`, the placeholder begins with a space.
     if word.starts_with('-') || previous == PROGRAM.trim() {

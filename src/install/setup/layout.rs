@@ -215,7 +215,7 @@ impl Layout {
     /// Returns the data directories at the default location: that of the node `name`, and any other
     /// with the vote store of the node that it is named after.
     ///
-    /// Whoever can write to a volume can put a vote store there, so a mount point also needs the
+    /// Anyone who can write to a volume can put a vote store there, so a mount point also needs the
     /// node's name. After a removal, only the host name is left to suggest that.
     pub(super) fn default_data_dirs(&self, name: Option<NodeId>) -> BTreeSet<PathBuf> {
         let mut dirs = BTreeSet::from_iter(name.map(|name| self.data_dir(None, name)));
