@@ -9,7 +9,11 @@ use support::{NAMES, wait_for};
 /// Boots two servers and a witness, and returns them with the primary and its replica. The witness
 /// runs Redis too, which must not replicate.
 fn boot_with_witness() -> (Machines, usize, usize) {
-    let mut machines = Machines::new(Manager::Recipe);
+    boot_two_servers(Machines::new(Manager::Recipe))
+}
+
+/// Like [`boot_with_witness`], for machines whose configuration the test has edited.
+fn boot_two_servers(mut machines: Machines) -> (Machines, usize, usize) {
     machines.cluster.config.replace("priority: 3", "priority: never");
     (0..3).for_each(|node| machines.boot(node));
     let primary = wait_for("a primary", || machines.primary(&[0, 1]));
@@ -112,7 +116,14 @@ fn work_commands_leave_a_writable_primary_while_a_server_is_off() {
 
 #[test]
 fn work_commands_with_one_of_two_servers() {
-    let (mut machines, primary, replica) = boot_with_witness();
+    // After `work start`, `status` reports a failing check only once the start period has ended.
+    // The default period is as long as the test's timeout.
+    let machines = Machines::new(Manager::Recipe);
+    machines
+        .cluster
+        .config
+        .replace("only_leader: false", "only_leader: false\n  start_period: 30s");
+    let (mut machines, primary, replica) = boot_two_servers(machines);
     machines.shut_down(&[replica], Shutdown::Orderly);
     write(&machines, "alone");
 
