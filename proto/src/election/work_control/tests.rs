@@ -71,6 +71,30 @@ fn second_restart_replaces_a_run_that_has_not_begun() {
 }
 
 #[test]
+fn next_run_waits_for_the_outcome_of_a_second_restart() {
+    for vote_delay in [INTERVAL, STEP_TIMEOUT] {
+        let mut net = working();
+        let term = net.term();
+        restart(&mut net, 1);
+        net.drop_if = |_, _, message| matches!(message, Message::VoteRequest(_));
+        restart(&mut net, 2);
+        end_work(&mut net);
+        assert_eq!(runs(&net), [("a", term)]);
+
+        net.run(vote_delay);
+        net.drop_if = |_, _, _| false;
+        net.run(LEASE);
+        let (reply, run_term) = if vote_delay < STEP_TIMEOUT {
+            (done(net.term()), net.term())
+        } else {
+            (Reply::Refused(Refused::NotReelected), term + 1)
+        };
+        assert_eq!(*net.reply(2), reply);
+        assert_eq!(runs(&net), [("a", term), ("a", run_term)]);
+    }
+}
+
+#[test]
 fn other_reelections_leave_the_work_alone() {
     let mut net = working();
     let term = net.term();
