@@ -38,7 +38,10 @@ pub(in crate::install::setup) fn steps(
     };
 
     // The service's own account may not exist yet. Any other unknown one is dynamic or remote.
-    if user != SERVICE_USER && find_user(&user).is_err() {
+    let is_unknown_user = user != SERVICE_USER && find_user(&user).is_err();
+    let is_unknown_group =
+        !group.is_empty() && group != SERVICE_USER && find_group(&group).is_none();
+    if is_unknown_user || is_unknown_group {
         return Ok(Vec::new());
     }
 

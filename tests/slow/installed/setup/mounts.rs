@@ -145,6 +145,24 @@ fn first_start_takes_only_the_volume_for_the_nodes_data() {
     });
 }
 
+/// The static binary cannot see a group from a directory service, although systemd can.
+#[test(part = "systemd")]
+fn state_directory_keeps_a_group_that_setup_cannot_resolve() {
+    on_machines(|[a]| {
+        a.run(&format!(
+            "{SETUP} --new-cluster; groupadd --gid 4321 remote
+             mkdir -p /etc/systemd/system/ringrift-p2p.service.d
+             printf '[Service]\\nGroup=remote' >/etc/systemd/system/ringrift-p2p.service.d/group.conf
+             systemctl daemon-reload; systemctl restart ringrift-p2p"
+        ));
+        mount_models(&a);
+
+        let output = a.run(&format!("groupdel remote; {SETUP}"));
+        assert!(output.starts_with("Already up to date."), "{output}");
+        assert_eq!(a.run(&format!("stat -c %g {STATE}")), "4321");
+    });
+}
+
 #[test(part = "systemd")]
 fn vote_store_does_not_make_a_volume_the_nodes_own() {
     on_machines(|[a]| {
