@@ -61,6 +61,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn frozen_file_of_1_2_0_round_trips() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/1.2.0");
+        let config = directory.join("distributed_hosts.yaml");
+        let owner: NameOwner = load_beside(&config, FILE_NAME).unwrap().unwrap();
+        assert_eq!(owner.name, "hetzner-cpu1");
+        assert_eq!(owner.to_json(), fs::read_to_string(NameOwner::path(&config)).unwrap());
+    }
+
+    #[test]
     fn only_a_machine_id_on_tmpfs_is_transient() {
         assert!(has_transient_id("tmpfs /etc/machine-id tmpfs ro 0 0\n"));
         assert!(!has_transient_id("tmpfs /run tmpfs rw 0 0\nsda /etc/machine-id ext4 ro 0 0\n"));

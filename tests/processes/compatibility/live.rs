@@ -50,7 +50,7 @@ pub(super) fn items() -> Surface {
         record_response(&format!("POST {path}"), &response, items);
         response.status
     };
-    for command in ["step_down", "drain", "resume", "trigger"] {
+    for command in ["step_down", "drain", "clear_failures", "resume", "trigger"] {
         wait_for(command, || {
             let (leader, _) = cluster.agreed(&nodes)?;
             let follower = (leader + 1) % nodes.len();
