@@ -1,11 +1,11 @@
-//! A stop of the leader's work, with release 1.0.0 as a voter and as a worker.
+//! A stop of the leader's work, with earlier releases as voters and as workers.
 
 use rustix::process::Signal;
 
 use support::NAMES;
 use support::daemon::coordinator::Coordinator;
 use support::daemon::work_status::{ALL, OBSERVER, VOTERS};
-use support::releases::released_binary;
+use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
 
 fn stop_node(site: &mut Coordinator, node: usize) {
     site.fixture.cluster.signal(node, Signal::TERM);
@@ -19,6 +19,37 @@ fn assert_stop_is_refused(site: &Coordinator, named: &[usize]) {
     for node in ALL {
         assert_eq!(printed.contains(NAMES[node]), named.contains(&node), "{printed}");
     }
+}
+
+#[test]
+fn stored_stop_survives_an_upgrade_and_a_rollback() {
+    let previous = released_binary(PREVIOUS_RELEASE);
+    let mut site = Coordinator::prepare("");
+    for node in VOTERS {
+        site.start_voter_with(node, &previous);
+    }
+    site.fixture.cluster.start(OBSERVER);
+    site.wait_serving();
+    site.succeed(0, "work stop");
+    let starts = site.count("start");
+
+    // All nodes are off at once, so only their disks have the stop.
+    stop_node(&mut site, OBSERVER);
+    for binary in [current_binary(), previous] {
+        for node in VOTERS {
+            stop_node(&mut site, node);
+        }
+        for node in VOTERS {
+            site.start_voter_with(node, &binary);
+        }
+        let (leader, _) = site.fixture.cluster.wait_agreed(&VOTERS);
+        let (code, printed) = site.fixture.run(leader, "work restart");
+        assert!(code == Some(75) && printed.contains("work start"), "{printed}");
+        assert_eq!(site.count("start"), starts);
+    }
+
+    site.succeed(0, "work start");
+    assert!(site.count("start") > starts);
 }
 
 #[test(part = "old-releases")]
