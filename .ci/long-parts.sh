@@ -63,6 +63,12 @@ part_static() {
   run_tests cargo test --config "target.'cfg(unix)'.runner = ['.ci/with-binary', '$binary']" --test processes
 }
 
+# The ARM64 binary in QEMU: the smoke test, and failovers in a cluster with x86-64 nodes.
+part_arm64() {
+  need system_packages arm64_guest
+  test_part arm64 --test-threads 1
+}
+
 # A Ray cluster, and replacing every machine with Ansible and with `setup`.
 part_recipes() {
   need system_packages python_venv

@@ -85,6 +85,12 @@ provide_release_artifacts() {
   command -v cargo-deb >/dev/null || run cargo install cargo-deb --locked
   command -v cargo-about >/dev/null || run cargo install cargo-about --locked --features cli
   [[ -e /usr/share/doc/musl/copyright ]] || apt_install musl
-  run rustup target add "$musl_target"
+  run rustup target add {x86_64,aarch64}-unknown-linux-musl
   run dist/build
+}
+
+provide_arm64_guest() {
+  need release_artifacts
+  hash qemu-system-aarch64 mmdebstrap modinfo cpio xz 2>/dev/null || apt_install qemu-system-arm mmdebstrap kmod cpio xz-utils
+  run tests/support/guest/build
 }

@@ -9,6 +9,7 @@
 extern crate ringrift_test;
 
 mod addressing;
+mod arm64;
 mod clients;
 mod daemon;
 mod disk;

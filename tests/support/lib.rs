@@ -23,6 +23,7 @@ pub mod documents;
 pub mod etcd;
 pub mod fleet;
 pub mod flood;
+pub mod guest;
 pub mod harness;
 pub mod http;
 pub mod journal;
