@@ -1,7 +1,7 @@
 # The parts of .ci/run that make up the gate, and `quick`. `.ci/run --help` prints the line above each function.
 
-# Enough seeds to reach every coverage point of the simulator.
-sweep_seeds=1000
+# Elections need 1,000 seeds to reach every coverage point. The other modes cost far more, so `long-sweep` runs most of theirs.
+short_sweep=(env ELECTION_RUNS="${SIM_RUNS:-1000}" SIM_RUNS="${SIM_RUNS:-200}" .ci/sweep)
 musl_target=$(uname -m)-unknown-linux-musl
 
 # test_part NAME [OPTION...]: runs the tests that are marked `#[test(part = "NAME")]`.
@@ -80,10 +80,10 @@ part_flood() {
   run_tests cargo test --test flood
 }
 
-# The model checks and 1,000 simulator seeds.
+# The model checks, 1,000 simulator seeds for elections, and a sample of the simulator's other modes.
 part_sweep() {
   need sweep_binaries
-  run_tests env SIM_RUNS="${SIM_RUNS:-$sweep_seeds}" .ci/sweep
+  run_tests "${short_sweep[@]}"
 }
 
 # Locks and jobs under one cycle of random faults.
