@@ -156,6 +156,8 @@ pub struct Engine<M, S, C> {
     work_actions: VecDeque<WorkAction>,
     policy: WorkPolicy,
     is_check_needed: watch::Sender<bool>,
+    /// Whether this process has seen its node among the voters, or removed from them.
+    has_been_voter: bool,
     publishing: PublishSchedule,
     /// How long leader work may take to stop in a planned shutdown, if this node's are planned.
     shutdown_grace: Option<Duration>,
@@ -212,6 +214,7 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             work_actions: VecDeque::new(),
             policy: WorkPolicy::default(),
             is_check_needed: watch::Sender::default(),
+            has_been_voter: false,
             publishing: PublishSchedule::new(),
             shutdown_grace: None,
             stop_deadline: None,
@@ -865,8 +868,13 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let info = &self.handles.info;
         let status = self.handles.status.load();
         let is_worker = is_worker(&status, &info.config, info.node);
-        if *self.is_check_needed.borrow() == is_worker {
-            self.is_check_needed.send_replace(!is_worker);
+
+        // A former voter's check may have to clean up. In the Redis recipe, it detaches the replica,
+        // which would otherwise keep confirming writes.
+        self.has_been_voter |= status.removed || status.voter_set.contains(info.node);
+        let is_check_needed = !is_worker || self.has_been_voter;
+        if *self.is_check_needed.borrow() != is_check_needed {
+            self.is_check_needed.send_replace(is_check_needed);
         }
 
         self.policy.set_work_stop(self.clock.now(), status.voter_set.work_stop);

@@ -58,7 +58,7 @@ pub enum Action {
 #[derive(Debug)]
 pub struct Observation<'a> {
     pub is_leader: bool,
-    /// Whether this node is neither a voter nor a standby, and therefore skips its health check.
+    /// Whether this node is neither a voter nor a standby, so that its health is not reported.
     pub is_worker: bool,
     /// Whether the voter set has a stop.
     pub is_work_stopped: bool,

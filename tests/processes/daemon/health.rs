@@ -178,4 +178,15 @@ fn worker_ignores_the_check_and_the_leader_hooks_until_it_is_promoted() {
     assert_eq!(code, Some(0), "{printed}");
     wait_for("the check", || checked.exists().then_some(()));
     fixture.expect(&[leader, OBSERVER], "configuration", &["`hooks`, `health`"]);
+
+    // A former voter keeps running the check. One more run could have been scheduled already.
+    wait_for("the removal", || {
+        let (code, _) = fixture.run(leader, &format!("voters remove {}", NAMES[OBSERVER]));
+        (code == Some(0)).then_some(())
+    });
+    fixture.expect(&[OBSERVER], "configuration", &["in `voters_replace_after`."]);
+    for _ in 0..3 {
+        std::fs::remove_file(&checked).unwrap();
+        wait_for("a former voter's check", || checked.exists().then_some(()));
+    }
 }
