@@ -1,7 +1,13 @@
 # The parts of .ci/run that make up the gate, and `quick`. `.ci/run --help` prints the line above each function.
 
 # Elections need 1,000 seeds to reach every coverage point. The other modes cost far more, so `long-sweep` runs most of theirs.
-short_sweep=(env ELECTION_RUNS="${SIM_RUNS:-1000}" SIM_RUNS="${SIM_RUNS:-200}" .ci/sweep)
+# It also runs the skipped tests, which take a minute or two each.
+short_sweep=(
+  env ELECTION_RUNS="${SIM_RUNS:-1000}" SIM_RUNS="${SIM_RUNS:-200}" VOTERS_RUNS=100 .ci/sweep
+  --skip stateright_one_term_one_crash
+  --skip exhaustive_two_terms_one_crash_drift_late_short
+  --skip services::outages::work_recovers_from_failed_checks_whichever_voter_is_broken
+)
 musl_target=$(uname -m)-unknown-linux-musl
 
 # test_part NAME [OPTION...]: runs the tests that are marked `#[test(part = "NAME")]`.
@@ -80,7 +86,7 @@ part_flood() {
   run_tests cargo test --test flood
 }
 
-# The model checks, 1,000 simulator seeds for elections, and a sample of the simulator's other modes.
+# All but the largest models, 1,000 simulator seeds for elections, and a sample of the simulator's other modes.
 part_sweep() {
   need sweep_binaries
   run_tests "${short_sweep[@]}"
