@@ -6,8 +6,8 @@ mod samples;
 
 use proptest::prelude::*;
 use ringrift_wire::{
-    BlobKind, DecodeError, EncodeError, Key, MAX_DATAGRAM, SEAL_LEN, decode, encode, is_sealed,
-    open, peek_nonce_and_counter, seal,
+    BlobKind, DecodeError, EncodeError, Envelope, Key, MAX_DATAGRAM, SEAL_LEN, decode, encode,
+    is_sealed, open, peek_nonce_and_counter, seal,
 };
 use samples::{CLUSTER, samples};
 
@@ -15,10 +15,15 @@ fn key(byte: u8) -> Key {
     Key::new([byte; Key::LEN])
 }
 
-fn plain(index: usize) -> Vec<u8> {
+fn encoded(envelope: &Envelope) -> Vec<u8> {
     let mut buffer = [0; MAX_DATAGRAM];
-    let length = encode(&samples()[index].1, CLUSTER, &mut buffer).unwrap();
+    let length = encode(envelope, CLUSTER, &mut buffer).unwrap();
     buffer[..length].to_vec()
+}
+
+/// Encodes one sample. It builds all of them, which is too slow for a loop under Miri.
+fn plain(index: usize) -> Vec<u8> {
+    encoded(&samples()[index].1)
 }
 
 fn sealed(datagram: &[u8], key: &Key, counter: u64) -> Vec<u8> {
@@ -37,8 +42,8 @@ fn fix_checksum(datagram: &mut [u8]) {
 
 #[test]
 fn samples_round_trip() {
-    for (index, (name, envelope)) in samples().into_iter().enumerate() {
-        let before = plain(index);
+    for (name, envelope) in samples() {
+        let before = encoded(&envelope);
         let mut datagram = sealed(&before, &key(1), 7);
         assert_eq!(datagram.len(), before.len() + SEAL_LEN, "{name}");
         assert!(is_sealed(&datagram) && !is_sealed(&before));
@@ -52,8 +57,9 @@ fn samples_round_trip() {
 
 #[test]
 fn nonce_and_counter_are_readable_without_key() {
-    for (index, (name, envelope)) in samples().into_iter().enumerate() {
-        let datagram = sealed(&plain(index), &key(1), 7);
+    for (name, envelope) in samples() {
+        let plaintext = encoded(&envelope);
+        let datagram = sealed(&plaintext, &key(1), 7);
         let expected = Some((envelope.boot.nonce, 7));
         let shortest = 22 + SEAL_LEN;
         assert_eq!(
@@ -62,10 +68,7 @@ fn nonce_and_counter_are_readable_without_key() {
             "{name}"
         );
         assert_eq!(
-            [
-                peek_nonce_and_counter(&plain(index)),
-                peek_nonce_and_counter(&datagram[..shortest - 1])
-            ],
+            [peek_nonce_and_counter(&plaintext), peek_nonce_and_counter(&datagram[..shortest - 1])],
             [None; 2],
             "{name}"
         );
