@@ -31,7 +31,8 @@ group! {
         /// Restart the leader's work in place once its check has counted as failing for this long, because
         /// no other voter has taken over. The delay doubles up to ten minutes, until the check passes.
         restart_after: Option<Duration> = duration(seconds(1)..=DAY);
-        /// Whether a failed check counts only on the leader. Voters and standbys run it either way.
+        /// Whether a failed check counts only on the leader. Voters and standbys run it either way. With
+        /// an explicit `false`, so do all other nodes.
         only_leader: Option<bool> = boolean(), "`true` with `exec`, `on_gain` or `on_lose`";
     }
 }
@@ -46,6 +47,15 @@ pub enum Probe {
 }
 
 impl HealthCheck {
+    /// Returns whether a node that is neither a voter nor a standby runs the check.
+    ///
+    /// An explicit `only_leader: false` marks a check of something that runs on every machine, and the
+    /// check may also maintain it. The Redis recipe's check detaches a former voter's replica, and reports
+    /// the position of its copy.
+    pub(crate) fn runs_on_workers(&self) -> bool {
+        self.only_leader == Some(false)
+    }
+
     /// Serializes the section.
     pub(super) fn to_value(&self) -> Json {
         let (key, value) = match &self.probe {

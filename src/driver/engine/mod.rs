@@ -55,6 +55,7 @@ use tracing::{debug, info, trace, warn};
 
 use super::Error;
 use crate::compat::peer::{LegacyProcesses, Tracker};
+use crate::config::HealthCheck;
 use crate::config::local_addrs::machine_has;
 use crate::http;
 use crate::net::check;
@@ -156,8 +157,6 @@ pub struct Engine<M, S, C> {
     work_actions: VecDeque<WorkAction>,
     policy: WorkPolicy,
     is_check_needed: watch::Sender<bool>,
-    /// Whether this process has seen its node among the voters, or removed from them.
-    has_been_voter: bool,
     publishing: PublishSchedule,
     /// How long leader work may take to stop in a planned shutdown, if this node's are planned.
     shutdown_grace: Option<Duration>,
@@ -214,7 +213,6 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
             work_actions: VecDeque::new(),
             policy: WorkPolicy::default(),
             is_check_needed: watch::Sender::default(),
-            has_been_voter: false,
             publishing: PublishSchedule::new(),
             shutdown_grace: None,
             stop_deadline: None,
@@ -869,10 +867,8 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         let status = self.handles.status.load();
         let is_worker = is_worker(&status, &info.config, info.node);
 
-        // A former voter's check may have to clean up. In the Redis recipe, it detaches the replica,
-        // which would otherwise keep confirming writes.
-        self.has_been_voter |= status.removed || status.voter_set.contains(info.node);
-        let is_check_needed = !is_worker || self.has_been_voter;
+        let is_check_needed =
+            !is_worker || info.config.health.as_ref().is_some_and(HealthCheck::runs_on_workers);
         if *self.is_check_needed.borrow() != is_check_needed {
             self.is_check_needed.send_replace(is_check_needed);
         }

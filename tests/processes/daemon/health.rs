@@ -178,15 +178,26 @@ fn worker_ignores_the_check_and_the_leader_hooks_until_it_is_promoted() {
     assert_eq!(code, Some(0), "{printed}");
     wait_for("the check", || checked.exists().then_some(()));
     fixture.expect(&[leader, OBSERVER], "configuration", &["`hooks`, `health`"]);
+}
 
-    // A former voter keeps running the check. One more run could have been scheduled already.
-    wait_for("the removal", || {
-        let (code, _) = fixture.run(leader, &format!("voters remove {}", NAMES[OBSERVER]));
-        (code == Some(0)).then_some(())
-    });
-    fixture.expect(&[OBSERVER], "configuration", &["in `voters_replace_after`."]);
+#[test]
+fn worker_runs_a_check_with_only_leader_false() {
+    let mut fixture = Fixture::new();
+    let cluster = &mut fixture.cluster;
+    for node in VOTERS {
+        cluster.start(node);
+    }
+    cluster.wait_agreed(&VOTERS);
+
+    let checked = cluster.dir.path().join("checked");
+    let check = format!("only_leader: false, command: [touch, {}]", checked.display());
+    configure_health_check(cluster, &check);
+    let mut command = cluster.supervised_command(OBSERVER);
+    command.arg("--non-voting");
+    cluster.start_with(OBSERVER, command);
+    cluster.wait_until_up(OBSERVER);
+
     for _ in 0..3 {
-        std::fs::remove_file(&checked).unwrap();
-        wait_for("a former voter's check", || checked.exists().then_some(()));
+        wait_for("a run of the check", || std::fs::remove_file(&checked).ok());
     }
 }
