@@ -32,7 +32,7 @@ group! {
         /// no other voter has taken over. The delay doubles up to ten minutes, until the check passes.
         restart_after: Option<Duration> = duration(seconds(1)..=DAY);
         /// Whether a failed check counts only on the leader. Voters and standbys run it either way. With
-        /// an explicit `false`, so do all other nodes.
+        /// an explicit `false`, so do workers.
         only_leader: Option<bool> = boolean(), "`true` with `exec`, `on_gain` or `on_lose`";
     }
 }
