@@ -885,7 +885,10 @@ impl<M: Protocol, S: DatagramSink, C: Clock> Engine<M, S, C> {
         };
         self.policy.update(self.clock.now(), observation);
 
-        log_health_change(info.unhealthy.load().as_deref(), self.policy.problem());
+        // Becoming a worker hides a problem, which is not a recovery.
+        if !is_worker {
+            log_health_change(info.unhealthy.load().as_deref(), self.policy.problem());
+        }
         self.policy.publish(info);
         self.run_work_actions();
     }
