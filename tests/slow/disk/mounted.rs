@@ -162,3 +162,21 @@ fn full_btrfs_works_until_snapshot() {
     );
     watch.check(true);
 }
+
+#[test]
+fn purging_the_package_deletes_a_btrfs_subvolume() {
+    const POSTRM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/config/debian/postrm");
+
+    needs_root();
+    needs(&["mkfs.btrfs", "dpkg-deb"]);
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().display();
+    let state = format!("{dir}/root/var/lib/ringrift-p2p");
+    let mounts = Mounts::with_script(&format!(
+        "cd {dir}; mkdir root; truncate -s 120M image; mkfs.btrfs -q image >/dev/null
+         mount -o loop image root; mkdir -p {state}
+         btrfs -q subvolume create {state}/a; touch {state}/a/lock"
+    ));
+
+    mounts.run(&format!("DPKG_ROOT={dir}/root sh '{POSTRM}' purge && test ! -e {state}"));
+}
