@@ -69,7 +69,7 @@ part_arm64() {
   test_part arm64 --test-threads 1
 }
 
-# A Ray cluster, and replacing every machine with Ansible and with `setup`.
+# The longer recipes under systemd, a Ray cluster, and replacing every machine with Ansible and with `setup`.
 part_recipes() {
   need system_packages python_venv
   # Debian does not package Ray.
@@ -92,7 +92,7 @@ part_redis_reboots() {
   run_tests cargo test --test slow redis_reboots:: -- --ignored
 }
 
-# 2,500 simulator seeds, and the largest exhaustive models.
+# Every test of the simulator, with 2,500 seeds, and every model.
 part_long_sweep() {
   run_tests .ci/sweep
   run_tests cargo test --profile sweep --test model -- --ignored exhaustive
@@ -121,6 +121,12 @@ part_interruptions() {
 part_mesh() {
   need system_packages
   run_tests cargo test --release --test slow netns::mesh -- --ignored --nocapture --test-threads 1
+}
+
+# Real Tailscale in network namespaces.
+part_tailnet() {
+  need system_packages tailnet_binaries
+  run_tests cargo test --test tailnet -- --ignored --skip soak --skip fleet --skip wrong_lists --test-threads 6
 }
 
 # Operates the fleet of docs/fleet.md and checks its instruments, and installs one from a file of host names.

@@ -1,13 +1,5 @@
 # The parts of .ci/run that make up the gate, and `quick`. `.ci/run --help` prints the line above each function.
 
-# Elections need 1,000 seeds to reach every coverage point. The other modes cost far more, so `long-sweep` runs most of theirs.
-# It also runs the skipped tests, which take a minute or two each.
-short_sweep=(
-  env ELECTION_RUNS="${SIM_RUNS:-1000}" SIM_RUNS="${SIM_RUNS:-200}" VOTERS_RUNS=100 .ci/sweep
-  --skip stateright_one_term_one_crash
-  --skip exhaustive_two_terms_one_crash_drift_late_short
-  --skip services::outages::work_recovers_from_failed_checks_whichever_voter_is_broken
-)
 musl_target=$(uname -m)-unknown-linux-musl
 
 # test_part NAME [OPTION...]: runs the tests that are marked `#[test(part = "NAME")]`.
@@ -86,10 +78,10 @@ part_flood() {
   run_tests cargo test --test flood
 }
 
-# All but the largest models, 1,000 simulator seeds for elections, and a sample of the simulator's other modes.
+# The smaller models, and 1,000 simulator seeds for elections.
 part_sweep() {
-  need sweep_binaries
-  run_tests "${short_sweep[@]}"
+  need test_binaries
+  run_tests .ci/short-sweep
 }
 
 # Locks and jobs under one cycle of random faults.
@@ -98,13 +90,7 @@ part_lock_faults() {
   run_tests env SOAK_SECONDS=0 cargo test --test slow lock_soak::locks_and_jobs -- --ignored --nocapture
 }
 
-# Real Tailscale in network namespaces.
-part_tailnet() {
-  need system_packages tailnet_binaries
-  run_tests cargo test --test tailnet -- --ignored --skip soak --skip fleet --skip wrong_lists --test-threads 6
-}
-
-# Installation, the recipes and the upgrade from the previous release, under a private systemd.
+# Installation, the shorter recipes and the upgrade from the previous release, under a private systemd.
 part_systemd() {
   need system_packages previous_release unoptimized_artifacts
   test_part systemd

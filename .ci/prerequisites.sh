@@ -68,11 +68,7 @@ provide_previous_release() {
 
 provide_test_binaries() {
   run cargo test --no-run
-  run cargo test --no-run --test slow --test flood --test tailnet
-}
-
-provide_sweep_binaries() {
-  run cargo test --no-run --profile sweep --test sim --test model
+  run cargo test --no-run --test slow --test flood --test model
 }
 
 # Optimizing the daemon would take longer than the tests that install it. The part `package` tests the real artifacts.

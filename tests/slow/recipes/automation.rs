@@ -136,7 +136,7 @@ fn node_pid(machine: &Machine) -> String {
     machine.run("systemctl show -P MainPID ringrift-p2p")
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn playbook_installs_booted_machines_and_reruns_without_changes() {
     let controller = Controller::new();
     let [a, b, c] = ["a", "b", "c"].map(|name| controller.boot(name));

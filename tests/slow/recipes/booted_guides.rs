@@ -52,7 +52,7 @@ fn wait_for_output(machine: &Machine, script: &str, expected: &str) {
     machine.wait_until(&format!("sleep 0.1; output=$({script}); [ \"$output\" = '{expected}' ]"));
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn cloud_guide_sends_clients_to_the_healthy_holder() {
     needs(&["nginx"]);
     let [create, forward, fetch, balancer_check, claim_script, credentials, add_claim, stop_server] =

@@ -121,7 +121,7 @@ fn install_changes_only_its_own_units() {
     a.run(&format!("ls {edit} {UNITS}/ringrift-lock@edited.service.d/x.conf"));
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn service_that_is_stopped_everywhere_is_down_until_it_is_disabled() {
     let (binaries, (_hub, nets)) = (binaries(), bridged_hosts(2));
     let [a, b] =
@@ -212,7 +212,7 @@ fn wait_served_by(client: &Net, expected: [&str; 2], timeout: Duration, observer
     );
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn active_active_pair_survives_a_reboot_of_each_machine() {
     needs(&["haproxy", "nginx"]);
     let (binaries, (hub, nets)) = (binaries(), bridged_hosts(3));

@@ -71,7 +71,7 @@ until [ -e /tmp/finish ]; do sleep 0.1; done";
 
 /// `b` invokes every job more than the default window after `a`, as after a random delay or a late
 /// boot.
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn late_machine_skips_jobs_with_the_documented_windows() {
     const TIMERS: [(&str, &str, &str); 3] = [
         ("randomized", "once --within 15m", "RandomizedDelaySec=2s"),

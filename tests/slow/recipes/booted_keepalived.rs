@@ -41,7 +41,7 @@ fn assert_holds(client: &Net, holder: &Machine, other: &Machine) {
     other.wait_until("! ip address | grep 10.99.0.100");
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn keepalived_pair_is_migrated_and_restored() {
     needs_root();
     needs(&["curl", "keepalived", "nginx", "nsenter", "setpriv", "systemd-analyze", "unshare"]);

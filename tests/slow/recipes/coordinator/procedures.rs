@@ -64,7 +64,7 @@ fn changing_a_setting_moves_the_coordinator_once() {
     }
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn rollback_replaces_a_version_that_fails_its_check() {
     let site = start_cluster(3, HEALTH_CHECK);
     deploy(&site, "unhealthy");
@@ -79,7 +79,7 @@ fn rollback_replaces_a_version_that_fails_its_check() {
     wait_unhealthy_voters(&site, 0);
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn maintenance_outlasts_a_reboot_of_every_machine_and_a_promotion() {
     let mut site = start_cluster(4, HEALTH_CHECK);
     let [begin, end] = maintenance_commands();

@@ -87,7 +87,7 @@ fn boot() -> Site {
     site
 }
 
-#[test(part = "systemd")]
+#[test(part = "recipes")]
 fn cluster_from_setup_is_restored_with_and_without_its_worker() {
     let site = boot();
     site.machines[0].run(&format!("{SETUP} --new-cluster {SETUP_ARGUMENTS}"));
