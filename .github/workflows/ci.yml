@@ -1,5 +1,5 @@
 # Checks formatting, lints, advisories, tests, the models and the simulator.
-# `.ci/run` adds the checks that need root or Tailscale.
+# `.ci/run` adds the checks that need root, and `.ci/run long` those that need Tailscale.
 name: ci
 on:
   pull_request:

@@ -1,7 +1,7 @@
 //! `docs/automation.md`: its commands and `examples/playbook.yml`, with real Ansible on machines
 //! that run systemd. Only SSH is replaced, by `ssh.sh`.
 //!
-//! The tests without `booted` in their names take minutes, so only the long CI run selects them.
+//! These tests take minutes, so only `.ci/run recipes` selects them.
 
 use std::fs;
 use std::path::PathBuf;
