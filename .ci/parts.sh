@@ -78,7 +78,7 @@ part_flood() {
   run_tests cargo test --test flood
 }
 
-# The smaller models, and 1,000 simulator seeds for elections.
+# The smaller models, 1,000 simulator seeds for elections, and a sample of the simulator's other random modes.
 part_sweep() {
   need test_binaries
   run_tests .ci/short-sweep
