@@ -74,6 +74,7 @@ pub(crate) enum CoveragePoint {
     Preempted,
     PreemptionSeen,
     WorkStarted,
+    WorkDeferred,
     WorkRestarted,
     WorkStopConfirmed,
     ElectedDuringStop,
@@ -92,7 +93,7 @@ pub(crate) enum CoveragePoint {
 }
 
 /// Every coverage point with its description for the report.
-pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 84] = [
+pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 85] = [
     (CoveragePoint::LeaderElected, "a leader was elected"),
     (CoveragePoint::LeaderStopped, "a leader stopped on request"),
     (CoveragePoint::LeaseLapsed, "a lease lapsed"),
@@ -165,6 +166,7 @@ pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 84] = [
     (CoveragePoint::Preempted, "a higher-priority voter took over"),
     (CoveragePoint::PreemptionSeen, "a higher-priority voter took over in a healed quorum"),
     (CoveragePoint::WorkStarted, "leader work started"),
+    (CoveragePoint::WorkDeferred, "leader work waited for that of an earlier term to stop"),
     (CoveragePoint::WorkRestarted, "an operator restarted the leader work"),
     (CoveragePoint::WorkStopConfirmed, "an operator stopped the leader work"),
     (CoveragePoint::ElectedDuringStop, "a leader was elected while the work was stopped"),
@@ -176,7 +178,7 @@ pub(crate) const COVERAGE_POINTS: [(CoveragePoint, &str); 84] = [
     (CoveragePoint::CrashReleaseSent, "a supervisor sent a crash release"),
     (
         CoveragePoint::SupervisorKilled,
-        "a supervisor killed a paused process when its lease expired",
+        "a supervisor killed a paused process before its lease expired",
     ),
     (CoveragePoint::SupervisorDiedToo, "a process died with its supervisor"),
     (CoveragePoint::FreedBySupervisor, "a crash release freed a promise"),

@@ -24,6 +24,7 @@ use crate::host::{
 use crate::mutator::{Mutation, Mutator};
 use crate::network::Topology;
 use crate::options::{LinkQuality, MS, Nanos, Options, SECOND, WrongVoters, between, chance};
+use crate::work::WorkDriver;
 use crate::world::{Action, World};
 use ringrift_proto::node::Node;
 
@@ -187,7 +188,7 @@ impl World {
         let id = state.id;
         self.checkers.pre_votes.on_start(host);
         self.checkers.resurrection.on_start(host, id, boot.sequence);
-        self.kill_remaining_work(host);
+        self.kill_orphaned_program(host);
         self.checkers.preemptions.on_start(host);
         self.mark_faulty(host, 0);
         let params = self.params(host, boot, unix, seed);
@@ -226,6 +227,7 @@ impl World {
             wake_for: Instant::ZERO,
             spins: 0,
             exchanges: None,
+            work: WorkDriver::new(id, &self.options),
             stopping: false,
         });
         self.drain(host);
@@ -442,6 +444,7 @@ impl World {
         } else {
             inbox.push_back(node::Input::Timeout);
         }
+        self.tick_work(host);
         self.execute_outputs(host);
         self.begin_write(host);
         for input in inbox {

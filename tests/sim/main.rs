@@ -35,6 +35,7 @@ mod options;
 mod process;
 mod ranking;
 mod run;
+mod runner;
 mod scenarios;
 mod script;
 mod services;

@@ -312,6 +312,13 @@ fn mutation_work_keeps_running() {
     });
 }
 
+#[test]
+fn mutation_work_stops_late() {
+    assert_caught(Mutation::WorkStopsLate, &["I11"], &[FaultKind::Cut], |options| {
+        options.work_grace = options.lease / 8;
+    });
+}
+
 /// The crash release ends a term whose lease is still valid.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow without optimisation")]

@@ -74,6 +74,8 @@ pub(crate) enum Mutation {
     NoPreemption,
     /// Leader work is reported as stopped but keeps running.
     WorkKeepsRunning,
+    /// The leader work takes the lease to end a quarter of the grace period later than it does.
+    WorkStopsLate,
     /// A new leader starts its work although an operator has stopped it.
     IgnoresWorkStop,
     /// A supervisor sends the crash release while its process is still leading.

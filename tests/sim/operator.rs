@@ -243,10 +243,7 @@ impl World {
         let stopping = self.hosts[host].process.as_ref().is_some_and(|process| process.stopping);
         let scripted = self.transcript.is_some();
         let (requested, point) = match cause {
-            LossCause::LeaseExpired => {
-                self.kill_remaining_work(host);
-                return;
-            }
+            LossCause::LeaseExpired => return,
             // A process also stops when it finds that its name is taken.
             LossCause::Stopped => (stopping || has(FaultKind::Twin), None),
             LossCause::Triggered => (has(FaultKind::Operator) || has(FaultKind::Trigger), None),
@@ -290,7 +287,6 @@ impl World {
                 self.coverage.hit(CoveragePoint::PlannedWhileHealed);
             }
         }
-        self.kill_remaining_work(host);
     }
 
     /// Handles the receipt of a `TimeoutNow` that belongs to a preemption.

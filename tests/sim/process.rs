@@ -126,7 +126,6 @@ impl World {
         let mut records = Vec::new();
         let mut replies = Vec::new();
         let mut leadership_changed = false;
-        let mut started_term = None;
         for output in process.outputs.iter().skip(first_new) {
             if let Some(exchanges) = &mut process.exchanges
                 && matches!(output, Output::Notify(_) | Output::Reply { .. })
@@ -140,12 +139,12 @@ impl World {
                 }
                 Output::Send { message: Message::Release(_), .. } => leadership_changed = true,
                 Output::Reply { command_id, reply } => replies.push((*command_id, reply.clone())),
-                Output::StartWork { term } => started_term = Some(*term),
                 Output::Persist { .. }
                 | Output::StoreTable(_)
                 | Output::StoreRemovals(_)
                 | Output::StoreLegacyVoters(_)
                 | Output::Send { .. }
+                | Output::StartWork { .. }
                 | Output::StopWork { .. } => {}
             }
         }
@@ -154,9 +153,6 @@ impl World {
         for event in events {
             leadership_changed |= crate::observe::changes_leadership(&event);
             self.on_event(host, &event);
-        }
-        if let Some(term) = started_term {
-            self.start_work(host, term);
         }
         for record in records {
             self.check_record_write(host, record);
@@ -190,8 +186,11 @@ impl World {
     pub(crate) fn execute_outputs(&mut self, host: usize) {
         for _ in 0..self.mutator.output_limit(host) {
             let Some(process) = &mut self.hosts[host].process else { return };
-            if process.paused || process.outputs.is_empty() {
+            if process.paused {
                 return;
+            }
+            if process.outputs.is_empty() {
+                return self.follow_lease(host);
             }
             let left = process.outputs.len();
             if let Some(armed) = &mut process.crash {
@@ -231,8 +230,12 @@ impl World {
                 Some(Output::Reply { command_id, reply }) => {
                     self.note(host, || format!("reply #{command_id}: {reply:?}"));
                 }
-                Some(Output::StopWork { term, by, .. }) => self.stop_work(host, term, by),
-                Some(Output::Notify(_) | Output::StartWork { .. }) | None => {}
+                Some(
+                    output @ (Output::StartWork { .. }
+                    | Output::StopWork { .. }
+                    | Output::Notify(_)),
+                ) => self.update_work(host, &output),
+                None => {}
             }
         }
         let left = self.hosts[host].process.as_ref().map_or(0, |process| process.outputs.len());

@@ -54,12 +54,13 @@ impl World {
             if !unsupervised {
                 self.coverage.hit(CoveragePoint::SupervisorDiedToo);
             }
-            self.kill_remaining_work(host);
+            self.kill_orphaned_program(host);
             return;
         }
         let mut at = self.now + between(&mut self.rng, 0, 5 * MS);
-        if let Some(work) = self.leader_work[host].as_ref().map(|work| work.id) {
-            self.schedule_at(at, Action::WorkExits { host, work });
+        if let Some(program) = self.programs[host] {
+            let kill_at = at.min(program.reaper_kills_at);
+            self.schedule_at(kill_at, Action::KillProgram { host, program: program.id });
         }
         at += between(&mut self.rng, 1, 2 * MS);
         if let Some(release) = release {

@@ -1,211 +1,257 @@
-//! Simulated leader work, which stands in for both hooks and `exec`. It starts when the node
-//! asks for it and runs until the driver stops it, which takes a random time or hangs. Work that is
-//! still running is killed at the node's deadline, when the lease expires, or when the process
-//! dies.
+//! Connects a simulated node to the production [`Work`], as the daemon's event loop does.
+//!
+//! `Work` decides when the leader's program starts and stops, and sets the deadlines of the reaper and
+//! the supervisor. [`runner`](crate::runner) carries that out.
 
-use ringrift_proto::election::LossCause;
-use ringrift_proto::node::Fact;
+use ringrift_p2p::internals::unstable::{
+    Hooks, KillMode, SupervisorMessage, Work, WorkAction, WorkCommand, WorkConfig,
+};
+use ringrift_p2p::internals::work::{RestartPolicy, RunnerReport};
+use ringrift_proto::election::Event as ElectionEvent;
+use ringrift_proto::node::event::Event;
+use ringrift_proto::node::{Fact, Output};
 use ringrift_proto::time::Instant;
+use ringrift_wire::NodeId;
+use std::path::PathBuf;
+use tokio::sync::{mpsc, watch};
 
 use crate::checkers::Violation;
 use crate::coverage::CoveragePoint;
-use crate::host::CrashKind;
+use crate::host::{CrashKind, duration};
 use crate::mutator::Mutation;
-use crate::options::{MS, Nanos, SECOND, between, chance};
+use crate::options::{MS, Nanos, Options, SECOND, between, chance};
+use crate::runner::Runner;
 use crate::world::{Action, World};
-
-/// Work that is still running is killed this long before its deadline.
-const KILL_MARGIN: Nanos = 1_000;
 
 /// A leader that misses the report of a run's end gives up leadership after five seconds.
 const WORK_START_TIMEOUT: Nanos = 6 * SECOND;
 
-/// Running leader work.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Work {
-    /// Distinguishes this work's queued actions from those of earlier work.
-    pub(crate) id: u64,
-    /// The term in which it started.
-    pub(crate) term: u64,
-    stage: Stage,
-    /// Whether the work ignores the request to stop.
-    hangs: bool,
+/// The leader work of one process.
+pub(crate) struct WorkDriver {
+    pub(crate) work: Work,
+    pub(crate) runner: Runner,
+    /// The end of the lease at the latest tick.
+    ticked_lease_end: Option<Instant>,
+    /// When the supervisor kills the node, according to the latest message.
+    supervisor_acts_at: Instant,
+    /// The true time of the next [`Action::WorkTimer`].
+    timer_at: Nanos,
 }
 
-impl Work {
-    pub(crate) const fn is_stopping(self) -> bool {
-        matches!(self.stage, Stage::Stopping(_))
+impl WorkDriver {
+    /// Returns `None` if the cluster has no leader work.
+    pub(crate) fn new(me: NodeId, options: &Options) -> Option<Self> {
+        if options.work_grace == 0 {
+            return None;
+        }
+
+        // With this hook, `Work` watches the lease during a planned stop too.
+        let has_lose_hook = options.seed & 2 != 0;
+        let hooks = Hooks {
+            on_gain: None,
+            on_lose: has_lose_hook.then(|| vec!["clean-up".to_owned()]),
+            on_leader_change: None,
+            deadline: duration(30 * SECOND),
+            grace: duration(options.work_grace),
+            kill_mode: KillMode::default(),
+        };
+        let argv = vec!["coordinator".to_owned()];
+        let command = Some(WorkCommand { argv, restart: RestartPolicy::Always });
+        let config = WorkConfig { hooks, command, address: None };
+
+        let (runner, handle) = Runner::new();
+        let (_, interrupted) = mpsc::unbounded_channel();
+        Some(Self {
+            work: Work::new(
+                me,
+                PathBuf::new(),
+                config,
+                handle,
+                watch::Sender::new(None),
+                interrupted,
+            ),
+            runner,
+            ticked_lease_end: None,
+            supervisor_acts_at: Instant::NEVER,
+            timer_at: Nanos::MAX,
+        })
     }
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    Running,
-    /// The work is stopping. `Some(term)`: the node asked it to stop. `None`: the lease is about to
-    /// expire.
-    Stopping(Option<u64>),
 }
 
 impl World {
-    /// Handles the node's request to start the work of `term`.
+    pub(crate) fn work_driver(&mut self, host: usize) -> Option<&mut WorkDriver> {
+        self.hosts[host].process.as_mut()?.work.as_mut()
+    }
+
+    pub(crate) fn is_paused(&self, host: usize) -> bool {
+        self.hosts[host].process.as_ref().is_some_and(|process| process.paused)
+    }
+
+    /// Returns the end of the lease that `Work` is given.
+    fn lease_end_for_work(&self, host: usize) -> Option<Instant> {
+        let end = self.hosts[host].process.as_ref()?.node.lease_end()?;
+        if self.mutator.has(Mutation::WorkStopsLate) {
+            return Some(end + duration(self.options.work_grace / 4));
+        }
+        Some(end)
+    }
+
+    /// Passes an output of the node to its work.
+    pub(crate) fn update_work(&mut self, host: usize, output: &Output) {
+        match *output {
+            Output::StartWork { term } => self.start_work(host, term),
+            Output::StopWork { term, cause, by } => {
+                // A leader that is stopping its work no longer renews, so it will release or lose its
+                // lease.
+                let remaining = self.hosts[host].clock.real(by).saturating_sub(self.now);
+                self.mark_faulty(host, remaining + 2 * self.options.lease);
+                if let Some(stability) = &mut self.checkers.stability {
+                    stability.on_work_stopping(host);
+                }
+
+                let action = match self.work_driver(host) {
+                    Some(driver) => driver.work.stop(term, cause, by),
+                    None => Some(WorkAction::Report(Fact::WorkEnded { term })),
+                };
+                self.run_work_action(host, action, 0);
+                self.tick_work(host);
+            }
+            Output::Notify(Event::Election(ElectionEvent::LeadershipLost { cause, .. })) => {
+                let now = self.hosts[host].clock.local(self.now);
+                if let Some(driver) = self.work_driver(host) {
+                    driver.work.on_lost(now, cause);
+                }
+                self.tick_work(host);
+            }
+            _ => {}
+        }
+    }
+
     pub(crate) fn start_work(&mut self, host: usize, term: u64) {
-        self.sequence += 1;
-        let id = self.sequence;
-        self.coverage.hit(CoveragePoint::WorkStarted);
-        self.note(host, || format!("starts the work of term {term}"));
-        self.record_work(host, "starts", term);
-        let result = self.checkers.leader_work.on_start(self.now, id, host, term);
-        self.check(result);
-        let hangs = self.hangs.unwrap_or_else(|| chance(&mut self.rng, 200));
-        self.leader_work[host] = Some(Work { id, term, stage: Stage::Running, hangs });
-        self.schedule_at(self.now, Action::CheckLeaseExpiring { host, work: id });
-        self.schedule_at(self.now, Action::KillWorkIfExpired { host, work: id });
+        let lease_end = self.lease_end_for_work(host);
+        let Some(driver) = self.work_driver(host) else { return };
+        let is_deferred = driver.work.is_busy();
+        driver.work.on_gained(term, lease_end);
+        if is_deferred {
+            self.coverage.hit(CoveragePoint::WorkDeferred);
+        }
+        self.tick_work(host);
     }
 
-    fn record_work(&mut self, host: usize, verb: &str, term: u64) {
-        if let Some(transcript) = &mut self.transcript {
-            let text = format!("{verb} the work of term {}", transcript.term(term));
-            transcript.record(self.now, &self.hosts[host].name, text);
+    /// Ticks the work if the lease has changed. The daemon ticks it after every input, but `Work`
+    /// announces its other deadlines.
+    pub(crate) fn follow_lease(&mut self, host: usize) {
+        let lease_end = self.lease_end_for_work(host);
+        if let Some(driver) = self.work_driver(host)
+            && driver.ticked_lease_end != lease_end
+        {
+            self.tick_work(host);
         }
     }
 
-    /// Returns the simulation time at which a host's lease expires, or the current time if it has
-    /// none.
-    fn lease_expiry(&self, host: usize) -> Nanos {
-        let state = &self.hosts[host];
-        let end = state.process.as_ref().and_then(|process| process.node.lease_end());
-        end.map_or(self.now, |end| state.clock.real(end))
-    }
-
-    fn work_of(&mut self, host: usize, id: u64) -> Option<&mut Work> {
-        self.leader_work[host].as_mut().filter(|work| work.id == id)
-    }
-
-    /// Stops the work if the lease is about to expire, as the driver does.
-    pub(crate) fn stop_work_if_lease_expiring(&mut self, host: usize, id: u64) {
-        let end = self.lease_expiry(host);
-        let grace = self.options.work_grace;
-        let paused = self.hosts[host].process.as_ref().is_none_or(|process| process.paused);
-        let now = self.now;
-        let Some(work) = self.work_of(host, id) else { return };
-        if !matches!(work.stage, Stage::Running) {
-            return;
-        }
-        let stop_at = end.saturating_sub(grace);
-        if stop_at > now {
-            self.schedule_at(stop_at, Action::CheckLeaseExpiring { host, work: id });
-        } else if !paused {
-            work.stage = Stage::Stopping(None);
-            self.coverage.hit(CoveragePoint::LeaseExpiring);
-            self.schedule_work_exit(host, end);
-        }
-    }
-
-    /// Schedules the work to exit on its own or to be killed just before `deadline`.
-    fn schedule_work_exit(&mut self, host: usize, deadline: Nanos) {
-        let Some(work) = self.leader_work[host] else { return };
-        let stop_time = between(&mut self.rng, 0, self.options.work_grace);
-        let kill_at = deadline.saturating_sub(KILL_MARGIN);
-        let at = if work.hangs { kill_at } else { (self.now + stop_time).min(kill_at) };
-        self.coverage.hit(if at == kill_at {
-            CoveragePoint::WorkKilled
-        } else {
-            CoveragePoint::WorkStoppedInTime
-        });
-        self.note(host, || format!("stops the work of term {} at {at}", work.term));
-        if at <= self.now {
-            self.on_work_exit(host, work.id);
-        } else {
-            self.schedule_at(at, Action::WorkExits { host, work: work.id });
-        }
-    }
-
-    /// Handles the node's request to stop the work of `term` by the given deadline.
-    pub(crate) fn stop_work(&mut self, host: usize, term: u64, deadline: Instant) {
-        let deadline = self.hosts[host].clock.real(deadline);
-        // A leader that is stopping its work no longer renews, so it will release or lose its
-        // lease.
-        self.mark_faulty(host, deadline.saturating_sub(self.now) + 2 * self.options.lease);
-        if let Some(stability) = &mut self.checkers.stability {
-            stability.on_work_stopping(host);
-        }
-        if self.mutator.has(Mutation::WorkKeepsRunning) {
-            self.report_work_stopped(host, term, 0);
-            return;
-        }
-        match &mut self.leader_work[host] {
-            None => self.report_work_stopped(host, term, 0),
-            Some(work) => {
-                work.stage = Stage::Stopping(Some(term));
-                self.schedule_work_exit(host, deadline);
+    /// Lets the work act on the time and the lease, and the runner on its requests.
+    pub(crate) fn tick_work(&mut self, host: usize) {
+        let now = self.hosts[host].clock.local(self.now);
+        let lease_end = self.lease_end_for_work(host);
+        let Some(driver) = self.work_driver(host) else { return };
+        driver.ticked_lease_end = lease_end;
+        let is_expiring = driver.work.tick(now, lease_end);
+        for message in driver.work.supervisor_messages(lease_end) {
+            match message {
+                SupervisorMessage::Working(deadline) => driver.supervisor_acts_at = deadline.act_at,
+                SupervisorMessage::Idle => driver.supervisor_acts_at = Instant::NEVER,
+                _ => {}
             }
         }
+        if is_expiring {
+            self.coverage.hit(CoveragePoint::LeaseExpiring);
+        }
+
+        self.step_runner(host);
+        self.arm_work_timer(host);
     }
 
-    /// Reports to the node, after a delay, that its work has stopped.
-    fn report_work_stopped(&mut self, host: usize, term: u64, delay: Nanos) {
+    /// Passes a report of the runner to the work.
+    pub(crate) fn report_to_work(&mut self, host: usize, report: RunnerReport) {
+        let now = self.hosts[host].clock.local(self.now);
+        let Some(driver) = self.work_driver(host) else { return };
+        let action = driver.work.on_report(now, report);
+
+        // The node must also cope with an acknowledgement that is late or never comes.
+        let is_acknowledgement = matches!(action, Some(WorkAction::Report(Fact::WorkEnded { .. })));
+        if !is_acknowledgement || self.hangs.is_some() {
+            self.run_work_action(host, action, 0);
+        } else if chance(&mut self.rng, 100) {
+            self.coverage.hit(CoveragePoint::StopReportLost);
+        } else {
+            let delay = between(&mut self.rng, 0, MS);
+            self.run_work_action(host, action, delay);
+        }
+        self.tick_work(host);
+    }
+
+    fn run_work_action(&mut self, host: usize, action: Option<WorkAction>, delay: Nanos) {
         let Some(process) = &self.hosts[host].process else { return };
         let epoch = process.epoch;
-        let fact = Fact::WorkEnded { term };
-        self.schedule_at(self.now + delay, Action::DeliverFact { host, epoch, fact });
-    }
-
-    /// Handles work that has exited or been killed.
-    pub(crate) fn on_work_exit(&mut self, host: usize, id: u64) {
-        let Some(work) = self.leader_work[host].take_if(|work| work.id == id) else { return };
-        self.note(host, || format!("the work of term {} has stopped", work.term));
-        self.record_work(host, "stops", work.term);
-        self.checkers.leader_work.on_exit(id);
-        match work.stage {
-            Stage::Stopping(Some(term)) if self.hangs.is_some() => {
-                self.report_work_stopped(host, term, 0);
+        match action {
+            Some(WorkAction::Report(fact)) => {
+                self.schedule_at(self.now + delay, Action::DeliverFact { host, epoch, fact });
             }
-            Stage::Stopping(Some(_)) if chance(&mut self.rng, 100) => {
-                self.coverage.hit(CoveragePoint::StopReportLost);
-            }
-            Stage::Stopping(Some(term)) if chance(&mut self.rng, 150) => {
-                self.coverage.hit(CoveragePoint::StopReportDelayed);
-                let delay = between(&mut self.rng, 0, 3 * self.options.lease);
-                self.report_work_stopped(host, term, delay);
-            }
-            Stage::Stopping(Some(term)) => {
-                let delay = between(&mut self.rng, 0, MS);
-                self.report_work_stopped(host, term, delay);
-            }
-            Stage::Stopping(None) => {
-                if let Some(process) = &self.hosts[host].process {
-                    let epoch = process.epoch;
-                    let fact = Fact::GiveUp { cause: LossCause::LeaseExpiring };
-                    self.schedule_at(self.now, Action::DeliverFact { host, epoch, fact });
-                }
-            }
-            Stage::Running => {}
+            Some(WorkAction::Finish(_)) => unreachable!("the program is always restarted"),
+            None => {}
         }
     }
 
-    /// Kills the work if its lease has expired. A supervisor also kills the process if it is
+    /// Returns the true time at which the supervisor kills the node.
+    fn supervisor_deadline(&self, host: usize) -> Option<Nanos> {
+        let state = &self.hosts[host];
+        let acts_at = state.process.as_ref()?.work.as_ref()?.supervisor_acts_at;
+        (self.is_supervised(host) && acts_at != Instant::NEVER).then(|| state.clock.real(acts_at))
+    }
+
+    fn arm_work_timer(&mut self, host: usize) {
+        let state = &self.hosts[host];
+        let Some(process) = &state.process else { return };
+        let Some(driver) = &process.work else { return };
+        let tick_at = driver.work.next_deadline(driver.ticked_lease_end);
+
+        let mut deadlines = self.program_deadlines(host);
+        deadlines.extend(tick_at.map(|at| state.clock.real(at)));
+        deadlines.extend(self.supervisor_deadline(host));
+        deadlines.retain(|&at| self.now < at && at < driver.timer_at);
+        let Some(at) = deadlines.into_iter().min() else { return };
+
+        self.schedule_at(at, Action::WorkTimer { host, epoch: process.epoch });
+        if let Some(driver) = self.work_driver(host) {
+            driver.timer_at = at;
+        }
+    }
+
+    /// Acts on the deadlines that have passed. The reaper and the supervisor act even if the node is
     /// paused.
-    pub(crate) fn kill_work_if_expired(&mut self, host: usize, id: u64) {
-        let kill_at = self.lease_expiry(host).saturating_sub(KILL_MARGIN);
-        if self.work_of(host, id).is_none() {
-            return;
+    pub(crate) fn on_work_timer(&mut self, host: usize) {
+        let now = self.now;
+        match self.work_driver(host) {
+            Some(driver) if driver.timer_at == now => driver.timer_at = Nanos::MAX,
+            _ => return,
         }
-        if kill_at > self.now {
-            self.schedule_at(kill_at, Action::KillWorkIfExpired { host, work: id });
-            return;
+
+        self.step_program(host);
+        if !self.is_paused(host) {
+            self.tick_work(host);
         }
-        if self.mutator.has(Mutation::WorkKeepsRunning) {
-            self.schedule_at(self.now + self.options.lease, Action::WorkExits { host, work: id });
-            return;
-        }
-        self.coverage.hit(CoveragePoint::WorkKilled);
-        let is_paused = self.hosts[host].process.as_ref().is_some_and(|process| process.paused);
-        self.on_work_exit(host, id);
-        if is_paused && self.is_supervised(host) {
+        self.check_program(host);
+
+        if self.supervisor_deadline(host).is_some_and(|at| at <= now) {
+            if !self.is_paused(host) {
+                let detail = format!("the supervisor kills host {host}, although it does not hang");
+                self.check(Err(Violation { at: now, rule: "I11", detail }));
+            }
             self.coverage.hit(CoveragePoint::SupervisorKilled);
             self.crash(host, CrashKind::Killed);
-            self.schedule_at(self.now + self.options.lease, Action::Start { host });
+            self.schedule_at(now + self.options.lease, Action::Start { host });
         }
+        self.arm_work_timer(host);
     }
 
     /// Runs until the leader has its work, unless that is stopped, and checks that it does not take long.
@@ -214,7 +260,7 @@ impl World {
             let Some(leader) = world.leader() else { return false };
             let Some(process) = &world.hosts[leader].process else { return false };
             let is_stopped = process.node.core().voters().work_stop.is_some();
-            world.options.work_grace > 0 && !is_stopped && world.leader_work[leader].is_none()
+            world.options.work_grace > 0 && !is_stopped && world.programs[leader].is_none()
         };
 
         let end = self.now + WORK_START_TIMEOUT + 2 * self.options.lease_range().1;
@@ -224,15 +270,6 @@ impl World {
                 return self.check(Err(Violation { at: self.now, rule: "I11", detail }));
             }
             self.run_for(self.options.heartbeat);
-        }
-    }
-
-    /// Kills any remaining work after a host has lost leadership or its process has exited.
-    pub(crate) fn kill_remaining_work(&mut self, host: usize) {
-        if let Some(work) = self.leader_work[host]
-            && !self.mutator.has(Mutation::WorkKeepsRunning)
-        {
-            self.on_work_exit(host, work.id);
         }
     }
 }

@@ -21,9 +21,9 @@ use crate::host::{CrashKind, Host, address};
 use crate::mutator::{Mutation, Mutator, ReceiveContext};
 use crate::network::Network;
 use crate::options::{Nanos, Options, chance};
+use crate::runner::Program;
 use crate::timeline::{Timeline, describe};
 use crate::transcript::Transcript;
-use crate::work::Work;
 
 /// An entry in the event queue.
 pub(crate) enum Action {
@@ -41,12 +41,10 @@ pub(crate) enum Action {
     Start { host: usize },
     /// A process that was asked to stop exits.
     Exit { host: usize, epoch: u64, down: Nanos },
-    /// Checks whether the lease is about to expire under running leader work.
-    CheckLeaseExpiring { host: usize, work: u64 },
-    /// Leader work exits or is killed.
-    WorkExits { host: usize, work: u64 },
-    /// Kills leader work if its lease has expired.
-    KillWorkIfExpired { host: usize, work: u64 },
+    /// A deadline of a process's leader work has come.
+    WorkTimer { host: usize, epoch: u64 },
+    /// The program of a process that has died is killed.
+    KillProgram { host: usize, program: u64 },
     /// The driver reports a fact to its node.
     DeliverFact { host: usize, epoch: u64, fact: Fact },
     /// The supervisor of a crashed process sends the crash release.
@@ -89,8 +87,8 @@ pub(crate) struct World {
     pub(crate) losses: Vec<u64>,
     /// Why the latest leader lost leadership.
     pub(crate) last_loss: Option<LossCause>,
-    /// The leader work running on each host.
-    pub(crate) leader_work: Vec<Option<Work>>,
+    /// The leader's program on each host.
+    pub(crate) programs: Vec<Option<Program>>,
     /// The crash release held by each supervisor.
     pub(crate) crash_releases: Vec<Option<CrashRelease>>,
     /// When each supervisor finishes sending its crash release.
@@ -157,7 +155,7 @@ impl World {
             leading: vec![None; count],
             losses: vec![0; count],
             last_loss: None,
-            leader_work: vec![None; count],
+            programs: vec![None; count],
             crash_releases: vec![None; count],
             supervisor_until: vec![0; count],
             hangs: None,
@@ -281,11 +279,12 @@ impl World {
                     self.schedule_at(self.now + down, Action::Start { host });
                 }
             }
-            Action::CheckLeaseExpiring { host, work } => {
-                self.stop_work_if_lease_expiring(host, work);
+            Action::WorkTimer { host, epoch } => {
+                if self.is_current_process(host, epoch) {
+                    self.on_work_timer(host);
+                }
             }
-            Action::WorkExits { host, work } => self.on_work_exit(host, work),
-            Action::KillWorkIfExpired { host, work } => self.kill_work_if_expired(host, work),
+            Action::KillProgram { host, program } => self.end_program(host, program),
             Action::DeliverFact { host, epoch, fact } => {
                 if self.is_current_process(host, epoch) {
                     self.feed(host, Input::Fact(fact));

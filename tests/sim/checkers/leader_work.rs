@@ -3,6 +3,8 @@
 //! 1. The work of a term starts only when no other leader work is running.
 //! 2. It starts at most once, and in a higher term than any earlier work.
 //! 3. None runs from the success of `work stop` until a leader receives `work start`.
+//!
+//! [`runner`](crate::runner) checks the rest of I11: that the work stops in time for its lease.
 
 use std::collections::BTreeMap;
 

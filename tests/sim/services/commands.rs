@@ -222,7 +222,7 @@ fn is_true_of_stop(site: &Site, record: &Record, request: Request, run: &WorkRun
     let has_failed = record.lose_hook_failed_at > Some(request.sent_at);
     match run.state {
         RunState::Stopped => {
-            !record.has_stray_run && site.world.leader_work.iter().all(Option::is_none)
+            !record.has_stray_run && site.world.programs.iter().all(Option::is_none)
         }
         RunState::Failed => {
             record.has_stray_run || has_failed || has_lost_leadership(site, request)

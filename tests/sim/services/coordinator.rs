@@ -1,14 +1,13 @@
 //! The leader's work: a program under `exec`, perhaps with an `on_gain` hook and a health check.
 //!
-//! The world starts and stops the work of each term. This module models what the work does in between,
-//! and passes that to the production [`WorkPolicy`].
+//! The production [`Work`](crate::work) starts and stops the work of each term. This module models what
+//! the work does in between, and reports that to `Work` and to the production [`WorkPolicy`].
 
 use ringrift_p2p::internals::health::{CheckResults, HealthTracker, Streak, WorkStatus};
 use ringrift_p2p::internals::http::NodeInfo;
 use ringrift_p2p::internals::unstable::{Action, Observation, WorkPolicy};
 use ringrift_p2p::internals::work::RunnerReport;
-use ringrift_proto::election::LossCause;
-use ringrift_proto::node::{Command, Fact, Input, Output, Reply};
+use ringrift_proto::node::{Command, Input, Output, Reply};
 use ringrift_proto::rng::Rng;
 use ringrift_proto::time::Instant;
 use std::collections::BTreeMap;
@@ -87,7 +86,9 @@ pub(super) struct TermRecord {
 /// The state that lasts as long as a node's process.
 struct Node {
     epoch: u64,
-    status: WorkStatus,
+    has_work: bool,
+    /// The term whose work was running or stopping at the last step.
+    work_term: Option<u64>,
     policy: WorkPolicy,
     record: Record,
     results: Arc<CheckResults>,
@@ -298,18 +299,22 @@ impl Machine {
                 term.has_failed_check |= self.environment.server == Server::Hangs
                     || world.now >= term.passed_at.unwrap_or(term.started_at) + spec.start_period;
             }
-            node.record_term(world.now, spec, hangs);
+            node.record_term(world, host, spec, hangs);
             node.report(world, host, info);
         }
     }
 
-    fn run_program(&mut self, world: &World, host: usize, spec: Spec) {
+    fn run_program(&mut self, world: &mut World, host: usize, spec: Spec) {
         let now = world.now;
         let recovery_time = self.recovery_time();
-        let Some(Node { term: Some(term), status, .. }) = &mut self.node else { return };
+        let Some(Node { term: Some(term), work_term: Some(number), .. }) = &mut self.node else {
+            return;
+        };
         let Some(started_at) = term.run_starts_at else { return };
         let Some(run_time) = now.checked_sub(started_at) else { return };
-        status.exits.run_started_at.get_or_insert(local_time(world, host));
+        if work_status(world, host).exits.run_started_at.is_none() {
+            world.report_to_work(host, RunnerReport::CommandStarted { term: *number });
+        }
         term.is_stuck |= spec.stays_hung && self.environment.server == Server::Hangs;
         if term.failures >= 3 && run_time >= recovery_time {
             term.failures = 0;
@@ -326,8 +331,9 @@ impl Machine {
         }
         term.restart_delay = (2 * term.restart_delay).clamp(MIN_RESTART_DELAY, MAX_RESTART_DELAY);
         term.run_starts_at = Some(now + term.restart_delay);
-        let delay = duration(term.restart_delay);
-        status.exits.record(local_time(world, host), 1, duration(run_time), delay);
+        let (ran, pause) = (duration(run_time), duration(term.restart_delay));
+        let report = RunnerReport::CommandRestarts { term: *number, code: 1, ran, pause };
+        world.report_to_work(host, report);
     }
 }
 
@@ -335,10 +341,10 @@ impl Node {
     fn new(epoch: u64, has_work: bool, info: &NodeInfo) -> Self {
         let results = Arc::<CheckResults>::default();
         let check = info.config.health.as_ref().map(|check| (check, Arc::clone(&results)));
-        let command = has_work.then(|| "coordinator".to_owned());
         Self {
             epoch,
-            status: WorkStatus { configured: has_work, command, ..WorkStatus::default() },
+            has_work,
+            work_term: None,
             policy: WorkPolicy::new(HealthTracker::new(check, has_work, None)),
             record: Record::default(),
             results,
@@ -378,8 +384,7 @@ impl Node {
 
     /// Finishes `on_lose` if the world has ended the work of a term.
     fn run_lose_hook(&mut self, world: &World, host: usize, fails: bool) {
-        let current_term = world.leader_work[host].map(|work| work.term);
-        if self.status.term.is_none() || self.status.term == current_term {
+        if self.work_term.is_none() || self.work_term == work_status(world, host).term {
             return;
         }
 
@@ -391,11 +396,13 @@ impl Node {
         self.policy.on_report(&RunnerReport::HookFinished { hook: "on_lose", failure }, None);
     }
 
-    fn record_term(&mut self, now: Nanos, spec: Spec, hangs: bool) {
-        let (Some(number), Some(term)) = (self.status.term, self.term) else { return };
+    fn record_term(&mut self, world: &World, host: usize, spec: Spec, hangs: bool) {
+        let (Some(number), Some(term)) = (self.work_term, self.term) else { return };
+        let now = world.now;
+        let has_exited = work_status(world, host).exits.last.is_some();
         let record = self.record.terms.entry(number).or_default();
         record.started_at = term.started_at;
-        record.has_failed |= hangs || term.hook_hangs || self.status.exits.last.is_some();
+        record.has_failed |= hangs || term.hook_hangs || has_exited;
 
         let is_proven = if spec.has_check {
             term.passed_at == Some(now)
@@ -407,21 +414,18 @@ impl Node {
         }
     }
 
-    /// Begins and ends the work of a term when the world does.
+    /// Begins and ends the work of a term when `Work` does.
     fn follow_leadership(&mut self, world: &World, host: usize, environment: Environment) {
-        let work = world.leader_work[host];
-        let previous = core::mem::replace(&mut self.status.term, work.map(|work| work.term));
-        self.status.is_stopping = work.is_some_and(|work| work.is_stopping());
-        if previous != self.status.term || self.status.is_stopping {
+        let status = work_status(world, host);
+        let previous = core::mem::replace(&mut self.work_term, status.term);
+        if previous != status.term || status.is_stopping {
             self.end_term(world.now);
-            self.status.is_ready = false;
         }
-        if previous == self.status.term {
+        if previous == status.term {
             return;
         }
 
-        if work.is_some() && !self.status.is_stopping {
-            self.status.exits.begin_term();
+        if status.term.is_some() && !status.is_stopping {
             self.term = Some(Term {
                 started_at: world.now,
                 hook_hangs: environment.hook_hangs,
@@ -453,21 +457,21 @@ impl Node {
     fn run_hook(&mut self, world: &mut World, host: usize, spec: Spec) {
         let Some(term) = &mut self.term else { return };
         let length = if term.hook_hangs { HOOK_DEADLINE } else { spec.hook_time.unwrap_or(0) };
-        if self.status.is_ready || world.now < term.started_at + length {
+        if term.run_starts_at.is_some() || world.now < term.started_at + length {
             return;
         }
 
-        if term.hook_hangs {
+        let number = self.work_term.expect("the hook should belong to a term");
+        let report = if term.hook_hangs {
             self.end_term(world.now);
-            let term = self.status.term.expect("the hook should belong to a term");
             let why = "the on_gain hook was killed at its deadline".to_owned();
-            self.policy.on_report(&RunnerReport::Failed { term, why }, Some(term));
-            world.feed(host, Input::Fact(Fact::GiveUp { cause: LossCause::WorkFailed }));
+            RunnerReport::Failed { term: number, why }
         } else {
             term.run_starts_at = Some(world.now);
-            self.status.is_ready = true;
-            self.status.exits.run_started_at = Some(local_time(world, host));
-        }
+            RunnerReport::Prepared { term: number }
+        };
+        self.policy.on_report(&report, Some(number));
+        world.report_to_work(host, report);
     }
 
     fn run_check(&mut self, world: &World, host: usize, passes: bool, info: &NodeInfo) {
@@ -488,7 +492,7 @@ impl Node {
             is_leader: world.leader() == Some(host),
             is_worker: false,
             is_work_stopped: knows_of_stop(world, host),
-            work: self.status.clone(),
+            work: if self.has_work { work_status(world, host) } else { WorkStatus::default() },
             placement: &info.summary.work_placement.load(),
             lacks_address: false,
         };
@@ -501,7 +505,11 @@ impl Node {
         while let Some(action) = self.policy.poll_action() {
             match action {
                 Action::Report(fact) => world.feed(host, Input::Fact(fact)),
-                Action::ForgetExits => self.status.exits.forget_failures(),
+                Action::ForgetExits => {
+                    if let Some(driver) = world.work_driver(host) {
+                        driver.work.forget_exits();
+                    }
+                }
                 // These only feed counters and messages.
                 Action::RecordFailure { .. } | Action::CountRestart => {}
             }
@@ -512,6 +520,11 @@ impl Node {
 pub(super) fn knows_of_stop(world: &World, host: usize) -> bool {
     let process = world.hosts[host].process.as_ref();
     process.is_some_and(|process| process.node.core().voters().work_stop.is_some())
+}
+
+fn work_status(world: &World, host: usize) -> WorkStatus {
+    let driver = world.hosts[host].process.as_ref().and_then(|process| process.work.as_ref());
+    driver.map(|driver| driver.work.status()).unwrap_or_default()
 }
 
 fn local_time(world: &World, host: usize) -> Instant {

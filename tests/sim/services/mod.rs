@@ -3,7 +3,7 @@
 //!
 //! Each machine runs the production [`Candidate`](ringrift_p2p::internals::holder::Candidate), and
 //! each node's problems come from the production summary and diagnosis. Each node runs the production
-//! policy for leader work. Servers, programs, hooks, the checks of services, the watchdog and the provider are models.
+//! code that starts, stops and judges leader work. Servers, programs, hooks, the checks of services, the watchdog and the provider are models.
 //!
 //! | file | purpose |
 //! |---|---|
