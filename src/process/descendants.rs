@@ -22,6 +22,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
+use tokio::signal::unix::SignalKind;
 
 /// The process name of every reaper. It shares no part with the node's names, so that one `pkill`
 /// cannot match both.
@@ -34,7 +35,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reapers that may not have set their process name yet. The mutex is held while one is
-/// spawned, because the new process is already our child before its PID is known.
+/// spawned, because the new process is already our child before its PID is known. It is also held while
+/// orphans are signalled or reaped, so that no thread signals a PID that another has just freed.
 static UNNAMED_REAPERS: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
 
 /// Makes this process a subreaper, which adopts its orphaned descendants.
@@ -139,7 +141,6 @@ pub fn kill_orphans() -> bool {
     starting.retain(|&pid| is_starting(pid));
     let (reapers, orphans): (Vec<_>, Vec<_>) =
         children().into_iter().partition(|pid| starting.contains(pid) || has_reaper_name(*pid));
-    drop(starting);
 
     for reaper in reapers {
         // A stopped reaper (SIGSTOP) would never exit.
@@ -150,6 +151,42 @@ pub fn kill_orphans() -> bool {
         let _ = waitpid(Some(orphan), WaitOptions::NOHANG);
     }
     !orphans.is_empty()
+}
+
+/// Reaps the processes that health checks have left behind, as they exit. Those that keep running are
+/// left alone.
+pub(crate) async fn reap_leftovers() {
+    let Ok(mut exits) = tokio::signal::unix::signal(SignalKind::child()) else { return };
+    loop {
+        reap_exited_leftovers();
+        exits.recv().await;
+    }
+}
+
+/// Other threads wait for the children that they have spawned, so `wait(-1)` would steal their exit
+/// statuses. Of those children, only reapers leave our session, and no descendant of one can return to it.
+fn reap_exited_leftovers() {
+    let Some(own_session) = session_of("self") else { return };
+    let mut starting = UNNAMED_REAPERS.lock().unwrap_or_else(PoisonError::into_inner);
+    starting.retain(|&pid| is_starting(pid));
+
+    for child in children() {
+        let is_reaper = starting.contains(&child) || has_reaper_name(child);
+        let is_adopted = session_of(&child.to_string()).is_some_and(|id| id != own_session);
+        if is_adopted && !is_reaper {
+            let _ = waitpid(Some(child), WaitOptions::NOHANG);
+        }
+    }
+}
+
+/// Returns the session ID of `/proc/PROCESS`. It is 0 if the session began outside this PID namespace,
+/// which `getsid` in rustix cannot represent.
+fn session_of(process: &str) -> Option<u32> {
+    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    // The name is followed by the state, the parent, the process group and the session.
+    let (_, fields) = stat.rsplit_once(") ")?;
+    fields.split(' ').nth(3)?.parse().ok()
 }
 
 /// Kills all children except reapers, and waits for every child to exit. Returns whether they did
@@ -221,6 +258,23 @@ mod tests {
             .expect("the shell should write its child's PID");
         fs::remove_file(&pid).unwrap();
         (shell, Pid::from_raw(text.trim().parse().unwrap()).unwrap())
+    }
+
+    #[test]
+    fn only_children_outside_our_session_are_reaped() {
+        let wait_until_exited = |child: &Child| {
+            while is_running(Pid::from_child(child)) {
+                thread::sleep(POLL_INTERVAL);
+            }
+        };
+        let mut own = Command::new("/bin/sh").args(["-c", "exit 7"]).spawn().unwrap();
+        let mut adopted = Command::new("setsid").arg("true").spawn().unwrap();
+        wait_until_exited(&own);
+        wait_until_exited(&adopted);
+
+        reap_exited_leftovers();
+        assert_eq!(own.wait().unwrap().code(), Some(7));
+        assert!(adopted.wait().is_err(), "it is still a zombie");
     }
 
     #[test]

@@ -13,13 +13,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::thread;
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::config::{HealthCheck, HealthUrl, Probe};
 use crate::peer::endpoint;
 use crate::process::timed_command::{RunError, TimedCommand};
-use crate::process::virtual_ip;
+use crate::process::{descendants, virtual_ip};
 use crate::system::clock::{Clock as _, SystemClock};
 
 /// The thresholds of `lock --health`, which are also the defaults of the node's check.
@@ -165,14 +166,18 @@ pub fn spawn(
 ) -> io::Result<Arc<CheckResults>> {
     let schedule = Schedule::from(&check);
     let interval = check.interval;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match check.probe {
         Probe::Command(argv) => {
+            // A node with leader work is a subreaper, and so adopts whatever outlives a check.
+            runtime.spawn(descendants::reap_leftovers());
             let command = TimedCommand::for_node(me, argv, interval);
             let check = async move || command.run().await.map_err(|error| error.to_string());
-            spawn_periodic(schedule, is_needed, check)
+            spawn_periodic(runtime, schedule, is_needed, check)
         }
         Probe::Http(url) => {
-            spawn_periodic(schedule, is_needed, async move || check_http(&url, interval).await)
+            let check = async move || check_http(&url, interval).await;
+            spawn_periodic(runtime, schedule, is_needed, check)
         }
     }
 }
@@ -211,13 +216,13 @@ pub fn address_problem(ip: IpAddr) -> Option<String> {
 }
 
 fn spawn_periodic(
+    runtime: Runtime,
     schedule: Schedule,
     is_needed: watch::Receiver<bool>,
     check: impl AsyncFn() -> Result<(), String> + Send + 'static,
 ) -> io::Result<Arc<CheckResults>> {
     let state = Arc::<CheckResults>::default();
     let shared = Arc::clone(&state);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new()
         .name("health".into())
         .spawn(move || runtime.block_on(run(schedule, is_needed, check, &shared)))?;
