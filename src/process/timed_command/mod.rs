@@ -10,6 +10,7 @@ use ringrift_wire::NodeId;
 use std::io;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::process::ChildStderr;
@@ -71,9 +72,9 @@ pub struct TimedCommand {
     /// A finished run holds a permit until its descendants have closed its stderr.
     lingering_runs: Arc<Semaphore>,
     has_warned_of_limit: Cell<bool>,
-    /// The reaper process of a killed run that is still running, for example because it is
-    /// blocked on a dead disk. No new run starts until the reaper exits.
-    stuck_reaper: Cell<Option<Child>>,
+    /// The thread that waits for a killed run that is still running, for example because it is
+    /// blocked on a dead disk. No new run starts until it has finished.
+    stuck_run: Cell<Option<JoinHandle<()>>>,
 }
 
 impl TimedCommand {
@@ -113,7 +114,7 @@ impl TimedCommand {
             keeps_descendants,
             lingering_runs: Arc::new(Semaphore::new(MAX_LINGERING_RUNS)),
             has_warned_of_limit: Cell::default(),
-            stuck_reaper: Cell::default(),
+            stuck_run: Cell::default(),
         }
     }
 
@@ -125,15 +126,14 @@ impl TimedCommand {
     /// Like [`Self::run`], but kills the command and waits for its exit once `cancel` completes.
     pub async fn run_until(&self, cancel: impl Future<Output = ()>) -> Result<(), RunError> {
         let program = &self.program;
-        if let Some(stuck_reaper) = self.stuck_reaper.take() {
-            self.wait_for_exit(stuck_reaper).await;
-            if let Some(stuck_reaper) = self.stuck_reaper.take() {
-                self.stuck_reaper.set(Some(stuck_reaper));
-                return Err(self.timeout_reason().into());
-            }
+        if let Some(stuck_run) = self.stuck_run.take()
+            && !wait_briefly(|| stuck_run.is_finished()).await
+        {
+            self.stuck_run.set(Some(stuck_run));
+            return Err(self.timeout_reason().into());
         }
 
-        let (mut reaper, mut stderr_tail, mut stream) =
+        let (reaper, mut stderr_tail, mut stream) =
             self.start().map_err(|error| format!("cannot run `{program}`: {error}"))?;
 
         let reply = tokio::select! {
@@ -155,7 +155,7 @@ impl TimedCommand {
 
         let permit = self.acquire_permit_to_linger();
         if permit.is_some() {
-            let _ = reaper.kill().and_then(|()| reaper.wait());
+            reaper.kill();
         } else {
             drop(stream);
             self.wait_for_exit(reaper).await;
@@ -174,12 +174,14 @@ impl TimedCommand {
     }
 
     /// Starts a run. Returns its reaper, its stderr and the socket to the reaper.
-    fn start(&self) -> io::Result<(Child, StderrTail, UnixStream)> {
+    fn start(&self) -> io::Result<(ReaperProcess, StderrTail, UnixStream)> {
         let mut command = Command::new(SELF_EXE);
         command.stdout(Stdio::null()).stderr(Stdio::piped());
-        let (mut reaper, stream) = reaper::start_with(command, &self.job, Instant::NEVER)?;
+        let (mut child, stream) = reaper::start_with(command, &self.job, Instant::NEVER)?;
+        let stderr = child.stderr.take();
+        let reaper = ReaperProcess(Some(child));
 
-        let stderr = reaper.stderr.take().map(ChildStderr::from_std).transpose()?;
+        let stderr = stderr.map(ChildStderr::from_std).transpose()?;
         let stderr_tail = StderrTail { stderr, bytes: Vec::with_capacity(8 * MAX_STDERR) };
         stream.set_nonblocking(true)?;
         Ok((reaper, stderr_tail, UnixStream::from_std(stream)?))
@@ -222,14 +224,50 @@ impl TimedCommand {
     }
 
     /// Waits briefly for a killed run to exit, and records it as stuck otherwise.
-    async fn wait_for_exit(&self, mut reaper: Child) {
-        for _ in 0..KILL_TIMEOUT.as_millis() / KILL_POLL_INTERVAL.as_millis() {
-            if !matches!(reaper.try_wait(), Ok(None)) {
-                return;
-            }
-            sleep(KILL_POLL_INTERVAL).await;
+    async fn wait_for_exit(&self, mut reaper: ReaperProcess) {
+        if !wait_briefly(|| reaper.has_exited()).await {
+            self.stuck_run.set(reaper.reap_in_background());
         }
-        self.stuck_reaper.set(Some(reaper));
+    }
+}
+
+/// Returns whether a killed run exits within [`KILL_TIMEOUT`].
+async fn wait_briefly(mut has_exited: impl FnMut() -> bool) -> bool {
+    for _ in 0..KILL_TIMEOUT.as_millis() / KILL_POLL_INTERVAL.as_millis() {
+        if has_exited() {
+            return true;
+        }
+        sleep(KILL_POLL_INTERVAL).await;
+    }
+    false
+}
+
+/// The reaper of one run. It leaves no zombie, even if the run is abandoned before it has exited.
+struct ReaperProcess(Option<Child>);
+
+impl ReaperProcess {
+    fn has_exited(&mut self) -> bool {
+        self.0.as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)))
+    }
+
+    /// Kills only the reaper, so that the command's descendants keep running.
+    fn kill(mut self) {
+        if let Some(mut child) = self.0.take() {
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
+
+    fn reap_in_background(&mut self) -> Option<JoinHandle<()>> {
+        let mut child = self.0.take()?;
+        thread::Builder::new().name("killed-run".into()).spawn(move || drop(child.wait())).ok()
+    }
+}
+
+impl Drop for ReaperProcess {
+    fn drop(&mut self) {
+        if !self.has_exited() {
+            self.reap_in_background();
+        }
     }
 }
 
