@@ -796,6 +796,26 @@ tests:
       - expr: 'ALERTS{alertname="RingriftLockHolderSilent"}'
         eval_time: 1m
         exp_samples: []
+  - name: RingriftLockHolderStuck fires once for the cluster, and no other alert does
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="holder_stuck"}', values: '1x80'}
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="b",problem="holder_stuck"}', values: '1x80'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 1m
+        exp_samples: [{labels: 'ALERTS{alertname="RingriftLockHolderStuck",alertstate="firing",job="ringrift",severity="critical"}', value: 1}]
+      - expr: 'count(ALERTS)'
+        eval_time: 17m
+        exp_samples: [{labels: '{}', value: 1}]
+  - name: RingriftLockHolderStuck is quiet once the process has exited
+    interval: 15s
+    input_series:
+      - {series: 'ringrift_p2p_problem{job="ringrift",instance="a",problem="holder_stuck"}', values: '1x1 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="RingriftLockHolderStuck"}'
+        eval_time: 1m
+        exp_samples: []
   - name: RingriftServiceDown fires once for the cluster, and no other alert does
     interval: 15s
     input_series:

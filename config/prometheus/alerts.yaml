@@ -288,7 +288,7 @@ groups:
         # The excluded problems either have their own alert, or reflect an operator's decision. A program that keeps
         # recovering and failing again may never reach its own alert.
         expr: >-
-          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
+          max by (job, problem) (ringrift_p2p_problem{problem!~"no_quorum|no_leader|two_clusters|store_failed|leader_unhealthy|work_stop.*|leader_lost|other_key|voters_missing|voters_unconnected|voter_sets_differ|leaders_differ|old_leaders|locks_quarantined|holder_silent|holder_stuck|service_.*|program_failing|commits_stalled|cannot_take_over|no_successor|job_failed|job_history_full|summary_missing|summary_incomplete|tailscale_key_expiring|tailscale_relayed|stalls|no_redundancy|drained|removed|file_changed|configuration"}) == 1
           or max by (job, problem) (changes(ringrift_p2p_problem{problem="program_failing"}[5m])) > 0
         for: 15m
         labels: {severity: warning}
@@ -332,6 +332,14 @@ groups:
         annotations:
           summary: 'A lock in {{ $labels.job }} is held by a machine that has stopped renewing it'
           description: Its work may be running nowhere. `ringrift-p2p status` names the lock, the machine and the time until it expires.
+          runbook: docs/runbook.md#a-lock-is-stuck
+      - alert: RingriftLockHolderStuck
+        expr: max by (job) (ringrift_p2p_problem{problem="holder_stuck"}) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'A lock in {{ $labels.job }} is kept for a process that cannot be killed'
+          description: No other machine can take over. `ringrift-p2p status` names the lock, the machine and the process.
           runbook: docs/runbook.md#a-lock-is-stuck
       - alert: RingriftLockTakeoverPending
         expr: max by (job) (ringrift_p2p_lock_takeover_pending) == 1

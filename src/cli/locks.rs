@@ -20,6 +20,7 @@ use super::target::{ShowArgs, TargetArgs, admin_command};
 use crate::exit::Failure;
 use crate::node_client::{NodeUrl, parse};
 use crate::state::services::{candidate_fault, is_healthy_name};
+use crate::state::stuck_holder::StuckHolder;
 use crate::state::summary::{self, ServicesSummary, SummaryResponse};
 use crate::terminal::text::{or_dash, seconds, wrap};
 use crate::terminal::{Painter, table, with_header};
@@ -95,6 +96,8 @@ const MOVE_NOTICE_DELAY: Duration = Duration::from_secs(3);
 enum MoveNotice {
     /// The holder is stopping its command.
     Stopping,
+    /// The holder cannot kill a process of its command.
+    Stuck,
     /// The holder has stopped renewing.
     Expiring { holder_state: Option<String> },
 }
@@ -110,6 +113,7 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
     let start = Instant::now();
     let mut timeout = MOVE_TIMEOUT;
     let mut last_notice = None;
+    let mut stuck = None;
     while start.elapsed() < timeout {
         let (_, table) = node.read_as_admin::<ExtendedLocksResponse>("/locks")?;
         if let Some(held) = table.locks.iter().find(|held| held.base.lock == lock.as_str()) {
@@ -122,10 +126,15 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
 
             let stale_note = stale_note(held);
             let is_stale = stale_note.is_some();
+            if start.elapsed() >= MOVE_NOTICE_DELAY {
+                stuck = find_stuck_holder(&node, lock);
+            }
             // Report again when an unresponsive holder is declared dead, since its lock can then be
             // broken.
             let reason = if is_stale {
                 MoveNotice::Expiring { holder_state: held.holder_state.clone() }
+            } else if stuck.is_some() {
+                MoveNotice::Stuck
             } else {
                 MoveNotice::Stopping
             };
@@ -133,9 +142,12 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
                 && (is_stale || start.elapsed() >= MOVE_NOTICE_DELAY)
             {
                 last_notice = Some(reason);
-                let notice = match stale_note {
-                    Some(note) => format!("Waiting for {lock} to expire. {note}"),
-                    None => format!("Waiting for {} to stop and release {lock}.", held.base.holder),
+                let notice = match (stale_note, &stuck) {
+                    (Some(note), _) => format!("Waiting for {lock} to expire. {note}"),
+                    (None, Some(stuck)) => stuck_note(stuck),
+                    (None, None) => {
+                        format!("Waiting for {} to stop and release {lock}.", held.base.holder)
+                    }
                 };
                 eprintln!("{}", wrap(&notice, 0));
             }
@@ -151,10 +163,27 @@ fn move_to(lock: LockName, to: NodeId, node: &TargetArgs) -> Result<String, Fail
         sleep(Duration::from_millis(100));
     }
 
+    let cause = match stuck {
+        Some(stuck) => stuck.describe(),
+        None => {
+            "the holder may be a `once` job, which is not moved, or unreachable, in which case the \
+                 lock has to expire. It may also have a process that cannot be killed, which is \
+                 reported after a minute"
+                .to_owned()
+        }
+    };
     Err(Failure::unavailable(format!(
-        "{to} does not hold {lock} yet: the holder may be a `once` job, which is not moved, or \
-         unreachable, in which case the lock has to expire; see `ringrift-p2p locks`"
+        "{to} does not hold {lock} yet: {cause}; see `ringrift-p2p locks`"
     )))
+}
+
+fn find_stuck_holder(node: &NodeUrl, lock: LockName) -> Option<StuckHolder> {
+    let holders = fetch_services_summary(node)?.stuck_holders();
+    holders.into_iter().find(|stuck| stuck.lock == lock.as_str())
+}
+
+fn stuck_note(stuck: &StuckHolder) -> String {
+    format!("{}. {}.", stuck.describe(), stuck.remedy())
 }
 
 fn find_service(lock: LockName, node: &TargetArgs) -> Option<ServiceInfo> {
@@ -290,13 +319,16 @@ pub fn run(args: &LocksArgs) -> Result<String, Failure> {
         writeln!(out, "no lock is held")?;
     }
 
+    let summary = fetch_services_summary(&node).unwrap_or_default();
     if !table.services.is_empty() {
         out.push('\n');
-        let summary = fetch_services_summary(&node).unwrap_or_default();
         services::render(&mut out, &table.services, &summary, args.show.color.painter())?;
     }
 
-    for note in table.locks.iter().filter_map(stale_note).chain(notes(&table)) {
+    let mut all_notes = Vec::from_iter(table.locks.iter().filter_map(stale_note));
+    all_notes.extend(summary.stuck_holders().iter().map(stuck_note));
+    all_notes.extend(notes(&table));
+    for note in all_notes {
         writeln!(out, "\n{}", wrap(&note, 0))?;
     }
     Ok(out)

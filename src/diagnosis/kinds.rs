@@ -42,6 +42,8 @@ kinds! {
     LocksQuarantined = "locks_quarantined" Critical:
         "the leader grants no locks, because the record of earlier grants may be incomplete",
     HolderSilent = "holder_silent" Critical: "the holder of a lock has not renewed it for 15 seconds",
+    HolderStuck = "holder_stuck" Critical:
+        "the holder of a lock keeps it for a process that still exists a minute after SIGKILL",
     ServiceDown = "service_down" Critical:
         "a service has not been served for its allowance, has had no healthy machine for ten \
          seconds, or is installed but has been stopped everywhere for 30",

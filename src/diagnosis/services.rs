@@ -19,7 +19,25 @@ const CHANGE_OPTIONS: &str =
 
 impl Problems<'_> {
     pub(super) fn check_services(&mut self, services: &ServicesSummary, age: Duration) {
+        let stuck_holders = services.stuck_holders();
+        for stuck in &stuck_holders {
+            self.add(Kind::HolderStuck, stuck.describe(), stuck.remedy());
+        }
+        let unnamed = services.stuck.count.saturating_sub(stuck_holders.len());
+        if unnamed > 0 {
+            let text =
+                format!("Locks that are kept for a process that cannot be killed: {unnamed} more");
+            let fix = "They are named once the others have been freed".to_owned();
+            self.add(Kind::HolderStuck, text, fix);
+        }
+
         for lock in &services.down.first {
+            if let Some(stuck) = stuck_holders.iter().find(|stuck| stuck.lock == *lock) {
+                let text = format!("The service {lock} is down: {}", stuck.describe());
+                self.add(Kind::ServiceDown, text, stuck.remedy());
+                continue;
+            }
+
             let service = services.listed.iter().find(|info| info.lock == *lock);
             match (services.outages.iter().find(|outage| outage.lock == *lock), service) {
                 (Some(outage), _) => self.report_outage(outage, service, age),

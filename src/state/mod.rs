@@ -12,6 +12,7 @@ mod node_info;
 pub(crate) mod query;
 pub(crate) mod services;
 mod snapshot;
+pub(crate) mod stuck_holder;
 pub(crate) mod succession;
 pub mod summary;
 pub(crate) mod verdicts;

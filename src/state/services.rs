@@ -13,6 +13,7 @@ use ringrift_wire::{Candidate, Health, LAST_RANK, NodeId, Stage};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Snapshot;
+use super::stuck_holder::{StuckHolder, Survivors};
 use super::summary::{
     FailingClaim, LapsingService, MissingClaim, TiedPreference, UnreachableAddress, Unserved,
 };
@@ -36,10 +37,17 @@ pub(crate) fn is_holder_silent(now: Instant, status: &Status, held: &LockStatus)
     now.since(held.renewed_at) >= limit
 }
 
+/// Returns `false` for a plain lock or a job, which has a record only while its holder reports that it
+/// is stuck.
+pub(crate) fn is_service(record: &ServiceStatus) -> bool {
+    let has_evidence = record.candidates.iter().any(|entry| entry.candidate.evidence.is_some());
+    has_evidence || record.candidates.first().and_then(Survivors::of).is_none()
+}
+
 /// Describes every service if this node leads and has recovered the lock table.
 pub(crate) fn describe_all(context: &Snapshot<'_>) -> Option<Vec<ServiceInfo>> {
     let view = &context.view;
-    let services = view.lock_table()?.services.iter();
+    let services = view.lock_table()?.services.iter().filter(|record| is_service(record));
     let electorate = context.electorate();
     Some(
         services
@@ -144,6 +152,11 @@ impl<'a> Service<'a> {
     /// Returns whether the service has a holder that has reported recently.
     pub(crate) const fn has_live_holder(self) -> bool {
         self.holder.is_some()
+    }
+
+    /// Describes the holder if it keeps the lock for processes that it cannot kill.
+    pub(crate) fn stuck_holder(self) -> Option<StuckHolder> {
+        StuckHolder::new(self.record.lock, self.holder?)
     }
 
     /// Returns the machine that would take over if the holder's were lost.
@@ -277,6 +290,11 @@ impl<'a> Service<'a> {
         info.health = self.holder.map(|holder| holder.candidate.health.as_str().to_owned());
 
         match self.successor(electorate) {
+            // A successor would suggest that the service is about to move.
+            _ if self.stuck_holder().is_some() => {
+                let reason = "its holder keeps the lock for a process that cannot be killed";
+                info.no_failover_reason = Some(reason.to_owned());
+            }
             Ok(node) => {
                 info.successor = Some(node.to_string());
                 info.failover_ms = self.failover_time().map(|time| time.as_millis() as u64);

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::leader_work::{WorkOutage, WorkPlacement, WorkSetup, WorkSummary};
+use super::stuck_holder::StuckHolder;
 use super::work_run::WorkRun;
 
 /// The route at which a node serves its [`SummaryResponse`].
@@ -327,6 +328,8 @@ pub struct ServicesSummary {
     pub failing_claims: Affected<FailingClaim>,
     /// The locks whose program keeps failing on every machine. They need not be `listed`.
     pub crash_loops: Affected<String>,
+    /// The locks that are kept for a process that cannot be killed, including plain locks and jobs.
+    pub stuck: Affected<StuckHolder>,
     /// Why an automatic TTL exceeds the minimum and how to shorten it, in full sentences.
     pub ttl_note: Option<String>,
 }
@@ -336,6 +339,17 @@ impl ServicesSummary {
     pub fn down_locks(&self) -> impl Iterator<Item = &String> {
         let stopped = self.stopped.first.iter().map(|stopped| &stopped.lock);
         self.down.first.iter().chain(&self.also_down).chain(stopped)
+    }
+
+    /// Returns the stuck holders that the summary names, whatever the leader's release.
+    pub(crate) fn stuck_holders(&self) -> Vec<StuckHolder> {
+        let mut holders = self.stuck.first.clone();
+        for holder in self.listed.iter().filter_map(StuckHolder::from_service) {
+            if !holders.contains(&holder) {
+                holders.push(holder);
+            }
+        }
+        holders
     }
 }
 

@@ -277,6 +277,12 @@ impl Session {
         self.reporter.claim_failing = Some(is_failing);
     }
 
+    /// Reports the holder as failing with each renewal, for as long as `reason` has a value. This also
+    /// applies to a plain lock and to a job, and does not affect the release.
+    pub fn report_stuck(&mut self, reason: watch::Receiver<Option<String>>) {
+        self.reporter.stuck = Some(reason);
+    }
+
     /// Makes the release report that the program has failed, even if the lock is not a service.
     pub fn report_failure(&mut self, reason: String) {
         self.config

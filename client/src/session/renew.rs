@@ -64,8 +64,9 @@ impl Session {
             request.base.token = Some(token);
             request.base.term = Some(term);
             request.base.worked_seconds = Some(elapsed(self.acquired_at).as_secs_f64());
-            if let Some(job) = finished {
-                job.add_to(&mut request);
+            match finished {
+                Some(job) => job.add_to(&mut request),
+                None => self.reporter.add_stuck(&mut request.service),
             }
 
             let response = match self.send(&request).await {

@@ -75,6 +75,7 @@ pub(super) struct Reporter {
     unreachable: Option<watch::Receiver<Vec<IpAddr>>>,
     pub(super) short_ttl: bool,
     pub(super) claim_failing: Option<watch::Receiver<bool>>,
+    pub(super) stuck: Option<watch::Receiver<Option<String>>>,
 }
 
 impl Reporter {
@@ -131,6 +132,17 @@ impl Reporter {
             reason,
             healthy_seconds: self.healthy_since.map_or(0.0, |since| elapsed(since).as_secs_f64()),
         }
+    }
+
+    /// Marks the report of a renewal as failing if the holder is stuck. A plain lock has no report otherwise.
+    pub(super) fn add_stuck(&self, report: &mut Option<ServiceReport>) {
+        let Some(reason) = self.stuck.as_ref().and_then(|stuck| stuck.borrow().clone()) else {
+            return;
+        };
+        let report = report.get_or_insert_default();
+        report.has_program = true;
+        report.health = Health::Failing;
+        report.reason = Some(reason);
     }
 
     /// Reports no healthy time for the next `delay`, which keeps a preferred machine from taking the

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::compile::{Condition, LeaderSetup};
 use super::outage::OutageClock;
 use super::stopped::STOPPED_AFTER;
-use crate::state::services::{Service, Verdict};
+use crate::state::services::{Service, Verdict, is_service};
 use crate::state::summary::{Affected, MAX_LISTED_LOCKS, ServicesSummary, SharedAddress};
 
 /// How long a service may be without a healthy machine, as while its first checks run.
@@ -118,6 +118,12 @@ impl Tracker {
         self.record(now, records);
 
         let mut summary = ServicesSummary::default();
+        for record in records {
+            if let Some(holder) = Service::new(now, status, record).stuck_holder() {
+                add(&mut summary.stuck, || holder);
+            }
+        }
+
         let mut services = Vec::with_capacity(self.services.len());
         for Tracked { record, outage, faults, .. } in self.services.values_mut() {
             let service = Service::new(now, status, record);
@@ -172,7 +178,7 @@ impl Tracker {
     }
 
     fn record(&mut self, now: Instant, records: &[ServiceStatus]) {
-        for record in records {
+        for record in records.iter().filter(|record| is_service(record)) {
             let tracked = self.services.entry(record.lock).or_insert_with(|| Tracked {
                 record: record.clone(),
                 recorded_at: now,

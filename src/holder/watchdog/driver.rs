@@ -8,6 +8,7 @@ use ringrift_client::session::{Config, Grant, Status};
 use rustix::process::Pid;
 use std::collections::HashSet;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::supervision::{Action, Event, Supervision};
@@ -16,6 +17,7 @@ use super::{Assignment, Ending, Inbox, launch, tree};
 use crate::config::KillMode;
 use crate::holder::addresses::Addresses;
 use crate::process::descendants::{self, exit_code};
+use crate::state::stuck_holder::Survivors;
 use crate::system::clock::{Clock as _, MAX_SLEEP, SystemClock, Timer};
 
 /// How long to wait for a termination signal after a job exits. A shutdown signals the processes of
@@ -29,6 +31,8 @@ pub(super) fn now() -> Duration {
 pub(super) struct Driver<'a> {
     config: &'a Config,
     warnings: &'a mut Warnings,
+    /// What the renewals say about processes that cannot be killed.
+    stuck: watch::Sender<Option<String>>,
     supervision: Supervision,
     /// The command's first process, until it is reaped.
     command: Option<nix::unistd::Pid>,
@@ -50,6 +54,7 @@ impl<'a> Driver<'a> {
         assignment: &Assignment,
         inherited_mask: SigSet,
         warnings: &'a mut Warnings,
+        stuck: watch::Sender<Option<String>>,
     ) -> Result<Self, Ending> {
         let group = getpgrp();
         let command = launch::spawn(assignment, inherited_mask, &config.name, grant.token)?;
@@ -61,6 +66,7 @@ impl<'a> Driver<'a> {
         Ok(Self {
             config,
             warnings,
+            stuck,
             supervision: Supervision::new(config, grant),
             command: Some(command),
             group,
@@ -182,6 +188,14 @@ impl<'a> Driver<'a> {
                     "cannot kill {}; keeping the lock {name} for as long as it runs",
                     tree::describe(&processes())
                 )),
+                Action::ReportStuck => {
+                    let survivors = Survivors {
+                        watchdog: std::process::id(),
+                        is_job: self.config.job.is_some(),
+                        processes: tree::describe(&processes()),
+                    };
+                    self.stuck.send_replace(Some(survivors.to_string()));
+                }
                 Action::Release(ending) => self.result = Some((ending, false)),
                 Action::Abandon(ending) => {
                     self.warnings.print(format!(

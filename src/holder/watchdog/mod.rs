@@ -11,7 +11,7 @@
 //!    the job is suspended or killed.
 //! 2. The command is killed before the lock's deadline unless the lock is renewed.
 //! 3. The lock is not released while a process of the command exists, even one that cannot be
-//!    killed.
+//!    killed. After a minute, the renewals [report](crate::state::stuck_holder) such a process.
 //! 4. Like a [reaper](crate::process::reaper), the watchdog has a name and arguments that
 //!    `pkill ringrift` does not match.
 //! 5. The lock's [addresses](super::addresses) are assigned before the command starts, and removed
@@ -209,6 +209,8 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
     let mut addresses = Addresses::of(&config);
     // While the command stops, the leader must not blame the network for the missing addresses.
     session.report_unreachable(addresses.removed());
+    let stuck = watch::Sender::new(None);
+    session.report_stuck(stuck.subscribe());
 
     let grant = session.held().cloned();
     let (publish, mut statuses) = mpsc::unbounded_channel();
@@ -221,7 +223,8 @@ async fn watch(inherited_mask: SigSet) -> io::Result<()> {
         let grant = grant.ok_or_else(|| not_started(75, "the lock expired immediately"))?;
         let grant =
             prepare(&assignment, grant, &timer, &mut addresses, &mut inbox, &mut statuses).await?;
-        let driver = Driver::launch(&config, grant, &assignment, inherited_mask, &mut warnings)?;
+        let driver =
+            Driver::launch(&config, grant, &assignment, inherited_mask, &mut warnings, stuck)?;
         if config.service.is_some() {
             inbox.send(&FromWatchdog::Started);
         }

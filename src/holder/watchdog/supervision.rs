@@ -19,10 +19,13 @@ use super::signals::TERMINATION;
 /// How long a command may take to stop for `locks move` or a drain, unless `--grace` is given.
 pub const MOVE_GRACE: Duration = Duration::from_secs(15);
 
-/// How long a killed process may take to disappear before it is reported.
+/// How long a killed process may take to disappear before the watchdog warns of it.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often SIGKILL is repeated in that time, to catch processes that were being forked.
+/// How long it may take before the cluster reports a problem. Releasing a GPU can take half of this.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+
+/// How often SIGKILL is repeated until [`KILL_TIMEOUT`], to catch processes that were being forked.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug)]
@@ -64,6 +67,8 @@ pub(super) enum Action {
     Kill,
     /// Warn that processes have survived SIGKILL, and that the lock is kept for them.
     ReportSurvivors,
+    /// Tell the leader of them, with every renewal from now on.
+    ReportStuck,
     /// Release the lock. This is the last action.
     Release(Ending),
     /// Give up on the survivors, because the lock is lost anyway. This is the last action.
@@ -100,7 +105,7 @@ enum Stage {
     /// Becomes `Killing` at `kill_at`, or just before the lock's deadline if that is earlier.
     Stopping { cause: Cause, kill_at: Duration },
     /// Every process gets SIGKILL at each tick. The lock is kept for any that survive.
-    Killing { cause: Cause, since: Duration, has_reported: bool },
+    Killing { cause: Cause, since: Duration, has_reported: bool, is_stuck: bool },
 }
 
 /// Why the command stops.
@@ -238,6 +243,7 @@ impl Supervision {
         let of_stage = match self.stage {
             Stage::Lingering { until } => Some(until),
             Stage::Killing { since, .. } if now < since + KILL_TIMEOUT => Some(now + KILL_INTERVAL),
+            Stage::Killing { since, .. } => Some(since + STUCK_AFTER),
             _ => None,
         };
         let optional = [of_stage, self.grant_at_suspend.as_ref().map(Grant::stop_at)];
@@ -387,11 +393,11 @@ impl Supervision {
     fn kill_if_due(&mut self, now: Duration) {
         if now >= self.kill_at() && !matches!(self.stage, Stage::Killing { .. }) {
             let cause = self.cause().unwrap_or(Cause::Exited);
-            self.stage = Stage::Killing { cause, since: now, has_reported: false };
+            self.stage = Stage::Killing { cause, since: now, has_reported: false, is_stuck: false };
         }
 
         let has_expired = self.has_expired(now);
-        let Stage::Killing { since, has_reported, .. } = &mut self.stage else { return };
+        let Stage::Killing { since, has_reported, is_stuck, .. } = &mut self.stage else { return };
         self.actions.push(Action::Kill);
         if now < *since + KILL_TIMEOUT {
             return;
@@ -402,6 +408,9 @@ impl Supervision {
         } else if !*has_reported {
             *has_reported = true;
             self.actions.push(Action::ReportSurvivors);
+        } else if !*is_stuck && now >= *since + STUCK_AFTER {
+            *is_stuck = true;
+            self.actions.push(Action::ReportStuck);
         }
     }
 

@@ -2,7 +2,9 @@ use ringrift_client::session::Job;
 use ringrift_proto::rng::Rng;
 use serde_json::json;
 
-use super::Action::{Abandon, Forward, Kill, Release, ReportSurvivors, ResetTerminated, Terminate};
+use super::Action::{
+    Abandon, Forward, Kill, Release, ReportStuck, ReportSurvivors, ResetTerminated, Terminate,
+};
 use super::*;
 
 const TTL: Duration = Duration::from_secs(15);
@@ -150,6 +152,21 @@ fn lock_is_kept_for_a_survivor_until_it_is_lost() {
     assert_run(start(false), steps);
 }
 
+#[test]
+fn survivor_is_reported_to_the_leader_a_minute_after_the_kill() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, Event::Exited(0), &[]),
+        (3_000, Event::Tick, &[Terminate]),
+        (5_000, Event::Tick, &[Kill]),
+        (6_000, Event::Tick, &[Kill, ReportSurvivors]),
+        (64_999, renewal(64_999, false), &[Kill]),
+        (65_000, Event::Tick, &[Kill, ReportStuck]),
+        (66_000, Event::Tick, &[Kill]),
+        (67_000, Event::Gone, &[Release(Ending::Exited(0))]),
+    ];
+    assert_run(start(true), steps);
+}
+
 /// A command and a lock, as the property test knows them.
 struct World {
     rng: Rng,
@@ -227,7 +244,7 @@ fn run_random(seed: u64) -> (Action, bool) {
                     assert!(is_killed && world.now >= world.deadline, "seed {seed}: gave up early");
                     return (action, is_killed);
                 }
-                Forward(_) | ResetTerminated | ReportSurvivors => {}
+                Forward(_) | ResetTerminated | ReportSurvivors | ReportStuck => {}
             }
         }
         assert!(!world.is_gone, "seed {seed}: not released");
