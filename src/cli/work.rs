@@ -11,7 +11,7 @@ use super::duration::parse_duration;
 use crate::exit::{Exit, Failure};
 use crate::node_client::admin;
 use crate::node_client::target::Target;
-use crate::node_client::work::{wait_for_run, wait_for_summary};
+use crate::node_client::work::{Progress, wait_for_run, wait_for_summary};
 use crate::state::summary::duration;
 use crate::state::work_run::{RetryableRefusal, RunRequest, StopRequest};
 
@@ -124,7 +124,13 @@ fn start_run(
     if let Some(note) = note {
         eprintln!("note: {note}");
     }
-    let show_progress = |term: u64, step: &str| eprintln!("{leader}, term {term}: {step}");
+    let show_progress = |progress: Progress<'_>| match progress {
+        Progress::Step { term, step } => eprintln!("{leader}, term {term}: {step}"),
+        Progress::Replaced { term, later_term } => eprintln!(
+            "note: a later `work restart` has replaced the run of term {term}, so the outcome is \
+             that of term {later_term}"
+        ),
+    };
     let (json, run) = wait_for_run(&node, &leader, term, started_at, wait.timeout, show_progress)?;
     wait_for_summary(&node, run.term);
 

@@ -19,9 +19,18 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// seconds.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A change in what [`wait_for_run`] waits for.
+#[derive(Clone, Copy, Debug)]
+pub enum Progress<'a> {
+    /// The run of `term` has reached this step.
+    Step { term: u64, step: &'a str },
+    /// A later restart has replaced the run of `term`, so the outcome is that of `later_term`.
+    Replaced { term: u64, later_term: u64 },
+}
+
 /// Polls `leader` through `node` until the run of `term` or a later one serves, and returns the report
-/// both as JSON and parsed. `on_progress` is called with the term and each new step.
-/// `timeout` counts from `started_at`. Without one, the run has the work's allowance from now.
+/// both as JSON and parsed. `timeout` counts from `started_at`. Without one, the run has the work's
+/// allowance from now.
 ///
 /// # Errors
 /// Exit status 1 if the run fails or is stopped, or leadership moves. 69 if the outcome is not known in time.
@@ -31,7 +40,7 @@ pub fn wait_for_run(
     mut term: u64,
     started_at: Instant,
     timeout: Option<Duration>,
-    mut on_progress: impl FnMut(u64, &str),
+    mut on_progress: impl FnMut(Progress<'_>),
 ) -> Result<(String, WorkRun), Failure> {
     let mut begun_after = started_at.elapsed();
     let mut allowance = begun_after + FIRST_REPORT_TIMEOUT;
@@ -41,7 +50,8 @@ pub fn wait_for_run(
         let detail = match node.read_as_admin::<WorkResponse>(&format!("{PATH}?node={leader}")) {
             Ok((json, report)) => {
                 let run = WorkRun::outcome_of(term, report.run);
-                if run.term > term {
+                if run.term > term && run.state != RunState::Stopped {
+                    on_progress(Progress::Replaced { term, later_term: run.term });
                     term = run.term;
                     begun_after = started_at.elapsed();
                 }
@@ -67,7 +77,7 @@ pub fn wait_for_run(
         };
 
         if detail != step {
-            on_progress(term, &detail);
+            on_progress(Progress::Step { term, step: &detail });
             step = detail;
         }
         if started_at.elapsed() >= timeout.unwrap_or(allowance) {

@@ -33,7 +33,7 @@ const MAX_REPORT_BYTES: usize = 64 << 10;
 /// How often a command is repeated while the leader asks the members for their releases.
 const MAX_RETRIES: usize = 50;
 
-/// How long a restart waits for the `on_gain` hook of another command's run, which may hang.
+/// How long a restart waits for a running `on_gain` hook, which may hang.
 const GAIN_HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 const GAIN_HOOK_POLL_MILLIS: u32 = 50;
@@ -105,13 +105,11 @@ impl Server {
         Ok(reply)
     }
 
-    /// Lets the `on_gain` hook that another command awaits finish, and returns how long that took. After
-    /// an interrupted hook, `on_lose` may fail for lack of anything to stop, and fail both commands.
+    /// Lets a running `on_gain` hook finish, and returns how long that took. After an interrupted hook,
+    /// `on_lose` may fail for lack of anything to stop, and so fail the restart.
     async fn wait_for_gain_hook(&self) -> Duration {
         let started_at = Instant::now();
-        while started_at.elapsed() < GAIN_HOOK_TIMEOUT
-            && self.with_context(is_preparing_awaited_run)
-        {
+        while started_at.elapsed() < GAIN_HOOK_TIMEOUT && self.with_context(is_preparing) {
             // Waiting restarts wake at the same instants, so that they share the next run.
             let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let millis = GAIN_HOOK_POLL_MILLIS - wall.subsec_millis() % GAIN_HOOK_POLL_MILLIS;
@@ -216,19 +214,18 @@ fn leads_without_any_work(context: &RequestContext<'_>) -> bool {
     work.is_none_or(|work| work.voters.values().all(|setup| setup.main_part().is_none()))
 }
 
-/// Returns whether a restart or a start waits for a run whose `on_gain` hook has yet to succeed.
-fn is_preparing_awaited_run(context: &RequestContext<'_>) -> bool {
-    let Some(run) = context.info.summary.work_run.load_full() else { return false };
-    if run.state != RunState::Pending || run.stopped_in_term == Some(run.term) {
-        return false;
-    }
-
+/// Returns whether the `on_gain` hook is running, or is about to for an earlier restart or start.
+fn is_preparing(context: &RequestContext<'_>) -> bool {
     let work = context.info.work.load_full();
     match work.phase(context.view.now) {
+        Phase::Preparing => true,
         // Until the previous run has ended, a restart can still share the next one.
         Phase::Stopping => false,
-        Phase::Preparing => true,
-        _ => work.term != Some(run.term),
+        _ => {
+            let Some(run) = context.info.summary.work_run.load_full() else { return false };
+            let is_stop = run.stopped_in_term == Some(run.term);
+            run.state == RunState::Pending && !is_stop && work.term != Some(run.term)
+        }
     }
 }
 
@@ -315,24 +312,26 @@ mod tests {
     use crate::telemetry::work::WorkStatus;
 
     #[test]
-    fn restart_waits_only_until_an_awaited_run_is_prepared() {
+    fn restart_waits_only_until_a_run_is_prepared() {
         let status = fixtures::leader();
         let node = info();
         for (state, term, is_ready, expected) in [
             (RunState::Pending, 7, true, true),
             (RunState::Pending, 8, false, true),
             (RunState::Pending, 8, true, false),
-            (RunState::Failed, 8, false, false),
+            (RunState::Failed, 7, true, false),
+            // An election has begun this run.
+            (RunState::Serving, 9, false, true),
         ] {
             let run = WorkRun { term: 8, state, ..WorkRun::default() };
             let work = WorkStatus { term: Some(term), is_ready, ..WorkStatus::default() };
             node.summary.work_run.store(Some(Arc::new(run)));
             node.work.store(Arc::new(work));
-            assert_eq!(is_preparing_awaited_run(&context(&status, &node)), expected);
+            assert_eq!(is_preparing(&context(&status, &node)), expected);
 
             let stopping = WorkStatus { term: Some(7), is_stopping: true, ..WorkStatus::default() };
             node.work.store(Arc::new(stopping));
-            assert!(!is_preparing_awaited_run(&context(&status, &node)));
+            assert!(!is_preparing(&context(&status, &node)));
         }
     }
 

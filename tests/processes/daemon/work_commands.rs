@@ -181,6 +181,34 @@ fn command_waits_for_the_successor_of_a_dead_leader() {
 }
 
 #[test]
+fn restart_waits_for_the_on_gain_hook_of_a_new_leader() {
+    let mut site = Coordinator::prepare("");
+    let slow_hook = r#"gain" >>log; sleep 2; echo "$RINGRIFT_NODE_ID $RINGRIFT_TERM gained" >>log"#;
+    site.fixture.cluster.config.replace(r#"gain" >>log"#, slow_hook);
+    for node in VOTERS {
+        site.start_voter(node);
+    }
+    wait_for("the hook", || (site.count("gain") == 1).then_some(()));
+
+    site.succeed(0, "work restart");
+    assert_eq!(site.count("gained"), site.count("gain"), "{:?}", site.log());
+}
+
+#[test]
+fn restart_says_that_a_later_one_has_replaced_its_run() {
+    let site = Coordinator::start("health.start_period: 1m\n");
+    site.deploy("sleep 600");
+    let mut deployment = site.fixture.spawn(OBSERVER, "work restart");
+    wait_for("the second run", || (site.count("start") == 2).then_some(()));
+
+    site.deploy("serve");
+    let rollback = site.succeed(OBSERVER, "work restart");
+    assert!(!rollback.contains("replaced"), "{rollback}");
+    assert_eq!(deployment.wait().code(), Some(0));
+    assert!(deployment.log().contains("has replaced the run"), "{}", deployment.log());
+}
+
+#[test]
 fn restart_repeats_the_on_leader_change_hook_that_it_interrupts() {
     let mut site = Coordinator::prepare("");
     let hook =
