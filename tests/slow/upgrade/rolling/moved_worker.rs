@@ -5,7 +5,7 @@ use std::path::Path;
 
 use support::daemon::coordinator::Coordinator;
 use support::daemon::work_status::{ALL, Fixture, OBSERVER, VOTERS};
-use support::releases::{PREVIOUS_RELEASE, current_binary, released_binary};
+use support::releases::{current_binary, released_binary};
 use support::{NAMES, wait_for};
 
 /// Returns a stopped cluster that has the same voter names as production, and a term above `term`.
@@ -29,9 +29,9 @@ fn staging_after(term: u64, binary: &Path) -> Fixture {
     staging
 }
 
-#[test]
-fn worker_of_the_previous_release_stays_apart_and_joins_once_it_is_upgraded() {
-    let previous = released_binary(PREVIOUS_RELEASE);
+#[test(part = "old-releases")]
+fn worker_of_1_1_0_stays_apart_and_joins_once_it_is_upgraded() {
+    let previous = released_binary("1.1.0");
     let mut production = Coordinator::start("");
     let (leader, term) = production.fixture.cluster.wait_agreed(&ALL);
     let staging = staging_after(term, &previous);

@@ -64,7 +64,7 @@ fn leader_of_0_5_0_passes_over_a_non_voting_node() {
 }
 
 /// The worker's file has one deliberate difference, whose report shows that the nodes have compared theirs.
-#[test]
+#[test(part = "old-releases")]
 fn unchanged_settings_are_no_drift_on_either_side_of_an_upgrade_from_1_1_0() {
     let release = released_binary("1.1.0");
     let mut fixture = Fixture::new();
