@@ -58,6 +58,8 @@ until [ -e /tmp/finish ]; do sleep 0.1; done";
         [(a, b), (b, a)].into_iter().find(|(machine, _)| run_count(machine, "nightly") > 0)
     });
     assert_eq!(run_count(waiter, "nightly"), 0);
+    // The test bed may lack the memory controller, so it cannot provoke an OOM kill.
+    assert_eq!(runner.run("systemctl show -P OOMPolicy nightly.service"), "continue");
 
     // systemd orders the two stops as it does at shutdown. The node is started again because it may
     // be the only voter.
@@ -67,6 +69,28 @@ until [ -e /tmp/finish ]; do sleep 0.1; done";
     let expected = format!("root {} finished, root {} interrupted", waiter.name, runner.name);
     assert_eq!(history(waiter, "nightly"), expected);
     assert_eq!([a, b].map(|machine| run_count(machine, "nightly")), [1, 1]);
+}
+
+#[test(part = "recipes")]
+fn library_upgrade_does_not_restart_the_timer_job() {
+    const UPGRADE: &str = "libc=$(realpath /lib/$(uname -m)-linux-gnu/libc.so.6)
+cp $libc $libc.new; mv $libc.new $libc
+needrestart -l -r l";
+    needs(&["needrestart"]);
+    let pair = Pair::boot();
+    let [a, _] = &pair.machines;
+    a.install("nightly", "echo >>/tmp/nightly.runs; sleep 600");
+    a.run(&elapsing_soon(&recipe("systemd timer", "sh")));
+    wait_for("the job to start", || (run_count(a, "nightly") > 0).then_some(()));
+
+    let would_restart_job = || {
+        let printed = a.run(UPGRADE);
+        let restarted = printed.split("Service restarts being deferred").next().unwrap();
+        restarted.contains("nightly.service")
+    };
+    assert!(!would_restart_job());
+    a.run("rm /etc/needrestart/conf.d/nightly.conf");
+    assert!(would_restart_job(), "the upgrade does not concern the job");
 }
 
 /// `b` invokes every job more than the default window after `a`, as after a random delay or a late
