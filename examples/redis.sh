@@ -1,12 +1,12 @@
 #!/bin/sh
 # Makes the leader's Redis the primary, and every other server's Redis its replica. A server is a voter that may
-# lead. Install it in /usr/local/bin; redis.yaml calls it. Needs Redis 7, and curl, jq and ringrift-p2p in PATH.
+# lead. Install it in /usr/local/bin; redis.yaml calls it. Needs Redis 7 or later, and curl, jq and ringrift-p2p in PATH.
 #
 # A new leader does not promote its Redis immediately. Each disconnected copy first reports its position to the leader's
 # Redis. The leader promotes its own copy when none is ahead and those that have not reported cannot be, and transfers
 # leadership to a server that is ahead.
 #
-# Replication offsets do not survive a restart from the append-only file. So the primary also writes a stamp,
+# After a restart from the append-only file, the offset is 0 or an estimate. So the primary also writes a stamp,
 # "TERM TICK NODE VERSION SERVERS", every second. VERSION is the voter set's version. The stamp is a Redis function rather
 # than a key: it is replicated and persisted, but not listed, evicted or removed by FLUSHALL.
 #
@@ -122,8 +122,8 @@ report() {
   [ "$3 $(field aof_enabled) $(setting appendfsync)" = "$RINGRIFT_NODE_ID 1 always" ] && durable=true
   [ "$2" -lt $SEALED ] && [ "$(field used_memory)" -le $MAX_DIGEST_BYTES ] &&
     digest=$(redis-cli eval_ro "$DIGEST" 0 | grep -x '[0-9a-f]*')
-  position=$(printf '"stamp":[%s,%s],"version":%s,"servers":"%s","offset":%s' \
-    "$1" "$2" "${4:-null}" "$5" "$(field master_repl_offset)")
+  position=$(printf '"stamp":[%s,%s],"version":%s,"servers":"%s","offset":%s,"history":"%s"' \
+    "$1" "$2" "${4:-null}" "$5" "$(field master_repl_offset)" "$(field master_replid)")
   announce "$(printf '{"node":"%s","seen":%s,%s,"durable_primary":%s,"digest":"%s"}' \
     "$RINGRIFT_NODE_ID" "$seen" "$position" $durable "$digest")"
 }
@@ -135,8 +135,10 @@ decide() {
   node /status | jq -r --argjson sealed $SEALED --argjson term "$(current_term)" \
     --argjson disconnected "${disconnected:-null}" --argjson max_disconnected $MAX_DISCONNECTED \
     --arg channels "$(redis-cli pubsub channels 'ringrift:*')" "def servers: $SERVERS;"'
-    # A restarted copy has offset 0: its place between two stamps is unknown.
-    def has_offsets($other): .offset > 0 and $other.offset > 0;
+    # Offsets compare only under one replication ID. A restarted copy has a new ID, so its place between two stamps is
+    # unknown. The script of ringrift-p2p 1.2.0 and earlier reports no ID. Its offset is trusted, as that script would do.
+    def has_offsets($other): if .history and $other.history then .history == $other.history
+      else .offset > 0 and $other.offset > 0 end;
     def level_with($other): .stamp == $other.stamp and (.stamp[1] >= $sealed or .node == $other.node
       or (has_offsets($other) and .offset == $other.offset) or (.digest != "" and .digest == $other.digest));
     def ahead_of($other): .stamp > $other.stamp or (.stamp == $other.stamp and (level_with($other) | not)
@@ -154,7 +156,7 @@ decide() {
     | ($copies | map(select($own and ahead_of($own)))) as $ahead
     | ($ahead | map(select(.node | IN($servers[]))) | newest) as $best
     | ($copies | map(select($own and (. as $copy | $own | ahead_of($copy) or level_with($copy) | not)) | .node)) as $ties
-    | ($own.stamp[0] == 0 and $own.offset == 0) as $first_start
+    | ($own.stamp[0] == 0) as $first_start
 
     # If the servers have changed since this copy was written, former ones may have confirmed later writes.
     | ($own.servers // "" | split(",")) as $former

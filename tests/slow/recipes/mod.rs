@@ -14,5 +14,6 @@ mod notification;
 mod ray;
 mod redis;
 mod redis_machines;
+mod redis_offsets;
 mod redis_reboots;
 mod redis_voters;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::Path;
 use std::process::Command;
@@ -95,6 +95,33 @@ impl Client {
         self.line()
     }
 
+    /// Reads the list `log`. Fails unless the server is the primary, because a new leader's Redis
+    /// serves stale reads until it is promoted.
+    fn read_log(&mut self) -> io::Result<BTreeSet<u64>> {
+        // One transaction has both commands, so that the role is the one at the time of the read.
+        self.stream.get_mut().write_all(b"multi\nlrange log 0 -1\nrole\nexec\n")?;
+        for expected in ["+OK", "+QUEUED", "+QUEUED", "*2"] {
+            self.expect_line(expected)?;
+        }
+
+        let length = self.line()?.trim_start_matches('*').parse().map_err(io::Error::other)?;
+        let mut log = BTreeSet::new();
+        for _ in 0_usize..length {
+            let _size = self.line()?;
+            log.insert(self.line()?.parse().map_err(io::Error::other)?);
+        }
+
+        for expected in ["*3", "$6", "master"] {
+            self.expect_line(expected)?;
+        }
+        Ok(log)
+    }
+
+    fn expect_line(&mut self, expected: &str) -> io::Result<()> {
+        let line = self.line()?;
+        if line == expected { Ok(()) } else { Err(io::Error::other(line)) }
+    }
+
     fn line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         match self.stream.read_line(&mut line)? {
@@ -124,13 +151,25 @@ pub(super) fn redis_conf() -> impl Iterator<Item = &'static str> {
 /// Returns voters on `network` that are configured with the recipe, none of them started.
 pub(super) fn configured_cluster(network: &Network) -> Cluster {
     let cluster = network.cluster(TIMING);
+    for node in 0..cluster.len() {
+        install_script(&cluster, node, Path::new(SCRIPT));
+    }
+
     // The script runs the binary under test, which is not installed.
     let binaries = Path::new(env!("CARGO_BIN_EXE_ringrift-p2p")).with_file_name("");
     let path = format!("PATH={}:{}", binaries.display(), env::var("PATH").unwrap());
-    let script = format!("/usr/bin/env, {path:?}, {SCRIPT}");
+    let launcher = format!("exec {}/redis.sh-$RINGRIFT_NODE_ID $0", cluster.dir.path().display());
+    let script = format!("/usr/bin/env, {path:?}, sh, -c, {launcher:?}");
     cluster.config.append(RECIPE);
     cluster.config.replace("/usr/local/bin/redis.sh", &script);
     cluster
+}
+
+/// Sets the version of `redis.sh` that one machine runs.
+pub(super) fn install_script(cluster: &Cluster, node: usize, script: &Path) {
+    let link = cluster.dir.path().join(format!("redis.sh-{}", NAMES[node]));
+    let _may_be_missing = fs::remove_file(&link);
+    symlink(script, link).unwrap();
 }
 
 /// Starts a machine's Redis without persistence, so that after a restart it only has replicated
@@ -213,8 +252,9 @@ impl Deployment {
             last_write.map(|write| write.node)
         });
         let acked_writes = self.acked_writes.lock().expect("mutex poisoned").clone();
-        let stored = self.redis_cli(successor, &["-p", "16379", "lrange", "log", "0", "-1"]);
-        let stored: BTreeSet<u64> = stored.lines().filter_map(|line| line.parse().ok()).collect();
+        let stored = wait_for("a read from the primary", || {
+            self.cluster.net(successor).within(|| Client::connect()?.read_log()).ok()
+        });
         let is_newly_lost = |write: &AckedWrite| {
             !stored.contains(&write.sequence) && self.lost.insert(write.sequence)
         };

@@ -109,6 +109,14 @@ impl Machines {
         self.servers[node].iter().for_each(|server| server.signal(Signal::STOP));
     }
 
+    pub(super) fn unplug(&self, node: usize) {
+        self.network.link(node, "down");
+    }
+
+    pub(super) fn plug_in(&self, node: usize) {
+        self.network.link(node, "up");
+    }
+
     pub(super) fn boot(&mut self, node: usize) {
         self.network.link(node, "up");
         self.start_redis(node);
@@ -154,7 +162,7 @@ impl Machines {
         }
     }
 
-    fn signal_all(&self, node: usize, signal: Signal) {
+    pub(super) fn signal_all(&self, node: usize, signal: Signal) {
         for pid in self.cluster.net(node).pids().into_iter().filter_map(Pid::from_raw) {
             let _already_exited = kill_process(pid, signal);
         }
