@@ -46,6 +46,12 @@ part_real_time() {
   test_part real-time
 }
 
+# Programs that hang, are slow to exit or cannot be killed, in every place where one is started.
+part_hung_programs() {
+  need system_packages
+  test_part hung-programs
+}
+
 # The release artifacts under systemd and in a container, and the alerts in a real Prometheus.
 part_package() {
   need system_packages release_artifacts
@@ -90,6 +96,16 @@ part_docker() {
 part_redis_reboots() {
   need system_packages
   run_tests cargo test --test slow redis_reboots:: -- --ignored
+}
+
+# The tests of the Redis recipe on Redis 8. The other parts use the distribution's Redis.
+part_redis_8() {
+  need system_packages previous_release
+  # Later parts must not find this installation.
+  local PATH=$PATH
+  conda_install redis-server 'redis-server=8'
+  run_tests cargo test --test slow recipes::redis
+  run_tests cargo test --test slow confirmed_writes_survive_many_reboots -- --ignored
 }
 
 # Every test of the simulator, with 2,500 seeds, and every model.

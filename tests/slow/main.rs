@@ -14,6 +14,7 @@ mod clients;
 mod daemon;
 mod disk;
 mod installed;
+mod misbehaving;
 mod netns;
 mod observers;
 mod page;

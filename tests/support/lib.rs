@@ -26,6 +26,7 @@ pub mod flood;
 pub mod guest;
 pub mod harness;
 pub mod http;
+pub mod hung_device;
 pub mod journal;
 pub mod lab;
 pub mod lan;
@@ -44,6 +45,7 @@ pub mod systemd;
 pub mod tailnet;
 pub mod target;
 pub mod tracer;
+pub mod usage;
 pub mod watch;
 
 use core::time::Duration;

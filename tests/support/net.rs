@@ -193,6 +193,13 @@ pub fn keep_mounts_private() -> io::Result<()> {
     Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
 }
 
+/// Moves the calling thread into the mount namespace of another process.
+pub(crate) fn enter_mounts_of(pid: u32) -> io::Result<()> {
+    let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
+    unshare(UnshareFlags::FS)?;
+    Ok(move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?)
+}
+
 /// Performs `ip link set lo up` in the calling thread's namespace.
 fn bring_up_loopback() -> io::Result<()> {
     // The fields of `struct nlmsghdr` and `struct ifinfomsg`, as 32-bit words.

@@ -19,6 +19,7 @@ use std::time::Instant;
 use super::{SLACK, TIMING, poll_until, wait_for};
 use support::cluster::Cluster;
 use support::network::{Links, Network};
+use support::usage::Usage;
 
 const VOTERS: usize = 5;
 /// The voters that are never restarted.
@@ -164,6 +165,7 @@ fn soak() {
     cluster.start_all();
     let all: Vec<usize> = (0..VOTERS).collect();
     let (mut leader, _) = cluster.wait_agreed(&all);
+    let usage = Usage::largest(network.hosts());
     println!("soak of {duration:?}, seed {seed}");
     let (mut rng, started_at) = (Rng::new(seed), Instant::now());
     let (mut samples, mut slowest, mut rounds) = (Vec::new(), Duration::ZERO, 0);
@@ -196,4 +198,5 @@ fn soak() {
     let tenures = watch.check(/* no_early_release */ false);
     println!("{rounds} faults, {} leaderships, slowest agreement {slowest:?}", tenures.len());
     assert_no_growth(&samples, duration);
+    usage.check_after_soak(network.hosts());
 }

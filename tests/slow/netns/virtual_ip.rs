@@ -21,6 +21,7 @@ use support::bridge::Bridge;
 use support::clients::{Clients, Store, open, serve, write};
 use support::cluster::{Cluster, Timing};
 use support::process::Process;
+use support::usage::Usage;
 use support::{NAMES, poll_until, wait_for};
 
 pub const IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
@@ -315,6 +316,8 @@ fn clients_follow_the_leader() {
     let mut fixture = Fixture::new(IP, TIMING);
     let watch = fixture.cluster.watch();
     let clients = clients(&fixture);
+    clients.wait_all();
+    let usage = Usage::largest(fixture.network.hosts());
     let (duration, mut rng, started_at) = (soak::seconds(), Rng::new(soak::seed()), Instant::now());
     let random_fault =
         || (Some(started_at.elapsed()) < duration).then(|| FAULTS[rng.below(8) as usize]);
@@ -328,6 +331,7 @@ fn clients_follow_the_leader() {
     clients.wait_all();
     let in_flight = clients.len();
     drop(clients);
+    usage.check_after_soak(fixture.network.hosts());
     let tenures = watch.check(/* no_early_release */ false);
     assert!(tenures.len() >= 6, "{tenures:?}");
     fixture.store.check(&tenures, in_flight);

@@ -34,6 +34,7 @@ use self::workload::Workload;
 use super::soak::{seconds, seed};
 use support::harness::needs;
 use support::poll_until;
+use support::usage::Usage;
 
 /// The limit for anything that must happen on a healthy cluster. It allows for two expiries of the
 /// longest TTL.
@@ -42,6 +43,9 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// How long each cycle runs without faults, at least. Abandoned grants expire within this time, and
 /// restarted voters stop abstaining.
 const CALM_DURATION: Duration = Duration::from_secs(35);
+
+/// How long the workload runs before its processes are first measured.
+const WARM_UP: Duration = Duration::from_secs(3);
 
 struct Soak {
     rng: Rng,
@@ -134,6 +138,10 @@ fn locks_and_jobs_survive_random_faults() {
     println!("soak of locks and jobs for at least {duration:?}, seed {seed}");
     let mut soak = Soak::new(seed);
     let watch = soak.machines.cluster.watch();
+    soak.leader();
+    soak.run_for(WARM_UP);
+    let usage = Usage::largest(soak.machines.network.hosts());
+
     let started_at = Instant::now();
     for cycle in 1.. {
         soak.inject_every_fault();
@@ -146,6 +154,7 @@ fn locks_and_jobs_survive_random_faults() {
             break;
         }
     }
+    usage.check_after_soak(soak.machines.network.hosts());
     let leaderships = watch.check(/* no_early_release */ false).len();
     let (coverage, progress) = (Coverage::of(&soak.history), Progress::of(&soak.history));
     println!("{:.0?}, {leaderships} leaderships\n{coverage}{progress}", started_at.elapsed());

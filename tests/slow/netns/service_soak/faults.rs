@@ -111,8 +111,6 @@ impl Soak {
         let combinable: Vec<Fault> = signals.chain(CONDITIONS).collect();
         let mut faults = [combinable.as_slice(), &SOLE_FAULTS].concat();
         self.rng.shuffle(&mut faults);
-        self.settle();
-        self.stay_calm();
         for fault in faults {
             let mut round = Round::default();
             self.pause(Duration::from_secs(1));
@@ -161,7 +159,7 @@ impl Soak {
         self.run_for(duration);
     }
 
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         let ttls = self.run_until("the services to settle", |soak| soak.machines.settled_ttls());
         assert_eq!(ttls, [TTL.as_secs_f64(); 4]);
         self.history.record_settled();

@@ -26,6 +26,7 @@ use support::address_log::AddressLog;
 use support::lan::{self, Lan};
 use support::network::Network;
 use support::poll_until;
+use support::usage::Usage;
 
 /// Long enough for every warning about a service to be raised.
 const CALM_PERIOD: Duration = Duration::from_secs(35);
@@ -88,7 +89,11 @@ fn services_survive_random_faults() {
     loop {
         let (machines, history) = (Machines::boot(), History::default());
         let mut soak = Soak { rng: Rng::new(rng.next_u64()), history, machines };
+        soak.settle();
+        soak.stay_calm();
+        let usage = Usage::largest(soak.machines.network.hosts());
         soak.inject_every_fault();
+        usage.check_after_soak(soak.machines.network.hosts());
         let summary = soak.history.summary(&soak.machines);
         println!("{:.0?}: {summary}", started_at.elapsed());
         soak.check();
