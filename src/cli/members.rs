@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 
 use super::target::{ShowArgs, TargetArgs};
 use crate::exit::Failure;
+use crate::node_client::NodeUrl;
 use crate::node_client::members::list::MemberList;
 use crate::node_client::members::watch;
 use crate::state::member_filter::{LabelSelector, MemberFilter, StateSelector};
+use crate::state::member_version::MemberVersion;
 use crate::terminal::text::{millis, or_dash, seconds, wrap};
 use crate::terminal::{Painter, Style, table, table_lines, with_header};
 use ringrift_proto::node::status::NORMAL_LOSS;
@@ -23,6 +25,12 @@ pub struct MembersArgs {
     /// Also show which voters can reach each other, as reported by each voter
     #[arg(long, conflicts_with = "json")]
     pub reachability: bool,
+    /// Show which release each member runs
+    ///
+    /// The node asks every live member over TCP. The version of a member that it cannot reach is
+    /// unknown.
+    #[arg(long, conflicts_with_all = ["reachability", "watch"])]
+    pub versions: bool,
     /// List only members with this label; a key alone matches any value (repeatable)
     ///
     /// If several labels are given, or listed as in a=1,b=2, all of them must match.
@@ -78,6 +86,9 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
         return Ok(String::new());
     }
 
+    if args.versions {
+        return versions(&node, &filter, &args.show);
+    }
     if args.show.json && filter != MemberFilter::default() {
         let list = MemberList::fetch(&node)?;
         print_warnings(&list.warnings(&filter));
@@ -90,9 +101,7 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
 
     print_warnings(&filter.warnings(members.members.iter()));
     members.members.retain(|member| filter.matches(&member.base.state, &member.labels));
-    // This only supplies the roles, so the table is still printed if the request fails.
-    let election =
-        node.read::<ElectionStatusResponse>("/election/status").ok().map(|(_, election)| election);
+    let election = election_status(&node);
 
     let mut out = String::new();
     let painter = args.show.color.painter();
@@ -100,6 +109,46 @@ pub fn run(args: &MembersArgs) -> Result<String, Failure> {
     label_table(&mut out, &members, painter)?;
     if args.reachability {
         reachability(&mut out, &members, painter)?;
+    }
+    Ok(out)
+}
+
+/// Fetches the election status. It only supplies the roles, so a table is still printed without it.
+fn election_status(node: &NodeUrl) -> Option<ElectionStatusResponse> {
+    node.read("/election/status").ok().map(|(_, election)| election)
+}
+
+/// Returns the output of `--versions`.
+fn versions(node: &NodeUrl, filter: &MemberFilter, show: &ShowArgs) -> Result<String, Failure> {
+    let list = MemberList::fetch_with_versions(node)?;
+    print_warnings(&list.warnings(filter));
+    let list = list.filtered(filter);
+    if show.json {
+        return Ok(list.into_json());
+    }
+
+    let election = election_status(node);
+    let mut rows = Vec::new();
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for (member, MemberVersion { version, version_error }) in list.versions() {
+        let version = version.unwrap_or_else(|| "unknown".to_owned());
+        *counts.entry(version.clone()).or_default() += 1;
+        rows.push([
+            member.node_id.clone(),
+            role(member, election.as_ref()).to_owned(),
+            member.state.clone(),
+            version,
+            version_error.unwrap_or_default(),
+        ]);
+    }
+
+    let mut out = String::new();
+    let header = ["NODE", "ROLE", "STATE", "VERSION", "NOTE"];
+    member_table(&mut out, header, rows, show.color.painter())?;
+    if !counts.is_empty() {
+        let totals: Vec<String> =
+            counts.iter().map(|(version, count)| format!("{version} on {count}")).collect();
+        writeln!(out, "\nVersions: {}", totals.join(", "))?;
     }
     Ok(out)
 }
@@ -118,6 +167,15 @@ fn render(
 ) -> fmt::Result {
     let header = ["NODE", "ROLE", "STATE", "RTT", "LOSS", "LAST SEEN", "ADDRESS", "NOTE"];
     let rows = members.members.iter().map(|member| member_row(&member.base, election));
+    member_table(out, header, rows, painter)
+}
+
+fn member_table<const N: usize>(
+    out: &mut String,
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+    painter: Painter,
+) -> fmt::Result {
     table(out, &with_header(header, rows), painter, |column, row| match header[column] {
         "STATE" => painter.state_style(&row[column]),
         "NOTE" => Some(Style::Warn),
@@ -125,12 +183,15 @@ fn render(
     })
 }
 
-fn member_row(member: &MemberInfo, election: Option<&ElectionStatusResponse>) -> [String; 8] {
-    let role = match election {
+fn role(member: &MemberInfo, election: Option<&ElectionStatusResponse>) -> &'static str {
+    match election {
         Some(election) if election.voters.contains(&member.node_id) => "voter",
         Some(_) => "observer",
         None => "-",
-    };
+    }
+}
+
+fn member_row(member: &MemberInfo, election: Option<&ElectionStatusResponse>) -> [String; 8] {
     let loss = if member.is_self {
         String::from("-")
     } else {
@@ -144,7 +205,7 @@ fn member_row(member: &MemberInfo, election: Option<&ElectionStatusResponse>) ->
 
     [
         member.node_id.clone(),
-        role.to_owned(),
+        role(member, election).to_owned(),
         member.state.clone(),
         or_dash(member.rtt_ms.map(millis)),
         loss,

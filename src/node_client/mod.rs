@@ -148,7 +148,7 @@ impl NodeUrl {
     /// Like [`Self::read`], but sends the admin token. For reads that are part of an admin command.
     pub fn read_as_admin<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), Failure> {
         let token = token::find_for_client()?;
-        self.read_with(path, token.as_ref(), |status, _| self.unexpected(path, status))
+        self.read_with(path, token.as_ref(), TIMEOUT, |status, _| self.unexpected(path, status))
     }
 
     /// Like [`Self::read`], but calls `on_error_status` to build the error for a status other
@@ -158,7 +158,16 @@ impl NodeUrl {
         path: &str,
         on_error_status: impl FnOnce(StatusCode, &[u8]) -> Failure,
     ) -> Result<(String, T), Failure> {
-        self.read_with(path, None, on_error_status)
+        self.read_with(path, None, TIMEOUT, on_error_status)
+    }
+
+    /// Like [`Self::read`], for a route on which the node itself may wait for up to `delay`.
+    pub fn read_delayed<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        delay: Duration,
+    ) -> Result<(String, T), Failure> {
+        self.read_with(path, None, TIMEOUT + delay, |status, _| self.unexpected(path, status))
     }
 
     fn unexpected(&self, path: &str, status: StatusCode) -> Failure {
@@ -172,11 +181,13 @@ impl NodeUrl {
         &self,
         path: &str,
         token: Option<&Token>,
+        timeout: Duration,
         on_error_status: impl FnOnce(StatusCode, &[u8]) -> Failure,
     ) -> Result<(String, T), Failure> {
         let addr = self.authority();
-        let (status, body) = request(self, &Method::GET, path, String::new(), token)
-            .map_err(|error| failure(&addr, &error))?;
+        let (status, body) =
+            request_within(timeout, self, &Method::GET, path, String::new(), token)
+                .map_err(|error| failure(&addr, &error))?;
 
         if is_restricted(&body, status) {
             return Err(failure(&addr, &HttpError::Restricted));
@@ -293,10 +304,21 @@ pub fn request(
     token: Option<&Token>,
 ) -> Result<(StatusCode, Bytes), HttpError> {
     let timeout = if *method == Method::GET { TIMEOUT } else { COMMAND_TIMEOUT };
+    request_within(timeout, node, method, path, body, token)
+}
+
+fn request_within(
+    timeout: Duration,
+    node: &NodeUrl,
+    method: &Method,
+    path: &str,
+    body: String,
+    token: Option<&Token>,
+) -> Result<(StatusCode, Bytes), HttpError> {
     let _progress = Progress::start(format!("waiting for {}", node.authority()));
     block_on(async {
-        if *method != Method::GET {
-            // Probe first, so that an unresponsive node fails fast instead of using up the command
+        if timeout > TIMEOUT {
+            // Probe first, so that an unresponsive node fails fast instead of using up a long
             // timeout.
             send(TIMEOUT, node, &Method::HEAD, "/health", String::new(), None).await?;
         }

@@ -8,6 +8,7 @@ mod host_metrics;
 mod installation;
 pub mod leader_work;
 pub(crate) mod member_filter;
+pub(crate) mod member_version;
 mod node_info;
 pub(crate) mod query;
 pub(crate) mod services;

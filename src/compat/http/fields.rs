@@ -7,16 +7,18 @@
 
 use hyper::StatusCode;
 use ringrift_client::api::{
-    ByName, ElectionStatusResponse, ExtendedMembersResponse, GossipKeys, PreemptionInfo,
-    RankedVoter, Reasons, StatusResponse, VoterReachability,
+    ByName, ElectionStatusResponse, ExtendedMemberInfo, ExtendedMembersResponse, GossipKeys,
+    PreemptionInfo, RankedVoter, Reasons, StatusResponse, VoterReachability,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 use super::orchestrator;
 use crate::config::PlaintextPolicy;
 use crate::http::response::HttpResponse;
 use crate::state::history::Timeline;
+use crate::state::member_version::MemberVersion;
 
 /// Serializes a body that redeclares fields of a struct that it flattens. The later value replaces
 /// the earlier one and keeps its position, whereas serializing straight to text would repeat the
@@ -116,6 +118,29 @@ pub(crate) fn gossip_keys(current: &GossipKeys) -> HttpResponse {
 pub(crate) fn members(current: &ExtendedMembersResponse) -> HttpResponse {
     let body = LegacyMembers { current, voters_hear: &current.voter_reachability };
     HttpResponse::json(StatusCode::OK, &body)
+}
+
+/// Returns the response to `GET /members?versions=true`.
+pub(crate) fn members_with_versions(
+    current: &ExtendedMembersResponse,
+    versions: &BTreeMap<String, MemberVersion>,
+) -> HttpResponse {
+    let mut body = merge(&LegacyMembers { current, voters_hear: &current.voter_reachability });
+    let mut entries = Vec::new();
+    for member in &current.members {
+        entries.push(VersionedMember { member, version: versions.get(&member.base.node_id) });
+    }
+    body["members"] = merge(&entries);
+    HttpResponse::json(StatusCode::OK, &body)
+}
+
+/// A member with its version, which the released type cannot gain.
+#[derive(Serialize)]
+struct VersionedMember<'a> {
+    #[serde(flatten)]
+    member: &'a ExtendedMemberInfo,
+    #[serde(flatten)]
+    version: Option<&'a MemberVersion>,
 }
 
 /// Returns the response to `GET /election/status`.

@@ -16,6 +16,7 @@ mod page;
 mod probes;
 pub(crate) mod status;
 pub(super) mod summary;
+pub(super) mod versions;
 mod voters;
 pub(super) mod work;
 

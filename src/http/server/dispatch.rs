@@ -32,7 +32,7 @@ use crate::http::access::{Access, Caller};
 use crate::http::context::RequestContext;
 use crate::http::response::{HttpResponse, Payload, Stream};
 use crate::http::routes::leader_wait::LongPoll;
-use crate::http::routes::{self, Action, Page, PageRequest, Route, history, operator};
+use crate::http::routes::{self, Action, Page, PageRequest, Route, history, operator, versions};
 
 /// The maximum size of a request head, in bytes.
 const MAX_HEAD: usize = 16 * 1024;
@@ -134,6 +134,11 @@ impl Server {
                 // Like a long poll, this may be evicted while it waits for other nodes.
                 client.slot.set_idle();
                 self.election_status_with_timeline(scope).await.closing()
+            }
+            Ok((Route::Get(_), _)) if let Some(parameter) = versions::parameter(&parts.uri) => {
+                client.slot.set_idle();
+                let response = self.members_with_versions(&parts.uri, parameter).await;
+                response.unwrap_or_else(|error| error).closing()
             }
             Ok((Route::Get(page), caller)) => self.get(page, &parts, &client, caller).await,
             Ok((Route::Locks, _)) => self.locks(&parts.uri).await,

@@ -26,6 +26,7 @@ use crate::http::routes::admission::join_limiter::JoinLimiter;
 use crate::http::routes::events::Hub;
 use crate::http::routes::locks::invocations::Invocations;
 use crate::http::routes::operator;
+use crate::http::routes::versions::FetchLimiter;
 use crate::http::shared::Shared;
 use crate::state::HostMetrics;
 
@@ -41,6 +42,7 @@ pub(in crate::http) struct Server {
     pub(in crate::http) invocations: Invocations,
     pub(in crate::http) reservations: Reservations,
     pub(in crate::http) join_limiter: JoinLimiter,
+    pub(in crate::http) version_fetches: FetchLimiter,
 }
 
 impl Server {
@@ -58,6 +60,7 @@ impl Server {
             invocations: Invocations::default(),
             reservations: Reservations::default(),
             join_limiter: JoinLimiter::default(),
+            version_fetches: FetchLimiter::default(),
             shared,
             limits,
         })

@@ -2,13 +2,14 @@
 //!
 //! Nodes of 0.5.0 and earlier ignore the filter in a query, and would return every member.
 
-use ringrift_client::api::ExtendedMemberInfo;
+use ringrift_client::api::{ExtendedMemberInfo, MemberInfo};
 use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 use crate::exit::Failure;
 use crate::node_client::NodeUrl;
 use crate::state::member_filter::MemberFilter;
+use crate::state::member_version::{FETCH_TIMEOUT, MemberVersion, QUEUE_TIMEOUT};
 
 /// The response to `GET /members`. It keeps the JSON, so that printing it loses no fields.
 #[derive(Clone, Debug)]
@@ -27,6 +28,27 @@ pub(super) struct Member {
 impl MemberList {
     pub fn fetch(node: &NodeUrl) -> Result<Self, Failure> {
         let (_, body) = node.read("/members")?;
+        Self::from_response(node, body)
+    }
+
+    /// Fetches the list with the version of each member, for which the node asks the members.
+    pub fn fetch_with_versions(node: &NodeUrl) -> Result<Self, Failure> {
+        let (_, body) =
+            node.read_delayed("/members?versions=true", QUEUE_TIMEOUT + FETCH_TIMEOUT)?;
+        let list = Self::from_response(node, body)?;
+
+        // Earlier releases ignore the parameter.
+        if list.members.iter().any(|member| member.json.get("version").is_none()) {
+            return Err(Failure::unavailable(format!(
+                "the node at {} runs a release before 1.3.0, which cannot list versions; upgrade \
+                 it, or select an upgraded node with --node NAME",
+                node.authority()
+            )));
+        }
+        Ok(list)
+    }
+
+    fn from_response(node: &NodeUrl, body: Map<String, Value>) -> Result<Self, Failure> {
         Self::parse(body).map_err(|error| {
             Failure::unavailable(format!("invalid member list from {}: {error}", node.authority()))
         })
@@ -57,6 +79,16 @@ impl MemberList {
     pub fn filtered(mut self, filter: &MemberFilter) -> Self {
         self.members.retain(|member| filter.matches(&member.info.base.state, &member.info.labels));
         self
+    }
+
+    /// Returns each member with its version.
+    pub(crate) fn versions(&self) -> Vec<(&MemberInfo, MemberVersion)> {
+        let mut versions = Vec::new();
+        for member in &self.members {
+            let version = MemberVersion::deserialize(&member.json).unwrap_or_default();
+            versions.push((&member.info.base, version));
+        }
+        versions
     }
 
     pub fn into_json(mut self) -> String {

@@ -27,6 +27,7 @@ mod leadership_checker;
 mod lock_api;
 mod lock_command;
 mod locks;
+mod member_versions;
 mod members_watch;
 mod operations_guide;
 mod problems;

@@ -7,6 +7,7 @@ mod locks;
 mod moved_worker;
 mod services;
 mod table;
+mod versions;
 mod witness;
 mod work_stop;
 mod workers;
