@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `policy/` | judges the work: the health of this voter, and the outcome of each `work` command |
 //! | `runner.rs` | the runner thread: its queue, and the `exec` command |
+//! | `hook.rs` | the hooks and their names |
 //! | `hook_runner.rs` | runs one hook at a time |
 //! | `deadlines.rs` | divides the time of a stop between the programs |
 //! | `running.rs` | the node's handle to a running program |
@@ -31,6 +32,7 @@
 //! 7. An `on_leader_change` hook that a stop has interrupted runs again, unless leadership is ending.
 
 mod deadlines;
+mod hook;
 mod hook_runner;
 pub mod policy;
 pub mod runner;
@@ -44,6 +46,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, watch};
 
+use self::hook::Hook;
 use crate::config::Hooks;
 use crate::process::reaper::Job;
 use crate::process::{SELF_EXE, descendants};
@@ -329,8 +332,9 @@ impl Work {
 
         let previous = self.recent_leaders.iter().flatten().find(|&&id| id != self.me).copied();
         let hook = self.config.hooks.on_gain.clone();
-        let hook =
-            hook.map(|argv| self.job("on_gain", argv, term, Some(self.me), previous, "elected"));
+        let hook = hook.map(|argv| {
+            self.job(Hook::Gain.name(), argv, term, Some(self.me), previous, "elected")
+        });
         let command = self.config.command.clone().map(|command| {
             let job = self.job("exec", command.argv, term, Some(self.me), previous, "elected");
             (job, command.restart)
@@ -389,7 +393,7 @@ impl Work {
 
         let cause = if leader.is_some() { "elected" } else { "vacant" };
         if let Some(argv) = self.config.hooks.on_leader_change.clone() {
-            let job = self.job("on_leader_change", argv, term, leader, previous, cause);
+            let job = self.job(Hook::LeaderChange.name(), argv, term, leader, previous, cause);
             let deadline = self.config.hooks.deadline;
             let leads = leader == Some(self.me);
             let change = RunnerCommand::LeaderChange { job, deadline, leads };
@@ -582,7 +586,7 @@ impl Work {
 
     fn lose_job(&self, term: u64, cause: &str) -> Option<Job> {
         let argv = self.config.hooks.on_lose.clone()?;
-        Some(self.job("on_lose", argv, term, None, Some(self.me), cause))
+        Some(self.job(Hook::Lose.name(), argv, term, None, Some(self.me), cause))
     }
 
     /// Builds a job with the hook environment. `docs/reference/configuration.md` lists these variables,

@@ -31,6 +31,7 @@ use tracing::{info, warn};
 
 use super::RestartPolicy;
 use super::deadlines::Deadlines;
+use super::hook::Hook;
 use super::hook_runner::{HookResult, HookRunner};
 use super::running::{RunningProgram, Starter};
 use crate::config::KillMode;
@@ -113,6 +114,7 @@ pub enum RunnerReport {
     },
     /// A hook other than `on_gain` has run.
     HookFinished {
+        /// The hook's name. It is a string because `internals` has released it as one.
         hook: &'static str,
         /// Why it failed; `None` if it succeeded.
         failure: Option<String>,
@@ -133,6 +135,12 @@ impl RunnerReport {
             | Self::Stopped { term } => Some(term),
             Self::HookFinished { .. } => None,
         }
+    }
+
+    /// Returns the hook that has run, and why it failed if it did.
+    pub(super) fn finished_hook(&self) -> Option<(Hook, Option<&str>)> {
+        let Self::HookFinished { hook, failure } = self else { return None };
+        Some((Hook::from_name(hook)?, failure.as_deref()))
     }
 }
 
@@ -312,7 +320,7 @@ impl Runner {
                         let job = job.clone();
                         let _ = interrupted.send(RunnerCommand::LeaderChange { job, deadline, leads });
                     }
-                    report_hook(reports, "on_leader_change", result);
+                    report_hook(reports, Hook::LeaderChange, result);
                     return ControlFlow::Continue(());
                 }
                 request = requests.recv() => {
@@ -393,7 +401,7 @@ impl Runner {
 
         if let Some(job) = lose {
             let result = self.hooks.run_lose_hook(term, &job, grace).await;
-            report_hook(&self.reports, "on_lose", result);
+            report_hook(&self.reports, Hook::Lose, result);
         }
 
         for running in core::mem::take(&mut self.hooks.leftovers) {
@@ -405,17 +413,13 @@ impl Runner {
     }
 }
 
-fn report_hook(
-    reports: &mpsc::UnboundedSender<RunnerReport>,
-    hook: &'static str,
-    result: HookResult,
-) {
+fn report_hook(reports: &mpsc::UnboundedSender<RunnerReport>, hook: Hook, result: HookResult) {
     let failure = match result {
         HookResult::Succeeded => None,
         HookResult::Failed(why) => Some(why),
         HookResult::Interrupted => return,
     };
-    let _ = reports.send(RunnerReport::HookFinished { hook, failure });
+    let _ = reports.send(RunnerReport::HookFinished { hook: hook.name(), failure });
 }
 
 /// Advances the command by one step: starts it, or waits for it to exit and schedules the restart.

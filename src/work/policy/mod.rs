@@ -35,11 +35,10 @@ use std::sync::Arc;
 use self::health::HealthTracker;
 use self::run_watch::{Goal, RunWatch};
 use super::RunnerReport;
+use super::hook::Hook;
 use crate::state::NodeInfo;
 use crate::state::leader_work::WorkPlacement;
 use crate::telemetry::work::{Unhealthy, WorkStatus};
-
-const LOSE_HOOK: &str = "on_lose";
 
 /// A decision of the policy, for its caller to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +75,7 @@ pub struct WorkPolicy {
     health: HealthTracker,
     run_watch: RunWatch,
     /// Why the latest run of each hook failed. A failure of `on_gain` ends the leadership instead.
-    hook_failures: BTreeMap<&'static str, String>,
+    hook_failures: BTreeMap<Hook, String>,
     /// The IDs of the `work start` commands that await a reply.
     start_commands: BTreeSet<u64>,
     /// The term of the latest `work restart` during this leadership.
@@ -150,10 +149,10 @@ impl WorkPolicy {
     /// unless it has been told to stop.
     pub fn on_report(&mut self, report: &RunnerReport, current_term: Option<u64>) {
         self.run_watch.on_report(report, current_term);
-        if let RunnerReport::HookFinished { hook, failure } = report {
+        if let Some((hook, failure)) = report.finished_hook() {
             match failure {
-                Some(why) => self.hook_failures.insert(hook, why.clone()),
-                None => self.hook_failures.remove(hook),
+                Some(why) => self.hook_failures.insert(hook, why.to_owned()),
+                None => self.hook_failures.remove(&hook),
             };
         }
     }
@@ -183,7 +182,7 @@ impl WorkPolicy {
             lacks_address,
         } = observation;
         work.hook_failures = self.hook_failures.values().cloned().collect();
-        work.lose_hook_failure = self.hook_failures.get(LOSE_HOOK).cloned();
+        work.lose_hook_failure = self.hook_failures.get(&Hook::Lose).cloned();
         self.forget_failures_before(placement.restarted_in_term);
 
         self.health.set_work_stopped(is_work_stopped);
@@ -302,7 +301,7 @@ impl WorkPolicy {
     /// Clears past failures and the rank that they have cost, except for `on_lose` (invariant 3).
     fn forget_failures(&mut self) {
         self.health.forget_failure();
-        self.hook_failures.retain(|&hook, _| hook == LOSE_HOOK);
+        self.hook_failures.retain(|&hook, _| hook == Hook::Lose);
         self.actions.push_back(Action::ForgetExits);
         self.actions.push_back(Action::Report(Fact::ForgetWorkFailures));
     }

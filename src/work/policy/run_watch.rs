@@ -7,10 +7,10 @@ use core::time::Duration;
 use ringrift_proto::election::LossCause;
 use ringrift_proto::time::Instant;
 
-use super::LOSE_HOOK;
 use crate::state::work_run::{RunState, WorkRun};
 use crate::telemetry::work::{Phase, WorkCheck, WorkStatus, describe_exit};
 use crate::work::RunnerReport;
+use crate::work::hook::Hook;
 
 /// How long a program must run if no health check shows that it works.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
@@ -79,13 +79,14 @@ impl RunWatch {
 
     /// See [`WorkPolicy::on_report`](super::WorkPolicy::on_report).
     pub(super) fn on_report(&mut self, report: &RunnerReport, current_term: Option<u64>) {
+        // If the restart's own hook fails, the old version may be what passes the check.
+        if let Some((Hook::Lose, Some(why))) = report.finished_hook()
+            && self.goal != Goal::Start
+        {
+            self.fail(describe_lose_failure(why));
+        }
+
         match report {
-            // If the restart's own hook fails, the old version may be what passes the check.
-            RunnerReport::HookFinished { hook: LOSE_HOOK, failure: Some(why) }
-                if self.goal != Goal::Start =>
-            {
-                self.fail(describe_lose_failure(why));
-            }
             _ if report.term() != current_term => {}
             RunnerReport::Failed { why, .. } => self.fail(why.clone()),
             RunnerReport::CommandExited { code, .. } => {
