@@ -1,17 +1,4 @@
 //! Tests of when leader work starts and stops.
-//!
-//! These mutants survive `cargo mutants -p ringrift-p2p -f 'src/work/run*.rs' -C=--test=work -t
-//! 15`, and are harmless:
-//!
-//! | location | mutation | why it is harmless |
-//! |---|---|---|
-//! | `LineReader::receive` | an interrupted read stops the work, or an error does not | a non-blocking read is never interrupted, and the next read detects EOF |
-//! | `Reaper::start_program` | a program is started after its kill time | it is killed immediately |
-//! | `Reaper::watch` | killed processes are polled without a delay | it only wastes CPU time briefly |
-//! | `Running::kill`, the end of `kill_all` | the timeout for unkillable processes changes | the voters wait for the lease to expire |
-//! | `Running::has_exited` | always returns false | a list is pruned later |
-//! | `relay` | an empty error is logged | only the log differs |
-//! | `is_work_running` | `/` to `*` | the divisor is one millisecond |
 
 use super::*;
 use crate::config;
