@@ -54,7 +54,7 @@ part_hung_programs() {
 
 # The release artifacts under systemd and in a container, and the alerts in a real Prometheus.
 part_package() {
-  need system_packages release_artifacts
+  need system_packages previous_release release_artifacts
   run_tests test "$(stat -c %s "target/$musl_target/release/ringrift-p2p")" -le $max_binary_bytes
   run pip install --quiet --target target/compose podman-compose
   # A test boots up to five hosts that each run apt. That load comes too late for the harness to hold other tests back.
