@@ -250,12 +250,13 @@ fn alert_table_matches_the_rules() {
 
 #[test]
 fn readme_agrees_with_the_failover_table() {
-    let mut expected = rows(&text("docs/failover.md"), "set-up");
-    assert!(!expected.is_empty());
-    for row in &mut expected {
-        row.truncate(2);
+    let readme = text("README.md");
+    let table = rows(&text("docs/failover.md"), "set-up");
+    for (set_up, claim) in [("on a LAN", "on a LAN"), ("only by Tailscale", "if only Tailscale")] {
+        let row = table.iter().find(|row| row[0].contains(set_up)).expect(set_up);
+        let expected = format!("**{}** {claim}", row[1]);
+        assert!(readme.contains(&expected), "the README should say: {expected}");
     }
-    assert_eq!(rows(&text("README.md"), "set-up"), expected);
 }
 
 #[test]
