@@ -19,6 +19,7 @@
 //! | `shared_range.rs` | whether an address in 100.64.0.0/10 is on a LAN or on a tailnet |
 //! | `member_options.rs` | `member.json`: the local node's labels, and whether it is non-voting |
 //! | `token.rs`, `trust.rs`, `programs.rs` | API tokens, and checks that hooks are trusted and executable |
+//! | `service_account.rs` | the service's user and state directory |
 //! | `params.rs`, `settings.rs` | protocol parameters, and digests for comparing configurations between nodes |
 //! | `yaml.rs`, `serialize.rs`, `generate.rs`, `loopback.rs` | serialization, the files that `setup` generates, and single-machine clusters |
 //!
@@ -68,6 +69,7 @@ mod scheduling;
 mod schema;
 mod section;
 mod serialize;
+mod service_account;
 pub mod settings;
 pub mod shared_range;
 mod standbys;
@@ -112,8 +114,9 @@ pub use ringrift_client::text;
 pub use ringrift_proto::tailscale::in_tailscale_range;
 pub use scheduling::Scheduling;
 pub use schema::{documented_keys, known_keys};
+pub use service_account::{SERVICE_USER, STATE_DIRECTORY, uid_and_gid};
 pub use shared_range::is_tailscale;
-pub use trust::{SERVICE_USER, STATE_DIRECTORY, may_run_hooks, uid_and_gid};
+pub use trust::may_run_hooks;
 pub use virtual_ip::{ignores_virtual_ip, parse_virtual_ip, tailnet_virtual_ip_error};
 pub use watch::{FileState, FileWatch};
 

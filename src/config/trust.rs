@@ -9,7 +9,6 @@
 //!    working directory must belong to this user or root.
 
 use std::fs::{self, Metadata};
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -17,6 +16,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::process::geteuid;
 
 use super::error::{ConfigError, ConfigErrors};
+use super::service_account::users_in;
 use super::{Config, Env, Probe};
 
 /// Checks that the hooks and the health command of `config`, if any, are safe to run. `flag` is the
@@ -111,35 +111,6 @@ fn is_safe(path: &Path, metadata: &Metadata) -> bool {
     metadata.mode() & 0o022 == 0
         || (metadata.is_dir() && metadata.mode() & STICKY != 0)
         || statvfs(path).is_ok_and(|mounted| mounted.f_flag.contains(StatVfsMountFlags::RDONLY))
-}
-
-/// The service's user account, which the package and `setup` create.
-pub const SERVICE_USER: &str = "ringrift-p2p";
-
-/// The service's state directory, which systemd gives to whichever account runs the service.
-pub const STATE_DIRECTORY: &str = "/var/lib/ringrift-p2p";
-
-/// Looks up a user's UID and primary GID.
-///
-/// # Errors
-/// This machine has no such user.
-pub fn uid_and_gid(user: &str) -> io::Result<(u32, u32)> {
-    let users = fs::read_to_string("/etc/passwd")?;
-    let Some((_, uid, gid)) = users_in(&users).find(|(name, ..)| *name == user) else {
-        return Err(io::Error::other(format!("user {user} does not exist")));
-    };
-    Ok((uid, gid))
-}
-
-/// Parses `/etc/passwd` into names, UIDs and primary GIDs.
-fn users_in(text: &str) -> impl Iterator<Item = (&str, u32, u32)> {
-    text.lines().filter_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        let uid = fields.nth(1)?.parse().ok()?;
-        let gid = fields.next()?.parse().ok()?;
-        Some((name, uid, gid))
-    })
 }
 
 /// Returns whether all members of `group` are `trusted` users. A group that is not in `/etc/group`
@@ -238,15 +209,6 @@ mod tests {
         fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink(target.0.path().join("outer/inner/file"), &path).unwrap();
         assert!(link.check().unwrap_err().contains("chmod o-w"));
-    }
-
-    #[test]
-    fn user_lookup_matches_whole_name() {
-        let users = "root:x:0:0:root:/root:/bin/sh\nringrift-p2p-old:x:997:997::/:/bin/false\n\
-                     ringrift-p2p:x:998:996:Gossip:/var/lib/ringrift-p2p:/usr/sbin/nologin\n";
-        let found = |user: &str| users_in(users).find(|(name, ..)| *name == user);
-        assert_eq!(found(SERVICE_USER), Some((SERVICE_USER, 998, 996)));
-        assert_eq!(found("nobody"), None);
     }
 
     #[test]
