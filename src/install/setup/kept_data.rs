@@ -6,9 +6,10 @@
 //!
 //! A voter's own data must never be refused lightly, because its cluster may need that vote.
 
-use ringrift_proto::election::{RESCUE_LEAD_SECONDS, names_hash};
+use core::net::Ipv4Addr;
+use ringrift_proto::election::{is_rescue_term, names_hash};
 use ringrift_proto::node::format_list;
-use ringrift_wire::{NodeId, VoterSet};
+use ringrift_wire::{NodeId, Voter, VoterSet, VoterSetId};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -91,20 +92,15 @@ impl KeptData {
         let unix_now = unix_minute(SystemTime::now()) * 60;
         match &admission.response.voters {
             Some(current) if current.stores.is_empty() => self.check_file(config).map(drop),
-            Some(current) if self.may_join(current, unix_now) => Ok(()),
+            Some(current) if self.may_join(&to_voter_set(current), unix_now) => Ok(()),
             Some(current) => Err(self.refusal(&parse_names(current.stores.keys()))),
             None => self.check_names(config, token, admission),
         }
     }
 
-    fn may_join(&self, current: &CurrentVoters, unix_now: u64) -> bool {
+    fn may_join(&self, current: &VoterSet, unix_now: u64) -> bool {
         let stored = &self.voters;
-        let has_same_id = stored.cluster == current.cluster;
-        let shares_voter = stored
-            .voters()
-            .iter()
-            .any(|voter| current.stores.get(voter.id.as_str()) == Some(&voter.store));
-        if has_same_id && shares_voter {
+        if stored.is_related(current) {
             return true;
         }
         if self.would_lead_alone() {
@@ -112,16 +108,18 @@ impl KeptData {
         }
 
         // A standby that has rescued the cluster shares no voter with the sets before the rescue.
-        let is_rescued = current.term > unix_now + RESCUE_LEAD_SECONDS;
-        if has_same_id && is_rescued && stored.id.term < current.term {
+        let has_same_id = stored.cluster == current.cluster;
+        let is_rescued = is_rescue_term(current.id.term, unix_now);
+        if has_same_id && is_rescued && stored.id.term < current.id.term {
             return true;
         }
 
         // Between equal cluster IDs, several voters prevail over a single one.
-        let would_prevail = stored.len() > 1 && current.stores.len() == 1;
+        let would_prevail = stored.len() > 1 && current.len() == 1;
 
         // The cluster may have replaced all its voters since this node left.
-        let is_earlier = stored.id.term <= current.term && stored.id.version < current.version;
+        let is_earlier =
+            stored.id.term <= current.id.term && stored.id.version < current.id.version;
         has_same_id && is_earlier && !would_prevail
     }
 
@@ -162,6 +160,9 @@ impl KeptData {
     }
 
     /// Returns whether the voters in `config` have founded the stored set, or are mostly in it.
+    ///
+    /// A node also requires them to be most of the set, because it has to choose between two sets.
+    /// Here there is only one, and a file that predates the cluster's growth still describes it.
     fn is_described_by(&self, config: &Config) -> bool {
         let listed: BTreeSet<NodeId> = config.voters.iter().copied().collect();
         let shared = self.voters.ids().filter(|id| listed.contains(id)).count();
@@ -191,6 +192,22 @@ impl KeptData {
     }
 }
 
+/// Rebuilds the inviting node's set for comparison. Its response omits the voters' addresses.
+fn to_voter_set(current: &CurrentVoters) -> VoterSet {
+    let address = (Ipv4Addr::UNSPECIFIED, 0).into();
+    let mut voters = Vec::new();
+    for (name, &store) in &current.stores {
+        if let Ok(id) = name.parse() {
+            voters.push(Voter { id, store, address });
+        }
+    }
+
+    let mut set =
+        VoterSet::new(VoterSetId { term: current.term, version: current.version }, voters);
+    set.cluster = current.cluster;
+    set
+}
+
 /// Returns a relative clause that names a cluster's voters.
 fn whose(voters: &[NodeId]) -> String {
     match voters {
@@ -205,7 +222,7 @@ fn parse_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use ringrift_wire::{Voter, VoterSetId};
+    use ringrift_proto::election::RESCUE_LEAD_SECONDS;
 
     use super::super::fixtures::{OWN_IP, id};
     use super::*;
@@ -235,6 +252,7 @@ mod tests {
             ("sole voter", set("b", "b", 1), "b", "accepted"),
             ("replaced, founding file", set("abc", "def", 7), "c, b, a", "accepted"),
             ("replaced, later file", set("axy", "acd", 7), "a, b, c", "accepted"),
+            ("grown, earlier file", set("x", "abxyz", 7), "a, b, c", "accepted"),
             ("voter, outdated file", set("axy", "bde", 9), "a, b, c", "warned"),
             ("replaced, outdated file", set("a", "ade", 9), "a, b, c", "warned"),
             ("trial's founder", set("b", "b", 1), "a, b, c", "refused"),
@@ -256,12 +274,12 @@ mod tests {
 
     #[test]
     fn join_accepts_a_return_after_a_rescue_by_a_standby() {
-        let mut current = CurrentVoters::from(&set("a", "s", 4));
-        current.term = 2 * RESCUE_LEAD_SECONDS;
+        let mut current = set("a", "s", 4);
+        current.id.term = 2 * RESCUE_LEAD_SECONDS;
         for voters in ["abc", "acd"] {
             let data = data_of_b(set("a", voters, 3));
             assert!(data.may_join(&current, 1), "{voters}");
-            assert!(!data.may_join(&current, current.term), "{voters}");
+            assert!(!data.may_join(&current, current.id.term), "{voters}");
         }
         assert!(!data_of_b(set("x", "bxy", 3)).may_join(&current, 1));
     }
@@ -282,7 +300,7 @@ mod tests {
             ("voter after refounding", set("a", "Abc", 3), set("a", "a", 1), false),
             ("standby after refounding", set("a", "Acd", 3), set("a", "a", 1), false),
         ] {
-            let current = CurrentVoters::from(&current);
+            let current = to_voter_set(&CurrentVoters::from(&current));
             assert_eq!(data_of_b(stored).may_join(&current, 1), expected, "{case}");
         }
     }
