@@ -77,6 +77,10 @@ impl ClusterTable {
         self.rows.iter().filter(|row| row.is_alive).count()
     }
 
+    fn has_quorum(&self) -> bool {
+        2 * self.alive_count() > self.rows.len()
+    }
+
     /// Describes the current leader. `previous` is the name of the leader before it.
     fn headline(&self, previous: Option<&str>) -> String {
         let Some(Leader { name, term, election_time }) = &self.leader else {
@@ -225,12 +229,7 @@ impl Screen {
             return Ok(());
         }
 
-        if let Some(leader) = table.leader.as_ref().map(|leader| &leader.name)
-            && self.leader.as_ref() != Some(leader)
-        {
-            self.previous = self.leader.replace(leader.clone());
-        }
-
+        self.follow_leader(table);
         let mut lines = table.lines(self.previous.as_deref(), self.painter);
         if !self.output.is_empty() {
             let reply = lines.split_off(lines.len() - REPLY_LINES);
@@ -239,6 +238,19 @@ impl Screen {
             lines.extend(reply);
         }
         write_out(&frame(&lines, last.is_none()))
+    }
+
+    /// Records which leader has taken over from which.
+    fn follow_leader(&mut self, table: &ClusterTable) {
+        if let Some(Leader { name, .. }) = &table.leader {
+            if self.leader.as_ref() != Some(name) {
+                self.previous = self.leader.replace(name.clone());
+            }
+        } else if !table.has_quorum() {
+            // The next election is no takeover, because its duration omits the wait for a quorum.
+            self.previous = None;
+            self.leader = None;
+        }
     }
 
     /// Forces a full redraw, after user input has moved the cursor.
@@ -403,6 +415,25 @@ mod tests {
             changes(Some(&table(Some("a"))), &table(Some("b"))),
             ["b took over from a within 0.02 s"]
         );
+    }
+
+    #[test]
+    fn election_after_a_lost_quorum_is_no_takeover() {
+        let mut without_quorum = table(None);
+        without_quorum.rows[0] = row("a", None, ProcessState::Exited("killed".to_owned()));
+
+        for (gap, next, expected) in [
+            (table(None), "c", "c took over from b within 0.02 s"),
+            (without_quorum.clone(), "c", "c leads in term 7"),
+            (without_quorum, "b", "b leads in term 7"),
+        ] {
+            let mut screen = Screen::new(true, Painter::default(), false);
+            let last = table(Some(next));
+            for table in [&table(Some("a")), &table(Some("b")), &gap, &last] {
+                screen.follow_leader(table);
+            }
+            assert_eq!(last.headline(screen.previous.as_deref()), expected);
+        }
     }
 
     #[test]
