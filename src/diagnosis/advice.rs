@@ -7,17 +7,21 @@ use ringrift_wire::NodeId;
 
 use crate::state::Snapshot;
 
-/// Must accompany any advice to match keys or cluster names, which would let the empty cluster of a
-/// rebuilt machine take over.
-pub(crate) const REBUILD_REMEDY: &str = "If `setup` has founded a new cluster on a rebuilt machine, \
-    run `sudo ringrift-p2p setup --remove --purge` there, which deletes its data and /etc/ringrift, \
-    and rejoin with `setup --join TOKEN`";
+/// Where to read how a rebuilt machine leaves the cluster that it has founded.
+const REBUILD_GUIDE: &str = "\"Another cluster contacts this node\" in docs/runbook.md";
 
-/// Returns the advice for keys that differ. `key_remedy` is the clause that makes them equal.
-pub(crate) fn missed_rotation_remedy(key_remedy: &str) -> String {
+/// Must precede any advice to match cluster names, which would let the empty cluster of a rebuilt
+/// machine take over.
+pub(crate) fn rebuild_remedy() -> String {
+    format!("If `setup` has founded a new cluster on a rebuilt machine, see {REBUILD_GUIDE}")
+}
+
+/// Puts the machines that must not get the key before `remedy`, a clause that shares it. An expelled
+/// machine would undo the rotation, and the empty cluster of a rebuilt one could take over.
+pub(crate) fn share_key_remedy(remedy: &str) -> String {
     format!(
-        "After a missed key rotation, {key_remedy}. Never copy a key between two clusters. \
-         {REBUILD_REMEDY}"
+        "Never share the key with an expelled machine or another cluster. {}. Otherwise {remedy}",
+        rebuild_remedy()
     )
 }
 

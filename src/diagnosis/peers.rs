@@ -9,8 +9,7 @@ use ringrift_wire::{DecodeError, NodeId};
 use std::collections::BTreeSet;
 
 use super::advice::{
-    REBUILD_REMEDY, doubts_own_key, fetch_key_remedy, missed_rotation_remedy, send_key_remedy,
-    sentence,
+    doubts_own_key, fetch_key_remedy, rebuild_remedy, send_key_remedy, sentence, share_key_remedy,
 };
 use super::{Kind, PERSISTENCE_THRESHOLD, Problems};
 use crate::config::settings::{SECTIONS, drifted_section};
@@ -28,10 +27,7 @@ impl Problems<'_> {
         let context = self.context;
         for member in &self.view.status.members {
             if let Some(text) = conflict(member) {
-                let fix = "If it runs on a machine that was replaced, uninstall it there. \
-                    Otherwise give it a different name with `--node`"
-                    .to_owned();
-                self.add(Kind::NameTaken, sentence(context, &text), fix);
+                self.add(Kind::NameTaken, sentence(context, &text), conflict_remedy(member));
             }
             if let Some(text) = address_refused(member) {
                 self.add(Kind::AddressRefused, sentence(context, &text), None);
@@ -164,13 +160,7 @@ impl Problems<'_> {
             ),
         };
 
-        let fix = match error {
-            DecodeError::Sealed | DecodeError::Plaintext => {
-                format!("{REBUILD_REMEDY}. Otherwise {fix}")
-            }
-            _ => missed_rotation_remedy(&fix),
-        };
-        self.add(Kind::OtherKey, text + self.bare_quorum_warning(), fix);
+        self.add(Kind::OtherKey, text + self.bare_quorum_warning(), share_key_remedy(&fix));
     }
 
     fn check_version_mismatch(&mut self) {
@@ -208,7 +198,8 @@ impl Problems<'_> {
             "Gossip from {peers} belongs to a different cluster; this node is in `{own_cluster}`"
         );
         let fix = format!(
-            "{REBUILD_REMEDY}. Otherwise give all nodes the same configuration file: `cluster` must match"
+            "{}. Otherwise give all nodes the same configuration file: `cluster` must match",
+            rebuild_remedy()
         );
         self.add(Kind::OtherCluster, text + self.bare_quorum_warning(), fix);
     }
@@ -237,21 +228,18 @@ impl Problems<'_> {
         // A worker that has missed a rotation is a stranger once this node has restarted. A sole voter
         // is more likely to be the rebuilt machine itself.
         let view = self.view;
-        let remedy = if !errors.contains(&DecodeError::Seal) || view.status.voter_set.len() <= 1 {
-            REBUILD_REMEDY.to_owned()
-        } else if doubts_own_key(view.leader.is_some(), view.quorum_ok) {
-            missed_rotation_remedy(&fetch_key_remedy("the key file"))
+        let inspection = "run `ringrift-p2p status` on the sender, which is misconfigured or still \
+            lists a former node at this address";
+        let fix = if !errors.contains(&DecodeError::Seal) || view.status.voter_set.len() <= 1 {
+            format!("{}. Otherwise {inspection}", rebuild_remedy())
         } else {
-            format!(
-                "If the sender is a node of this cluster that has only missed a key rotation, {}. \
-                 Never give the key to an expelled machine or to another cluster. {REBUILD_REMEDY}",
+            let copy = if doubts_own_key(view.leader.is_some(), view.quorum_ok) {
+                fetch_key_remedy("the key file")
+            } else {
                 send_key_remedy("the key file", "the sender")
-            )
+            };
+            share_key_remedy(&format!("{inspection}. After a missed key rotation, {copy}"))
         };
-        let fix = format!(
-            "{remedy}. Otherwise run `ringrift-p2p status` on the sender, which is \
-             misconfigured or still lists a former node at this address"
-        );
         self.add(Kind::OtherCluster, text, fix);
     }
 
@@ -271,6 +259,19 @@ pub(crate) fn conflict(member: &MemberStatus) -> Option<String> {
     let address = member.address.unwrap_or(second);
     let event = MemberEvent::NameInConflict { member: member.id, address, second };
     Some(events::sentence(&Event::Member(event)))
+}
+
+/// Returns the remedy for a [`conflict`]. The rejected process may be the original, if a copy has
+/// taken its place while it was down.
+fn conflict_remedy(member: &MemberStatus) -> String {
+    let machines = match (member.address, member.duplicate) {
+        (Some(first), Some(second)) => format!("The machine at {first} or {second}"),
+        _ => "One of the two machines".to_owned(),
+    };
+    format!(
+        "{machines} may be a clone, or one that was replaced. Find out which should not have the \
+         name, and uninstall its node or rename it with `--node`"
+    )
 }
 
 /// Describes an advertised address that this node rejected, in the words of the corresponding
@@ -373,15 +374,36 @@ mod tests {
     }
 
     #[test]
-    fn each_mismatch_is_one_problem_that_advises_the_key_before_a_purge() {
-        for error in [DecodeError::Seal, DecodeError::Cluster] {
+    fn each_mismatch_is_one_problem_whose_remedy_begins_with_the_exceptions() {
+        use DecodeError::{Cluster, Plaintext, Seal, Sealed};
+        for error in [Seal, Sealed, Plaintext, Cluster] {
             for is_member in [true, false] {
                 let problems = mismatches(is_member, error, 60, 0);
                 assert_eq!(problems.len(), 1, "{problems:?}");
-                let (before, _) =
-                    problems[0].fix.as_ref().unwrap().split_once(REBUILD_REMEDY).unwrap();
-                assert_eq!(before.contains("reload-keys"), error == DecodeError::Seal);
+                let fix = problems[0].fix.as_ref().unwrap();
+                let (exceptions, remedy) = fix.split_once("Otherwise").unwrap();
+
+                let shares_key = error == Seal || (is_member && error != Cluster);
+                assert_eq!(remedy.contains("key"), shares_key, "{fix}");
+                assert_eq!(exceptions.contains("expelled"), shares_key, "{fix}");
+                assert!(
+                    exceptions.contains("docs/runbook.md") && !fix.contains("--purge"),
+                    "{fix}"
+                );
             }
         }
+    }
+
+    #[test]
+    fn name_conflict_blames_neither_machine() {
+        let (mut status, info) = (fixtures::leader(), info());
+        let member = status.members.iter_mut().find(|member| member.address.is_some()).unwrap();
+        let (first, second) = (member.address.unwrap(), "192.0.2.9:8770".parse().unwrap());
+        member.duplicate = Some(second);
+
+        let problems = problems(&context_at(&status, &info, NOW));
+        let problem = problems.iter().find(|problem| problem.code == "name_taken").unwrap();
+        let fix = problem.fix.as_ref().unwrap();
+        assert!(fix.contains(&format!("{first} or {second}")), "{fix}");
     }
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::config::Config;
 use crate::diagnosis::advice::{
-    doubts_own_key, fetch_key_remedy, missed_rotation_remedy, send_key_remedy,
+    doubts_own_key, fetch_key_remedy, send_key_remedy, share_key_remedy,
 };
 use crate::driver::key_reload::active_keys;
 use crate::net::encryption::keyring::Keyring;
@@ -45,7 +45,7 @@ impl LocalKeys {
         };
         format!(
             "this machine's gossip key differs from the key on {voters}. {}",
-            missed_rotation_remedy(&remedy)
+            share_key_remedy(&remedy)
         )
     }
 }
@@ -74,6 +74,16 @@ mod tests {
     /// Returns a key for each letter.
     fn keys(ids: &str) -> GossipKeys {
         GossipKeys { sealed: true, plaintext: None, keys: ids.chars().map(String::from).collect() }
+    }
+
+    #[test]
+    fn advice_excludes_an_expelled_machine_before_it_copies_the_key() {
+        for is_suspect in [true, false] {
+            let advice =
+                LocalKeys { keys: keys("n"), file: String::new(), is_suspect }.advice(&["b"]);
+            let (exceptions, _) = advice.split_once("reload-keys").unwrap();
+            assert!(exceptions.contains("expelled") && exceptions.contains("rebuilt"), "{advice}");
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::disk::WriteLatency;
 use super::keys::LocalKeys;
 use super::probe::{Responder, SHORT_PROBES, VoterResult};
 use crate::config::{Config, is_tailscale};
-use crate::diagnosis::advice::REBUILD_REMEDY;
+use crate::diagnosis::advice::rebuild_remedy;
 use crate::net::tailscale::{Tailscale, outage_advice};
 use crate::node_client::read_advice;
 use crate::telemetry::tailscale::Outage;
@@ -288,8 +288,9 @@ impl Report<'_> {
         {
             let other = sanitize(other.as_str());
             advice.push(format!(
-                "belongs to cluster {other}, not {cluster}. {REBUILD_REMEDY}. Otherwise use the \
-                 same file on both machines"
+                "belongs to cluster {other}, not {cluster}. {}. Otherwise use the same file on \
+                 both machines",
+                rebuild_remedy()
             ));
         }
 

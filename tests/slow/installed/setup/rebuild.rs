@@ -78,9 +78,9 @@ fn cluster_survives_a_rebuild(binary: &Path) {
     assert_undisturbed(&c);
     if binary == Path::new(PROGRAM) {
         // Only the rebuilt machine has evidence. To the others, it is a voter that is down.
-        a.wait_output("curl -s localhost:8770/status", "--remove --purge");
+        a.wait_output("curl -s localhost:8770/status", "on a rebuilt machine");
         b.wait_output("curl -s localhost:8770/status", "voters_missing");
-        assert!(!b.run_ok("curl -s localhost:8770/status").contains("--purge"));
+        assert!(!b.run_ok("curl -s localhost:8770/status").contains("on a rebuilt machine"));
     }
 
     // Neither the shared key nor a removal that keeps the data is a way around the purge.
