@@ -9,7 +9,7 @@ use core::fmt::Write as _;
 use core::time::Duration;
 use ringrift_client::api::{
     ElectionStatusResponse, ExtendedLocksResponse, LeaseMode, Problem, ProblemCode, Severity,
-    StatusResponse, VoterInfo,
+    StatusResponse, VoterInfo, VotersResponse,
 };
 use serde::Deserialize;
 use std::io::{self, IsTerminal as _};
@@ -153,6 +153,7 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
         summary.as_ref(),
         verdicts.as_ref(),
         lease_memory.as_ref(),
+        wanted_voters(node),
         painter,
     )?;
     if summary.is_none() {
@@ -163,6 +164,11 @@ fn fetch(args: &StatusArgs, node: &NodeUrl) -> Result<(String, bool), Failure> {
         diagnose::render(&mut text, &election, &status.timestamp, painter)?;
     }
     Ok((text, is_healthy))
+}
+
+/// Returns the target number of voters. It only adds a note, so a failure is ignored.
+fn wanted_voters(node: &NodeUrl) -> usize {
+    node.read::<VotersResponse>("/voters").map_or(0, |(_, voters)| voters.wanted)
 }
 
 /// Writes the held locks if there is no summary, as when the node or the leader runs 0.3.0.
@@ -258,6 +264,7 @@ fn render(
     summary: Option<&Summary>,
     verdicts: Option<&Verdicts>,
     lease_memory: Option<&LeaseMemoryInfo>,
+    wanted_voters: usize,
     painter: Painter,
 ) -> fmt::Result {
     render_leader(out, status, painter)?;
@@ -270,7 +277,7 @@ fn render(
     }
 
     out.push('\n');
-    render_reachability(out, status, painter)?;
+    render_reachability(out, status, wanted_voters, painter)?;
     render_lease(out, status, summary, verdicts, lease_memory);
     let stop = verdicts.and_then(|verdicts| verdicts.work_stop);
     if let Some(work) = leader_work::describe(status.work.as_ref(), summary, stop) {
@@ -294,7 +301,12 @@ fn is_bootstrapping(status: &StatusResponse) -> bool {
 }
 
 /// Writes how many voters and how many nodes are reachable.
-fn render_reachability(out: &mut String, status: &StatusResponse, painter: Painter) -> fmt::Result {
+fn render_reachability(
+    out: &mut String,
+    status: &StatusResponse,
+    wanted_voters: usize,
+    painter: Painter,
+) -> fmt::Result {
     let style = if status.voter_quorum_ok { Style::Good } else { Style::Bad };
     let reachable =
         painter.paint(style, &format!("{} of {}", status.voters_alive, status.voters.len()));
@@ -303,7 +315,12 @@ fn render_reachability(out: &mut String, status: &StatusResponse, painter: Paint
     } else {
         format!("quorum {}", status.voter_quorum_size)
     };
-    writeln!(out, "{:INDENT$}{reachable} reachable ({needed})", "voters")?;
+    write!(out, "{:INDENT$}{reachable} reachable ({needed})", "voters")?;
+    if status.voters.len() < wanted_voters {
+        let shortage = format!("the cluster wants {wanted_voters} voters");
+        write!(out, "; {}", painter.paint(Style::Warn, &shortage))?;
+    }
+    writeln!(out)?;
 
     let alive_nodes = status.alive_peers + 1;
     let known_nodes = status.all_peers.len() + 1;
@@ -504,7 +521,7 @@ mod tests {
         let mut text = String::new();
         let no_failover = Some("there is no quorum without the leader".to_owned());
         let verdicts = Verdicts { no_failover, ..Verdicts::default() };
-        render(&mut text, status, None, Some(&verdicts), None, Painter::default()).unwrap();
+        render(&mut text, status, None, Some(&verdicts), None, 3, Painter::default()).unwrap();
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
         text
     }
@@ -565,6 +582,15 @@ mod tests {
             render_lease(&mut text, &status(), None, verdicts.as_ref(), None);
             assert_eq!(text.contains("a failed leader is replaced within 3.5 s"), is_promised);
             assert!(text.contains("3.5 s") && !text.contains("no failover"), "{text}");
+        }
+    }
+
+    #[test]
+    fn too_few_voters_are_noted() {
+        for (wanted, is_noted) in [(0, false), (3, false), (5, true)] {
+            let mut text = String::new();
+            render_reachability(&mut text, &status(), wanted, Painter::default()).unwrap();
+            assert_eq!(text.contains(&format!("wants {wanted} voters")), is_noted, "{text}");
         }
     }
 

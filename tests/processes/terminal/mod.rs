@@ -71,11 +71,13 @@ fn respond(stream: TcpStream, directory: &str) {
             |last_event_id| events[last_event_id..].concat(),
         );
         stream.write_all(format!("{head}{body}").as_bytes())
-    } else {
-        let body =
-            std::fs::read_to_string(test_dir().join(format!("{directory}/{path}.json"))).unwrap();
+    } else if let Ok(body) =
+        std::fs::read_to_string(test_dir().join(format!("{directory}/{path}.json")))
+    {
         let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
         stream.write_all(format!("{head}{body}").as_bytes())
+    } else {
+        stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n")
     };
 }
 
