@@ -45,6 +45,8 @@
 //! | `report`, `advice` | tell the user what changes, the outcome, and what to do next |
 //! | `missing_voters` | waits for the other voters of a new cluster from the user's file |
 //! | `summary` | waits until the cluster has settled, and describes it |
+//! | `leader_view` | asks the leader which nodes it may promote |
+//! | `restore` | recognizes a restore from a backup, and names its next step |
 //! | `remove` | undoes all of this |
 
 mod advice;
@@ -58,6 +60,7 @@ pub mod join_token;
 mod kept_data;
 pub mod keygen;
 mod layout;
+mod leader_view;
 mod machine;
 mod marker;
 mod member_options;
@@ -73,6 +76,7 @@ mod reconfigure;
 mod remove;
 pub mod replace;
 mod report;
+mod restore;
 mod saved_name;
 pub mod service;
 mod signals;
@@ -190,6 +194,7 @@ fn plan_changes(
         plan.notes +=
             &format!("{} is non-voting: it is never promoted automatically.\n", plan.name);
     }
+    plan.is_restored = token.is_none() && restore::is_restored(context, plan.name);
 
     if let Some(owner) = context.file_owner()
         && (package_note.is_none() || context.chosen_user.is_some())
@@ -205,6 +210,9 @@ fn plan_changes(
     let is_up_to_date = steps.is_empty() && plan.replaces.is_none();
     if is_up_to_date && let Some(note) = &package_note {
         return Err(refuse(note));
+    }
+    if plan.is_restored && !is_up_to_date {
+        plan.notes += &restore::note(plan.name);
     }
 
     let report = Report {

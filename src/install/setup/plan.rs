@@ -49,6 +49,8 @@ pub(super) struct Plan {
     pub(super) new_config: Option<Config>,
     /// The voters in the user's own file, who may not all be set up yet.
     pub(super) listed_voters: Vec<NodeId>,
+    /// Whether the machine's files appear to come from a backup.
+    pub(super) is_restored: bool,
     /// Text to print before the summary.
     pub(super) notes: String,
     pub(super) warnings: Vec<String>,
@@ -62,6 +64,7 @@ impl Plan {
             replaces: None,
             new_config: None,
             listed_voters: Vec::new(),
+            is_restored: false,
             notes: String::new(),
             warnings: Vec::new(),
         }

@@ -89,7 +89,7 @@ impl Report {
                 return Ok(missing_voters::next_step(plan.name, &missing, options, layout));
             }
         }
-        summary::settle(layout, plan, self.has_join_token, started)
+        summary::settle(layout, plan, options, self.has_join_token, started)
     }
 }
 

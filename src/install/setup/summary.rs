@@ -3,6 +3,7 @@
 use core::time::Duration;
 use ringrift_client::api::{
     ExtendedVotersResponse, Ineligibility, MemberState, MembersResponse, StatusResponse,
+    VotersResponse,
 };
 use ringrift_proto::node::format_list;
 use ringrift_wire::NodeId;
@@ -10,8 +11,11 @@ use std::thread::sleep;
 use std::time::{Instant, SystemTime};
 
 use super::layout::Layout;
+use super::leader_view::{LeaderView, Standing};
+use super::options::SetupOptions;
 use super::plan::Plan;
-use super::{join_token, replace, service};
+use super::{join_token, replace, restore, service};
+use crate::config;
 use crate::exit::Failure;
 use crate::node_client::target::local;
 use crate::terminal::Progress;
@@ -21,7 +25,10 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long a new node may take to discover all running peers.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-const JOURNAL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often to look for a reason why waiting for a leader is futile.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+const NOT_READY: &str = "this machine is set up, but the cluster is not ready.";
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -43,8 +50,20 @@ struct ClusterState {
     knows_all_peers: bool,
     /// The voters that never lead.
     witnesses: Vec<NodeId>,
-    /// Whether this node can replace a voter.
-    is_standby: bool,
+    /// How the leader regards this node, if it is a standby by its own file.
+    standing: Option<Standing>,
+    /// This node's gossip address.
+    address: String,
+}
+
+/// The run of `setup` that is waiting for the cluster.
+struct Waiter<'a> {
+    layout: &'a Layout,
+    plan: &'a Plan,
+    options: &'a SetupOptions,
+    has_joined: bool,
+    /// The time of the first step.
+    started: SystemTime,
 }
 
 /// Waits for a leader, completes the plan, and describes the cluster once it has as many voters as
@@ -55,15 +74,17 @@ struct ClusterState {
 pub(super) fn settle(
     layout: &Layout,
     plan: &Plan,
+    options: &SetupOptions,
     has_joined: bool,
     started: SystemTime,
 ) -> Result<String, Failure> {
     let _progress = Progress::start("waiting for the cluster".to_owned());
     let Plan { name, replaces, .. } = *plan;
+    let waiter = Waiter { layout, plan, options, has_joined, started };
 
     let mut text = String::new();
     if let Some(old) = replaces {
-        wait(layout, started, |_, _| true)?;
+        waiter.wait(|_, _| true)?;
         retry(|| replace::attempt(&layout.config, old)).map_err(|error| {
             Failure::new(
                 error.exit,
@@ -73,11 +94,15 @@ pub(super) fn settle(
         text += &format!("{name} has replaced {old}. ");
     }
 
-    let cluster = wait(layout, started, |cluster, waited| {
+    let cluster = waiter.wait(|cluster, waited| {
         cluster.is_settled(waited >= DISCOVERY_TIMEOUT)
             && replaces.is_none_or(|old| !cluster.voters.contains(&old))
     })?;
     text += &describe(&cluster, name, has_joined && replaces.is_none());
+    let has_voter_count =
+        config::load(&layout.config).is_ok_and(|loaded| loaded.config.election.voter_count > 0);
+    let program = format!("{}{}", layout.sudo_prefix(), layout.command());
+    text += &describe_standby(&cluster, name, has_voter_count, &program);
 
     if !cluster.voters.contains(&name)
         && let Some(dead_voter) = cluster.voters.iter().find(|voter| !cluster.alive.contains(voter))
@@ -98,31 +123,62 @@ pub(super) fn settle(
     Ok(text)
 }
 
-/// Polls the node until it knows a leader and `is_done` holds, or until the timeout.
-fn wait(
-    layout: &Layout,
-    started: SystemTime,
-    is_done: impl Fn(&ClusterState, Duration) -> bool,
-) -> Result<ClusterState, Failure> {
-    let start = Instant::now();
-    let mut next_journal_check = JOURNAL_INTERVAL;
-    loop {
-        let waited = start.elapsed();
-        match fetch_state(layout) {
-            Ok(cluster) if is_done(&cluster, waited) || waited >= SETTLE_TIMEOUT => {
-                return Ok(cluster);
-            }
-            Err(error) if waited >= SETTLE_TIMEOUT => return Err(with_diagnosis(layout, error)),
-            Err(_) if layout.is_service() && waited >= next_journal_check => {
-                next_journal_check = waited + JOURNAL_INTERVAL;
-                if let Some(error) = service::error_since(started) {
-                    let message =
-                        format!("this machine is set up, but its node has exited: {error}");
-                    return Err(Failure::unavailable(message));
+impl Waiter<'_> {
+    /// Polls the node until it knows a leader and `is_done` holds, until the cluster turns out to need
+    /// an operator, or until the timeout.
+    fn wait(
+        &self,
+        is_done: impl Fn(&ClusterState, Duration) -> bool,
+    ) -> Result<ClusterState, Failure> {
+        let layout = self.layout;
+        // The leader learns that a worker has become a standby only when it next probes that node.
+        let asks_leader = self.options.non_voting != Some(false);
+
+        let start = Instant::now();
+        let mut next_check = CHECK_INTERVAL;
+        loop {
+            let waited = start.elapsed();
+            match fetch_state(layout, asks_leader) {
+                Ok(cluster) if is_done(&cluster, waited) || waited >= SETTLE_TIMEOUT => {
+                    return Ok(cluster);
                 }
+                Err(error) if waited >= SETTLE_TIMEOUT => {
+                    return Err(with_diagnosis(layout, error));
+                }
+                Err(_) if waited >= next_check => {
+                    next_check = waited + CHECK_INTERVAL;
+                    self.check_running()?;
+                    if waited >= DISCOVERY_TIMEOUT {
+                        self.check_electable()?;
+                    }
+                }
+                _ => sleep(POLL_INTERVAL),
             }
-            _ => sleep(POLL_INTERVAL),
         }
+    }
+
+    /// Fails if the service's node has exited.
+    fn check_running(&self) -> Result<(), Failure> {
+        if self.layout.is_service()
+            && let Some(error) = service::error_since(self.started)
+        {
+            let message = format!("this machine is set up, but its node has exited: {error}");
+            return Err(Failure::unavailable(message));
+        }
+        Ok(())
+    }
+
+    /// Fails if the cluster needs `voters init` or a rescue. A machine with a join token has no part
+    /// in those, and waits for their result.
+    fn check_electable(&self) -> Result<(), Failure> {
+        if !self.has_joined
+            && let Ok(node) = local(Some(&self.layout.config))
+            && let Ok((_, voters)) = node.read::<VotersResponse>("/voters")
+            && let Some(step) = restore::next_step(&voters, self.plan.is_restored)
+        {
+            return Err(Failure::unavailable(format!("{NOT_READY} {step}")));
+        }
+        Ok(())
     }
 }
 
@@ -137,7 +193,7 @@ fn retry(change: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
     }
 }
 
-fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
+fn fetch_state(layout: &Layout, asks_leader: bool) -> Result<ClusterState, Failure> {
     let node = local(Some(&layout.config))?;
     let (_, response) = node.read::<ExtendedVotersResponse>("/voters")?;
     let voters = &response.base;
@@ -148,14 +204,26 @@ fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
         .ok_or_else(|| Failure::unavailable("there is no leader yet".to_owned()))?;
     let (_, status) = node.read::<StatusResponse>("/status")?;
 
+    // The leader's opinion matters only to a standby, and to a cluster that may be about to grow.
+    let is_standby = |name: &str| voters.standbys.iter().any(|standby| standby.node_id == name);
+    let may_grow = voters.voters.len() < voters.wanted && !voters.standbys.is_empty();
+    let leader_view = if asks_leader && (may_grow || is_standby(&voters.node_id)) {
+        LeaderView::fetch(layout, &status)
+    } else {
+        None
+    };
+    let standing =
+        |name: &str| leader_view.as_ref().map_or(Standing::Standby, |view| view.standing(name));
+
     let mut alive = Vec::new();
     let mut potential_voters = 0;
     let mut knows_all_peers = true;
     for member in &members.members {
         if member.is_self || member.state() == Some(MemberState::Alive) {
             alive.extend(member.node_id.parse::<NodeId>().ok());
-            if status.voters.contains_key(&member.node_id)
-                || voters.standbys.iter().any(|standby| standby.node_id == member.node_id)
+            let name = &member.node_id;
+            if status.voters.contains_key(name)
+                || (is_standby(name) && standing(name) != Standing::Observer)
             {
                 potential_voters += 1;
             }
@@ -170,10 +238,12 @@ fn fetch_state(layout: &Layout) -> Result<ClusterState, Failure> {
         .filter(|(_, voter)| voter.ineligibility() == Some(Ineligibility::NeverLeads))
         .filter_map(|(id, _)| id.parse().ok())
         .collect();
+    let own_entry = members.members.iter().find(|member| member.is_self);
     Ok(ClusterState {
         potential_voters,
         witnesses,
-        is_standby: voters.standbys.iter().any(|standby| standby.node_id == voters.node_id),
+        standing: is_standby(&voters.node_id).then(|| standing(&voters.node_id)),
+        address: own_entry.and_then(|member| member.address.clone()).unwrap_or_default(),
         knows_all_peers,
         leader,
         failure_tolerance: if response.indispensable.is_empty() { voters.survives } else { 0 },
@@ -191,8 +261,9 @@ impl ClusterState {
         // reported tolerance includes every live voter.
         let has_full_tolerance =
             !all_voters_alive || self.quorum_tolerance == (self.voters.len() - 1) / 2;
+        let is_discovered = self.knows_all_peers && self.standing != Some(Standing::Undiscovered);
         self.voters.len() >= self.attainable_size()
-            && (discovery_timed_out || (self.knows_all_peers && has_full_tolerance))
+            && (discovery_timed_out || (is_discovered && has_full_tolerance))
     }
 
     /// Returns the number of voters that the live nodes allow. Below its target, a cluster grows
@@ -215,10 +286,7 @@ fn with_diagnosis(layout: &Layout, error: Failure) -> Failure {
     let Some(worst) = status.problems.first() else { return error };
 
     let fix = worst.fix.as_ref().map(|fix| format!(" {fix}")).unwrap_or_default();
-    Failure::unavailable(format!(
-        "this machine is set up, but the cluster is not ready. {}{fix}",
-        worst.text
-    ))
+    Failure::unavailable(format!("{NOT_READY} {}{fix}", worst.text))
 }
 
 fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
@@ -252,21 +320,41 @@ fn describe(cluster: &ClusterState, name: NodeId, has_joined: bool) -> String {
         1 => format!(" {} never leads.", format_list(witnesses)),
         _ => format!(" {} never lead.", format_list(witnesses)),
     };
-    let standby = if cluster.is_standby && voters.len() >= cluster.target_size {
+    format!("{joined}{tolerance}{witness_note}\n")
+}
+
+/// Says when the node `name` will vote, if it is a standby by its own file. Only with
+/// `election.voter_count` does the leader fill a vacancy as soon as there are enough standbys.
+fn describe_standby(
+    cluster: &ClusterState,
+    name: NodeId,
+    has_voter_count: bool,
+    program: &str,
+) -> String {
+    let ClusterState { leader, voters, address, .. } = cluster;
+    let Some(standing) = cluster.standing else { return String::new() };
+
+    let command = format!("run `{program} voters add {name}={address}` on {leader}");
+    if standing != Standing::Standby {
+        format!(
+            "The leader does not count {name} as a standby.\n\
+             To make it a voter, {command}.\n"
+        )
+    } else if voters.len() >= cluster.target_size {
         format!(
             "{name} is a standby: it can replace a voter that stays down, so install the same \
              software on it.\n"
         )
-    } else if cluster.is_standby && voters.len() > 1 && cluster.potential_voters == voters.len() + 1
-    {
+    } else if !has_voter_count {
+        format!("{name} is a standby. To make it a voter now, {command}.\n")
+    } else if voters.len() > 1 && cluster.potential_voters == voters.len() + 1 {
         format!(
             "{name} will vote once another machine has joined, because the number of voters stays \
              odd.\n"
         )
     } else {
         String::new()
-    };
-    format!("{joined}{tolerance}{witness_note}\n{standby}")
+    }
 }
 
 #[cfg(test)]
@@ -293,6 +381,7 @@ mod tests {
             names.iter().map(|name| name.parse().unwrap()).collect()
         };
         let (voter_names, voters, alive) = (voters, names(voters), names(alive));
+        let is_standby = joined.is_some_and(|name| !voter_names.contains(&name));
         let cluster = ClusterState {
             leader: "a".to_owned(),
             voters,
@@ -302,13 +391,15 @@ mod tests {
             potential_voters: alive.len(),
             alive,
             knows_all_peers: true,
-            is_standby: joined.is_some_and(|name| !voter_names.contains(&name)),
+            standing: is_standby.then_some(Standing::Standby),
+            address: String::new(),
             witnesses: names(&["w1", "w2"])
                 .into_iter()
                 .filter(|id| voter_names.contains(&id.as_str()))
                 .collect(),
         };
-        describe(&cluster, joined.unwrap_or("a").parse().unwrap(), joined.is_some())
+        let name = joined.unwrap_or("a").parse().unwrap();
+        describe(&cluster, name, joined.is_some()) + &describe_standby(&cluster, name, true, "")
     }
 
     #[test]
@@ -317,10 +408,9 @@ mod tests {
         assert!(text.contains("\nd will vote once another machine has joined"), "{text}");
     }
 
-    #[test]
-    fn cluster_without_a_successor_settles_at_once() {
+    fn three_voters() -> ClusterState {
         let voters: Vec<NodeId> = ["a", "b", "c"].map(|name| name.parse().unwrap()).into();
-        let mut cluster = ClusterState {
+        ClusterState {
             leader: "a".to_owned(),
             alive: voters.clone(),
             voters,
@@ -330,8 +420,38 @@ mod tests {
             potential_voters: 3,
             knows_all_peers: true,
             witnesses: Vec::new(),
-            is_standby: false,
-        };
+            standing: None,
+            address: "10.0.0.4:8770".to_owned(),
+        }
+    }
+
+    #[test]
+    fn vote_is_promised_only_if_the_leader_is_about_to_promote() {
+        for (standing, target_size, has_voter_count, names_command) in [
+            (Standing::Standby, 5, true, false),
+            (Standing::Standby, 3, false, false),
+            (Standing::Standby, 5, false, true),
+            (Standing::Observer, 5, true, true),
+            (Standing::Observer, 3, false, true),
+        ] {
+            let standing = Some(standing);
+            let cluster =
+                ClusterState { standing, target_size, potential_voters: 4, ..three_voters() };
+            let text = describe_standby(&cluster, "d".parse().unwrap(), has_voter_count, "");
+            assert_eq!(text.contains("voters add d=10.0.0.4:8770"), names_command, "{text}");
+            assert_eq!(text.contains("will vote"), target_size == 5 && !names_command, "{text}");
+        }
+    }
+
+    #[test]
+    fn standby_waits_until_the_leader_has_heard_from_it() {
+        let cluster = ClusterState { standing: Some(Standing::Undiscovered), ..three_voters() };
+        assert!(!cluster.is_settled(false) && cluster.is_settled(true));
+    }
+
+    #[test]
+    fn cluster_without_a_successor_settles_at_once() {
+        let mut cluster = three_voters();
         assert!(cluster.is_settled(false));
 
         cluster.quorum_tolerance = 0;

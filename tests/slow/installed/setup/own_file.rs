@@ -223,3 +223,25 @@ fn clone_runs_only_once_its_name_is_confirmed_or_changed() {
         b.run("/tmp/dist/old setup; /tmp/dist/old setup --remove; test ! -e /etc/ringrift");
     });
 }
+
+#[test]
+fn only_a_standby_of_the_leader_is_called_one() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(3);
+    let [a, b, c] = [0, 1, 2].map(|index| Machine::new(["a", "b", "c"][index], &nets[index]));
+    let old = "voters: [a]\nmembership.open: true\nhosts:\n  a: 10.99.0.1\n  b: 10.99.0.2\n";
+    let new = format!("{old}  c: 10.99.0.3\n");
+
+    let mut nodes = Vec::new();
+    for (machine, file) in [(&a, old), (&b, old), (&c, &new)] {
+        machine.write("mine.yaml", file);
+        nodes.push(machine.set_up("--config mine.yaml"));
+    }
+
+    assert!(b.run_ok(INSTALL).contains("b is a standby"));
+    let output = c.run_ok(INSTALL);
+    assert!(!output.contains("c is a standby"), "{output}");
+    let (_, command) = output.split_once("run `sudo ").expect(&output);
+    a.run_ok(command.split_once("` on a.").expect(&output).0);
+    a.wait_output("ringrift-p2p status", "voters    2 of 2 reachable");
+}
