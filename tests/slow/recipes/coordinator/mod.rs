@@ -1,7 +1,9 @@
 //! The coordinator of `docs/fleet.md`, on machines that boot systemd and share a LAN.
 
 mod container;
+mod disaster;
 mod procedures;
+mod rescue;
 mod restore;
 mod sandbox;
 
