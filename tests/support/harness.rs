@@ -22,6 +22,7 @@ use std::thread;
 
 use crate::scratch::{self, Scratch};
 use crate::target::Target;
+use crate::timings::Timer;
 use crate::{admission, net, skipped};
 
 #[doc(hidden)]
@@ -185,6 +186,7 @@ fn run_test_if_requested() {
     let test = inventory::iter::<Test>()
         .find(|test| name == test.name)
         .expect("the test should be registered");
+    let timer = Timer::start();
     // A user who cannot mount cannot create namespaces either, so the tests that start nodes are
     // skipped.
     let _may_be_denied = scratch::mount_in_memory();
@@ -196,6 +198,9 @@ fn run_test_if_requested() {
             Verdict::Failed(text.or(panic.downcast_ref().copied()).unwrap_or("a panic").to_owned())
         }
     };
+    if let Some(timer) = timer {
+        timer.record(test.name);
+    }
     fs::write(report, serde_json::to_vec(&verdict).expect("serialize the verdict"))
         .expect("write the verdict");
     std::process::exit(0);

@@ -44,6 +44,7 @@ mod skipped;
 pub mod systemd;
 pub mod tailnet;
 pub mod target;
+mod timings;
 pub mod tracer;
 pub mod usage;
 pub mod watch;
