@@ -20,9 +20,9 @@ pub enum Input<'a> {
         sender: Sender,
         message: &'a Message,
     },
-    /// A trusted node has a different voter set than this one.
-    VoterSetMismatch {
-        with: NodeId,
+    /// Asks a node for its voter set, subject to rate limiting.
+    RequestVoterSet {
+        from: NodeId,
     },
     /// Second-hand news of the leader.
     Beacon {

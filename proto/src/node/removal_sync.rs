@@ -81,7 +81,7 @@ impl Node {
             // A node without a set would adopt this member's. It asks the configured hosts instead.
             if !self.voters.is_empty() {
                 self.election
-                    .handle(self.now, election::Input::VoterSetMismatch { with: sender.id });
+                    .handle(self.now, election::Input::RequestVoterSet { from: sender.id });
             }
             return;
         }

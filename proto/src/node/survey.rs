@@ -64,8 +64,8 @@ impl Node {
             Purpose::Rescue { .. } => false,
         };
         if !is_complete && now < survey.until {
-            for with in awaited.into_iter().take(REQUESTS_PER_ROUND) {
-                self.election.handle(now, election::Input::VoterSetMismatch { with });
+            for from in awaited.into_iter().take(REQUESTS_PER_ROUND) {
+                self.election.handle(now, election::Input::RequestVoterSet { from });
             }
             self.survey = Some(survey);
             return;
