@@ -72,7 +72,8 @@ pub mod telemetry {
 /// A Cargo feature would hide them better, but `cargo build` and `cargo test` would then each compile
 /// the daemon.
 pub mod unstable {
-    pub use crate::config::{Hooks, KillMode};
+    pub use crate::config::local::LocalNode;
+    pub use crate::config::{Hooks, KillMode, add_seeds};
     pub use crate::state::work_run::{RunState, WorkRun};
     pub use crate::work::policy::{Action, Observation, WorkPolicy};
     pub use crate::work::supervisor::SupervisorMessage;

@@ -9,18 +9,11 @@ use ringrift_proto::rng::Rng;
 use ringrift_wire::{LockName, Voter, WorkStop};
 
 use super::deployment::{Deployment, File, Name};
-use crate::configured::net::{SECOND, id};
+use super::{flip, pick};
+use crate::configured::net::{Conditions, SECOND, id};
 
 const PRODUCTION_NAMES: [Name; 6] = ["a", "b", "c", "d", "e", "f"];
 const OTHER_NAMES: [Name; 6] = ["p", "q", "r", "x", "y", "z"];
-
-fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
-    choices[rng.below(choices.len() as u64) as usize]
-}
-
-fn flip(rng: &mut Rng) -> bool {
-    rng.below(2) == 0
-}
 
 /// What has happened to a cluster since its bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,8 +156,8 @@ impl Production {
     fn wait_for_leader(&mut self) -> Name {
         let machines = [&self.voters[..], &self.members].concat();
         let what = format!("a leader in {}", self.context);
-        self.cluster.wait_until(&what, |cluster| leader_of(cluster, &machines).is_some());
-        leader_of(&self.cluster, &machines).unwrap()
+        self.cluster.wait_until(&what, |cluster| cluster.leader_of(&machines).is_some());
+        self.cluster.leader_of(&machines).unwrap()
     }
 
     fn observe(&mut self) -> Kept {
@@ -228,11 +221,6 @@ impl Production {
     }
 }
 
-fn leader_of(cluster: &Deployment, machines: &[Name]) -> Option<Name> {
-    let mut leaders = cluster.leaders().into_iter();
-    leaders.find(|leader| machines.iter().all(|machine| cluster.follows(machine, leader)))
-}
-
 fn check_arrival(seed: u64) {
     let mut rng = Rng::new(seed);
     let plan = Plan::random(&mut rng, PRODUCTION_NAMES);
@@ -262,6 +250,9 @@ fn check_arrival(seed: u64) {
     cluster.net.allows_many_leaders = true;
 
     let is_during_outage = flip(&mut rng);
+    cluster.net.conditions = Conditions::random(&mut rng);
+    // The lease adapts to the network.
+    cluster.run(10);
     let context = format!(
         "seed {seed}: {arrivals:?} from {staging_plan:?} to {plan:?}, outage: {is_during_outage}"
     );

@@ -144,6 +144,10 @@ impl Deployment {
     pub(super) fn start(&mut self, names: &[Name]) {
         self.net.config = self.file.parse(self.subnet);
         for &name in names {
+            if self.file.voter_count.is_some() && !self.net.seeds.contains_key(&id(name)) {
+                self.write_seeds(name);
+            }
+
             self.last_store_id += 1;
             let empty = Data {
                 votes: (self.last_store_id, None),
@@ -151,7 +155,10 @@ impl Deployment {
                 removals: Vec::new(),
             };
             let data = self.data.remove(name).unwrap_or(empty);
-            let index = self.net.start(name, self.address(name), Some(data.votes));
+            // After a reboot, the daemon skips the terms in which it may have forgotten a vote.
+            let (store, record) = data.votes;
+            let record = record.map(|record| record.after_possible_rollback(self.net.unix_now()));
+            let index = self.net.start(name, self.address(name), Some((store, record)));
             assert_eq!(self.processes.insert(name, index), None, "{name} was running");
 
             let process = &mut self.net.processes[index];
@@ -162,6 +169,13 @@ impl Deployment {
             process.removals = data.removals;
             process.table = data.table;
         }
+    }
+
+    /// Lists the running voters and standbys in a new machine's `node.json`, as `setup --join` does.
+    fn write_seeds(&mut self, name: Name) {
+        let seeds = self.running().into_iter().filter(|seed| !seed.starts_with('w'));
+        let seeds = seeds.map(|seed| (seed.to_owned(), self.address(seed))).collect();
+        self.net.seeds.insert(id(name), seeds);
     }
 
     pub(super) fn power_off(&mut self, names: &[Name]) {
@@ -182,6 +196,14 @@ impl Deployment {
     pub(super) fn restart(&mut self, names: &[Name]) {
         self.power_off(names);
         self.start(names);
+    }
+
+    /// Restarts every running machine, and skips the time in between.
+    pub(super) fn restart_after_days(&mut self, days: u32) {
+        let running = self.running();
+        self.power_off(&running);
+        self.net.now = self.net.now + SECOND * 86_400 * days;
+        self.start(&running);
     }
 
     /// Powers the machines off, and deletes their data.
@@ -256,10 +278,15 @@ impl Deployment {
             && self.net.leader_seen_by(self.processes[name]) == Some(id(leader))
     }
 
+    /// Returns the leader that all of `machines` follow.
+    pub(super) fn leader_of(&self, machines: &[Name]) -> Option<Name> {
+        let mut leaders = self.leaders().into_iter();
+        leaders.find(|leader| machines.iter().all(|machine| self.follows(machine, leader)))
+    }
+
     /// Returns the leader, if every running node follows it.
     pub(super) fn agreed_leader(&self) -> Option<Name> {
-        let leader = *self.leaders().first()?;
-        self.processes.keys().all(|name| self.follows(name, leader)).then_some(leader)
+        self.leader_of(&self.running())
     }
 
     pub(super) fn problems(&self, name: Name) -> Vec<Problem> {
@@ -274,7 +301,8 @@ impl Deployment {
 
     /// Describes the state of every running node, for a failure's message.
     pub(super) fn describe(&self) -> String {
-        let mut text = format!("{:?}\nleaders: {:?}\n", self.file, self.leaders());
+        let mut text = format!("{:?}\n{:?}\n", self.file, self.net.conditions);
+        text += &format!("leaders: {:?}\n", self.leaders());
         for name in self.running() {
             let set = self.voter_set(name);
             let voters: Vec<String> = set.ids().map(|id| id.to_string()).collect();

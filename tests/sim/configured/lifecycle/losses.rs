@@ -2,7 +2,8 @@
 //! `status`.
 //!
 //! Once the network is back, there must be one leader if any node may lead. There must never be two,
-//! and a stop of the work must not be lost without a warning.
+//! and a stop of the work must not be lost without a warning. The machines that have disappeared
+//! then [return](super::aftermath).
 
 use ringrift_proto::election::VoterChange;
 use ringrift_proto::node::{Command, Refused, Reply};
@@ -10,8 +11,9 @@ use ringrift_proto::rng::Rng;
 use ringrift_wire::NodeId;
 use std::collections::BTreeMap;
 
+use super::aftermath::{LostMachines, check_return};
 use super::deployment::{Deployment, File, Name, name_of};
-use crate::configured::net::id;
+use crate::configured::net::{Conditions, id};
 
 /// How often the operator looks at the cluster and acts, during the partition and after it.
 const ROUNDS: usize = 4;
@@ -235,6 +237,11 @@ fn looks_like_a_new_cluster(file: &File, fates: &BTreeMap<Name, Fate>) -> bool {
 fn check_recovery(seed: u64) {
     let mut rng = Rng::new(seed);
     let mut cluster = random_cluster(&mut rng, seed);
+    let voter_set = cluster.voter_set(cluster.leaders()[0]);
+    let mut lost = LostMachines { names: Vec::new(), file: cluster.file.clone(), voter_set };
+    cluster.net.conditions = Conditions::random(&mut rng);
+    // The lease adapts to the network.
+    cluster.run(10);
 
     // Each seed favors one fate, so that all nodes often share it.
     let mut choices =
@@ -253,13 +260,15 @@ fn check_recovery(seed: u64) {
         match fate {
             Fate::KeepsRunning => {}
             Fate::Restarts => cluster.power_off(&[name]),
-            Fate::LosesData | Fate::Gone => cluster.wipe(&[name]),
+            Fate::LosesData => cluster.wipe(&[name]),
+            Fate::Gone => lost.names.push(name),
             Fate::CutOff => cut_off.push(name),
         }
         if matches!(fate, Fate::Restarts | Fate::LosesData) {
             returning.push(name);
         }
     }
+    cluster.power_off(&lost.names);
     let group_size = [1, fates.len()][rng.below(2) as usize];
     for side in cut_off.chunks(group_size) {
         cluster.partition(side);
@@ -277,7 +286,7 @@ fn check_recovery(seed: u64) {
     }
     operator.work_on_the_cluster();
 
-    let Operator { mut cluster, was_warned, log, .. } = operator;
+    let Operator { mut cluster, mut rng, was_warned, log } = operator;
     if cluster.running().iter().all(|name| Some(*name) == cluster.file.witness) {
         return;
     }
@@ -288,6 +297,10 @@ fn check_recovery(seed: u64) {
         "the stop was lost in {log}{}",
         cluster.describe()
     );
+
+    if !lost.names.is_empty() {
+        check_return(cluster, &mut rng, lost, log);
+    }
 }
 
 #[test]

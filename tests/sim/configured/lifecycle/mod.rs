@@ -1,11 +1,13 @@
 //! Machines that are moved, wiped, removed or lost, and that return with or without their data.
 
+mod aftermath;
 mod arrivals;
 mod deployment;
 mod losses;
 mod removals;
 mod returns;
 
+use ringrift_proto::rng::Rng;
 use std::panic::catch_unwind;
 
 use crate::env_u64;
@@ -15,6 +17,14 @@ const DEFAULT_RUNS: u64 = 6;
 
 /// A seed takes about as long as this many of the election's sweep.
 const SWEEP_RUNS_PER_SEED: u64 = 5;
+
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len() as u64) as usize]
+}
+
+fn flip(rng: &mut Rng) -> bool {
+    rng.below(2) == 0
+}
 
 /// Runs `check` with each seed of the sweep, or with the one in the environment variable `variable`.
 fn sweep(variable: &str, check: fn(u64)) {

@@ -41,10 +41,7 @@ fn lost_voters_return_after_a_rescue() {
                 }
                 let entry = *cluster.voter_set(rescuer).get(id(rescuer)).unwrap();
 
-                let survivors = cluster.running();
-                cluster.power_off(&survivors);
-                cluster.net.now = cluster.net.now + SECOND * 86_400 * days;
-                cluster.start(&survivors);
+                cluster.restart_after_days(days);
                 cluster.wait_for_leader();
 
                 cluster.net.allows_many_leaders = true;
