@@ -88,7 +88,7 @@ impl Node {
 
     fn hear(&mut self, reporters: &str, set: &VoterSet) {
         for reporter in ids(reporters) {
-            self.rivals.record_rival(self.now, reporter, THEIRS, &Arc::new(set.clone()));
+            self.rivals.record_rival(self.now, &self.cx, reporter, THEIRS, &Arc::new(set.clone()));
         }
     }
 
@@ -236,7 +236,7 @@ fn rival_counts_only_if_a_majority_of_its_voters_report_it() {
     node.hear("x s w", &rival);
     assert!(!node.is_contested());
 
-    node.rivals.record_rival(node.now, id("y"), THEIRS + 1, &Arc::new(rival.clone()));
+    node.rivals.record_rival(node.now, &node.cx, id("y"), THEIRS + 1, &Arc::new(rival.clone()));
     assert!(!node.is_contested(), "y has lost its vote store");
 
     node.hear("y", &set("a b c", "p q y", THEIRS, OLD));
@@ -285,6 +285,17 @@ fn node_follows_a_majority_of_its_own_voters() {
     node.hear("x y a", &older_rival());
     assert!(!node.leaves());
     node.hear("b", &older_rival());
+    assert!(node.leaves());
+}
+
+#[test]
+fn reports_from_before_an_admission_do_not_count() {
+    let mut node = Node::named("a");
+    node.hear("x y", &older_rival());
+    node.cx.safety.join(&Arc::new(set("a b c", "a x y", OURS, NEW)));
+    assert!(!node.is_contested());
+
+    node.hear("x y", &older_rival());
     assert!(node.leaves());
 }
 
@@ -389,9 +400,10 @@ fn report_ends_when_it_expires_or_its_set_is_adopted() {
     node.wait(MILLISECOND);
     assert_eq!(newer_reporter(&mut node), None);
 
-    node.hear("x y", &rival);
+    node.hear("s", &rival);
     node.cx.safety.join(&Arc::new(rival));
-    assert!(!node.is_contested());
+    assert!(!node.leaves());
+    assert_eq!(node.poll(), []);
 }
 
 #[test]
@@ -439,9 +451,11 @@ fn messages_on_behalf_of_a_rival_are_recognized_despite_a_voters_name() {
         let set = voters.id;
         let term = set.term;
         let voters = Some(Arc::new(voters));
+        let result = PreVoteResult::Outranked(priority);
         for message in [
             Message::Heartbeat(Heartbeat { set, term, request_id: 1, lease_ms: 1, voters }),
             Message::PreVote(PreVote { set, term, request_id: 1, priority }),
+            Message::PreVoteReply(PreVoteReply { set, term, request_id: 1, store: THEIRS, result }),
             Message::VoteRequest(VoteRequest { set, term, request_id: 1, lease_ms: 1, priority }),
         ] {
             let is_recognized = node.rivals.is_rival_message(&node.cx, id("b"), &message);
