@@ -41,7 +41,8 @@ pub struct LocalNode {
     /// The proxy for connections to other nodes, unless `--proxy` names another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
-    /// The nodes to contact until this one has stored a voter set.
+    /// The nodes to contact until this one has stored a voter set. After that, only those that a
+    /// rescue has declared lost are contacted.
     #[serde(default)]
     pub seeds: BTreeMap<String, SocketAddr>,
     /// `/etc/machine-id` at the time of `setup`, used to detect a cloned disk.
@@ -190,6 +191,20 @@ impl Config {
         Some(&host.address)
     }
 
+    /// Returns the seeds in `node.json`, except the node `me`.
+    #[must_use]
+    pub fn seeds(&self, me: NodeId) -> BTreeMap<NodeId, SocketAddr> {
+        let mut seeds = BTreeMap::new();
+        for (name, &address) in self.local.iter().flat_map(|local| &local.seeds) {
+            if let Ok(id) = name.parse::<NodeId>()
+                && id != me
+            {
+                seeds.insert(id, address);
+            }
+        }
+        seeds
+    }
+
     /// Merges `node.json` into the configuration of the node `me`, or drops it if it describes
     /// another node.
     pub fn merge_local_node(&mut self, me: NodeId) {
@@ -229,13 +244,7 @@ impl Config {
 /// Adds the seeds of `node.json` as peers. The configuration may name only the bootstrap node,
 /// which can be gone by now.
 pub fn add_seeds(config: &Config, params: &mut node::Params) {
-    let Some(local) = &config.local else { return };
-    for (name, &address) in &local.seeds {
-        let Ok(id) = name.parse::<NodeId>() else { continue };
-        if id == params.setup.id {
-            continue;
-        }
-
+    for (id, address) in config.seeds(params.setup.id) {
         match params.setup.peers.iter_mut().find(|peer| peer.id == id) {
             // A host name overrides this once it resolves, which it may never do on this machine.
             Some(peer) => peer.address = Some(address),

@@ -27,7 +27,7 @@ pub(crate) struct Context {
     /// Whether this node has left the cluster. If so, it ignores all further inputs.
     pub(super) has_left: bool,
     pub(super) table: Table,
-    /// The members that an operator has removed from the cluster.
+    /// The members that an operator has removed, and that the cluster need not find again.
     pub(crate) removed: BTreeSet<NodeId>,
     pub(crate) health: LocalHealth,
     /// A single generator for all components, so that one seed reproduces a whole run.

@@ -103,9 +103,9 @@ impl Node {
     }
 
     /// Returns whether a member was removed for good and no longer responds, in which case the
-    /// status omits it.
+    /// status omits it. The same goes for a lost voter that this node knows only as a seed.
     pub(super) fn is_decommissioned(&self, now: Instant, id: NodeId) -> bool {
-        self.standbys.removals.is_decommissioned(id)
+        (self.standbys.removals.is_decommissioned(id) || self.lost_voters.is_sought(id))
             && !self.voters.contains(id)
             && !self.is_responsive(now, id)
     }
@@ -130,6 +130,7 @@ impl Node {
         self.bulletins.next_announcement =
             now + self.membership.probe_interval() * ANNOUNCE_INTERVALS;
         self.survey_voters();
+        self.tick_lost_voters(now);
         self.tick_removal_sync(now);
 
         let Self { bulletins, membership, .. } = self;

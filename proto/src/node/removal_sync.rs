@@ -187,7 +187,7 @@ impl Node {
             let must_be_found = is_seed_removed
                 && seed.contains(&id)
                 && (bootstraps_unasked || !removals.is_decommissioned(id));
-            if removals.excludes(id) && !must_be_found {
+            if removals.excludes(id) && !must_be_found && !removals.is_lost(id) {
                 removed.insert(id);
             }
         }

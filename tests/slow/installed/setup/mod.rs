@@ -12,6 +12,7 @@ mod foreign_files;
 mod host_names;
 mod hosts;
 mod keys;
+mod lost_voters;
 mod machine;
 mod mounts;
 mod own_file;
