@@ -8,7 +8,7 @@ use ringrift_p2p::internals::diagnosis::{Snapshot, problems};
 use ringrift_p2p::internals::telemetry::View;
 use ringrift_proto::election::{VoterChange, WorkOperation};
 use ringrift_proto::locks::{LockCommand, StoredTable};
-use ringrift_proto::node::{Command, Reply, Status};
+use ringrift_proto::node::{Command, Fact, Input, Reply, Status};
 use ringrift_wire::{LockOp, LockResult, Removal, Ttl, VoterSet, WorkStop};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,10 +33,12 @@ pub(super) fn name_of(text: &str) -> Name {
 pub(super) struct File {
     pub(super) voters: Vec<Name>,
     pub(super) hosts: Vec<Name>,
-    pub(super) witness: Option<Name>,
+    pub(super) witnesses: Vec<Name>,
     /// The size to which a cluster from `setup` grows.
     pub(super) voter_count: Option<usize>,
     pub(super) has_key: bool,
+    /// Further lines of YAML.
+    pub(super) settings: &'static str,
 }
 
 impl File {
@@ -45,9 +47,10 @@ impl File {
         Self {
             voters: voters.to_vec(),
             hosts: voters.to_vec(),
-            witness: None,
+            witnesses: Vec::new(),
             voter_count: None,
             has_key: true,
+            settings: "",
         }
     }
 
@@ -65,11 +68,12 @@ impl File {
     fn parse(&self, subnet: u8) -> Config {
         let mut text = format!("voters: [{}]\nhosts:\n", self.voters.join(", "));
         for &name in &self.hosts {
-            let priority = if self.witness == Some(name) { ", priority: never" } else { "" };
+            let priority = if self.witnesses.contains(&name) { ", priority: never" } else { "" };
             text += &format!("  {name}: {{address: {}{priority}}}\n", address(subnet, name).ip());
         }
 
         text += "election.failback: false\n";
+        text += self.settings;
         if let Some(count) = self.voter_count {
             text += &format!("election.voter_count: {count}\n");
         }
@@ -88,9 +92,9 @@ fn address(subnet: u8, name: Name) -> SocketAddr {
 /// A machine's data directory.
 #[derive(Clone, Debug)]
 pub(super) struct Data {
-    votes: Disk,
+    pub(super) votes: Disk,
     pub(super) table: StoredTable,
-    removals: Vec<Removal>,
+    pub(super) removals: Vec<Removal>,
 }
 
 pub(super) struct Deployment {
@@ -317,6 +321,10 @@ impl Deployment {
 
 // Commands.
 impl Deployment {
+    pub(super) fn report(&mut self, name: Name, fact: Fact) {
+        self.net.input(self.processes[name], Input::Fact(fact));
+    }
+
     /// Sends a command to a node, and waits for the reply.
     pub(super) fn command(&mut self, name: Name, command: Command) -> Reply {
         let index = self.processes[name];

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use super::aftermath::{LostMachines, check_return};
 use super::deployment::{Deployment, File, Name, name_of};
+use super::pick;
 use crate::configured::net::{Conditions, id};
 
 /// How often the operator looks at the cluster and acts, during the partition and after it.
@@ -115,7 +116,8 @@ impl Operator {
             }
             Remedy::EditFile => {
                 let has_data = running.iter().any(|name| !self.cluster.voter_set(name).is_empty());
-                let may_lead = running.iter().any(|name| Some(*name) != self.cluster.file.witness);
+                let may_lead =
+                    running.iter().any(|name| !self.cluster.file.witnesses.contains(name));
                 !may_lead || (has_data && text.contains("no other node"))
             }
             Remedy::DeleteData(_) => false,
@@ -183,13 +185,40 @@ impl Operator {
         }
     }
 
+    /// Gives the leader's address to the nodes that know no running machine, as the manual says of lost
+    /// workers. Their own advice would be a second rescue. Returns whether there were any.
+    fn rejoin_stranded_nodes(&mut self) -> bool {
+        let cluster = &mut self.cluster;
+        let [leader] = cluster.leaders()[..] else { return false };
+        let running = cluster.running();
+        if running.iter().any(|name| cluster.file.hosts.contains(name)) {
+            return false;
+        }
+
+        let mut stranded = running.clone();
+        stranded.retain(|name| {
+            let voters = cluster.voter_set(name);
+            !voters.is_empty() && !running.iter().any(|other| voters.contains(id(other)))
+        });
+        if stranded.is_empty() {
+            return false;
+        }
+
+        self.log += &format!("{stranded:?} are joined again\n");
+        cluster.file.add_hosts(&[leader]);
+        cluster.restart(&stranded);
+        true
+    }
+
     fn work_on_the_cluster(&mut self) {
         for _ in 0..ROUNDS {
             self.cluster.run(50);
             if self.cluster.agreed_leader().is_some() {
                 return;
             }
-            self.act();
+            if !self.rejoin_stranded_nodes() {
+                self.act();
+            }
         }
     }
 }
@@ -211,7 +240,7 @@ fn random_cluster(rng: &mut Rng, seed: u64) -> Deployment {
         _ => file = File::from_setup(voters),
     }
     if file.voters.len() > 1 && rng.below(2) == 0 {
-        file.witness = Some(voters[rng.below(voters.len() as u64) as usize]);
+        file.witnesses.push(pick(rng, voters));
     }
 
     let mut cluster = Deployment::new(file, 1, seed);
@@ -287,7 +316,7 @@ fn check_recovery(seed: u64) {
     operator.work_on_the_cluster();
 
     let Operator { mut cluster, mut rng, was_warned, log } = operator;
-    if cluster.running().iter().all(|name| Some(*name) == cluster.file.witness) {
+    if cluster.running().iter().all(|name| cluster.file.witnesses.contains(name)) {
         return;
     }
     cluster.wait_until(&format!("a leader in {log}"), |cluster| cluster.agreed_leader().is_some());

@@ -4,7 +4,9 @@ mod aftermath;
 mod arrivals;
 mod deployment;
 mod losses;
+mod lost_voters;
 mod removals;
+mod rescues;
 mod returns;
 
 use ringrift_proto::rng::Rng;

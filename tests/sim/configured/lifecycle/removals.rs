@@ -5,7 +5,7 @@ use ringrift_proto::election::VoterChange;
 use super::deployment::{Deployment, Name};
 use crate::configured::net::id;
 
-fn with_removed_dead_member(name: Name) -> Deployment {
+pub(super) fn with_removed_dead_member(name: Name) -> Deployment {
     let mut cluster = Deployment::three_voters(&[name, "w2"]);
     cluster.power_off(&[name]);
     cluster.run(20);
@@ -13,7 +13,7 @@ fn with_removed_dead_member(name: Name) -> Deployment {
     cluster
 }
 
-fn datagrams_in_a_minute(cluster: &mut Deployment, to: Name) -> u64 {
+pub(super) fn datagrams_in_a_minute(cluster: &mut Deployment, to: Name) -> u64 {
     cluster.run(30);
     cluster.net.datagrams_to.clear();
     cluster.run(60);

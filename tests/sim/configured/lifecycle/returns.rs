@@ -1,10 +1,11 @@
 //! A cluster's own machines that return with a voter set that is unrelated to the current one.
 
 use ringrift_proto::election::VoterChange;
-use ringrift_proto::node::Command;
+use ringrift_proto::node::{Command, Refused, Reply};
+use ringrift_wire::Message;
 
 use super::deployment::{Deployment, File};
-use crate::configured::net::{SECOND, id};
+use crate::configured::net::{MILLISECOND, SECOND, id};
 
 /// Returns a cluster that has replaced `a`, `b` and `c` with `d`, `e` and `f`, while `c` was off.
 fn with_all_voters_replaced() -> Deployment {
@@ -53,6 +54,22 @@ fn lost_voters_return_after_a_rescue() {
             }
         }
     }
+}
+
+/// Their last reports still name the previous set when they become a majority of the current one.
+#[test]
+fn rescuer_stays_when_it_readmits_the_returning_voters_at_once() {
+    let mut cluster = Deployment::three_voters(&["x"]);
+    cluster.lose_quorum_and_rescue("x");
+    cluster.file.add_hosts(&["x"]);
+    cluster.start(&["a", "b"]);
+    cluster.net.run(MILLISECOND * 100);
+
+    cluster.net.drop_if =
+        |sender, message| sender != id("x") && matches!(message, Message::VoterSetReply(_));
+    cluster.run(5);
+    assert_eq!(cluster.agreed_leader(), Some("x"), "{}", cluster.describe());
+    assert_eq!(cluster.voters(), ["a", "b", "x"]);
 }
 
 #[test]
@@ -133,6 +150,8 @@ fn clusters_that_stay_apart_are_critical_while_both_have_a_leader() {
 
     cluster.power_off(&["x", "y"]);
     cluster.run(30);
+    let reply = cluster.command("z", Command::Rescue { lost: vec![id("x"), id("y")] });
+    assert_eq!(reply, Reply::Refused(Refused::RivalHasQuorum));
     let leader = cluster.leaders()[0];
     assert_eq!(cluster.problem(leader, "two_clusters"), None);
     assert!(cluster.problem(leader, "other_cluster").unwrap().text.starts_with("z "));
@@ -168,7 +187,8 @@ fn node_that_has_missed_all_replacements_cannot_rescue_the_cluster() {
     cluster.run(30);
 
     let rescue = Command::Rescue { lost: ["a", "b", "e", "f"].map(id).to_vec() };
-    cluster.command("c", rescue.clone());
+    let reply = cluster.command("c", rescue.clone());
+    assert_eq!(reply, Reply::Refused(Refused::NewerVoterSet { id: id("d") }));
     cluster.run(30);
     assert!(cluster.leaders().is_empty());
 
