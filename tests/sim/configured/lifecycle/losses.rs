@@ -124,6 +124,13 @@ impl Operator {
         }
     }
 
+    /// Returns whether the remedy is a rescue by a node that has only a few seconds, on a lossy network,
+    /// to learn the voter set and which of its voters can vote.
+    fn may_miss_lost_stores(&self, remedy: &Remedy) -> bool {
+        let Remedy::Rescue { on, .. } = remedy else { return false };
+        self.cluster.voter_set(on).is_empty() && self.cluster.net.conditions.loss > 0
+    }
+
     fn apply(&mut self, remedy: Remedy) -> Option<Reply> {
         let cluster = &mut self.cluster;
         match remedy {
@@ -167,6 +174,7 @@ impl Operator {
                 }
 
                 self.log += &format!("{node} advises {remedy:?}\n");
+                let may_miss_lost_stores = self.may_miss_lost_stores(&remedy);
                 match self.apply(remedy) {
                     None => self.was_warned |= text.contains("`work stop`"),
                     Some(Reply::Done { note, .. }) => {
@@ -174,6 +182,8 @@ impl Operator {
                     }
                     // The node has learned the voter set, and gives other advice from now on.
                     Some(Reply::Refused(Refused::ClusterExists)) => {}
+                    // The manual says to repeat the command.
+                    Some(Reply::Refused(Refused::HasQuorum)) if may_miss_lost_stores => {}
                     // Only the rescuer knows all its members, so the refusal completes the advice.
                     Some(Reply::Refused(Refused::OthersUnresponsive { .. })) => continue,
                     Some(refusal) => {
