@@ -24,7 +24,7 @@ pub(super) struct HookRunner {
     pub(super) stop_deadline: watch::Receiver<Option<Instant>>,
     /// See [`Deadlines::expiring_lease`].
     pub(super) expiring_lease: watch::Receiver<Option<Instant>>,
-    /// Hooks that have exited or been killed, but left processes running.
+    /// Hooks that have exited but left processes running.
     pub(super) leftovers: Vec<RunningProgram>,
 }
 
@@ -184,10 +184,7 @@ impl HookRunner {
                 }
                 () = &mut expiry => {
                     warn!(hook = name, "hook killed at its deadline");
-                    if !running.try_kill().await {
-                        warn!(hook = name, "cannot kill a process of the hook");
-                        self.leftovers.push(running);
-                    }
+                    running.kill().await;
                     let reason = format!("the {name} hook was killed at its deadline");
                     return HookResult::Failed(reason);
                 }

@@ -14,9 +14,8 @@
 //!    expired.
 //! 5. If less than the grace period is available, `on_lose` gets its share of the remaining time.
 //!    This includes a stop that becomes urgent before that hook has started.
-//! 6. An exit of the command, or the timeout of `on_gain` or `on_leader_change`, is reported even if one
-//!    of its processes cannot be killed. The stop waits for that process, and so does the command's next run
-//!    for one of its own.
+//! 6. An exit of the command is reported even if one of its processes cannot be killed. The next run
+//!    waits for that process.
 
 use core::net::IpAddr;
 use core::ops::ControlFlow;
@@ -48,6 +47,9 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The maximum restart delay. The backoff resets once the command has run this long.
 const MAX_BACKOFF: Duration = STABLE_AFTER;
+
+/// How long the report of an exit waits for the command's remaining processes to be killed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request from the event loop to the runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -436,7 +438,7 @@ async fn run_command(
             let code = running.exit_code().await;
             let ran = SystemClock.now().since(since);
             // Kill any processes that the command has left behind.
-            if running.try_kill().await {
+            if tokio::time::timeout(CLEANUP_TIMEOUT, running.kill()).await.is_ok() {
                 state.running = None;
             } else {
                 warn!(

@@ -24,9 +24,6 @@ const KILLED_STATUS: u8 = 137;
 /// How long to wait for killed programs to exit once their lease has expired.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the report of a failure waits for killed processes to exit.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Starts programs under reapers that share one kill time.
 #[derive(Clone, Debug)]
 pub struct Starter {
@@ -105,12 +102,6 @@ impl RunningProgram {
                 }
             }
         }
-    }
-
-    /// Like [`Self::kill`], but returns `false` after a few seconds. That method waits for as long as
-    /// the lease is renewed, which would keep this node from resigning.
-    pub(super) async fn try_kill(&mut self) -> bool {
-        tokio::time::timeout(CLEANUP_TIMEOUT, self.kill()).await.is_ok()
     }
 
     pub fn has_exited(&self) -> bool {

@@ -27,8 +27,8 @@ const FAULTY: usize = 0;
 /// The machine to which the work moves from there.
 const HEALTHY: usize = 1;
 
-/// Covers the minute after which a process that cannot be killed is reported.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(100);
+/// Covers the minute after which a stuck holder is reported, and the allowance of leader work.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long a move may take before it is requested again.
 const MOVE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -286,8 +286,8 @@ impl Site {
         codes
     }
 
-    /// Requires that the work runs despite the misbehaviour, unless a lock must be kept for a process
-    /// that cannot be killed. `status` must then say so.
+    /// Requires that the work runs despite the misbehaviour, unless it must wait for a process that
+    /// cannot be killed. `status` must then say so.
     pub(super) fn expect_work_or_explanation(&mut self) {
         let keeps_lock = matches!(self.place, Place::Lock | Place::Once);
         if self.misbehaviour == Misbehaviour::CannotDisappear && keeps_lock {
@@ -299,11 +299,36 @@ impl Site {
             return;
         }
 
+        let precedes_work = matches!(self.place, Place::OnGain | Place::OnLeaderChange);
+        if self.misbehaviour == Misbehaviour::CannotDisappear && precedes_work {
+            self.expect_leader_to_wait_for_its_hook();
+            return;
+        }
+
         // Let every time limit take effect first.
         if self.device.is_some() || self.misbehaviour == Misbehaviour::IgnoresSigterm {
             thread::sleep(self.time_limit());
         }
         self.expect_work();
+    }
+
+    /// Requires that a leader waits for a killed hook, which `on_lose` must not overtake, that `status`
+    /// reports the outage, and that an operator can move the work.
+    fn expect_leader_to_wait_for_its_hook(&mut self) {
+        // `on_leader_change` also runs on a follower, and beside work that has already started.
+        if self.place == Place::OnLeaderChange {
+            self.move_to(HEALTHY);
+            wait_for("the transfer", || {
+                self.request_move(FAULTY);
+                (self.active_machine() == Some(FAULTY)).then_some(())
+            });
+        }
+
+        let is_reported = || (self.critical_problems() == ["leader_unhealthy"]).then_some(());
+        let reported = poll_until(REPORT_TIMEOUT, is_reported);
+        assert!(reported.is_some(), "the work is down unnoticed{}", self.report());
+        assert_eq!(self.active_machine(), Some(FAULTY));
+        self.move_to(HEALTHY);
     }
 
     /// Returns how long a program that hangs may run.
