@@ -28,12 +28,21 @@ pub(super) fn note(name: NodeId) -> String {
 }
 
 /// Returns the operator's next step, if the cluster cannot elect a leader without one. `voters` must
-/// come from a node that has had the time to discover its peers.
-pub(super) fn next_step(voters: &VotersResponse, is_restored: bool) -> Option<String> {
+/// come from a node that has had the time to discover its peers, and `has_peers` says whether it has.
+pub(super) fn next_step(
+    voters: &VotersResponse,
+    is_restored: bool,
+    has_peers: bool,
+) -> Option<String> {
     let step = match (&voters.waiting, &voters.rescue) {
         // Several configured voters bootstrap by themselves, once all of them are running. If a single
-        // one has not done so yet, it awaits `voters init`.
-        (Some(reason), _) if is_restored && voters.voters.len() == 1 => {
+        // one has not done so yet, it awaits `voters init`. Any other node that has reached nobody may
+        // merely be cut off from a healthy cluster.
+        (Some(reason), _)
+            if is_restored
+                && let [founder] = voters.voters.as_slice()
+                && (has_peers || founder.node_id == voters.node_id) =>
+        {
             format!("There is no leader, because {reason}")
         }
         (None, Some(rescue)) if has_lost_its_data(voters) => {
@@ -90,7 +99,7 @@ mod tests {
             ("worker after a power cut", "dead dead dead", false),
         ] {
             let voters = VotersResponse { rescue: Some("COMMAND".to_owned()), ..voters(states) };
-            let step = next_step(&voters, false);
+            let step = next_step(&voters, false, true);
             assert_eq!(step.is_some_and(|step| step.ends_with("COMMAND")), is_next, "{case}");
         }
     }
@@ -101,8 +110,18 @@ mod tests {
             [("alive", true, true), ("dead", false, false), ("alive alive dead", true, false)]
         {
             let voters = VotersResponse { waiting: Some("REASON".to_owned()), ..voters(states) };
-            let step = next_step(&voters, is_restored);
+            let step = next_step(&voters, is_restored, true);
             assert_eq!(step.is_some_and(|step| step.ends_with("REASON")), is_next, "{states}");
         }
+    }
+
+    #[test]
+    fn only_the_founder_stops_waiting_without_a_peer() {
+        let mut voters = VotersResponse { waiting: Some("REASON".to_owned()), ..voters("alive") };
+        assert!(next_step(&voters, true, false).is_some());
+
+        voters.node_id = "b".to_owned();
+        assert_eq!(next_step(&voters, true, false), None);
+        assert!(next_step(&voters, true, true).is_some());
     }
 }

@@ -174,7 +174,9 @@ impl Waiter<'_> {
         if !self.has_joined
             && let Ok(node) = local(Some(&self.layout.config))
             && let Ok((_, voters)) = node.read::<VotersResponse>("/voters")
-            && let Some(step) = restore::next_step(&voters, self.plan.is_restored)
+            && let Ok((_, status)) = node.read::<StatusResponse>("/status")
+            && let Some(step) =
+                restore::next_step(&voters, self.plan.is_restored, status.alive_peers > 0)
         {
             return Err(Failure::unavailable(format!("{NOT_READY} {step}")));
         }
