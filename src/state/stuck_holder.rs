@@ -100,7 +100,7 @@ impl StuckHolder {
         if survivors.is_job {
             remedy += ". The job then counts as lost, and may run again even if it has succeeded";
         }
-        remedy
+        remedy + ". A process that was merely started through `sudo` can be killed as root instead"
     }
 }
 
