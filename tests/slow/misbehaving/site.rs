@@ -393,7 +393,8 @@ impl Site {
     fn report(&self) -> String {
         let problems = self.cluster.try_status(HEALTHY).map(|status| status.0["problems"].clone());
         let (clients, moves) = (self.lines("clients.log"), self.lines("moves.log"));
-        format!("\n{problems:#?}\n{}\n{:?}", clients.join("\n"), moves.last())
+        let active = self.active_machine();
+        format!("\nactive: {active:?}\n{problems:#?}\n{}\n{:?}", clients.join("\n"), moves.last())
     }
 }
 
