@@ -257,6 +257,8 @@ impl Site {
                 Place::HealthCommand | Place::LockHealth | Place::Once => false,
                 // This check runs only on the holder.
                 Place::CommandHealth => self.active_machine() != Some(FAULTY),
+                // A second move could interrupt the first run just as it begins.
+                Place::OnGain if run == 1 => self.active_machine() != Some(FAULTY),
                 _ => true,
             };
             if needs_move {
