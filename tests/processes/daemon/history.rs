@@ -89,7 +89,8 @@ fn paused_leader_has_led_only_until_its_lease_ran_out() {
 
 #[test]
 fn broken_file_costs_only_the_history() {
-    let mut cluster = on_loopback(1, Timing::LONG);
+    // A restarted voter may wait for one lease.
+    let mut cluster = on_loopback(1, Timing::STEADY);
     let file = cluster.store(0).join("history.json");
     assert_eq!(count_earlier_stops(&mut cluster), 0);
     assert_eq!(count_earlier_stops(&mut cluster), 1);
