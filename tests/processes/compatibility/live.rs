@@ -90,7 +90,11 @@ pub(super) fn items() -> Surface {
 /// Records the responses of `nodes` on every GET route.
 fn record_routes(cluster: &Cluster, nodes: &[usize], items: &mut Surface) {
     let served = http::routes().filter(|(method, path)| *method == "GET" && *path != "/events");
-    let unlisted = [("GET", "/gossip"), ("GET", "/status?alive_only=false")];
+    let unlisted = [
+        ("GET", "/gossip"),
+        ("GET", "/status?alive_only=false"),
+        ("GET", "/members?versions=true"),
+    ];
     let routes: BTreeSet<&str> = served.chain(unlisted).map(|(_, path)| path).collect();
     for route in routes {
         for &node in nodes {
