@@ -315,8 +315,7 @@ impl Cluster {
     /// Returns the sum of all samples of `node` whose series starts with `name`.
     #[track_caller]
     pub fn metric(&self, node: usize, name: &str) -> f64 {
-        let text =
-            self.request(node, "GET", "/metrics").expect("expected a /metrics response").body;
+        let text = wait_for("a /metrics response", || self.request(node, "GET", "/metrics")).body;
         let samples = text.lines().filter(|line| line.starts_with(name));
         samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
     }
