@@ -69,7 +69,9 @@ fn expel_the_worker(site: &mut Site) {
     let worker = site.machines.pop().unwrap();
     site.set_up_firewalls();
     let follower = &site.machines[(site.wait_leader() + 1) % VOTERS];
-    follower.wait_until("ringrift-p2p members --state dead | grep '^d '");
+
+    // The rules drop only inbound connections, so the voters may reach the worker by dialling it.
+    follower.wait_until("ringrift-p2p members | grep -E '^d .*(dead|over TCP)'");
     follower.run("ringrift-p2p voters remove d");
 
     let key = follower.run("ringrift-p2p keygen | tail -n 1");
@@ -80,6 +82,7 @@ fn expel_the_worker(site: &mut Site) {
     site.run_everywhere(&format!("tar -xOf /root/backup.tar etc/ringrift/keys | grep -x {key}"));
     site.assert_recovered();
     worker.wait_until("! ringrift-p2p leader");
+    follower.wait_until("ringrift-p2p status | grep '^nodes  *3 of 3 reachable'");
 }
 
 fn recover(kind: Kind) {
