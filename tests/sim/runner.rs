@@ -173,6 +173,13 @@ impl World {
         }
     }
 
+    /// Returns whether the program is gone, but the runner has not reported that yet.
+    pub(crate) fn is_runner_stalled(&self, host: usize) -> bool {
+        let driver = self.hosts[host].process.as_ref().and_then(|process| process.work.as_ref());
+        let stop = driver.and_then(|driver| driver.runner.stop);
+        stop.is_some_and(|stop| stop.report_at.is_some())
+    }
+
     /// Returns for how long the runner stalls before it reports a stop. A supervisor would kill the
     /// node meanwhile, so only nodes without one stall.
     fn draw_report_delay(&mut self, host: usize) -> Nanos {

@@ -220,14 +220,15 @@ impl Operator {
 
 fn is_true_of_stop(site: &Site, record: &Record, request: Request, run: &WorkRun) -> bool {
     let has_failed = record.lose_hook_failed_at > Some(request.sent_at);
+    let is_gone = site.world.programs.iter().all(Option::is_none);
     match run.state {
-        RunState::Stopped => {
-            !record.has_stray_run && site.world.programs.iter().all(Option::is_none)
-        }
+        RunState::Stopped => is_gone && !record.has_stray_run,
         RunState::Failed => {
             record.has_stray_run || has_failed || has_lost_leadership(site, request)
         }
-        RunState::Serving | RunState::Pending => false,
+        // A new leadership has no run to wait for, even if the runner has yet to report the previous one's end.
+        RunState::Pending => is_gone && site.world.is_runner_stalled(request.host),
+        RunState::Serving => false,
     }
 }
 
