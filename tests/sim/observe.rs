@@ -455,7 +455,14 @@ impl World {
                 Refusal::Store | Refusal::LeaderAlive { .. } | Refusal::Lease => return,
             },
             ElectionEvent::PromiseReleased { .. } => CoveragePoint::PromiseReleased,
-            ElectionEvent::ClusterBootstrapped { .. } => CoveragePoint::ClusterBootstrapped,
+            ElectionEvent::ClusterBootstrapped { .. } => {
+                // docs/reference/leader-work.md: a stop is lost if the cluster is recreated.
+                let mut records = self.hosts.iter().filter_map(|host| host.disk.record());
+                if records.all(|record| record.voters.work_stop.is_none()) {
+                    self.checkers.leader_work.on_start_requested();
+                }
+                CoveragePoint::ClusterBootstrapped
+            }
             ElectionEvent::VotersChanged { joined: Some(_), .. } => CoveragePoint::VoterJoined,
             ElectionEvent::VotersChanged { .. } => CoveragePoint::VotersChanged,
             ElectionEvent::LeaseChanged { .. } => return,
