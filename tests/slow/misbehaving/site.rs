@@ -77,7 +77,7 @@ impl Site {
         }
         site.cluster.wait_agreed(&ALL);
 
-        if let Some(options) = lock_options(place) {
+        if let Some(options) = site.lock_options() {
             for node in ALL {
                 let url = site.cluster.url(node);
                 site.start_client(site.service(node, &format!("lock work --url {url} {options}")));
@@ -101,8 +101,29 @@ impl Site {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("make it executable");
     }
 
-    const fn is_leader_work(&self) -> bool {
-        lock_options(self.place).is_none() && !matches!(self.place, Place::Once)
+    fn is_leader_work(&self) -> bool {
+        self.lock_options().is_none() && self.place != Place::Once
+    }
+
+    /// Returns the interval of a health check, which is also its time limit. A run that times out loses
+    /// its daemon, so a check whose daemons must survive gets enough time even on a busy machine.
+    fn check_interval(&self) -> &'static str {
+        let needs_daemons = self.misbehaviour == Misbehaviour::LeavesDaemon
+            && self.place.keeps_daemons() == Some(true);
+        if needs_daemons { "3s" } else { "300ms" }
+    }
+
+    /// Returns the options of `lock`, if the place is one of them.
+    fn lock_options(&self) -> Option<String> {
+        let health = format!("--health ./program --health-interval {}", self.check_interval());
+        Some(match self.place {
+            Place::Lock => "--grace 300ms -- ./program".to_owned(),
+            Place::LockHealth => health,
+            Place::CommandHealth => format!("{health} -- ./worker"),
+            Place::Claim => "--claim ./program --claim-timeout 1s --health true".to_owned(),
+            Place::Notify => "--notify ./program --health true".to_owned(),
+            _ => return None,
+        })
     }
 
     fn configure(&self) {
@@ -111,7 +132,10 @@ impl Site {
         let hook = |name| format!("hooks: {{{name}: [{program}], deadline: 1s}}\n");
         let settings = match self.place {
             Place::HealthCommand => {
-                format!("health: {{command: [{program}], interval: 300ms, start_period: 2s}}\n")
+                let interval = self.check_interval();
+                format!(
+                    "health: {{command: [{program}], interval: {interval}, start_period: 2s}}\n"
+                )
             }
             Place::OnGain => hook("on_gain"),
             Place::OnLose => hook("on_lose"),
@@ -367,9 +391,10 @@ impl Site {
 
         let daemons = self.daemons();
         assert!(daemons.len() > 1, "the program has left no daemons");
-        wait_for("the daemons to be in the documented state", || {
-            daemons.iter().all(|&daemon| is_running(daemon) == are_kept).then_some(())
-        });
+        let count_running = || daemons.iter().filter(|&&daemon| is_running(daemon)).count();
+        let expected = if are_kept { daemons.len() } else { 0 };
+        poll_until(REPORT_TIMEOUT, || (count_running() == expected).then_some(()));
+        assert_eq!(count_running(), expected, "running daemons, of {}", daemons.len());
     }
 
     fn end_fault(&self) {
@@ -398,16 +423,4 @@ impl Site {
         let active = self.active_machine();
         format!("\nactive: {active:?}\n{problems:#?}\n{}\n{:?}", clients.join("\n"), moves.last())
     }
-}
-
-/// Returns the options of `lock`, if the place is one of them.
-const fn lock_options(place: Place) -> Option<&'static str> {
-    Some(match place {
-        Place::Lock => "--grace 300ms -- ./program",
-        Place::LockHealth => "--health ./program --health-interval 300ms",
-        Place::CommandHealth => "--health ./program --health-interval 300ms -- ./worker",
-        Place::Claim => "--claim ./program --claim-timeout 1s --health true",
-        Place::Notify => "--notify ./program --health true",
-        _ => return None,
-    })
 }
