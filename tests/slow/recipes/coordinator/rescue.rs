@@ -78,6 +78,12 @@ fn expel_the_worker(site: &mut Site) {
     site.run_everywhere(&format!("echo {key} >{KEYS}"));
     follower.run(&Markdown::read("docs/networks.md").block_with("sh", "sudo sh"));
 
+    // The first removal has not dropped the worker if it was reachable.
+    follower.wait_until(
+        "ringrift-p2p members >/tmp/members && ! grep -E '^d .*(alive|suspect)' /tmp/members",
+    );
+    follower.run("if grep '^d .*dead' /tmp/members; then ringrift-p2p voters remove d; fi");
+
     site.run_everywhere(&documented("tar -c"));
     site.run_everywhere(&format!("tar -xOf /root/backup.tar etc/ringrift/keys | grep -x {key}"));
     site.assert_recovered();
