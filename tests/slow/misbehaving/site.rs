@@ -391,10 +391,9 @@ impl Site {
 
         let daemons = self.daemons();
         assert!(daemons.len() > 1, "the program has left no daemons");
-        let count_running = || daemons.iter().filter(|&&daemon| is_running(daemon)).count();
-        let expected = if are_kept { daemons.len() } else { 0 };
-        poll_until(REPORT_TIMEOUT, || (count_running() == expected).then_some(()));
-        assert_eq!(count_running(), expected, "running daemons, of {}", daemons.len());
+        wait_for("the daemons to be in the documented state", || {
+            daemons.iter().all(|&daemon| is_running(daemon) == are_kept).then_some(())
+        });
     }
 
     fn end_fault(&self) {
