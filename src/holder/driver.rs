@@ -18,7 +18,7 @@ use super::claim::ClaimRunner;
 use super::monitor::{AddressMonitor, probe};
 use super::relay;
 use super::task::Task;
-use super::watchdog::MOVE_GRACE;
+use super::watchdog::STOP_GRACE;
 use crate::compat::log_targets::{CANDIDATE, CLAIM};
 use crate::exit::Failure;
 use crate::process::health_check::ServiceCheck;
@@ -223,7 +223,7 @@ fn parts(config: &Config, options: &Options) -> Parts {
         parts.start_timeout = options.claim_timeout;
     }
     if parts.has_command {
-        parts.stop_timeout = config.grace.unwrap_or(MOVE_GRACE);
+        parts.stop_timeout = config.grace.unwrap_or(STOP_GRACE);
         if let Some(check) = &options.check {
             parts.start_timeout = check.first_run_after(relay::START_PERIOD);
         }

@@ -40,7 +40,7 @@ use tokio::time::{sleep, timeout};
 
 use self::driver::{Driver, now};
 use self::signals::SignalQueue;
-pub(super) use self::supervision::MOVE_GRACE;
+pub(super) use self::supervision::STOP_GRACE;
 use self::warnings::Warnings;
 use super::addresses::Addresses;
 use crate::config::KillMode;

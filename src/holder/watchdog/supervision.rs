@@ -17,7 +17,7 @@ use super::Ending;
 use super::signals::TERMINATION;
 
 /// How long a command may take to stop for `locks move` or a drain, unless `--grace` is given.
-pub const MOVE_GRACE: Duration = Duration::from_secs(15);
+pub const STOP_GRACE: Duration = Duration::from_secs(15);
 
 /// How long a killed process may take to disappear before the watchdog warns of it.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -171,7 +171,7 @@ impl Supervision {
             exit: None,
             move_grace: match config.job {
                 Some(_) => None,
-                None => Some(config.grace.unwrap_or(MOVE_GRACE)),
+                None => Some(config.grace.unwrap_or(STOP_GRACE)),
             },
             grant,
             is_revoked: false,
