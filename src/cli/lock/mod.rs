@@ -32,7 +32,8 @@ The command runs as it would under flock(1), with the same standard input, termi
 priority. The differences:
   - SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM and SIGWINCH are forwarded, unless they were ignored at \
 startup, as under nohup.
-  - Processes that the command leaves behind get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period.
+  - Processes that the command leaves behind get the grace period to finish, then SIGTERM, then SIGKILL after a second grace period. \
+If SIGTERM was received, they are not killed until 15s (or --grace) after it.
   - RINGRIFT_CLUSTER_AUTH_TOKEN is removed from the command's environment; RINGRIFT_CLUSTER_AUTH_TOKEN_FILE is passed through.
   - A command that stays suspended (Ctrl-Z) until its TTL runs out is killed.
   - If a process cannot be killed (e.g. it was started with sudo), a warning identifies it, and the lock is kept while it runs."
@@ -164,7 +165,7 @@ pub struct JobArgs {
     /// It must be shorter than --ttl.
     ///
     /// Default: 2s or a quarter of the TTL, whichever is less; 15s when `locks move` or `drain`
-    /// moves the lock.
+    /// moves the lock, and for processes that outlive the command after a SIGTERM.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub grace: Option<Duration>,
     /// Which processes get SIGTERM when the command must stop (default: control-group)

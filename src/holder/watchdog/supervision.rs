@@ -16,7 +16,8 @@ use ringrift_client::session::{Config, Grant, Status};
 use super::Ending;
 use super::signals::TERMINATION;
 
-/// How long a command may take to stop for `locks move` or a drain, unless `--grace` is given.
+/// How long a command may take to stop after `locks move`, a drain or a SIGTERM to `lock`, unless
+/// `--grace` is given.
 pub const STOP_GRACE: Duration = Duration::from_secs(15);
 
 /// How long a killed process may take to disappear before the watchdog warns of it.
@@ -63,6 +64,8 @@ pub(super) enum Action {
     Terminate,
     /// Forget which processes have had SIGTERM.
     ResetTerminated,
+    /// Note that the processes in the job's process group have had SIGTERM from elsewhere.
+    MarkGroupTerminated,
     /// Send SIGKILL to every process.
     Kill,
     /// Warn that processes have survived SIGKILL, and that the lock is kept for them.
@@ -148,8 +151,10 @@ struct Exit {
 pub(super) struct Supervision {
     stage: Stage,
     exit: Option<Exit>,
-    /// The grace period for a move. A job has none: it is not moved, as it would have to start over.
-    move_grace: Option<Duration>,
+    /// The grace period of a planned stop. That of an expiring lock is in the grant.
+    stop_grace: Duration,
+    /// A job is not moved, as it would have to start over.
+    is_movable: bool,
     grant: Grant,
     is_revoked: bool,
     /// Why the latest renewal failed.
@@ -158,9 +163,9 @@ pub(super) struct Supervision {
     /// renewals do not extend the command's deadlines.
     grant_at_suspend: Option<Grant>,
     has_forwarded_termination: bool,
-    /// `lock` has received SIGTERM. Other signals do not always mean that the command should stop:
+    /// When `lock` received SIGTERM. Other signals do not always mean that the command should stop:
     /// many servers reload on SIGHUP.
-    has_received_sigterm: bool,
+    sigterm_received_at: Option<Duration>,
     actions: Vec<Action>,
 }
 
@@ -169,16 +174,14 @@ impl Supervision {
         Self {
             stage: Stage::Running,
             exit: None,
-            move_grace: match config.job {
-                Some(_) => None,
-                None => Some(config.grace.unwrap_or(STOP_GRACE)),
-            },
+            stop_grace: config.grace.unwrap_or(STOP_GRACE),
+            is_movable: config.job.is_none(),
             grant,
             is_revoked: false,
             failure: None,
             grant_at_suspend: None,
             has_forwarded_termination: false,
-            has_received_sigterm: false,
+            sigterm_received_at: None,
             actions: Vec::new(),
         }
     }
@@ -226,7 +229,7 @@ impl Supervision {
 
     /// Returns whether the command is running and has not been told to stop.
     pub(super) fn is_serving(&self) -> bool {
-        self.stage == Stage::Running && !self.has_received_sigterm
+        self.stage == Stage::Running && self.sigterm_received_at.is_none()
     }
 
     /// Returns when the processes get SIGKILL, unless an event changes that.
@@ -275,6 +278,10 @@ impl Supervision {
 
     /// Forwards a signal, unless the command has received it too.
     fn on_signal(&mut self, now: Duration, signal: Signal, is_broadcast: bool, is_in_group: bool) {
+        if signal == Signal::SIGTERM {
+            self.on_sigterm(now, is_broadcast);
+        }
+
         let is_termination = TERMINATION.contains(&signal);
         if self.exit.is_some() {
             if is_termination && !is_broadcast && matches!(self.stage, Stage::Lingering { .. }) {
@@ -283,7 +290,6 @@ impl Supervision {
             return;
         }
 
-        self.has_received_sigterm |= signal == Signal::SIGTERM;
         if is_broadcast && is_in_group {
             return;
         }
@@ -295,6 +301,26 @@ impl Supervision {
             self.actions.extend([Action::ResetTerminated, Action::Terminate]);
         } else {
             self.actions.push(Action::Forward(signal));
+        }
+    }
+
+    /// Starts the period in which the other processes may stop, even if the first one exits.
+    ///
+    /// A wrapper such as `sh -c` dies of SIGTERM at once, while the program behind it saves its state.
+    /// If the signal was broadcast, that exit is usually seen before the signal.
+    fn on_sigterm(&mut self, now: Duration, is_broadcast: bool) {
+        if is_broadcast {
+            self.actions.push(Action::MarkGroupTerminated);
+        }
+
+        // A script that repeats the signal until `lock` exits must not postpone the kill indefinitely.
+        if self.exit.is_some() && self.sigterm_received_at.is_some() {
+            return;
+        }
+        self.sigterm_received_at = Some(now);
+
+        if let Stage::Stopping { cause: Cause::Exited, kill_at } = &mut self.stage {
+            *kill_at = (now + self.stop_grace).max(*kill_at);
         }
     }
 
@@ -355,10 +381,8 @@ impl Supervision {
             let reason = "this process was suspended for too long".to_owned();
             self.stop(Cause::Lost(reason), grant.kill_at());
         }
-        if self.grant.yields
-            && let Some(grace) = self.move_grace
-        {
-            self.stop(Cause::Moved, now + grace);
+        if self.grant.yields && self.is_movable {
+            self.stop(Cause::Moved, now + self.stop_grace);
         }
 
         let is_expiring = now >= self.grant.stop_at();
@@ -368,7 +392,11 @@ impl Supervision {
                 self.actions.push(Action::Terminate);
             }
             Stage::Lingering { until } if is_expiring || now >= until => {
-                self.stop(Cause::Exited, until.max(now) + self.grant.grace);
+                let mut kill_at = until.max(now) + self.grant.grace;
+                if let Some(received_at) = self.sigterm_received_at {
+                    kill_at = kill_at.max(received_at + self.stop_grace);
+                }
+                self.stop(Cause::Exited, kill_at);
             }
             _ => {}
         }

@@ -3,7 +3,8 @@ use ringrift_proto::rng::Rng;
 use serde_json::json;
 
 use super::Action::{
-    Abandon, Forward, Kill, Release, ReportStuck, ReportSurvivors, ResetTerminated, Terminate,
+    Abandon, Forward, Kill, MarkGroupTerminated, Release, ReportStuck, ReportSurvivors,
+    ResetTerminated, Terminate,
 };
 use super::*;
 
@@ -140,6 +141,77 @@ fn signal_reaches_the_command_once() {
 }
 
 #[test]
+fn sigterm_gives_other_processes_the_time_of_a_move() {
+    for is_job in [false, true] {
+        let steps: &[(_, _, &[_])] = &[
+            (1_000, signal(Signal::SIGTERM, false), &[ResetTerminated, Terminate]),
+            (1_001, Event::Exited(143), &[Terminate]),
+            // Neither a repeated signal nor a drain changes the deadline.
+            (8_000, signal(Signal::SIGTERM, false), &[]),
+            (9_000, renewal(9_000, true), &[]),
+            (15_999, Event::Tick, &[]),
+            (16_000, Event::Tick, &[Kill]),
+        ];
+        assert_run(start(is_job), steps);
+    }
+}
+
+#[test]
+fn sigterm_counts_even_if_the_exit_is_seen_first() {
+    let steps: &[(_, _, &[_])] = &[
+        (990, Event::Exited(143), &[]),
+        (1_000, signal(Signal::SIGTERM, true), &[MarkGroupTerminated]),
+        (2_990, Event::Tick, &[Terminate]),
+        (15_999, renewal(15_999, false), &[]),
+        (16_000, Event::Tick, &[Kill]),
+    ];
+    assert_run(start(false), steps);
+
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, Event::Exited(0), &[]),
+        (3_000, Event::Tick, &[Terminate]),
+        (4_000, signal(Signal::SIGTERM, false), &[]),
+        (18_999, renewal(18_999, false), &[]),
+        (19_000, Event::Tick, &[Kill]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn late_exit_after_sigterm_still_leaves_the_grace_period() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, signal(Signal::SIGTERM, false), &[ResetTerminated, Terminate]),
+        (20_000, renewal(20_000, false), &[]),
+        (20_000, Event::Exited(0), &[Terminate]),
+        (21_999, Event::Tick, &[]),
+        (22_000, Event::Tick, &[Kill]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn deadline_of_the_lock_cuts_a_stop_short() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, signal(Signal::SIGTERM, false), &[ResetTerminated, Terminate]),
+        (1_001, Event::Exited(143), &[Terminate]),
+        (14_899, failed(), &[]),
+        (14_900, Event::Tick, &[Kill]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
+fn other_signals_leave_only_the_grace_period() {
+    let steps: &[(_, _, &[_])] = &[
+        (1_000, signal(Signal::SIGINT, false), &[Forward(Signal::SIGINT)]),
+        (1_000, Event::Exited(130), &[Terminate]),
+        (2_999, Event::Tick, &[]),
+        (3_000, Event::Tick, &[Kill]),
+    ];
+    assert_run(start(false), steps);
+}
+
+#[test]
 fn lock_is_kept_for_a_survivor_until_it_is_lost() {
     let lost = Ending::Lost { status: None, reason: "no leader".to_owned() };
     let steps: &[(_, _, &[_])] = &[
@@ -244,7 +316,8 @@ fn run_random(seed: u64) -> (Action, bool) {
                     assert!(is_killed && world.now >= world.deadline, "seed {seed}: gave up early");
                     return (action, is_killed);
                 }
-                Forward(_) | ResetTerminated | ReportSurvivors | ReportStuck => {}
+                Forward(_) | ResetTerminated | MarkGroupTerminated | ReportSurvivors
+                | ReportStuck => {}
             }
         }
         assert!(!world.is_gone, "seed {seed}: not released");

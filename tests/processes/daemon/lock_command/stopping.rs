@@ -71,6 +71,27 @@ fn leftovers_get_the_grace_period() {
 }
 
 #[test]
+fn wrapped_program_saves_after_a_single_sigterm() {
+    let machine = Machine::new();
+    // With this TTL, a leftover process is killed after 2 s at most. A second SIGTERM would abort it.
+    let save = "trap - TERM; sleep 2.5; touch saved; exit";
+    machine.write("program", &format!("trap '{save}' TERM; {IDLE}"));
+
+    for (command, is_broadcast) in [("lock", false), ("once", true)] {
+        machine.remove(&["up", "saved"]);
+        let lock = machine.hold(&format!("{command} --ttl 4 {command}"), "sh program; true");
+        if is_broadcast {
+            kill_process_group(lock.pid(), Signal::TERM).expect("signal the process");
+        } else {
+            lock.signal(Signal::TERM);
+        }
+
+        let (status, _, log) = finish(lock);
+        assert!(status == 143 && machine.dir.join("saved").exists(), "{command}: {status} {log}");
+    }
+}
+
+#[test]
 fn long_lock_is_released_after_its_node_has_restarted() {
     let mut machine = Machine::new();
     let lock = machine.hold("lock --ttl 1h x", &format!("trap \"exit 0\" USR1; {IDLE}"));
