@@ -118,7 +118,10 @@ impl HookRunner {
         mut running: RunningProgram,
         kill_time_for: impl Fn(Deadlines, Instant) -> Instant,
     ) {
-        running.terminate();
+        if running.has_exited() {
+            return;
+        }
+        let terminated_at = running.terminate();
 
         let mut planned = Instant::NEVER;
         let mut kill_time = Instant::NEVER;
@@ -129,7 +132,10 @@ impl HookRunner {
             kill_time = kill_time.min(kill_time_for(deadlines, now));
             tokio::select! {
                 biased;
-                () = running.wait() => return,
+                // If the lease runs out first, the reaper kills the program silently. Log that at once,
+                // because the supervisor kills this process too if the program is slow to disappear.
+                () = self.starter.wait_for_kill_time() => break,
+                () = running.wait() => if self.starter.has_kill_time_passed() { break } else { return },
                 () = tokio::time::sleep(now.until(kill_time)) => break,
                 changed = self.stop_deadline.changed() => if changed.is_err() { break },
                 // A kill time that was derived from an earlier end of the lease no longer applies.
@@ -137,7 +143,9 @@ impl HookRunner {
             }
         }
 
-        warn!("leader work did not stop in time; killing it");
+        let killed_at = SystemClock.now().min(*self.starter.kill_at.borrow());
+        let allowed_ms = terminated_at.until(killed_at).as_millis();
+        warn!(program = running.name(), allowed_ms, "leader work did not stop in time; killing it");
         running.kill().await;
     }
 

@@ -1,5 +1,6 @@
 //! The node's handle to a program that runs under a [reaper].
 
+use core::cell::OnceCell;
 use core::time::Duration;
 use ringrift_proto::time::Instant;
 use rustix::process::{Pid, Signal, kill_process};
@@ -36,8 +37,12 @@ pub struct Starter {
 /// A running program and its descendants, which are killed when this value is dropped.
 #[derive(Debug)]
 pub struct RunningProgram {
+    /// See [`Job::name`].
+    name: String,
     /// Sending requests SIGTERM, and dropping the sender requests SIGKILL.
     terminate: Option<mpsc::Sender<()>>,
+    /// When SIGTERM was first requested.
+    terminated_at: OnceCell<Instant>,
     code: watch::Receiver<Option<u8>>,
     reaper: JoinHandle<()>,
     kill_at: watch::Receiver<Instant>,
@@ -55,7 +60,29 @@ impl Starter {
         let (terminate, requests) = mpsc::channel(1);
         let (set_code, code) = watch::channel(None);
         let reaper = tokio::spawn(relay(reaper, stream, kill_at.clone(), requests, set_code));
-        Ok(RunningProgram { terminate: Some(terminate), code, reaper, kill_at })
+        Ok(RunningProgram {
+            name: job.name().to_owned(),
+            terminate: Some(terminate),
+            terminated_at: OnceCell::new(),
+            code,
+            reaper,
+            kill_at,
+        })
+    }
+
+    pub fn has_kill_time_passed(&self) -> bool {
+        *self.kill_at.borrow() <= SystemClock.now()
+    }
+
+    pub async fn wait_for_kill_time(&self) {
+        let mut kill_at = self.kill_at.clone();
+        while !self.has_kill_time_passed() {
+            let remaining = SystemClock.now().until(*kill_at.borrow_and_update());
+            tokio::select! {
+                () = tokio::time::sleep(remaining) => {}
+                Ok(()) = kill_at.changed() => {}
+            }
+        }
     }
 }
 
@@ -67,12 +94,14 @@ impl RunningProgram {
         code.ok().and_then(|code| *code).unwrap_or(KILLED_STATUS)
     }
 
-    /// Sends SIGTERM to the program and its descendants, as its kill mode prescribes.
-    pub fn terminate(&self) {
+    /// Sends SIGTERM to the program and its descendants, as its kill mode prescribes. Returns when that
+    /// was first done.
+    pub fn terminate(&self) -> Instant {
         if let Some(terminate) = &self.terminate {
             // If the queue is full, the request is already pending.
             let _ = terminate.try_send(());
         }
+        *self.terminated_at.get_or_init(|| SystemClock.now())
     }
 
     /// Waits until the program and all its descendants have exited.
@@ -102,6 +131,10 @@ impl RunningProgram {
                 }
             }
         }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     pub fn has_exited(&self) -> bool {

@@ -5,6 +5,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{getpgid, getpgrp};
 use ringrift_client::api::Stage;
 use ringrift_client::session::{Config, Grant, Status};
+use ringrift_proto::time::format_duration;
 use rustix::process::Pid;
 use std::collections::HashSet;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -185,6 +186,11 @@ impl<'a> Driver<'a> {
                 Action::ResetTerminated => self.terminated.clear(),
                 Action::MarkGroupTerminated => self.mark_group_terminated(),
                 Action::Kill => tree::signal(&processes(), rustix::process::Signal::KILL),
+                Action::ReportKill(time_allowed) => self.warnings.print(format!(
+                    "the command of {name} did not exit within {} of SIGTERM; killed {}",
+                    format_duration(time_allowed),
+                    tree::describe(&processes())
+                )),
                 Action::ReportSurvivors => self.warnings.print(format!(
                     "cannot kill {}; keeping the lock {name} for as long as it runs",
                     tree::describe(&processes())

@@ -68,6 +68,8 @@ pub(super) enum Action {
     MarkGroupTerminated,
     /// Send SIGKILL to every process.
     Kill,
+    /// Warn that the command has been killed, this long after it was told to stop.
+    ReportKill(Duration),
     /// Warn that processes have survived SIGKILL, and that the lock is kept for them.
     ReportSurvivors,
     /// Tell the leader of them, with every renewal from now on.
@@ -166,6 +168,8 @@ pub(super) struct Supervision {
     /// When `lock` received SIGTERM. Other signals do not always mean that the command should stop:
     /// many servers reload on SIGHUP.
     sigterm_received_at: Option<Duration>,
+    /// When the watchdog asked the command to stop, unless a renewal has saved it since.
+    stop_requested_at: Option<Duration>,
     actions: Vec<Action>,
 }
 
@@ -182,6 +186,7 @@ impl Supervision {
             grant_at_suspend: None,
             has_forwarded_termination: false,
             sigterm_received_at: None,
+            stop_requested_at: None,
             actions: Vec::new(),
         }
     }
@@ -331,7 +336,7 @@ impl Supervision {
         // A command that runs under sudo cannot be killed from here. sudo relays SIGTERM to it, so
         // allow time for that before killing sudo.
         let kill_at = if has_protected { now + self.grant.grace } else { now };
-        self.stop(Cause::Lost("`lock` was killed".to_owned()), kill_at);
+        self.stop(now, Cause::Lost("`lock` was killed".to_owned()), kill_at);
     }
 
     fn on_exit(&mut self, now: Duration, status: u8) {
@@ -367,47 +372,48 @@ impl Supervision {
             && !self.is_revoked
         {
             self.stage = Stage::Running;
+            self.stop_requested_at = None;
             self.actions.push(Action::ResetTerminated);
         }
     }
 
     fn stop_if_due(&mut self, now: Duration) {
         if self.is_revoked {
-            self.stop(Cause::Lost(self.failure(now)), now);
+            self.stop(now, Cause::Lost(self.failure(now)), now);
         }
         if let Some(grant) = &self.grant_at_suspend
             && now >= grant.stop_at()
         {
             let reason = "this process was suspended for too long".to_owned();
-            self.stop(Cause::Lost(reason), grant.kill_at());
+            self.stop(now, Cause::Lost(reason), grant.kill_at());
         }
         if self.grant.yields && self.is_movable {
-            self.stop(Cause::Moved, now + self.stop_grace);
+            self.stop(now, Cause::Moved, now + self.stop_grace);
         }
 
         let is_expiring = now >= self.grant.stop_at();
         match self.stage {
             Stage::Running if is_expiring => {
                 self.stage = Stage::Expiring { since: now, reason: self.failure(now) };
-                self.actions.push(Action::Terminate);
+                self.request_stop(now);
             }
             Stage::Lingering { until } if is_expiring || now >= until => {
                 let mut kill_at = until.max(now) + self.grant.grace;
                 if let Some(received_at) = self.sigterm_received_at {
                     kill_at = kill_at.max(received_at + self.stop_grace);
                 }
-                self.stop(Cause::Exited, kill_at);
+                self.stop(now, Cause::Exited, kill_at);
             }
             _ => {}
         }
     }
 
     /// Sends SIGTERM unless that has been done, and schedules SIGKILL for `at` at the latest.
-    fn stop(&mut self, reason: Cause, at: Duration) {
+    fn stop(&mut self, now: Duration, reason: Cause, at: Duration) {
         match &mut self.stage {
             Stage::Running | Stage::Lingering { .. } => {
                 self.stage = Stage::Stopping { cause: reason, kill_at: at };
-                self.actions.push(Action::Terminate);
+                self.request_stop(now);
             }
             Stage::Expiring { .. } => self.stage = Stage::Stopping { cause: reason, kill_at: at },
             Stage::Stopping { cause, kill_at } => {
@@ -418,15 +424,44 @@ impl Supervision {
         }
     }
 
+    fn request_stop(&mut self, now: Duration) {
+        self.stop_requested_at.get_or_insert(now);
+        self.actions.push(Action::Terminate);
+    }
+
+    /// Returns how long the command has from its SIGTERM to its SIGKILL.
+    fn time_allowed(&self) -> Duration {
+        let requests = [self.sigterm_received_at, self.stop_requested_at];
+        match requests.into_iter().flatten().min() {
+            Some(first) => self.kill_at().saturating_sub(first),
+            None => Duration::ZERO,
+        }
+    }
+
+    fn begin_killing(&mut self, now: Duration) {
+        // A command that gets no time at all has lost its lock, which `lock` reports as an error.
+        let time_allowed = self.time_allowed();
+        if !time_allowed.is_zero() {
+            self.actions.push(Action::ReportKill(time_allowed));
+        }
+
+        let cause = self.cause().unwrap_or(Cause::Exited);
+        self.stage = Stage::Killing { cause, since: now, has_reported: false, is_stuck: false };
+    }
+
     fn kill_if_due(&mut self, now: Duration) {
-        if now >= self.kill_at() && !matches!(self.stage, Stage::Killing { .. }) {
-            let cause = self.cause().unwrap_or(Cause::Exited);
-            self.stage = Stage::Killing { cause, since: now, has_reported: false, is_stuck: false };
+        if now < self.kill_at() {
+            return;
+        }
+
+        // This precedes every report, so that none can delay it.
+        self.actions.push(Action::Kill);
+        if !matches!(self.stage, Stage::Killing { .. }) {
+            self.begin_killing(now);
         }
 
         let has_expired = self.has_expired(now);
         let Stage::Killing { since, has_reported, is_stuck, .. } = &mut self.stage else { return };
-        self.actions.push(Action::Kill);
         if now < *since + KILL_TIMEOUT {
             return;
         }

@@ -1,4 +1,5 @@
-//! Planned stops that are cut short while the command is still exiting. `on_lose` must run in each.
+//! Planned stops that are cut short while the command is still exiting. `on_lose` must run in each,
+//! and the kill must be logged.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -33,9 +34,17 @@ impl Fixture {
     }
 
     fn with_lose_hook(is_shutdown_planned: bool, script: &str) -> Self {
+        Self::with_hooks(is_shutdown_planned, &[("on_lose", script)], Node::named)
+    }
+
+    fn with_hooks(
+        is_shutdown_planned: bool,
+        hooks: &[(&str, &str)],
+        new_node: fn(&str) -> Node,
+    ) -> Self {
         let mut cluster = on_loopback(3, Timing::AUTO);
         let journal = Journal::of(&cluster);
-        journal.hook(&cluster, &[("on_lose", script)], "  grace: 2s\n");
+        journal.hook(&cluster, hooks, "  grace: 2s\n");
         let marker = cluster.dir.path().join("sick");
         cluster.config.append(&format!(
             "election.lease_memory: short\nhealth: {{command: [test, '!', -e, {}], interval: 1s}}\n",
@@ -43,7 +52,7 @@ impl Fixture {
         ));
 
         for node in ALL {
-            let options = Node::named(NAMES[node]).exec(&["sh", "-c", COMMAND]);
+            let options = new_node(NAMES[node]).exec(&["sh", "-c", COMMAND]);
             let mut command = cluster.command_of(node, options);
             command.env("JOURNAL", journal.path());
             if is_shutdown_planned {
@@ -165,4 +174,22 @@ fn late_renewal_gives_the_lose_hook_its_planned_time_back() {
     fixture.wait_for_lose_hook_to_start();
     fixture.signal_followers(Signal::CONT);
     fixture.expect_lose_hook("step_down");
+}
+
+#[test]
+fn kill_at_the_end_of_the_lease_is_logged_once() {
+    // Without `on_lose`, the node leaves this kill to the command's reaper. A supervisor would kill
+    // the node a tenth of a second later, which a busy machine may need to write the log.
+    let new_node = |name: &str| Node::named(name).without_supervisor();
+    let mut fixture = Fixture::with_hooks(true, &[("on_gain", "true")], new_node);
+    fixture.cluster.signal(fixture.leader, Signal::TERM);
+    fixture.lose_quorum_during_stop();
+
+    let node = fixture.cluster.process(fixture.leader);
+    node.wait();
+    let log = node.log();
+    let kills: Vec<_> = log.lines().filter(|line| line.contains("did not stop in time")).collect();
+    let [kill] = kills[..] else { panic!("{log}") };
+    let (_, allowed_ms) = kill.split_once(r#"program="exec" allowed_ms="#).expect(kill);
+    assert!((1..4_800).contains(&allowed_ms.parse::<u64>().unwrap()), "{kill}");
 }

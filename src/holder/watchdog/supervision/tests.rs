@@ -3,7 +3,7 @@ use ringrift_proto::rng::Rng;
 use serde_json::json;
 
 use super::Action::{
-    Abandon, Forward, Kill, MarkGroupTerminated, Release, ReportStuck, ReportSurvivors,
+    Abandon, Forward, Kill, MarkGroupTerminated, Release, ReportKill, ReportStuck, ReportSurvivors,
     ResetTerminated, Terminate,
 };
 use super::*;
@@ -77,7 +77,7 @@ fn unrenewed_lock_terminates_and_then_kills() {
         (12_899, failed(), &[]),
         (12_900, Event::Tick, &[Terminate]),
         (14_899, Event::Tick, &[]),
-        (14_900, Event::Tick, &[Kill]),
+        (14_900, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
         (14_901, Event::Exited(137), &[Terminate, Kill]),
         (14_901, Event::Gone, &[Release(lost)]),
     ];
@@ -107,7 +107,7 @@ fn move_has_its_own_grace_period_and_spares_a_job() {
         (9_000, renewal(9_000, false), &[]),
         (9_001, Event::Exited(143), &[Terminate]),
         (15_999, Event::Tick, &[]),
-        (16_000, Event::Tick, &[Kill]),
+        (16_000, Event::Tick, &[Kill, ReportKill(ms(15_000))]),
         (16_001, Event::Gone, &[Release(Ending::Moved(143))]),
     ];
     assert_run(start(false), steps);
@@ -121,7 +121,7 @@ fn leftover_processes_get_two_grace_periods() {
         (2_999, Event::Tick, &[]),
         (3_000, Event::Tick, &[Terminate]),
         (4_999, Event::Tick, &[]),
-        (5_000, Event::Tick, &[Kill]),
+        (5_000, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
         (5_001, Event::Gone, &[Release(Ending::Exited(3))]),
     ];
     assert_run(start(false), steps);
@@ -150,7 +150,7 @@ fn sigterm_gives_other_processes_the_time_of_a_move() {
             (8_000, signal(Signal::SIGTERM, false), &[]),
             (9_000, renewal(9_000, true), &[]),
             (15_999, Event::Tick, &[]),
-            (16_000, Event::Tick, &[Kill]),
+            (16_000, Event::Tick, &[Kill, ReportKill(ms(15_000))]),
         ];
         assert_run(start(is_job), steps);
     }
@@ -163,7 +163,7 @@ fn sigterm_counts_even_if_the_exit_is_seen_first() {
         (1_000, signal(Signal::SIGTERM, true), &[MarkGroupTerminated]),
         (2_990, Event::Tick, &[Terminate]),
         (15_999, renewal(15_999, false), &[]),
-        (16_000, Event::Tick, &[Kill]),
+        (16_000, Event::Tick, &[Kill, ReportKill(ms(15_000))]),
     ];
     assert_run(start(false), steps);
 
@@ -172,7 +172,7 @@ fn sigterm_counts_even_if_the_exit_is_seen_first() {
         (3_000, Event::Tick, &[Terminate]),
         (4_000, signal(Signal::SIGTERM, false), &[]),
         (18_999, renewal(18_999, false), &[]),
-        (19_000, Event::Tick, &[Kill]),
+        (19_000, Event::Tick, &[Kill, ReportKill(ms(16_000))]),
     ];
     assert_run(start(false), steps);
 }
@@ -184,7 +184,7 @@ fn late_exit_after_sigterm_still_leaves_the_grace_period() {
         (20_000, renewal(20_000, false), &[]),
         (20_000, Event::Exited(0), &[Terminate]),
         (21_999, Event::Tick, &[]),
-        (22_000, Event::Tick, &[Kill]),
+        (22_000, Event::Tick, &[Kill, ReportKill(ms(21_000))]),
     ];
     assert_run(start(false), steps);
 }
@@ -195,7 +195,7 @@ fn deadline_of_the_lock_cuts_a_stop_short() {
         (1_000, signal(Signal::SIGTERM, false), &[ResetTerminated, Terminate]),
         (1_001, Event::Exited(143), &[Terminate]),
         (14_899, failed(), &[]),
-        (14_900, Event::Tick, &[Kill]),
+        (14_900, Event::Tick, &[Kill, ReportKill(ms(13_900))]),
     ];
     assert_run(start(false), steps);
 }
@@ -206,9 +206,15 @@ fn other_signals_leave_only_the_grace_period() {
         (1_000, signal(Signal::SIGINT, false), &[Forward(Signal::SIGINT)]),
         (1_000, Event::Exited(130), &[Terminate]),
         (2_999, Event::Tick, &[]),
-        (3_000, Event::Tick, &[Kill]),
+        (3_000, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
     ];
     assert_run(start(false), steps);
+}
+
+#[test]
+fn immediate_kill_is_not_reported_as_a_timeout() {
+    let revoked = Event::Renewal(Status::Revoked("broken".to_owned()));
+    assert_run(start(false), &[(1_000, revoked, &[Terminate, Kill])]);
 }
 
 #[test]
@@ -216,7 +222,7 @@ fn lock_is_kept_for_a_survivor_until_it_is_lost() {
     let lost = Ending::Lost { status: None, reason: "no leader".to_owned() };
     let steps: &[(_, _, &[_])] = &[
         (1_000, Event::Orphaned { has_protected: true }, &[Terminate]),
-        (3_000, Event::Tick, &[Kill]),
+        (3_000, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
         (4_000, Event::Tick, &[Kill, ReportSurvivors]),
         (14_999, failed(), &[Kill]),
         (15_000, Event::Tick, &[Kill, Abandon(lost)]),
@@ -229,7 +235,7 @@ fn survivor_is_reported_to_the_leader_a_minute_after_the_kill() {
     let steps: &[(_, _, &[_])] = &[
         (1_000, Event::Exited(0), &[]),
         (3_000, Event::Tick, &[Terminate]),
-        (5_000, Event::Tick, &[Kill]),
+        (5_000, Event::Tick, &[Kill, ReportKill(ms(2_000))]),
         (6_000, Event::Tick, &[Kill, ReportSurvivors]),
         (64_999, renewal(64_999, false), &[Kill]),
         (65_000, Event::Tick, &[Kill, ReportStuck]),
@@ -299,6 +305,7 @@ fn run_random(seed: u64) -> (Action, bool) {
         is_gone: false,
     };
     let (mut is_terminated, mut is_killed) = (false, false);
+    let mut is_kill_reported = false;
     for _ in 0..100_000 {
         let mut events = Vec::new();
         while !world.is_gone && !matches!(events.last(), Some(Event::Tick)) {
@@ -315,6 +322,10 @@ fn run_random(seed: u64) -> (Action, bool) {
                 Abandon(_) => {
                     assert!(is_killed && world.now >= world.deadline, "seed {seed}: gave up early");
                     return (action, is_killed);
+                }
+                ReportKill(_) => {
+                    assert!(is_killed && !is_kill_reported, "seed {seed}: untimely report");
+                    is_kill_reported = true;
                 }
                 Forward(_) | ResetTerminated | MarkGroupTerminated | ReportSurvivors
                 | ReportStuck => {}
