@@ -25,6 +25,8 @@ pub enum SupervisorMessage {
         datagram: Vec<u8>,
         to: Vec<SocketAddr>,
     },
+    /// The node is configured with leader work. This precedes the start of any such work.
+    HasWork,
     /// The node is running leader work, which must stop before its lease expires.
     Working(WorkDeadline),
     /// The `on_lose` hook to run if the node dies while it is running leader work.
@@ -43,6 +45,7 @@ impl SupervisorMessage {
 pub(super) struct ReportedState {
     pub(super) bound: Option<(Option<IpAddr>, u16)>,
     pub(super) crash_release: Option<(Vec<u8>, Vec<SocketAddr>)>,
+    pub(super) has_work: bool,
     pub(super) lose_hook: Option<Job>,
     pub(super) working: Option<WorkDeadline>,
 }
@@ -65,6 +68,7 @@ impl ReportedState {
             SupervisorMessage::CrashRelease { datagram, to } => {
                 self.crash_release = (!datagram.is_empty()).then_some((datagram, to));
             }
+            SupervisorMessage::HasWork => self.has_work = true,
             SupervisorMessage::Working(deadline) => self.working = Some(deadline),
             SupervisorMessage::LoseHook(job) => self.lose_hook = job,
             SupervisorMessage::Idle => {

@@ -18,8 +18,8 @@
 //!
 //! # Invariants
 //!
-//! 1. The crash release is sent only after the node and all its descendants have exited. If one
-//!    cannot be killed, the lease is left to expire.
+//! 1. The crash release is sent only after the node and every process of its leader work have
+//!    exited. If one cannot be killed, the lease is left to expire.
 //! 2. It is sent from the node's own address, since voters accept it from no other.
 //! 3. The supervisor never restarts the node, and exits with the node's exit status.
 //! 4. A node that does not stop its work in time is killed, together with the work, before the
@@ -27,6 +27,7 @@
 //! 5. If the supervisor dies first, the node transfers leadership and stops.
 //! 6. SIGABRT, which a service manager sends when its watchdog expires, kills the node but not the
 //!    supervisor.
+//! 7. Unless the node has leader work, the supervisor kills nothing that the node did not start.
 
 mod link;
 mod message;

@@ -40,6 +40,7 @@ const HOOK_KILL_MARGIN: Duration = Duration::from_millis(3);
 /// # Errors
 /// A process, socket or timer cannot be created. No node is running in that case.
 pub fn supervise(program: PathBuf, arguments: Vec<OsString>) -> io::Result<u8> {
+    let has_inherited_children = !descendants::children().is_empty();
     descendants::become_subreaper()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -55,6 +56,7 @@ pub fn supervise(program: PathBuf, arguments: Vec<OsString>) -> io::Result<u8> {
             stream,
             lines: LineReader::default(),
             state: ReportedState::default(),
+            has_inherited_children,
             had_suspend_grace: false,
             on_terminal: tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground == getpgrp()),
         };
@@ -104,6 +106,8 @@ struct Child {
     stream: tokio::net::UnixStream,
     lines: LineReader<SupervisorMessage>,
     state: ReportedState,
+    /// Whether the supervisor has replaced a shell that had started other programs.
+    has_inherited_children: bool,
     /// Whether the node has been given [`GRACE_AFTER_SUSPEND`] since its last message.
     had_suspend_grace: bool,
     /// Whether the supervisor was started in the foreground of a terminal.
@@ -197,7 +201,10 @@ impl Child {
             Some(signal) => warn!(signal, "node killed"),
         }
 
-        if !descendants::kill_all(KILL_TIMEOUT).await {
+        // An orphan of an inherited child cannot be told from one of the node. Only leader work must
+        // be gone before the voters are released, so nothing else justifies killing both.
+        let must_kill = self.state.has_work || !self.has_inherited_children;
+        if must_kill && !descendants::kill_all(KILL_TIMEOUT).await {
             warn!(
                 "cannot kill the node's child processes; voters must wait for the lease to expire"
             );

@@ -5,6 +5,8 @@ use std::time::Instant;
 
 use super::{ALL, ALL_FIVE, three_voters};
 use support::cluster::{Cluster, PORT, Timing, on_loopback};
+use support::daemon::lock_command::{IDLE, Machine, finish, is_running, kill, pid};
+use support::process::Process;
 use support::{NAMES, wait_for};
 
 /// Starts supervised voters.
@@ -126,4 +128,45 @@ fn startup_failure_is_propagated() {
     cluster.start_with(0, command);
     assert_eq!(cluster.wait_exit(0), Some(69), "{}", log_of(&cluster, 0));
     assert!(log_of(&cluster, 0).contains("is in use by process"));
+}
+
+/// Runs `ringrift-p2p ARGUMENTS` at the end of a start script that has left a job in the background.
+fn start_script(machine: &Machine, arguments: &str) -> Process {
+    machine.remove(&["up"]);
+    machine.write("job", IDLE);
+    let background = "sh job & until [ -e up ]; do sleep 0.05; done";
+    machine.start(&format!("{background}; exec $P {arguments}"))
+}
+
+#[test]
+fn node_without_work_spares_the_jobs_of_its_start_script() {
+    let machine = Machine::without_node();
+    for (options, status) in [("", 0), ("--key-file missing", 64)] {
+        let node = start_script(&machine, &format!("run --node {} {options}", NAMES[0]));
+        if status == 0 {
+            machine.cluster.wait_until_up(0);
+            node.signal(Signal::TERM);
+        }
+
+        assert_eq!(finish(node).0, status, "{options}");
+        assert!(is_running(machine.command_pid()), "{options}");
+        kill(machine.command_pid(), Signal::KILL);
+    }
+}
+
+#[test]
+fn leader_work_is_killed_although_a_start_script_has_left_jobs() {
+    let machine = Machine::without_node();
+    let work = "sh -c 'echo $$ $PPID >pids; mv pids work; exec sleep 600'";
+    let node = start_script(&machine, &format!("exec --node {} -- {work}", NAMES[0]));
+    let pids = machine.wait_for_file("work");
+    let (program, reaper) = pids.split_once(' ').expect("two PIDs");
+
+    // Only the supervisor is left to kill the program.
+    let node_pid = pid(&machine.cluster.status(0).number("pid").to_string());
+    kill(node_pid, Signal::STOP);
+    kill(pid(reaper), Signal::KILL);
+    kill(node_pid, Signal::KILL);
+    assert_eq!(finish(node).0, 137);
+    assert!(!is_running(pid(program)));
 }
