@@ -194,6 +194,7 @@ impl LockArgs {
             target: job.target.as_target(),
             grace: job.grace,
             has_command: !job.command.is_empty(),
+            is_server: service.health.is_some() || !service.addresses.is_empty(),
             has_shell_code: service.notify.is_some()
                 || service.claim.is_some()
                 || service.health.as_deref().is_some_and(|check| !check.starts_with("http://")),

@@ -11,6 +11,10 @@ use crate::system::lock_unit::MARKER;
 /// The template's `TimeoutStopSec=`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Starts the unit after the network mounts, and so stops it before them. Unlike a requirement, this
+/// does not leave the unit stopped if a mount fails.
+pub(super) const AFTER_MOUNTS: &str = "[Unit]\nAfter=remote-fs.target\n";
+
 /// A shell script that expands the octal escapes in its arguments, then executes them. The dot
 /// protects trailing newlines from the command substitution.
 const UNESCAPE: &str =
@@ -24,6 +28,7 @@ pub(super) struct DropIn {
     /// The value of `PATH`, if it matters.
     pub(super) search_path: Option<OsString>,
     pub(super) grace: Option<Duration>,
+    pub(super) waits_for_mounts: bool,
 }
 
 /// The working directory of a unit.
@@ -39,9 +44,11 @@ impl DropIn {
     /// # Errors
     /// Exit status 64 if a unit file cannot express the working directory or `PATH`.
     pub(super) fn render(&self) -> Result<String, Failure> {
+        let ordering = if self.waits_for_mounts { AFTER_MOUNTS } else { "" };
         let mut text = format!(
             "{MARKER}\
              # Running it again replaces this file. Add your own settings with `systemctl edit`.\n\
+             {ordering}\
              [Service]\n\
              ExecStart=\n\
              ExecStart={}\n\

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 use std::{env, fs, io, thread};
 
-use self::drop_in::{Directory, DropIn};
+use self::drop_in::{AFTER_MOUNTS, Directory, DropIn};
 use super::durable::{ENABLED_UNITS, sync_paths};
 use super::setup::service::{failure_since, unit_property};
 use super::setup::steps::command;
@@ -40,6 +40,8 @@ pub struct Request<'a> {
     pub target: Target<'a>,
     pub grace: Option<Duration>,
     pub has_command: bool,
+    /// Whether the lock has a health check or an address.
+    pub is_server: bool,
     /// Whether an option, such as `--claim`, runs shell code.
     pub has_shell_code: bool,
     /// An option that only the releases that support this command line accept.
@@ -80,6 +82,7 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
     let text = drop_in.render()?;
 
     let has_changed = old_text.as_ref() != Some(&text);
+    let only_adds_ordering = old_text.as_ref() == Some(&text.replacen(AFTER_MOUNTS, "", 1));
     let has_moved = request.has_command
         && old_text.as_deref().map(working_directory) != Some(working_directory(&text));
     let must_restart = has_moved || !is_running(&unit, &drop_in.command_line);
@@ -100,10 +103,12 @@ pub fn run(request: &Request<'_>) -> Result<Exit, Failure> {
         let was_active = unit_property(&unit.name, "ActiveState") == "active";
         restart(&unit)?;
         if was_active { "has restarted" } else { "has started" }
-    } else if has_changed {
-        "keeps running; its new PATH or working directory applies after its next restart"
-    } else {
+    } else if !has_changed {
         "is already up to date"
+    } else if only_adds_ordering {
+        "keeps running; from now on, it starts after the network mounts and stops before them"
+    } else {
+        "keeps running; its new PATH or working directory applies after its next restart"
     };
 
     let status = sanitize(&unit_property(&unit.name, "StatusText"));
@@ -217,7 +222,10 @@ fn settings(request: &Request<'_>, binary: OsString) -> Result<DropIn, Failure> 
         None
     };
     let search_path = if runs_programs { env::var_os("PATH") } else { None };
-    Ok(DropIn { command_line, directory, search_path, grace: request.grace })
+
+    // A server may be the one that provides this machine's mounts.
+    let waits_for_mounts = request.has_command && !request.is_server;
+    Ok(DropIn { command_line, directory, search_path, grace: request.grace, waits_for_mounts })
 }
 
 fn working_directory(drop_in: &str) -> Option<&str> {

@@ -105,7 +105,12 @@ fn install_changes_only_its_own_units() {
     let pid = property("MainPID");
     let edit = format!("{UNITS}/ringrift-lock@app.service.d/override.conf");
     a.run(&format!("printf '[Service]\\nNice=7\\n' >{edit}"));
-    a.run(&format!("PATH=$PATH:/opt; {}", install("app")));
+    // Releases before 1.3.1 wrote no [Unit] section.
+    a.run(&format!("sed -i '/^.Unit/d; /^After=/d' {UNITS}/ringrift-lock@app.*/00-install.conf"));
+    assert!(a.run(&install("app")).contains("keeps running; from now on"));
+    assert!(property("After").contains("remote-fs.target"));
+    let output = a.run(&format!("PATH=$PATH:/opt; {}", install("app")));
+    assert!(output.contains("its new PATH"), "{output}");
     assert_eq!(property("MainPID"), pid, "the options are unchanged");
     a.run(&install("app --ttl 2m --grace 30s"));
     assert_ne!(property("MainPID"), pid);
