@@ -155,7 +155,7 @@ pub fn identify(flag: Option<&str>, env: &Env, config: &Config) -> Result<NodeId
             matches!(error, IdentityError::NotFound { .. }) && !is_host_name_certain(env, config)
         },
     );
-    or_unique_host_name(identified.map_err(|(error, _)| error), env, config)
+    or_fallback_name(identified.map_err(|(error, _)| error), env, config)
 }
 
 /// Like [`identity::or_host_name`], but does not overrule a running Tailscale, unless this machine
@@ -163,7 +163,7 @@ pub fn identify(flag: Option<&str>, env: &Env, config: &Config) -> Result<NodeId
 ///
 /// # Errors
 /// Also fails with [`IdentityError::NameTaken`].
-pub fn or_unique_host_name(
+pub fn or_fallback_name(
     identified: Result<NodeId, IdentityError>,
     env: &Env,
     config: &Config,

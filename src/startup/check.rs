@@ -143,7 +143,7 @@ impl Machine {
         {
             node_id = Ok(running_id);
         }
-        Self { node_id: bind_addr::or_unique_host_name(node_id, env, config), running }
+        Self { node_id: bind_addr::or_fallback_name(node_id, env, config), running }
     }
 
     /// Returns the node that the user has named, or else this machine's, if it can be determined.

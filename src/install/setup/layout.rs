@@ -168,7 +168,7 @@ impl Layout {
             env.node = variables.remove("RINGRIFT_NODE_ID").filter(|id| !id.is_empty());
         }
         let identified = bind_addr::identify_now(None, &env, config, |_| true);
-        bind_addr::or_unique_host_name(identified, &env, config)
+        bind_addr::or_fallback_name(identified, &env, config)
     }
 
     /// Returns the path of the link that makes the binary act as the virtual IP helper, and the
