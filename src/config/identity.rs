@@ -183,6 +183,26 @@ pub fn by_host_name(env: &Env, config: &Config) -> Option<NodeId> {
     if has_other_name { None } else { Some(me) }
 }
 
+/// Returns the host as which this machine has run, if an address in its list satisfies `is_local`.
+///
+/// Such an address alone proves nothing, because private addresses repeat. A worker that boots before
+/// Tailscale would take the name of a voter at another provider.
+#[must_use]
+pub fn by_address_list(
+    env: &Env,
+    config: &Config,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> Option<NodeId> {
+    let mut former_hosts = config.hosts.iter().filter(|(id, _)| has_run_as(**id, env, config));
+    let (me, host) = former_hosts.next()?;
+    if former_hosts.next().is_some() {
+        return None;
+    }
+
+    let has_address = host.address_list().into_iter().any(|ip| !ip.is_loopback() && is_local(ip));
+    has_address.then_some(*me)
+}
+
 /// Returns whether this machine has a vote store for the node `id`.
 #[must_use]
 pub fn has_run_as(id: NodeId, env: &Env, config: &Config) -> bool {
@@ -265,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn host_name_is_the_last_resort() {
+    fn host_name_counts_only_without_an_address() {
         for (host_name, file, expected) in [
             ("b", "voters: [a, b]", Some("b")),
             ("WEB1.example.com", "voters: [a, Web1]", Some("Web1")),
@@ -290,6 +310,29 @@ mod tests {
         std::fs::write(dir.path().join("gpu-1/votes"), "").unwrap();
         assert_eq!(on_host("gpu", &file), None);
         assert_eq!(on_host("gpu-1", &file).as_deref(), Some("gpu-1"));
+    }
+
+    #[test]
+    fn address_list_confirms_only_the_name_that_the_machine_has_used() {
+        let hosts = "hosts: {b: {address: [100.64.0.2, 10.0.0.2]}, d: {address: 100.64.0.4}}";
+        for (former_names, address, expected) in [
+            (&["b"][..], "10.0.0.2", Some("b")),
+            (&["b"], "10.0.0.9", None),
+            (&[], "10.0.0.2", None),
+            (&["d"], "10.0.0.2", None),
+            (&["b", "d"], "10.0.0.2", None),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            for name in former_names {
+                std::fs::create_dir(dir.path().join(name)).unwrap();
+                std::fs::write(dir.path().join(name).join("votes"), "").unwrap();
+            }
+
+            let file = format!("voters: [b]\n{hosts}\ndata_dir: {}", dir.path().display());
+            let config = parse(&file).unwrap().config;
+            let name = by_address_list(&Env::default(), &config, |ip| ip.to_string() == address);
+            assert_eq!(name.as_ref().map(NodeId::as_str), expected, "{former_names:?}, {address}");
+        }
     }
 
     #[test]

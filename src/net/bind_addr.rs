@@ -133,7 +133,8 @@ pub fn resolve(config: &Config, me: NodeId) -> Result<BindAddrs, BindAddrUnavail
 ///
 /// If the name depends on an address that the machine does not have yet, this waits for up to the
 /// longest `bind_wait` of any host. A service waits at least [`MIN_SERVICE_WAIT`], because it may
-/// start before the network. Only then does the host name count, unless there is nothing to wait for.
+/// start before the network. Only then do the [fallbacks](or_fallback_name) count, unless there is
+/// nothing to wait for.
 ///
 /// # Errors
 /// See [`identity::identify`].
@@ -158,8 +159,9 @@ pub fn identify(flag: Option<&str>, env: &Env, config: &Config) -> Result<NodeId
     or_fallback_name(identified.map_err(|(error, _)| error), env, config)
 }
 
-/// Like [`identity::or_host_name`], but does not overrule a running Tailscale, unless this machine
-/// has run under the host name before.
+/// If nothing else identifies this machine, falls back to its host name, and then to
+/// [`identity::by_address_list`]. The host name does not overrule a running Tailscale, unless this
+/// machine has run under that name before.
 ///
 /// # Errors
 /// Also fails with [`IdentityError::NameTaken`].
@@ -172,7 +174,12 @@ pub fn or_fallback_name(
         return identified;
     }
 
-    let name = identity::or_host_name(identified, env, config)?;
+    let name = match identity::or_host_name(identified, env, config) {
+        Err(error @ IdentityError::NotFound { .. }) => {
+            return identity::by_address_list(env, config, machine_has).ok_or(error);
+        }
+        identified => identified?,
+    };
     if !identity::has_run_as(name, env, config)
         && let Some(Address::Name(host_name)) = config.address_of(name)
         && let Some(tailscale) = tailscale::query_blocking(true)

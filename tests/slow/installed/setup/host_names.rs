@@ -176,3 +176,23 @@ fn listed_address_gets_no_second_name_by_default() {
         stop(&mut node);
     }
 }
+
+#[test]
+fn voter_restarts_without_its_first_address() {
+    require_tools();
+    let (_hub, nets) = bridged_hosts(1);
+    let voter = Machine::new("rented", &nets[0]);
+    let hosts = "hosts: {a: {address: [100.64.0.1, 10.99.0.1]}}";
+    configure(&voter, &format!("voters: [a]\n{hosts}\n{KEY}"));
+    let (succeeded, output) = voter.run("timeout 10 ./ringrift-p2p run");
+    assert!(!succeeded && output.contains("cannot determine this node's name"), "{output}");
+
+    voter.run_ok("ip address add 100.64.0.1/32 dev lo");
+    let mut node = voter.start("./ringrift-p2p run");
+    voter.wait_leader("a");
+    stop(&mut node);
+
+    voter.run_ok("ip address delete 100.64.0.1/32 dev lo");
+    let _node = voter.start("./ringrift-p2p run");
+    voter.wait_leader("a");
+}
