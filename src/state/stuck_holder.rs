@@ -90,8 +90,10 @@ impl StuckHolder {
     /// Explains how to move the work, and what that risks.
     pub(crate) fn remedy(&self) -> String {
         let Self { holder, survivors, .. } = self;
-        // The watchdog leads a session. Unlike `kill`, this spares another process that has its PID.
-        let kill = format!("sudo pkill -KILL -s {} -x leader-work", survivors.watchdog);
+        // The PID may be a container's, so its name is checked first. `pkill` could do that too, but it
+        // reads the command line of every process, which can block on the stuck one.
+        let pid = survivors.watchdog;
+        let kill = format!("sudo grep -x leader-work /proc/{pid}/comm && sudo kill -KILL {pid}");
         let mut remedy = format!(
             "The usual cause is a hung GPU or disk, and the safe remedy is to power-cycle {holder}. \
              Otherwise, run `{kill}` there, at the risk that the process still writes after the next \

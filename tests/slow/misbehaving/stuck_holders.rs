@@ -60,7 +60,7 @@ fn remedy_moves_a_lock_a_service_and_a_job() {
     let problems = wait_for_problems(leader, "holder_stuck", LOCKS.len());
     leader.assert_fails("ringrift-p2p status --check", "(cat)");
     leader.assert_fails("ls /run/ran-*", "No such file");
-    leader.assert_fails("timeout 10 ringrift-p2p locks move train a", "pkill");
+    leader.assert_fails("timeout 10 ringrift-p2p locks move train a", "sudo kill -KILL");
 
     // Only the service counts as one, and nothing promises that it is about to move.
     let down = wait_for_problems(leader, "service_down", 1).remove(0);
